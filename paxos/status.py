@@ -183,8 +183,8 @@ class NodeStatus:
     epoch: int = 0
     """The epoch of the group at the last applied instance; see :attr:`paxos.Context.epoch`."""
     certificate_expires: float = 0.0
-    """The time when the certificate of this node or of its authority expires, in seconds since the epoch. 0: the node has
-    no certificate. Only the status of the node has this time."""
+    """The time when the first certificate of a port of this node expires, or an authority, in seconds since the epoch. 0: the
+    node has no certificate. Only the status of the node has this time."""
     hangs: bool = False
     """Whether a method of a state machine with ``own_thread`` has run for more than ``stuck_limit``, and still runs."""
 

@@ -90,7 +90,7 @@ class KvServer:
         except ConfigError:
             sock.close()
             raise
-        self._renewing = self.access.watch()
+        self._renewing = self.access.watch(self.node)
         self._listener = Listener(
             sock,
             lambda: Connection(self, self.clients, self.access.certificates),

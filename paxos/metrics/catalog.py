@@ -30,7 +30,7 @@ OF_NODE: Final = {
     "network_sent_bytes_total": "Bytes sent to other nodes.",
     "network_received_bytes_total": "Bytes received from other nodes.",
     "refused_frames_total": "Refused frames and connections, by `reason`.",
-    "certificate_expiry_time_seconds": "End of the certificate in the option tls, in seconds since the epoch. 0: none.",
+    "certificate_expiry_time_seconds": "First end of a certificate of any port, in seconds since the epoch. 0: none.",
     "groups": "Groups on this node, with the first one, by `state`: failed, no_master, behind, checkpoint_failed or ok. "
     "Each group counts for the first state that applies.",
     "groups_missing_voters": "Groups of the cluster that have fewer voters than they want.",

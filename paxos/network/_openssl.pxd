@@ -44,6 +44,8 @@ cdef extern from "<openssl/x509v3.h>" nogil:
     void *X509_get_ext_d2i(const X509 *certificate, int extension, int *critical, int *index)
     const ASN1_TIME *X509_get0_notBefore(const X509 *certificate)
     const ASN1_TIME *X509_get0_notAfter(const X509 *certificate)
+    unsigned long X509_subject_name_hash(X509 *certificate)
+    const ASN1_STRING *X509_get0_pubkey_bitstr(const X509 *certificate)
     int ASN1_TIME_to_tm(const ASN1_TIME *time, void *out)
     int sk_GENERAL_NAME_num(const GENERAL_NAMES *names)
     GENERAL_NAME *sk_GENERAL_NAME_value(const GENERAL_NAMES *names, int index)

@@ -239,36 +239,55 @@ cdef o.BIO *_reader(bytes data) except NULL:
     return bio
 
 
-cdef int _load_certificates(o.SSL_CTX *ssl, object file, bint authorities) except -1:
+cdef int64_t _seconds(const o.ASN1_TIME *time) noexcept:
+    cdef tm parts
+    return timegm(&parts) if o.ASN1_TIME_to_tm(time, &parts) else 0
+
+
+cdef tuple _facts(o.X509 *certificate):
+    """Returns who holds a certificate, and its end and start. A renewal with the same name and key has the same holder."""
+    cdef const o.ASN1_STRING *key = o.X509_get0_pubkey_bitstr(certificate)
+    cdef bytes bits = o.ASN1_STRING_get0_data(key)[:o.ASN1_STRING_length(key)]
+    holder = f"{o.X509_subject_name_hash(certificate)} ".encode() + bits
+    return holder, (_seconds(o.X509_get0_notAfter(certificate)), _seconds(o.X509_get0_notBefore(certificate)))
+
+
+cdef dict _load_certificates(o.SSL_CTX *ssl, object file, bint authorities):
+    """Gives the certificates in a file to `ssl`, unless that is NULL. Returns the same as holders()."""
     cdef o.BIO *bio = _reader(file.data)
-    cdef o.X509 *certificate
+    cdef o.X509 *certificate = NULL
     cdef bint taken
+    found = {}
     try:
         for i in range(max(file.data.count(b"-----BEGIN CERTIFICATE"), 1)):
-            if i == CHAIN_LENGTH and not authorities:
-                raise ConfigError(f"{file.path} has more than {i} certificates: move those of authorities to ca.crt")
+            o.X509_free(certificate)
             certificate = o.PEM_read_bio_X509(bio, NULL, NULL, b"")
-            if certificate == NULL:
-                taken = False
+            if certificate == NULL or ssl == NULL:
+                taken = certificate != NULL
             elif authorities:
                 taken = o.X509_STORE_add_cert(o.SSL_CTX_get_cert_store(ssl), certificate) == 1
             elif i == 0:
                 taken = o.SSL_CTX_use_certificate(ssl, certificate) == 1
             else:
                 taken = o.SSL_CTX_add1_chain_cert(ssl, certificate) == 1
-            o.X509_free(certificate)
             if not taken:
                 raise ConfigError(f"{file.path}: certificate {i + 1} cannot be used ({_reason().decode()}). The file must "
                                   "hold certificates in PEM format, as `paxos certs` makes them")
+            holder, times = _facts(certificate)
+            found[holder] = max(times, found.get(holder, times))
     finally:
+        o.X509_free(certificate)
         o.BIO_free(bio)
-    return 0
+    return found
 
 
 cdef int _load_key(o.SSL_CTX *ssl, object file, object certificate) except -1:
     cdef o.BIO *bio = _reader(file.data)
     cdef o.EVP_PKEY *key = o.PEM_read_bio_PrivateKey(bio, NULL, NULL, b"")      # with NULL, OpenSSL asks at the terminal
     o.BIO_free(bio)
+    if key == NULL and b"ENCRYPTED" in file.data:
+        raise ConfigError(f"{file.path} has a passphrase. Make a copy without a password: openssl pkey -in {file.path} "
+                          "-out NEW")
     if key == NULL:
         raise ConfigError(f"{file.path} must hold a private key in PEM format, without a password")
     fits = o.SSL_CTX_use_PrivateKey(ssl, key) == 1 and o.SSL_CTX_check_private_key(ssl) == 1
@@ -278,17 +297,11 @@ cdef int _load_key(o.SSL_CTX *ssl, object file, object certificate) except -1:
     return 0
 
 
-cdef int64_t _seconds(const o.ASN1_TIME *time) noexcept:
-    cdef tm parts
-    return timegm(&parts) if o.ASN1_TIME_to_tm(time, &parts) else 0
-
-
-cdef int _check_own(TlsContext *c, object credentials, int purpose) except -1:
-    """Checks the certificate of this node as the other nodes will, and notes when it expires."""
+cdef int _check_own(TlsContext *c, object credentials, int purpose, dict trusted) except -1:
+    """Checks the certificate of this node as the other side will, and notes when it expires."""
     cdef o.SSL_CTX *ssl = <o.SSL_CTX *>c.ssl
     cdef o.X509_STORE_CTX *check = o.X509_STORE_CTX_new()
     cdef o.Chain *chain = NULL
-    cdef o.X509 *each
     cdef int i
     try:
         o.SSL_CTX_get0_chain_certs(ssl, &chain)
@@ -298,14 +311,18 @@ cdef int _check_own(TlsContext *c, object credentials, int purpose) except -1:
             raise MemoryError
         if o.X509_verify_cert(check) != 1:
             why = o.X509_verify_cert_error_string(o.X509_STORE_CTX_get_error(check)).decode()
+            if not c.cluster[0]:
+                raise ConfigError(f"clients would refuse {credentials.certificate.path}: {why}. Get a certificate for "
+                                  "servers that is valid now")
             raise ConfigError(f"other nodes would refuse {credentials.certificate.path}: {why}. Get a certificate for "
                               f"servers and clients that is valid now, from an authority in {credentials.authorities.path}")
         chain = o.X509_STORE_CTX_get0_chain(check)
         for i in range(o.sk_X509_num(chain)):
-            each = o.sk_X509_value(chain, i)
-            if i == 0 or _seconds(o.X509_get0_notAfter(each)) < c.expires:
-                c.issued = _seconds(o.X509_get0_notBefore(each))
-                c.expires = _seconds(o.X509_get0_notAfter(each))
+            holder, times = _facts(o.sk_X509_value(chain, i))
+            if i > 0:               # a renewed authority may stand beside the old one, and takes over when that expires
+                times = trusted.get(holder, times)
+            if i == 0 or times[0] < c.expires:
+                c.expires, c.issued = times
     finally:
         o.X509_STORE_CTX_free(check)
     return 0
@@ -314,9 +331,15 @@ cdef int _check_own(TlsContext *c, object credentials, int purpose) except -1:
 cdef int _use_certificates(TlsContext *c, object credentials, uint32_t node) except -1:
     cdef o.SSL_CTX *ssl = <o.SSL_CTX *>c.ssl
     o.X509_STORE_set_flags(o.SSL_CTX_get_cert_store(ssl), o.X509_V_FLAG_PARTIAL_CHAIN)      # an authority need not be a root
-    _load_certificates(ssl, credentials.authorities, True)
+    # Nobody knows which authorities the clients trust. So their port is checked against its own chain.
+    trusted = _load_certificates(ssl, credentials.authorities if node else credentials.certificate, True)
     _load_certificates(ssl, credentials.certificate, False)
     _load_key(ssl, credentials.key, credentials.certificate)
+    if node == 0:
+        return _check_own(c, credentials, o.X509_PURPOSE_SSL_SERVER, trusted)
+    if credentials.certificate.data.count(b"-----BEGIN CERTIFICATE") > CHAIN_LENGTH:
+        raise ConfigError(f"{credentials.certificate.path} has more than {<int>CHAIN_LENGTH} certificates: move those of "
+                          "authorities to ca.crt")
     named = _named(o.SSL_CTX_get0_certificate(ssl), c.cluster)
     if named == 0:
         raise ConfigError(f"{credentials.certificate.path} names no node. It needs exactly one alternative name of the "
@@ -324,8 +347,8 @@ cdef int _use_certificates(TlsContext *c, object credentials, uint32_t node) exc
     if named != node:
         raise ConfigError(f"{credentials.certificate.path} is the certificate of node {named}, but this is node {node}: "
                           "give each node its own certificate")
-    _check_own(c, credentials, o.X509_PURPOSE_SSL_SERVER)
-    _check_own(c, credentials, o.X509_PURPOSE_SSL_CLIENT)
+    _check_own(c, credentials, o.X509_PURPOSE_SSL_SERVER, trusted)
+    _check_own(c, credentials, o.X509_PURPOSE_SSL_CLIENT, trusted)
     return 0
 
 
@@ -402,6 +425,22 @@ cdef void context_free(TlsContext *c) noexcept nogil:
         o.OPENSSL_cleanse(c, sizeof(TlsContext))
         leave()
         free(c)
+
+
+def check_credentials(credentials, uint32_t node):
+    cdef TlsContext *c = context_new(credentials, node)
+    try:
+        return c.expires, c.issued
+    finally:
+        context_free(c)
+
+
+def holders(file):
+    _begin()
+    try:
+        return _load_certificates(NULL, file, True)
+    finally:
+        o.ERR_clear_error()
 
 
 # ---- socket I/O for OpenSSL. The I/O of OpenSSL itself makes a system call for each record, and may raise SIGPIPE ----

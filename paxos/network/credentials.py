@@ -1,18 +1,23 @@
-"""Reads the certificates and secrets of a node from their files."""
+"""Reads the certificates and secrets of all ports from their files, and judges them."""
 
 from __future__ import annotations
 
 import os
 import re
+import time
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from paxos.config import AUTHORITIES, CERTIFICATE, KEY, SECRET_BYTES, Options
 from paxos.errors import ConfigError
+from paxos.network._tls import check_credentials, holders
 
-__all__ = ["Credentials", "Sources"]
+__all__ = ["CLIENTS", "Credentials", "Expiry", "Sources", "read_for_clients"]
 
+#: Takes the place of the id of a node, for the credentials of a port for clients.
+CLIENTS: Final = 0
+_DAY: Final = 86_400
 _LARGEST: Final = 1 << 20  # bytes in a file
 _MOST_SECRETS: Final = 4
 
@@ -25,9 +30,27 @@ class File:
     data: bytes = field(repr=False)
 
 
+class Expiry(NamedTuple):
+    """The certificate of a port that expires first. The times are seconds since the epoch."""
+
+    expires: int
+    issued: int
+    what: str
+
+    def __str__(self) -> str:
+        return f"{self.what} is valid only until {time.strftime('%Y-%m-%d %H:%M UTC', time.gmtime(self.expires))}"
+
+    def is_near(self, now: float) -> bool:
+        """Whether it is time for an alarm. Tools renew when a third of the lifetime is left, so they have failed then."""
+        return self.expires - now < min(30 * _DAY, (self.expires - self.issued) / 5)
+
+
 @dataclass(frozen=True)
 class Credentials:
-    """The secrets and certificates of a node. A node without certificates has none of the three files."""
+    """The secrets and certificates of a port. A node without certificates has none of the three files.
+
+    At a port for clients, the authorities are those of the clients, and may be missing.
+    """
 
     secrets: tuple[bytes, ...] = field(repr=False)
     authorities: File | None = None
@@ -35,9 +58,28 @@ class Credentials:
     key: File | None = None
 
     def trusted(self) -> set[bytes]:
-        """Returns the secrets and the certificates of the authorities."""
-        text = b"" if self.authorities is None else b"".join(self.authorities.data.split())
-        return {*self.secrets, *re.findall(b"BEGINCERTIFICATE-+([^-]+)", text)}
+        """Returns the secrets, and the names and keys of the authorities. Raises ConfigError."""
+        return {*self.secrets, *(() if self.authorities is None else holders(self.authorities))}
+
+    def judge(self, node: int) -> Expiry | None:
+        """Returns the first expiry, or None without certificates. Raises ConfigError if they cannot be used now.
+
+        :param node: the id of this node, or ``CLIENTS``.
+        """
+        if self.certificate is None:
+            return None
+        times = check_credentials(self, node)
+        if node != CLIENTS:
+            return Expiry(*times, f"{self.certificate.path} or its authority")
+        now, found = time.time(), []
+        # Each certificate of the chain is needed. An authority that has expired does no harm beside a valid one.
+        for file, enough in ((self.certificate, all), (self.authorities, any)):
+            if file is not None:
+                every = [Expiry(*one, f"a certificate in {file.path}") for one in holders(file).values()]
+                if not enough(one.expires > now for one in every):
+                    raise ConfigError(f"{min(every)}, which is in the past. Replace it")
+                found += [one for one in every if one.expires > now]
+        return min(found)
 
 
 class Sources:
@@ -58,6 +100,13 @@ class Sources:
             return Credentials(secrets) if secrets else None
         hint = f"tls= names a folder with {AUTHORITIES}, {CERTIFICATE} and {KEY}. `paxos certs` makes FOLDER/node-ID"
         return Credentials(secrets, *(_read(self._folder / name, hint) for name in (AUTHORITIES, CERTIFICATE, KEY)))
+
+
+def read_for_clients(folder: Path, authorities: Path | None) -> Credentials:
+    """Returns the present credentials of a port for clients. Raises ConfigError."""
+    hint = f"For TLS with clients, name a folder with {CERTIFICATE} and {KEY}. `paxos certs` makes FOLDER/node-ID"
+    trusted = None if authorities is None else _read(authorities, "It must hold the authorities of the clients")
+    return Credentials((), trusted, _read(folder / CERTIFICATE, hint), _read(folder / KEY, hint))
 
 
 def _read(path: Path, hint: str) -> File:

@@ -1,4 +1,4 @@
-"""Gives the engine new certificates and secrets when their files change, and warns before a certificate expires."""
+"""Gives the engine new certificates and secrets when their files change, and raises the alarms of all ports."""
 
 from __future__ import annotations
 
@@ -8,75 +8,62 @@ from typing import Final
 
 from paxos.alarm import Alarms
 from paxos.errors import ConfigError
-from paxos.logs import logger
+from paxos.network import renewal
 from paxos.network._engine import Engine
 from paxos.network.credentials import Credentials, Sources
 from paxos.tasks.runner import Tasks
 
-__all__ = ["Certificates"]
+__all__ = ["CertificateAlarms", "NodeCertificates"]
 
-
-#: Seconds between two reads of the files.
-PERIOD = 2.0
 _DAY: Final = 86_400
 
 
-class Certificates:
+class CertificateAlarms:
+    """Raises the alarm ``certificate`` for all ports of a node, and ends it when no port has a trouble."""
+
+    def __init__(self, alarms: Alarms) -> None:
+        self._alarms = alarms
+        #: Any thread may add or remove a port.
+        self.ports: list[renewal.Renewal] = []
+        self._told: dict[str, float] = {}  # the wall time of the last alarm about each trouble
+
+    @property
+    def expires(self) -> int:
+        """The first end of a certificate, in seconds since the epoch, or 0. Any thread may read this."""
+        return min((port.expiry.expires for port in self.ports.copy() if port.expiry is not None), default=0)
+
+    def check(self) -> None:
+        """Raises the alarms that are due: for each new trouble, and then once a day. Call this after each step of a port."""
+        troubles, now = [text for port in self.ports.copy() for text in port.troubles], time.time()
+        if not self._told.keys() <= set(troubles):  # `paxos status` shows the newest alarm, whose cause may be gone
+            self._told.clear()
+            self._alarms.end("certificate")
+        for text in troubles:
+            if now - self._told.get(text, 0) > _DAY:
+                self._told[text] = now
+                self._alarms.sound("certificate", "%s", text, level=logging.ERROR)
+
+
+class NodeCertificates(renewal.Renewal):
     """The files of the options ``tls`` and ``secret``. ``used`` are the credentials that the engine has now."""
 
-    def __init__(self, engine: Engine, sources: Sources, used: Credentials, tasks: Tasks, alarms: Alarms) -> None:
+    def __init__(self, engine: Engine, node: int, used: Credentials) -> None:
+        super().__init__(used, node, "other nodes")
         self._engine = engine
-        self._sources = sources
-        self._used = used
-        self._tasks = tasks
-        self._alarms = alarms
-        self._warned = 0.0  # wall time of the last warning that the certificate expires
 
-    async def watch(self) -> None:
+    async def watch(self, sources: Sources, tasks: Tasks, alarms: CertificateAlarms) -> None:
         """Reads the files now, and then regularly, until the node closes."""
-        problem, failures = "", 0
         while True:
-            reading = self._tasks.submit(self._sources.read)
-            if (error := await reading.error()) is None:
-                error = self._use(reading.result())
-            failures = 0 if error is None else failures + 1 if str(error) == problem else 1
-            problem = str(error)
-            if failures == 2:  # a single read may fall between the changes of two files
-                self._alarms.sound(
-                    "certificate", "%s. This node goes on with what it has read before. Correct the files before you restart it",
-                    error, level=logging.ERROR,
-                )  # fmt: skip
-            self._warn_of_expiry()
-            await self._tasks.sleep(PERIOD)
+            reading = tasks.submit(sources.read)
+            await reading.error()
+            self.step(reading.result)
+            alarms.check()
+            await tasks.sleep(renewal.PERIOD)
 
-    def _use(self, found: Credentials | None) -> ConfigError | None:
-        """Gives new credentials to the engine. Returns the reason if they cannot be used."""
-        if found is None or found == self._used:
-            return None
-        try:
-            if not found.trusted() & self._used.trusted():
-                raise ConfigError(
-                    "the new files of tls= or secret= have none of the present authorities and secrets, so they may cut "
-                    "this node off. Keep the old one beside the new one until all nodes have both"
-                )
-            self._engine.renew(found)
-        except ConfigError as refusal:
-            return refusal
-        self._used, self._warned = found, 0.0
-        logger.info("this node now uses its new certificates or secrets")
-        return None
-
-    def _warn_of_expiry(self) -> None:
-        issued, expires = self._engine.validity
-        now = time.time()
-        # Tools renew a certificate when a third of its lifetime is left. So this alarm means that they have failed.
-        soon = expires - now < min(30 * _DAY, (expires - issued) / 5)
-        if self._used.certificate is not None and soon and now - self._warned > _DAY:
-            self._warned = now
-            self._alarms.sound(
-                "certificate",
-                "%s or its authority is valid only until %s. After that, this node can make no new connections. Replace "
-                "the files; the node reads them without a restart",
-                self._used.certificate.path, time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(expires)),
-                level=logging.ERROR,
-            )  # fmt: skip
+    def _take(self, found: Credentials) -> None:
+        if not found.trusted() & self._used.trusted():
+            raise ConfigError(
+                "the new files of tls= or secret= have none of the present authorities and secrets, so they may cut "
+                "this node off. Keep the old one beside the new one until all nodes have both"
+            )
+        self._engine.renew(found)

@@ -19,6 +19,7 @@ from paxos.members.members_copy import keep_copy
 from paxos.members.membership_changes import MembershipChanges
 from paxos.members.own_place import OwnPlace
 from paxos.members.waiting import group_waits_for
+from paxos.node.certificates import CertificateAlarms
 from paxos.node.drops import Drops
 from paxos.node.groups import Groups
 from paxos.node.lost_majorities import LostMajorities
@@ -75,7 +76,8 @@ class Cluster:
         self._wall = wall
         self.steps = MemberSteps(first, groups.table, groups.running, groups.infos)
         self.missing_voters = MissingVoters(first, groups.table)
-        self.survey = Survey(groups, self.missing_voters, wall, free_space)
+        self.certificates = CertificateAlarms(first.alarms)
+        self.survey = Survey(groups, self.missing_voters, self.certificates, wall, free_space)
         self._lost_majorities = LostMajorities(first, groups.table, groups.running)
         self.place = place = OwnPlace(
             first.engine, first.alarms, first.members, first.mastership, first.state.set_outside

@@ -36,7 +36,7 @@ from paxos.mounts import check_mount, warn_of_volume
 from paxos.network._engine import Engine
 from paxos.network.credentials import Sources
 from paxos.node.assemble import assemble
-from paxos.node.certificates import Certificates
+from paxos.node.certificates import NodeCertificates
 from paxos.node.joining import has_place, joined_addresses
 from paxos.node.kinds import Kinds
 from paxos.node.platform import Platform
@@ -127,7 +127,8 @@ def open_node(
         runtime = assemble(platform, options, kinds, alarms)
         runtime.start()
         if credentials is not None:
-            runtime.tasks.start(Certificates(engine, sources, credentials, runtime.tasks, alarms).watch())
+            runtime.cluster.certificates.ports.append(own := NodeCertificates(engine, node_id, credentials))
+            runtime.tasks.start(own.watch(sources, runtime.tasks, runtime.cluster.certificates))
             if options.insecure:
                 danger = "this node has TLS, but insecure=True still lets anybody in. Remove it when all nodes have TLS"
         for text in filter(None, (danger, exposed)):

@@ -278,7 +278,8 @@ class NodeRuntime:
             keys=len(agreed.keys), key_lifetime=agreed.keys.lifetime / 1e9, key_limit=agreed.keys.limit,
             event_bytes=events.size, event_limit=events.limit,
             subscribers=len(group.publisher.feeds),
-            epoch=agreed.epoch, certificate_expires=s.certificate_expires, hangs=group.state.hangs,
+            epoch=agreed.epoch, hangs=group.state.hangs,
+            certificate_expires=0 if group.id else self.cluster.certificates.expires,
         )  # fmt: skip
 
     # -- the end: `refuse_calls`, `note_tails`, `stop`, then the owner stops the engine, then `close`

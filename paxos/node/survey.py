@@ -14,6 +14,7 @@ from typing import Final
 from paxos.alarm import Kind, Raised, text_of_peer
 from paxos.errors import NodeClosed
 from paxos.group.group import Group
+from paxos.node.certificates import CertificateAlarms
 from paxos.node.groups import Groups
 from paxos.node.missing_voters import MissingVoters
 from paxos.node.stamps import FAR_AHEAD
@@ -53,11 +54,17 @@ class Survey:
     """Asks the other members for their facts, and answers their questions. Any thread may call the public methods."""
 
     def __init__(
-        self, groups: Groups, missing_voters: MissingVoters, wall: Callable[[], int], free_space: Callable[[], int]
+        self,
+        groups: Groups,
+        missing_voters: MissingVoters,
+        certificates: CertificateAlarms,
+        wall: Callable[[], int],
+        free_space: Callable[[], int],
     ) -> None:
         self._engine = groups.first.engine.node
         self._free_space = free_space
         self._wall = wall
+        self._certificates = certificates
         self._groups = groups
         self._missing_voters = missing_voters
         self._first = groups.first
@@ -134,7 +141,7 @@ class Survey:
         except OSError:  # the volume is gone, so it has no room
             free = 0
         return Facts(
-            asked, self._wall(), __version__, most_lag, leads, free, self._log_write(), engine.validity[1],
+            asked, self._wall(), __version__, most_lag, leads, free, self._log_write(), self._certificates.expires,
             sorted(node for node, up in engine.peers().items() if not up), self._alarms(troubles),
             {id_: troubles[id_] for id_ in worst}, len(troubles),
         )  # fmt: skip

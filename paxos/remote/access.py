@@ -97,10 +97,10 @@ class Gate:
             f"client certificates ({port.tls} and {port.client_ca})"
         )
 
-    def watch(self) -> asyncio.Task[None] | None:
+    def watch(self, node: object) -> asyncio.Task[None] | None:
         """Call this when the server starts. Returns the task that renews the certificates, which the server must cancel."""
         if self.certificates is not None:
-            return asyncio.create_task(self.certificates.watch())
+            return asyncio.create_task(self.certificates.watch(node))
         if self.public:
             logger.warning(
                 "%s send passwords and data to %s unencrypted: use %s", self.port.clients, self.public, self.port.tls

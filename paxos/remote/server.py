@@ -107,7 +107,7 @@ class Server:
     async def start(self) -> None:
         """Begins to accept clients."""
         self.loop = asyncio.get_running_loop()
-        self._renewing = self.gate.watch()
+        self._renewing = self.gate.watch(self.runtime)
         self._listener = self._endpoint.listen(
             lambda: _Connection(self), lambda starting: len(self.connections) + starting >= _MOST_CLIENTS, self.warn
         )

@@ -8,23 +8,21 @@ bytes of a plain transport through ``ssl``.
 from __future__ import annotations
 
 import asyncio
-import math
 import os
 import ssl
 import threading
-import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 from paxos.errors import ConfigError
 from paxos.logs import logger
+from paxos.network import renewal
+from paxos.network.credentials import CLIENTS, Credentials, read_for_clients
 
-#: Seconds between two checks of the files.
-_WATCH_PERIOD: Final = 1.0
-_DAY: Final = 86400
 #: The most bytes in a TLS record. The buffers of ``ssl`` never shrink, so they get only this many bytes at a time.
 _RECORD: Final = 16384
 #: The most bytes that a client may send in a handshake. OpenSSL decodes all certificates before it checks any of them.
@@ -58,6 +56,7 @@ def load_identity(context: ssl.SSLContext, certificate: Path, key: Path) -> None
 def load_authority(context: ssl.SSLContext, authority: Path) -> None:
     """Makes a context demand a certificate of this authority from the other side. Raises ConfigError."""
     context.verify_mode = ssl.CERT_REQUIRED
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # as between nodes, an authority need not be a root
     try:
         context.load_verify_locations(authority)
     except OSError as error:
@@ -77,85 +76,44 @@ def client_context(
     return context
 
 
-def _validity(path: Path) -> tuple[float, float] | None:
-    """Returns the start and the end of the certificate in a file that expires first, in seconds since the epoch."""
-    try:
-        # The module ssl does not tell these times. A program that embeds the server may lack this package.
-        from cryptography import x509
-
-        first = min(x509.load_pem_x509_certificates(path.read_bytes()), key=lambda one: one.not_valid_after_utc)
-    except Exception as error:  # cryptography has errors of its own, and refuses some files that OpenSSL takes
-        logger.warning("this node cannot warn before %s expires: %s", path, error)
-        return None
-    return first.not_valid_before_utc.timestamp(), first.not_valid_after_utc.timestamp()
-
-
-class Certificates:
+class Certificates(renewal.Renewal):
     """The certificate of the server, and perhaps the authority for clients. Raises ConfigError if a file is unusable."""
 
     def __init__(self, directory: Path, client_ca: Path | None, clients: str) -> None:
-        self._clients = clients  # their name in messages
-        self._identity = directory / "tls.crt", directory / "tls.key"
-        self._client_ca = client_ca
-        self._seen = self._versions()
-        self._warn_at = self._expires = math.inf
-        self.context = self._load()
+        self._read = partial(read_for_clients, directory.absolute(), client_ca and client_ca.absolute())
+        super().__init__(self._read(), CLIENTS, clients)
+        self._take(self._used)
 
-    def _versions(self) -> list[object]:
-        versions: list[object] = []
-        for path in filter(None, (*self._identity, self._client_ca)):
-            try:
-                found = path.stat()
-                versions.append((found.st_ino, found.st_size, found.st_ctime_ns))
-            except OSError as error:  # `_load` reports the error
-                versions.append(error.errno)
-        return versions
-
-    def _load(self) -> ssl.SSLContext:
+    def _take(self, found: Credentials) -> None:
+        assert found.certificate is not None
+        assert found.key is not None
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.minimum_version = ssl.TLSVersion.TLSv1_2
         context.options |= ssl.OP_NO_RENEGOTIATION
-        load_identity(context, *self._identity)
-        if self._client_ca is not None:
-            load_authority(context, self._client_ca)
-        return context
+        load_identity(context, found.certificate.path, found.key.path)
+        if found.authorities is not None:
+            load_authority(context, found.authorities.path)
+        if self._read() != found:  # ssl takes only the names of files, so it may have read others than were judged
+            raise ConfigError(f"the files in {found.key.path.parent} changed while they were read. Try again")
+        self.context = context
 
-    async def _plan_warning(self) -> None:
-        self._warn_at = math.inf
-        if validity := await asyncio.to_thread(_validity, self._identity[0]):
-            issued, self._expires = validity
-            # Tools renew a certificate when a third of its lifetime is left. So a warning means that such a tool has failed.
-            self._warn_at = self._expires - min(30 * _DAY, (self._expires - issued) / 5)
+    async def watch(self, node: object) -> None:
+        """Reads the files regularly, until the task is cancelled. ``node``, or its runtime, raises the alarms."""
+        from paxos.node.runtime import RUNTIMES, NodeRuntime  # a client loads this module, but no node
 
-    def _warn_of_expiry(self) -> None:
-        if (now := time.time()) >= self._warn_at:
-            self._warn_at = now + _DAY
-            logger.error(
-                "a certificate in %s is valid only until %s. After that, %s cannot connect. Replace the "
-                "files; the node reads them without a restart",
-                self._identity[0], time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(self._expires)), self._clients,
-            )  # fmt: skip
-
-    async def watch(self) -> None:
-        """Loads the files whenever they change, and warns before the certificate expires, until the task is cancelled."""
-        reported = ""
-        await self._plan_warning()
-        while True:
-            self._warn_of_expiry()
-            await asyncio.sleep(_WATCH_PERIOD)
-            versions = await asyncio.to_thread(self._versions)
-            if versions == self._seen:
-                continue
-            try:
-                self.context = await asyncio.to_thread(self._load)
-            except ConfigError as error:  # the next round tries again, because a lack of descriptors may pass
-                if str(error) != reported:
-                    logger.warning("%s still get the previous certificate. %s", self._clients, error)
-                reported = str(error)
-            else:
-                self._seen, reported = versions, ""
-                await self._plan_warning()
-                logger.info("the certificates for %s were loaded again: %s", self._clients, self._identity[0])
+        runtime = node if isinstance(node, NodeRuntime) else RUNTIMES.get(node)
+        ports = [] if runtime is None else runtime.cluster.certificates.ports
+        ports.append(self)
+        try:
+            while True:
+                await asyncio.to_thread(self.step, self._read)
+                if runtime is not None:
+                    runtime.tasks.background.soon(runtime.cluster.certificates.check)
+                await asyncio.sleep(renewal.PERIOD)
+        finally:
+            ports.remove(self)
+            if runtime is not None:
+                runtime.tasks.background.soon(runtime.cluster.certificates.check)
 
 
 class Handshakes:

@@ -17,7 +17,7 @@ from nodes import DEADLINE, PATIENT, Journal, book, until
 from paxos.children import environment
 from paxos.cli import main
 from paxos.cli.certs import Authority
-from paxos.node import certificates as renewal
+from paxos.network import renewal
 from ports import free_port
 
 
@@ -109,7 +109,7 @@ def test_a_running_node_warns_of_its_certificate_and_takes_a_new_one() -> None:
             master = await node.master()
             await until(lambda: heard, "the warning")
             shutil.copy("certs/node-2/tls.key", "certs/node-1")
-            await until(lambda: len(heard) == 2, "the wrong key is noticed")
+            await until(lambda: len(heard) >= 2, "the wrong key is noticed")
             assert "valid only until" in heard[0].text
             assert "goes on with what it has read before" in heard[1].text
             shutil.copytree(Authority(Path("typo")).issue(1, 1), "certs/node-1", dirs_exist_ok=True)

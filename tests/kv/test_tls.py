@@ -7,7 +7,6 @@ import os
 import shutil
 import socket
 import ssl
-import sys
 import threading
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -21,7 +20,8 @@ from kv_fakes import FakeNode
 from kv_wire import DEADLINE, Wire, until, with_server
 from paxos import ConfigError
 from paxos.kv import Access, KvServer
-from paxos.remote import strangers, tls
+from paxos.network import renewal
+from paxos.remote import strangers
 
 Connect = Callable[[], Awaitable[Wire]]
 
@@ -58,7 +58,7 @@ def test_both_sides_end_a_connection_in_order(tmp_path: Path) -> None:
 def test_a_certificate_is_renewed_without_a_restart(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(tls, "_WATCH_PERIOD", 0.005)
+    monkeypatch.setattr(renewal, "PERIOD", 0.005)
     caplog.set_level("INFO", "paxos")
     old, new = certificate(tmp_path / "old"), certificate(tmp_path / "new")
     used = shutil.copytree(tmp_path / "old", tmp_path / "used")
@@ -66,41 +66,13 @@ def test_a_certificate_is_renewed_without_a_restart(
     async def body(node: FakeNode, kv: KvServer, connect: Connect) -> None:
         with client(kv, old[0]) as before, client(kv, new[0]) as after:
             shutil.copy(new[0], used)
-            await until(lambda: "still get the previous certificate" in caplog.text)
+            await until(lambda: bool(kv.access.certificates and kv.access.certificates.troubles))
             assert await asyncio.to_thread(before.ping)
             shutil.copy(new[1], used)
-            await until(lambda: "were loaded again" in caplog.text)
+            await until(lambda: "now uses its new certificates" in caplog.text)
             assert await asyncio.to_thread(lambda: before.ping() and after.ping())
 
     with_server(body, access=Access(tls=used))
-
-
-def test_the_node_warns_before_a_certificate_expires(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
-    monkeypatch.setattr(tls, "_WATCH_PERIOD", 0.001)
-    caplog.set_level("INFO", "paxos")
-    own = Path(certificate(tmp_path)[0])
-    fresh, old = own.read_bytes(), Path(certificate(tmp_path / "issuer", days=0.2)[0]).read_bytes()
-    own.write_bytes(fresh + old)
-
-    async def warnings_after(content: bytes, message: str) -> int:
-        (tmp_path / "new").write_bytes(content)
-        (tmp_path / "new").replace(own)
-        caplog.clear()
-        await until(lambda: message in caplog.text)
-        return caplog.text.count("valid only until")
-
-    async def body(node: FakeNode, kv: KvServer, connect: Connect) -> None:
-        await until(lambda: f"{own} is valid only until" in caplog.text)
-        assert await warnings_after(b"", "previous certificate") == 0, "once a day"
-        assert await warnings_after(fresh, "loaded again") == 0
-        assert await warnings_after(fresh + old, "loaded again") == 1
-        monkeypatch.setitem(sys.modules, "cryptography", None)
-        assert await warnings_after(fresh + old, "loaded again") == 0
-        assert f"cannot warn before {own} expires" in caplog.text
-
-    with_server(body, access=Access(tls=tmp_path))
 
 
 def test_a_bad_or_slow_handshake_ends_the_connection(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
