@@ -91,14 +91,17 @@ function draw(facts) {
   fill("members", table(facts.members, {
     "Node": (m) => make("b", {}, m.node_id),
     "State": (m) => (m.answers ? bold("healthy", "up") : bold("down", m.connected ? "silent" : "unreachable")),
-    "Role": (m) => (m.node_id === facts.master ? make("b", {}, "master") : m.role),
+    "Role": (m) => make("span", {},
+      m.node_id === facts.master ? make("b", {}, m.role === "voter" ? "master" : `${m.role}, master`) : m.role,
+      m.replaces === null ? "" : `, for node ${m.replaces}`),
     "Address": (m) => m.address || NONE,
+    "Data directory": (m) => m.incarnation.slice(0, 8) || "not joined yet",
     "Release": (m) => m.release ?? NONE,
     "Lag": (m) => known(m.lag, number),
     "Leads": (m) => (facts.group_count ? known(m.leads, (n) => plural(n, "group")) : NONE),
     "Free disk": (m) => known(m.disk_free, size),
     "Log write": (m) => known(m.log_write, duration),
-    "Certificate ends": (m) => known(m.certificate_expires, day),
+    "Certificate ends": (m) => known(m.certificate_expires, (at) => (1000 * at < last.at ? bold("down", "expired") : day(at))),
   }));
   fill("waiting", facts.waiting.map((text) => make("li", {}, sentence(text))));
   fill("plots", [
@@ -109,7 +112,7 @@ function draw(facts) {
   fill("groups", table(facts.groups, {
     "Group": (g) => make("b", {}, g.name),
     "Kind": (g) => g.kind,
-    "Master": (g) => known(g.master, String),
+    "Master": (g) => (g.here ? String(g.master ?? "none") : "ask a voter"),
     "Voters": (g) => g.voters.join(", "),
     "Problems": (g) => (g.problems.length ? bold("degraded", g.problems.join("; ")) : NONE),
     "Changes": (g) => g.changes.join("; ") || NONE,

@@ -21,6 +21,7 @@ from nodes import DEADLINE, Journal, book
 from paxos.config import parse_address
 from paxos.metrics import page, trends
 from paxos.metrics.server import MetricsServer
+from paxos.node.overview import AlarmView, GroupView, MemberView, Overview, Problem
 from process_cluster import Cluster, Node, wait_until
 from scraping import get
 
@@ -93,6 +94,14 @@ def test_all_clients_share_one_overview_and_no_health_check_waits_for_it(
             go.set()
         assert [facts(at)["node_id"] for _ in range(3)] == [1, 1, 1]
         assert (first.recv(1000).split()[1], calls) == (b"200", [1])
+
+
+def test_the_page_draws_the_facts_of_paxos_status() -> None:
+    script = (Path(page.__file__).parent / "page.js").read_text()
+    views = {"facts": Overview, "m": MemberView, "g": GroupView, "a": AlarmView, "p": Problem}  # by their names there
+    fields = {f"{name}.{field}" for name, view in views.items() for field in view.__struct_fields__}
+    only_for_scripts = {"facts.version", "facts.pending", "g.id"}
+    assert fields - set(re.findall(r"\b\w+\.\w+", script)) == {"a.text", *only_for_scripts}
 
 
 def test_answers_are_paced() -> None:
