@@ -122,6 +122,9 @@ class Options:
     stop_delay: float = _number(0.0, Bounds(0, 3600, "seconds"))
     """At its stop, the node first is not ready, and serves as before for this time, so that load balancers notice it. It then
     waits up to 2 s for the calls under way, and hands over. 0: the node stops at once. See docs/how-to/deploy.md."""
+    slow_call: float = _number(0.2, Bounds(0.001, 3600, "seconds", or_zero=True))
+    """A write or a read that takes longer at this node logs a warning that says where its time went. For 5 s after such a
+    line, only a call that is twice as slow gets one. 0: no call counts as slow."""
     max_value: int = _number(10 << 20, Bounds(1, 64 << 20, "bytes"))
     """Largest size of a value that is proposed at this node. Larger values are refused with ``ValueTooLarge``.
     The node learns larger values of other nodes, whatever this option says."""
@@ -326,6 +329,7 @@ class NodeOptions(TypedDict, total=False):
     priority: int
     stuck_limit: float
     stop_delay: float
+    slow_call: float
     max_value: int
     segment_bytes: int
     direct_io: bool

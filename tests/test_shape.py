@@ -26,6 +26,7 @@ NO_PARTS = {
     "paxos.logs": {"record"},  # of the standard library
     "paxos.machine.methods": {"make"},  # a function
     "paxos.testing.simulation": {"done"},  # a function
+    "paxos.group.slow": {"self.meter"},  # its native part
     "paxos.system.results": {"self.tally"},  # its native part
     "paxos.machine.replicated": {"emitting", "running.emitting"},  # its native part
     "paxos.remote.publishing": {"news"},  # the message that it is writing

@@ -1,4 +1,4 @@
-"""Counts and times the work of the Python side of a node, for its metrics."""
+"""Counts and times the work of the Python side of a node, for its metrics and its slow calls."""
 
 from typing import TypeAlias
 
@@ -11,8 +11,31 @@ _Histogram: TypeAlias = tuple[list[tuple[float, int]], float]
 
 @disjoint_base
 class Meter:
-    """All groups of a node share one meter. Any thread may read it."""
+    """All groups of a node share one meter. Any thread may read it. Times are ns of the engine's clock."""
 
+    #: Whether the meter counts values, proposals and errors, and fills its histograms.
+    counts: bool
+    #: ``Callers`` hears of each call that takes at least this long.
+    limit: int
+    #: ``Callers`` hears of each instance and read for which the state machines need at least this long.
+    notable: int
+    #: The meter notes the sums for ``log_time_at`` and ``busy_at`` at most once in this time.
+    grain: int
+    @property
+    def now(self) -> int:
+        """When the callers of the newest instance got their results."""
+    def call_begins(self, now: int) -> int:
+        """Notes that a call begins now, so that ``log_time_at`` knows this time later. Returns ``now``."""
+    def log_time(self, now: int) -> int:
+        """Returns the time of all log writes so far, including the one that is under way."""
+    def log_time_at(self, at: int) -> int | None:
+        """Returns what ``log_time`` was at the beginning of a call. None: it is not known any more."""
+    def busy_at(self, at: int) -> int | None:
+        """Returns for how long state machines had run on the applying thread at a time. None: it is not known any more."""
+    def unpack(self, moment: int) -> tuple[int, int]:
+        """Returns the time at which the engine has queued an event, and ``log_time`` at that time."""
+    def commands(self) -> dict[str, tuple[int, float]]:
+        """Returns the number of calls and their seconds, by the name of the command."""
     @property
     def values(self) -> int:
         """Number of applied values."""

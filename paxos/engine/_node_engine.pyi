@@ -13,7 +13,7 @@ from typing import Any, NoReturn, final
 
 from typing_extensions import disjoint_base
 
-from paxos.engine._meter import _Histogram
+from paxos.engine._meter import Meter, _Histogram
 from paxos.engine._receiver import Callers, Receiver
 from paxos.engine.engine_status import EngineStatus, Recovered
 from paxos.engine.events import Event
@@ -148,6 +148,8 @@ class NodeEngine:
         """Returns the signature of the cluster, as 32 hexadecimal digits."""
     def peers(self) -> dict[int, bool]:
         """Returns for each other member of the cluster whether the connection to that member is up."""
+    def new_meter(self) -> Meter:
+        """Returns a meter that uses the clock of this engine, and knows its log writes."""
     def histograms(self) -> tuple[_Histogram, _Histogram]:
         """Returns the times of log writes, and the times from an ACCEPT until its instance is chosen. Never raises."""
     def stuck(self) -> tuple[bool, bool]:

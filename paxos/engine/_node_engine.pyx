@@ -11,7 +11,7 @@ from libc.string cimport memcpy, memset
 from paxos.engine._groups cimport groups_add
 from paxos.engine._histogram cimport shared_get
 from paxos.engine._ids cimport Ids
-from paxos.engine._meter cimport histogram_read
+from paxos.engine._meter cimport Meter, histogram_read
 from paxos.engine._queues cimport (
     GroupQueue, GroupStatus, ORDER_ALLOW_LEADING, ORDER_CHAIN, ORDER_CHANGE, ORDER_CHECKPOINT, ORDER_DAMAGED_SEGMENT,
     ORDER_DELIVER, ORDER_GROUP_DROP, ORDER_GROUP_MAKE, ORDER_INSTALL, ORDER_LEASE, ORDER_MEMBERS,
@@ -514,11 +514,17 @@ cdef class NodeEngine:
         self.read_status(&s)
         return peers_in(&s, self.host.options.node)
 
+    def new_meter(self):
+        cdef Meter meter = Meter()
+        meter.engine, meter.clock, meter.timings = self, self.host.queues.clock, &self.host.timings
+        meter.laps = meter.new_laps()
+        return meter
+
     def histograms(self):
         return histogram_read(&self.host.timings.log_write), histogram_read(&self.host.timings.round_trip)
 
     def stuck(self):
-        ended = shared_get(&self.host.timings.round_at)
+        ended = abs(shared_get(&self.host.timings.round_at))
         return (ended != 0 and clock_now(&self.host.queues.clock) - ended > max(self.host.stuck_limit, 2_000_000_000),
                 shared_get(&self.host.timings.stuck_since) != 0)
 
@@ -571,7 +577,7 @@ cdef class GroupEngine:
             return False
         now = clock_now(&self.host.queues.clock)
         deadline = now + <int64_t>(timeout * 1e9)
-        entry = (completion, deadline, None if callers.meter is None else <object>now)
+        entry = (completion, deadline, callers.meter.call_begins(now))
         # From the submission on, this thread keeps the GIL until the caller is in `waiting`. So the applying thread finds it
         # there. For this, nothing that the garbage collector counts may be made in between.
         callers.waiting[proposals_submit_one(&self.host.queues, self.id, callers.machine, value, now, deadline)] = entry

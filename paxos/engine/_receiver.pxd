@@ -5,6 +5,7 @@ from paxos.engine._queues cimport Event, Queues
 from paxos.engine._timeline cimport Timeline
 from paxos.engine._wakeups cimport Wakeups
 from paxos.machine._checksums cimport Tally
+from paxos.machine._laps cimport Laps
 
 # The stub _receiver.pyi explains the fields of both classes.
 cdef class Callers:
@@ -15,8 +16,11 @@ cdef class Callers:
     cdef public object gather
     cdef public dict waiting
     cdef public object lock
-    cdef public Meter meter
+    cdef readonly Meter meter
+    cdef uint64_t read_moment       # of the newest read index; see `Meter.unpack`
+    cdef int64_t read_taken         # time when Python took it from the engine
 
+    cdef int applied(self, int64_t begun, int64_t now, Py_ssize_t values, Laps laps) except -1
     cdef Wakeups answer(self, Wakeups wakeups, object seq, object results, Py_ssize_t start, Py_ssize_t count)
 
 cdef class Receiver:
@@ -35,6 +39,7 @@ cdef class Receiver:
     cdef Timeline timeline
     cdef Tally tally
     cdef bint typed
+    cdef int64_t begun, ended       # of the newest instance on the general path
 
     cdef bint takes(self, const Event *e) noexcept
     cdef int take(self, Queues *d, const Event *e) except -1

@@ -31,6 +31,7 @@ class Batch(list[bytes]):
 class Callers:
     """The callers that wait for the proposals of one group. This is the native part of ``Proposals``."""
 
+    def __init__(self, meter: Meter = ...) -> None: ...
     #: Values for ``machine`` of up to this many bytes take the fast path. -1: no value takes it.
     fast_limit: int
     #: The same for a batch of ``execute`` with its record. Its values were checked, and may be for any state machine.
@@ -41,18 +42,22 @@ class Callers:
     submit_one: Callable[[Callers, Any, bytes, float, int], bool] | None
     #: The engine's ``gather``.
     gather: Callable[[bool], None]
-    #: By the number of the chunk: its caller, the deadline in ns, and the time of the call if there is a meter.
-    waiting: dict[int, tuple[Any, int, int | None]]
+    #: By the number of the chunk: its caller, the deadline in ns, and the time of the call if it counts for the meter.
+    #: While the instance waits on the general path, its first entry also has two fields of ``Course``.
+    waiting: dict[int, tuple[Any, int, int | None, *tuple[int, ...]]]
     #: A thread holds this lock while it adds a caller to ``waiting``.
     lock: Any
-    #: None: the node has no metrics. Any thread may set a meter, but none may remove it.
-    meter: Meter | None
+    @property
+    def meter(self) -> Meter:
+        """If it has limits, a subclass needs the methods ``slow_apply``, ``slow_write`` and ``slow_read``."""
     def counted(self, error: _E) -> _E:
         """Counts a proposal that ends with this error. Returns the error."""
     def submit_plain(self, completion: Any, value: object, timeout: float, machine: int) -> bool:
         """Proposes bytes that need no check. Returns False if the value needs checks. Raises Overloaded."""
-    def answer_all(self, results: Sequence[Sequence[object]], settled: Sequence[tuple[int, int, int, int]]) -> None:
-        """Answers the callers whose proposals an instance contains. See ``Chosen`` in events.py."""
+    def answer_all(
+        self, results: Sequence[Sequence[object]], settled: Settled, receiver: Receiver | None = None
+    ) -> None:
+        """Answers the callers whose proposals an instance contains. ``receiver`` has just applied it with ``timed``."""
 
 @disjoint_base
 class Receiver:
@@ -87,8 +92,8 @@ class Receiver:
     after_stamp: Callable[[int], object] | None
     #: Gets each instance after its values: its number, chain checksum, values and results. None: no timer, and no marks.
     after_values: _AfterValues | None
-    def timed(self, apply: Callable[[int, _R], _T], instance: int, runs: _R) -> _T:
-        """Returns ``apply(instance, runs)``, and tells the meter how long it took."""
+    def timed(self, apply: Callable[[int, _R], _T], instance: int, runs: _R, apart: bool = False) -> _T:
+        """Returns ``apply(instance, runs)``, and tells the meter how long it took. ``apart``: on another thread."""
     def raised(
         self, instance: int, values: list[bytes], place: int | None, error: BaseException, settled: Settled
     ) -> None:

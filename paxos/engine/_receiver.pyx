@@ -21,13 +21,14 @@ from paxos.engine._meter cimport Meter
 from paxos.engine._pending_proposals cimport own_chunk, proposal, settle, to_python
 from paxos.engine._prefetch cimport prefetch
 from paxos.engine._queues cimport (
-    EVENT_CHOSEN, EVENT_FORMED, EVENT_LOG, Event, GroupQueue, PendingProposal, Queues, boottime, clock_now, queues_group,
-    queues_pop,
+    EVENT_CHOSEN, EVENT_FORMED, EVENT_LOG, EVENT_READ_INDEX, Event, GroupQueue, PendingProposal, Queues, clock_now,
+    queues_group, queues_pop,
 )
 from paxos.engine._timeline cimport Timeline
 from paxos.engine._wakeups cimport Wakeups, complete, complete_in_row
 from paxos.log._values cimport chunk_head, chunk_values
 from paxos.machine._checksums cimport Tally
+from paxos.machine._laps cimport Laps, laps_use
 from paxos.protocol._stamps cimport STAMP_KIND, stamp_at, stamp_read
 from paxos.protocol._types cimport VALUE_BATCH, ChunkHead, Stamp, value_unref
 
@@ -35,6 +36,7 @@ from paxos.errors import PaxosError
 from paxos.machine import statemachine
 
 cdef uint32_t RESERVED = statemachine.RESERVED
+cdef Meter UNUSED = Meter()         # compiled code needs no check for None then
 cdef bytes STAMP_PREFIX = int(STAMP_KIND).to_bytes(4, "little")
 
 
@@ -135,6 +137,10 @@ cdef class Callers:
     def __cinit__(self):
         self.fast_limit = self.batch_limit = -1
         self.waiting = {}
+        self.meter = UNUSED
+
+    def __init__(self, Meter meter not None=UNUSED):
+        self.meter = meter
 
     def submit_plain(self, completion, value, timeout, machine):
         try:
@@ -144,16 +150,26 @@ cdef class Callers:
             raise
 
     def counted(self, error):
-        if self.meter is not None:
+        if self.meter.counts:
             self.meter.errors[type(error)] = self.meter.errors.get(type(error), 0) + 1
         return error
 
+    cdef int applied(self, int64_t begun, int64_t now, Py_ssize_t values, Laps laps) except -1:
+        """Counts an instance with this number of values."""
+        if self.meter.counts:
+            self.meter.values += <uint64_t>values
+            histogram_add(&self.meter.apply, now - begun)
+        if now - begun >= self.meter.notable:
+            self.slow_apply(begun, now, *((laps.name, laps.calls, laps.longest) if laps.longest else ()))
+        return 0
+
     # The results come from Python code. If they do not fit `settled`, that must be an exception and not a crash.
     @cython.boundscheck(True)
-    def answer_all(self, results, settled):
+    def answer_all(self, results, settled, Receiver receiver=None):
         cdef Wakeups wakeups = None
-        if self.meter is not None:
-            self.meter.now = boottime()
+        cdef Meter meter = self.meter
+        meter.now, meter.moment = clock_now(&meter.clock), 0
+        meter.begun, meter.ended = (meter.now, meter.now) if receiver is None else (receiver.begun, receiver.ended)
         for seq, run, start, count in settled:
             wakeups = self.answer(wakeups, seq, results[run], start, count)
 
@@ -167,9 +183,17 @@ cdef class Callers:
             if entry is None:
                 return wakeups              # the caller already got an error
         caller = (<tuple>entry)[0]
-        if self.meter is not None and (<tuple>entry)[2] is not None:
-            self.meter.answered += 1
-            histogram_add(&self.meter.whole, self.meter.now - <int64_t>(<tuple>entry)[2])
+        cdef Meter meter = self.meter
+        cdef int64_t took
+        if len(<tuple>entry) > 3:           # see _note_moment
+            meter.moment, meter.taken = (<tuple>entry)[3:]
+        if (<tuple>entry)[2] is not None:
+            took = meter.now - <int64_t>(<tuple>entry)[2]
+            if meter.counts:
+                meter.answered += 1
+                histogram_add(&meter.whole, took)
+            if took >= meter.limit:
+                self.slow_write(caller, meter.now - took, meter.moment, meter.taken, meter.begun, meter.ended, meter.now)
         if count != 1:
             caller.set_results(results[start:start + count])
         elif len(results) == 1:
@@ -194,19 +218,25 @@ cdef class Receiver:
     def raised(self, instance, values, place, error, settled):
         raise NotImplementedError
 
-    def timed(self, apply, instance, runs):
+    def timed(self, apply, instance, runs, bint apart=False):
         cdef Meter meter = self.callers.meter
-        if meter is None:
-            return apply(instance, runs)
+        cdef Laps laps = meter.new_laps()
         cdef Py_ssize_t count = 0
-        for machine, values in runs:
+        for machine, values in runs if meter.counts else ():
             if machine == CALLS:
                 count += _calls_in(values)
                 continue
             count += len(values) - (machine >= RESERVED and values[len(values) - 1].startswith(STAMP_PREFIX))
-        cdef int64_t begun = boottime()
-        results = apply(instance, runs)
-        meter.applied(begun, count)
+        self.begun = clock_now(&meter.clock)
+        laps_use(laps)
+        try:
+            results = apply(instance, runs)
+        finally:
+            laps_use(None)
+        self.ended = clock_now(&meter.clock)
+        if not apart:
+            meter.ran(self.begun, self.ended)
+        self.callers.applied(self.begun, self.ended, count, laps)
         return results
 
     cdef bint takes(self, const Event *e) noexcept:
@@ -244,18 +274,24 @@ cdef class Receiver:
                     admission_done(&q.admission, d.last_drain, pending.values, pending.bytes)
         self.timeline.context.instance = e.instance
         place = None
-        cdef int64_t begun = 0 if meter is None else boottime()
+        cdef int64_t begun = clock_now(&d.clock), now
+        meter.laps.longest = 0
         self.applying = True
         try:
             if self.after_stamp is not None and end != e.value.data + e.value.size:       # the instance has a stamp
                 self.after_stamp(self.timeline.steady)
             values = entries if places is None else self.unwrap(e.value.data, end, entries, places)
             batch = [values[0]] if len(values) == 1 else Batch(values)      # the state machine may change this list
+            if self.typed:
+                laps_use(meter.laps)
             try:
                 found = self.apply_batch(e.instance, batch)
             except BaseException:
                 place = 0 if len(values) == 1 else batch.last_taken()
                 raise
+            finally:
+                if self.typed:
+                    laps_use(None)
             results = found if type(found) is list else list(found)
             if len(results) != len(values):
                 name = type(self.apply_batch.__self__).__name__
@@ -275,8 +311,13 @@ cdef class Receiver:
         self.applied = <int64_t>e.instance
         self.checksum = <uint32_t>e.a
         self.chained = True
-        if begun:
-            meter.applied(begun, len(values))
+        now = clock_now(&d.clock)
+        meter.ran(begun, now)
+        if meter.counts or now - begun >= meter.notable:
+            self.callers.applied(begun, now, len(values), meter.laps)
+        if own:
+            meter.moment = e.b if e.b > 1 else 0
+            meter.taken, meter.begun, meter.ended, meter.now = begun, begun, now, now
         p = e.value.data
         while own and p < end:
             memcpy(&head, p, sizeof(ChunkHead))
@@ -351,6 +392,18 @@ cdef int _events_ahead(Queues *d, const Event *e, dict receivers) except -1:
     return 0
 
 
+cdef int _note_moment(Queues *d, const Event *e, item, Receiver receiver) except -1:
+    """Keeps the moment of an event on the general path for the calls that wait for it."""
+    if receiver is None:
+        return 0
+    cdef dict waiting = receiver.callers.waiting
+    if e.type == EVENT_READ_INDEX:
+        receiver.callers.read_moment, receiver.callers.read_taken = e.b, clock_now(&d.clock)
+    elif item.settled and (entry := waiting.get(item.settled[0][0])) is not None:
+        waiting[item.settled[0][0]] = (*entry, e.b, clock_now(&d.clock))     # it holds for the next callers, too
+    return 0
+
+
 cdef int receive_events(Queues *d, Py_ssize_t max_values, dict parts, dict receivers, dict applied) except -1:
     cdef Event *events
     cdef Event *e
@@ -384,6 +437,8 @@ cdef int receive_events(Queues *d, Py_ssize_t max_values, dict parts, dict recei
             item = to_python(d, e)
             if item is None:
                 continue
+            if (e.type == EVENT_CHOSEN or e.type == EVENT_READ_INDEX) and e.b > 1:
+                _note_moment(d, e, item, receivers.get(group))
             if part is None:
                 parts[group] = [item]
             else:

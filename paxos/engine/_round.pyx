@@ -32,9 +32,9 @@ from paxos._core cimport (
 from paxos.engine._alive cimport alive_deadline, alive_heard, alive_check
 from paxos.engine._busy cimport busy_due, busy_rest, busy_delay_election, busy_unsealed
 from paxos.engine._queues cimport (
-    ALARM_DISK_FULL, ALARM_LOG_LOST, ALARM_OLD_COPY, GroupStatus, Status, Submission, clock_now, queues_add,
-    queues_alarm, queues_peer_message, queues_log, queues_oldest, queues_ping, queues_publish, queues_room, queues_take,
-    queues_tell,
+    ALARM_DISK_FULL, ALARM_LOG_LOST, ALARM_OLD_COPY, EVENT_CHOSEN, EVENT_READ_INDEX, Event, GroupStatus, Status,
+    Submission, clock_now, queues_add, queues_alarm, queues_log, queues_oldest, queues_peer_message, queues_ping,
+    queues_publish, queues_room, queues_take, queues_tell,
 )
 from paxos.engine._effects cimport (
     begin, execute_effects, expire, group_place, held_free, held_release, make_replica, members_changed, restore_record,
@@ -384,9 +384,29 @@ cdef void publish_restored(Host *h) noexcept nogil:
     tell_groups(h)
 
 
+cdef inline void stamp_events(Host *h) noexcept nogil:
+    """Puts the present moment into each event after which a call waits only for Python; see `Meter.unpack`.
+
+    The moment is the time and the sum of all log writes, each in units of about 16 us.
+    """
+    cdef Event *e
+    cdef size_t i
+    if h.queues.fresh_count == h.queues.unawaited:      # no call waits for these events
+        return
+    cdef uint64_t moment = (((<uint64_t>clock_now(&h.queues.clock) >> 14) & 0xFFFFFFFFU) << 32
+                            | (<uint64_t>h.timings.log_write.micros >> 4) & 0xFFFFFFFFU)
+    for i in range(h.queues.fresh_count):
+        e = &h.queues.fresh[i]
+        if e.type == EVENT_CHOSEN:
+            e.b = moment if e.b else 0
+        elif e.type == EVENT_READ_INDEX and group_of(h, e.group) != NULL and group_of(h, e.group).cursor >= e.instance:
+            e.b = moment
+
+
 cdef void publish(Host *h, bint blocked) noexcept nogil:
     """Gives Python the events of this round, and the present state of the node and of all busy groups."""
     cdef Status s
+    stamp_events(h)
     tell_groups(h)
     fill_node(h, &s)
     fill_group(h, h.groups[0], &s.group)
@@ -433,7 +453,8 @@ cdef void flush(Host *h) noexcept nogil:
     cdef Group *g
     cdef uint64_t oldest
     cdef int error
-    cdef int64_t spent = h.store.time
+    cdef int64_t begun = -h.timings.round_at if h.timings.round_at < 0 else h.now
+    cdef uint64_t writes = h.store.writes
     copies_log(h)
     groups_log(h)
     oldest = prune_next(h)
@@ -450,11 +471,12 @@ cdef void flush(Host *h) noexcept nogil:
         error = store_flush(h.store)
     if error:
         log_failed(h, error)
-    if h.store.time != spent:
-        histogram_add(&h.timings.log_write, h.store.time - spent)
     if h.formation.starts.own_count:
         h.formation.starts.own[h.formation.starts.own_count - 1].position = h.store.told
     h.now = clock_now(&h.queues.clock)
+    shared_set(&h.timings.round_at, h.now)
+    if h.store.writes != writes:
+        histogram_add(&h.timings.log_write, h.now - begun)
     for i in range(h.busy_count):
         busy_ahead(h, i)
         g = h.busy[i]
@@ -493,6 +515,8 @@ cdef bint round_writes(Host *h) noexcept nogil:
     if h.queues.fresh_count:
         # Python can handle these events during the write. It also gets a status that is not older than the events.
         publish(h, False)
+    # A negative time tells Python since when the log is being written. A call may begin or fail in the middle of a long write.
+    shared_set(&h.timings.round_at, -clock_now(&h.queues.clock))
     return True
 
 

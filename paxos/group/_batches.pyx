@@ -87,7 +87,7 @@ cdef class FastSender:
             chunk = [attempt.record(<uint32_t>len(values), b""), *values]
         into = SYSTEM if len(values) == 1 else CALLS
         deadline = <object>attempt.until
-        entry = attempt, deadline, None if proposals.meter is None else <object>attempt.proposed_at
+        entry = attempt, deadline, proposals.meter.call_begins(attempt.proposed_at)
         with proposals.lock:
             if proposals.batch_limit < 0:
                 return False

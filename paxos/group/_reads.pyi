@@ -8,6 +8,7 @@ from typing import Any, final
 from typing_extensions import disjoint_base
 
 from paxos.engine._node_engine import GroupEngine
+from paxos.engine._receiver import Callers
 from paxos.group.state import GroupState
 from paxos.machine.statemachine import StateMachine
 from paxos.tasks.completion import Completion
@@ -30,6 +31,19 @@ class Read:
     def machine(self) -> int: ...
     @property
     def deadline(self) -> int: ...
+    @property
+    def begun(self) -> int: ...
+    @property
+    def queries(self) -> Sequence[object]: ...
+    @property
+    def local(self) -> bool:
+        """Whether the read waits for no other node."""
+    @property
+    def moment(self) -> int:
+        """When the engine had the read index and all its instances; see ``Meter.unpack``. 0: not known."""
+    @property
+    def taken(self) -> int:
+        """When Python took the read index from the engine."""
 
 @disjoint_base
 class WaitingReads:
@@ -58,7 +72,12 @@ class WaitingReads:
         machines: Mapping[int, StateMachine],
         known: Callable[[], int],
         unproven: Callable[[], bool],
+        callers: Callers,
     ) -> None: ...
+    @property
+    def _callers(self) -> Callers: ...
+    def _note_index(self) -> None:
+        """Gives the reads in ``_asked`` the times of the newest read index."""
     @property
     def answered(self) -> int:
         """The number of queries that were answered so far."""

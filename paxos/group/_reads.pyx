@@ -1,7 +1,10 @@
 # cython: language_level=3
 """The work that is done for each read. See reads.py, and the stub _reads.pyi."""
 cimport cython
-from libc.stdint cimport int64_t
+from libc.stdint cimport int64_t, uint64_t
+from paxos.engine._meter cimport Meter
+from paxos.engine._queues cimport clock_now
+from paxos.engine._receiver cimport Callers
 from paxos.engine._wakeups cimport Wakeups, complete, complete_in_row
 
 import threading
@@ -37,8 +40,12 @@ cdef class Read:
     """See the stub _reads.pyi."""
 
     cdef readonly object completion, machine
-    cdef readonly int64_t deadline
-    cdef object queries, count
+    cdef readonly int64_t deadline, begun
+    cdef readonly object queries
+    cdef readonly uint64_t moment   # of the read index; see `Meter.unpack`
+    cdef readonly int64_t taken
+    cdef readonly bint local
+    cdef object count
     cdef bint single
 
 
@@ -50,10 +57,12 @@ cdef class WaitingReads:
     cdef public object _ready, _now, _timer_at
     cdef public Py_ssize_t _waiting
     cdef readonly int64_t answered
+    cdef readonly Callers _callers
     cdef object machines, known, unproven, acquire, release
     cdef object fresh_at            # the state contains everything that was chosen before this time; None: no such time is known
 
-    def __init__(self, engine, state, machines, known, unproven):
+    def __init__(self, engine, state, machines, known, unproven, Callers callers not None):
+        self._callers = callers
         self._engine, self._state, self.machines, self.known, self.unproven = engine, state, machines, known, unproven
         self._lock = threading.Lock()
         self.acquire, self.release = self._lock.acquire, self._lock.release     # `with` takes twice as long
@@ -70,6 +79,7 @@ cdef class WaitingReads:
             stale, by_lease = consistency == "stale", consistency == "lease"
         now = self._engine.now()
         read.completion, read.queries, read.single, read.machine, read.count = completion, queries, single, machine, count
+        read.begun = self._callers.meter.call_begins(now)
         if type(timeout) is float and 0 <= <double>timeout < 1e6:
             read.deadline = now + <int64_t>(<double>timeout * 1e9)
         else:
@@ -87,6 +97,7 @@ cdef class WaitingReads:
             held = stale and self.unproven()
             if held:
                 self._hold()
+            read.local = (stale and not held) or leased >= 0
             at_once = at_once and not self._now and not held and (stale or 0 <= leased <= self.known())
             if not at_once:
                 self.add(read, stale, leased, now)
@@ -119,6 +130,12 @@ cdef class WaitingReads:
 
     cdef refusal(self, machine):
         return None if self._state.serves and machine in self.machines else self._state.refusal(machine, "read")
+
+    def _note_index(self):
+        cdef Read read
+        for read in self._asked:
+            read.moment, read.taken = self._callers.read_moment, self._callers.read_taken
+        self._callers.read_moment = 0
 
     def ready(self):
         return bool(self._now or self._ready)
@@ -163,6 +180,8 @@ cdef class WaitingReads:
             complete_with(read.completion, stopped)
             return FAILED
         machine = self.machines[read.machine]
+        cdef Meter meter = self._callers.meter
+        cdef int64_t begun = clock_now(&meter.clock), now
         try:
             if read.count is None:
                 answers = machine.read_batch(read.queries)
@@ -186,5 +205,10 @@ cdef class WaitingReads:
                 self._engine.poke()     # so that the remaining reads are answered, too
                 raise
             return FAILED
+        finally:
+            now = clock_now(&meter.clock)
+            meter.ran(begun, now)
+            if now - begun >= meter.notable or now - read.begun >= meter.limit:
+                self._callers.slow_read(read, begun, now)
         self.answered += len(answers)
         return result

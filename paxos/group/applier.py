@@ -444,7 +444,7 @@ class Applier(Receiver):
             # A skipped value has no result, and `results` does not have the places that `settled` names (rule 34).
             self._end_without_results(settled, SKIPPED)
         else:
-            self._proposals.answer_all(results, settled)
+            self._proposals.answer_all(results, settled, self)
 
     # -- failures
 

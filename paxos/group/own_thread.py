@@ -313,7 +313,7 @@ class ThreadApplier(Applier):
             self._not_applied(instance, error, settled)
 
         apply = self.machines.apply if self.marked is None else partial(self.marked.apply_marked, chain)
-        self.run(partial(self.timed, apply, instance, runs), done)
+        self.run(partial(self.timed, apply, instance, runs, apart=True), done)
 
     def report_left_behind(self, seconds: float) -> None:
         if self.thread is None:  # only the applying thread hangs

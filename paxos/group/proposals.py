@@ -11,21 +11,23 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from paxos.config import Options
-from paxos.engine._meter import Meter
 from paxos.engine._node_engine import GroupEngine
 from paxos.engine._receiver import Callers, plain_size
 from paxos.engine.events import UNKNOWN
 from paxos.errors import DiskFull, NotAvailable, OutcomeUnknown, Overloaded, PaxosError, ValueTooLarge
 from paxos.group._batches import Collector
+from paxos.group._reads import Read
 from paxos.group.large_values import Budget, InOrder, LargeValues
 from paxos.group.numbers import Numbers
+from paxos.group.slow import Course, SlowCalls, SlowCommand
 from paxos.group.state import GroupState
 from paxos.machine.choice import Choice
-from paxos.machine.statemachine import RESERVED, StateMachine, validates
+from paxos.machine.methods import label_of
+from paxos.machine.statemachine import RESERVED, StateMachine, stores_state, validates
 from paxos.machine.validation import validated
 from paxos.system.records import CALLS, SKIPS, SYSTEM
 from paxos.tasks.background import Background
-from paxos.tasks.completion import Completion, Many, Part, cuts, fail, nanoseconds
+from paxos.tasks.completion import NOBODY, Completion, Many, Part, cuts, fail, nanoseconds
 from paxos.tasks.runner import Future
 
 __all__ = ["LATE", "SKIPPED", "Proposals"]
@@ -57,7 +59,7 @@ class _Proposal(NamedTuple):
     values: list[bytes]
     deadline: int
     into: int
-    begun: int | None
+    begun: int
 
 
 @dataclass(slots=True)
@@ -94,6 +96,7 @@ class Proposals(Callers):
         "machines",
         "max_value",
         "numbers",
+        "slow",
     )
 
     def __init__(
@@ -105,7 +108,10 @@ class Proposals(Callers):
         start: str,
         budget: Budget,
         background: Background,
+        slow: SlowCalls,
     ) -> None:
+        super().__init__(slow.meter)
+        self.slow = slow
         self._engine = engine
         self._state = state
         self._background = background
@@ -152,10 +158,6 @@ class Proposals(Callers):
         if refusal is None and machine is not None and why is not None:
             return self._state.explain(DiskFull(why))
         return refusal
-
-    def measure(self, meter: Meter | None) -> None:
-        """Counts proposals and applied values with this meter from now on."""
-        self.meter = meter
 
     def unique(self) -> str:
         """Returns a text that no other call of this method returns in this group, on any node."""
@@ -235,7 +237,7 @@ class Proposals(Callers):
         with self.lock:
             if (refusal := self._state.refusal(into if into < RESERVED else None)) is not None:
                 raise self.counted(refusal)
-            begun = None if self.meter is None else self._engine.now()
+            begun = self.meter.call_begins(self._engine.now())
             try:
                 if self._held is not None:
                     self._add_held(self._held, _Proposal(entry, list(map(bytes, values)), deadline, into, begun))
@@ -407,7 +409,7 @@ class Proposals(Callers):
     def end_late(self, now: int) -> None:
         """Ends proposals whose time limit has passed long ago. The engine does this in time, unless its disk hangs."""
         # The copy is needed because `submit_one` adds callers without the lock.
-        late = [seq for seq, (_, deadline, _) in self.waiting.copy().items() if deadline + LATE <= now]
+        late = [seq for seq, entry in self.waiting.copy().items() if entry[1] + LATE <= now]
         for seq in late:
             self.settle(seq, UNKNOWN)
 
@@ -418,12 +420,14 @@ class Proposals(Callers):
             entry = self.waiting.pop(seq, None)
         if entry is not None:
             fail(entry[0], self.counted(self._state.explain(kind(text))))
+            if entry[2] is not None and _is_call(entry[0]):
+                self.call_failed("write", entry[2])
 
     def end_all(self, make: Callable[[], PaxosError]) -> None:
         """Ends each waiting proposal with a new error."""
         with self.lock:
             waiting, self.waiting = self.waiting, {}
-        for entry, _, _ in waiting.values():
+        for entry, *_ in waiting.values():
             fail(entry, self.counted(make()))
         self._end_held(None, lambda: self._state.refusal() or make())
 
@@ -433,3 +437,42 @@ class Proposals(Callers):
         self.large.close(self._state.gone)
         self.collector.close()
         self.keyed.close()
+
+    # -- slow calls. The compiled code calls these methods only if a time is above a limit of the meter.
+
+    def _own_thread(self) -> bool:
+        return any(machine.own_thread for machine in self.machines.values())
+
+    def slow_apply(self, begun: int, ended: int, name: str = "", calls: int = 0, time: int = 0) -> None:
+        if 2 * time < ended - begun:  # for example the commit of a state on disk, or many different commands
+            name, calls, time = "apply", 1, ended - begun
+        self.slow.ran(SlowCommand(self._state.name, name, calls, time / 1e9), ended, apart=self._own_thread())
+
+    def slow_write(
+        self, caller: object, called: int, moment: int, taken: int, begun: int, ended: int, now: int
+    ) -> None:
+        if _is_call(caller):
+            course = Course(moment, taken, begun, ended)
+            self.slow.answered(self._state.name, "write", called, course, now, alone=self._engine.alone)
+
+    def slow_read(self, read: Read, begun: int, ended: int) -> None:
+        if ended - begun >= self.meter.notable:
+            owner = self.machines[read.machine].commands_of
+            names = {label_of(owner, query) for query in read.queries}
+            name, calls = (len(names) == 1 and names.pop()) or "read", len(read.queries)
+            self.slow.ran(SlowCommand(self._state.name, name, calls, (ended - begun) / 1e9), ended, apart=False)
+        if ended - read.begun >= self.meter.limit:
+            course = Course(read.moment, read.taken, begun, ended)
+            if read.local:  # it waits in its group while another thread has the state machines
+                shared = self._own_thread() or any(map(stores_state, self.machines.values()))
+                course = Course(None, read.begun if shared else begun, begun, ended)
+            self.slow.answered(self._state.name, "read", read.begun, course, ended, alone=self._engine.alone)
+
+    def call_failed(self, kind: str, called: int) -> None:
+        """Notes that a "write" or a "read" has ended without a result."""
+        self.slow.failed(self._state.name, kind, called, apart=self._own_thread())
+
+
+def _is_call(caller: object) -> bool:
+    """Returns whether a program waits for a proposal, and not only the library."""
+    return caller is not NOBODY and not isinstance(caller, Future)

@@ -20,6 +20,7 @@ from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING
 
+from paxos.engine._receiver import Callers
 from paxos.errors import NotAvailable
 from paxos.group._reads import Read, WaitingReads
 from paxos.machine.statemachine import StateMachine
@@ -48,6 +49,8 @@ class Reads(WaitingReads):
 
     While ``unproven()``, stale reads wait, because the next instances may show that the state is wrong (rule 19). All other
     reads wait for these instances anyway.
+
+    ``callers`` hears of slow reads. ``failed`` gets the word "read" and the beginning of each read that has run out of time.
     """
 
     def __init__(
@@ -58,11 +61,14 @@ class Reads(WaitingReads):
         known: Callable[[], int],
         background: Background,
         tokens: Iterator[int],
+        callers: Callers,
+        failed: Callable[[str, int], object],
         unproven: Callable[[], bool] = bool,
     ) -> None:
-        super().__init__(engine, state, machines, known, unproven)
+        super().__init__(engine, state, machines, known, unproven, callers)
         self._background = background
         self._tokens = tokens
+        self._failed = failed
         self._token = 0  # of the present question, which was sent at `_asked_at`
         self._asked_at = 0
         self._poked = False  # whether a timer ends the wait for a master
@@ -102,6 +108,7 @@ class Reads(WaitingReads):
         with self._lock:
             if token != self._token or not self._asked:
                 return
+            self._note_index()
             self._ready = self._ready or deque()
             self._ready.append((self._asked_at, index, deque(self._asked)))
             self._asked = []
@@ -164,6 +171,8 @@ class Reads(WaitingReads):
                     )
                 ),
             )
+            if read not in cancelled:
+                self._failed("read", read.begun)
 
     def end_late(self, now: int) -> None:
         """Ends stale reads whose deadline has passed. Most have no timer, because they only wait while ``apply`` runs."""
@@ -182,6 +191,7 @@ class Reads(WaitingReads):
                     )
                 ),
             )
+            self._failed("read", read.begun)
 
     def end(self) -> None:
         """Ends all waiting reads with an error. Call this when the group takes no reads any more."""

@@ -3,8 +3,10 @@
 cimport cython
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from cpython.object cimport PyObject_TypeCheck, PyTypeObject
+from libc.stdint cimport int64_t
 from libc.string cimport memchr, memcmp
 from paxos.codec._objects cimport Access, access_of
+from paxos.machine._laps cimport Laps, laps_used
 
 from collections import defaultdict
 from types import GenericAlias
@@ -109,11 +111,13 @@ cdef class Plan:
     """See the stub _calls.pyi."""
 
     cdef bytes head
+    cdef str label
     cdef tuple wanted, shapes
     cdef readonly object method, names, run
 
     def __init__(self, bytes head not None, method, tuple wanted not None, names, tuple shapes not None, run):
         self.head, self.method, self.wanted, self.names, self.shapes, self.run = head, method, wanted, names, shapes, run
+        self.label = f"{method.owner.__name__}.{method.name}"
 
 
 @cython.final
@@ -170,10 +174,17 @@ cdef class Decoder:
 
     cdef list outcomes(self, encode, refused, raised, unsendable, Emitting emitting, root, machine, calls):
         cdef list outcomes = [], values
-        cdef Plan plan
+        cdef Plan plan, timed = None
+        cdef Laps laps = laps_used()
+        cdef int64_t begun = 0 if laps is None else laps.now(laps.context), count = 0
         for call in calls:
             try:
                 plan = self.plan_for(<bytes?>call)
+                if plan is not timed:
+                    if count and laps is not None:
+                        begun = laps.lap(timed.label, count, begun)
+                    timed, count = plan, 0
+                count += 1
                 values = self.arguments(plan, <bytes>call)
             except Malformed as error:
                 outcomes.append(refused(root, error))
@@ -194,6 +205,8 @@ cdef class Decoder:
                 outcomes.append(encode(result, True))
             except Unstorable as error:
                 outcomes.append(unsendable(result, error))
+        if count and laps is not None:
+            laps.lap(timed.label, count, begun)
         return outcomes
 
 

@@ -21,7 +21,7 @@ from paxos.codec.table import Table
 from paxos.codec.texts import brief, path_text, path_to
 from paxos.errors import Applied, InvalidValue
 from paxos.machine import outcomes
-from paxos.machine._calls import Decoder, Plan, usual_maker, usual_reader
+from paxos.machine._calls import Decoder, Plan, Query, usual_maker, usual_reader
 
 __all__ = ["Calls", "Declaration", "Method", "Signature", "name_in"]
 
@@ -265,6 +265,15 @@ def _parsed(head: bytes) -> tuple[str, list[str]]:
 def name_in(call: bytes) -> str:
     """Returns the name of the method in a valid call."""
     return call[: call.index(b"(")].decode()
+
+
+def label_of(owner: type | None, query: object) -> str | None:
+    """Returns a name such as ``Bank.balance`` for a query of this class. It has no text that only the caller has chosen."""
+    data = query.data if isinstance(query, Query) else query
+    if owner is None or not isinstance(data, bytes):
+        return None
+    name = data.partition(b"(")[0].decode(errors="replace")
+    return f"{owner.__name__}.{name}" if any(name in vars(base) for base in owner.__mro__) else None
 
 
 class Calls(Decoder):

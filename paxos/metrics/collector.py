@@ -34,8 +34,8 @@ class Collector:
     """The metrics of nodes, for a registry of ``prometheus_client``: ``REGISTRY.register(Collector(node))``.
 
     A registry takes only one such collector, so name all nodes of the process at once. A node counts proposals and applied
-    values from its first collector on. A closed node reports only that it is neither healthy nor ready. In a forked child
-    process, the collector reports nothing.
+    values from its first collector on, and commands from its start. A closed node reports only that it is neither healthy
+    nor ready. In a forked child process, the collector reports nothing.
 
     :param nodes: objects of the classes ``Node`` and ``SyncNode``, with different node ids.
     :param max_groups: the number of named groups that have series of their own. These are the oldest groups. As many
@@ -54,7 +54,7 @@ class Collector:
             raise ConfigError(f"Collector(): the node ids {ids} must differ. Use one registry for each cluster")
         if not isinstance(max_groups, int) or max_groups < 0:
             raise ConfigError(f"Collector(max_groups={max_groups!r}): give a whole number from 0 on")
-        self._nodes = list(zip(nodes, ids, [runtime.groups.measure() for runtime in runtimes], strict=True))
+        self._nodes = list(zip(nodes, ids, [runtime.slow.measure() for runtime in runtimes], strict=True))
         self._max_groups = max_groups
         self._begun = time.time()
 
@@ -125,6 +125,8 @@ def _add_node(samples: _Samples, snapshot: NodeSnapshot, meter: Meter) -> None:
         samples.where(reason=reason).add(refused_frames_total=count)
     for peer, up in status.peers.items():
         samples.where(peer=str(peer)).add(peer_connected=up)
+    for command, (calls, seconds) in meter.commands().items():
+        samples.where(command=command).add(commands_total=calls, command_seconds_total=seconds)
     histograms = (*snapshot.histograms, *meter.histograms())
     for name, histogram in zip(("log_write", "round_trip", "apply", "proposal"), histograms, strict=True):
         samples.histogram(f"{name}_duration_seconds", histogram)

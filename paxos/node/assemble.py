@@ -25,6 +25,7 @@ from paxos.group.reads import Reads
 from paxos.group.replay import Replay
 from paxos.group.rescue import Rescue
 from paxos.group.skip_vote import Skipping
+from paxos.group.slow import SlowCalls
 from paxos.group.state import GroupState
 from paxos.machine.statemachine import StateMachineFactory, has_marks, stores_state
 from paxos.members.known import KnownMembers
@@ -61,7 +62,8 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
     running: dict[int, Group] = {}  # only Groups changes this dictionary
     turns = CheckpointTurns(engine, running)
     tails = Tails(engine.group(0).files(), engine.incarnation)
-    builder = _GroupBuilder(platform, options, kinds, alarms, turns, running, tails)
+    slow = SlowCalls(engine, options.slow_call, alarms)
+    builder = _GroupBuilder(platform, options, kinds, alarms, turns, running, tails, slow)
     changes = TableChanges()
     table = GroupTable(changes)
     kinds.learn_all()
@@ -86,7 +88,17 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
     hangs = Hangs(engine, groups, background, options.stuck_limit)
     log_budget = LogBudget(engine, running, table, platform.policy.budget)
     return NodeRuntime(
-        platform, tasks, groups, cluster, turns, Balancer(first, table, running, tasks), scrub, log_budget, hangs, tails
+        platform,
+        tasks,
+        groups,
+        cluster,
+        turns,
+        Balancer(first, table, running, tasks),
+        scrub,
+        log_budget,
+        hangs,
+        tails,
+        slow,
     )
 
 
@@ -102,7 +114,9 @@ class _GroupBuilder:
         turns: CheckpointTurns,
         running: Mapping[int, Group],
         tails: Tails,
+        slow: SlowCalls,
     ) -> None:
+        self._slow = slow
         self._tails = tails
         self._platform = platform
         self._options = options
@@ -157,7 +171,7 @@ class _GroupBuilder:
         # Time limits must hold during a slow `apply`. So proposals and reads use the background of the node.
         state = GroupState(engine, self._own[0], name, own)
         start = f"{self._start} {next(self._builds)}"
-        proposals = Proposals(engine, state, own, options, start, self._budget, platform.background)
+        proposals = Proposals(engine, state, own, options, start, self._budget, platform.background, self._slow)
         parts = engine, state, machines, last, proposals, alarms
         if any([machine.own_thread for machine in own.values()]):
             applier: Applier = ThreadApplier(*parts, platform.workers, guard, options.stuck_limit)
@@ -169,7 +183,10 @@ class _GroupBuilder:
             readers, known = own, lambda: applier.applied + 1
         else:
             readers, known = {id_: Reader(machine, applier) for id_, machine in own.items()}, applier.readable
-        reads = Reads(engine, state, readers, known, platform.background, self._read_tokens, applier.unproven)
+        reads = Reads(
+            engine, state, readers, known, platform.background, self._read_tokens, proposals, proposals.call_failed,
+            applier.unproven,
+        )  # fmt: skip
 
         # Most other parts use the state machines. So their callbacks wait while a method of a state machine runs.
         tasks, peers = Tasks(Shared(platform.background, applier.when_idle), engine.now, guard.report), Peers(engine)

@@ -12,7 +12,6 @@ from functools import partial
 from typing import Final, Protocol
 
 from paxos.alarm import ends_process
-from paxos.engine._meter import Meter
 from paxos.engine._node_engine import NodeEngine
 from paxos.errors import NotAvailable, PaxosError, SchemaDiffers, UnknownGroup, error_repr
 from paxos.group.applier import Applier
@@ -85,13 +84,12 @@ class Groups:
         # The groups in a checkpoint that are not started yet. Meanwhile, the engine votes in them.
         self._unstarted: dict[int, GroupRow] = {}
         self._failed: dict[int, BaseException] = {}  # why a group could not be made, by id
-        self._lock = threading.Lock()  # protects `running`, `_failed` and `_meter`, which other threads use
+        self._lock = threading.Lock()  # protects `running` and `_failed`, which other threads use
         self._thread = threading.get_ident()  # the applying thread
         self._logged = set(engine.group_ids())  # the log may still need a checkpoint of these groups
         self._moved: dict[int, None] = {}  # groups that have moved away, or never were here
         self._changed: dict[int, None] = {}  # groups whose rows have changed since `take_changed`
         self._early = False  # whether the table has groups that must wait until this node has joined the cluster
-        self._meter: Meter | None = None
         self.first.state.watch(self._follow_own_place)
         files.erase()  # an earlier process may have ended too soon
 
@@ -202,7 +200,6 @@ class Groups:
         if self.first.state.outside is not None:
             _check_place(self.first, group)
         with self._lock:
-            group.proposals.measure(self._meter)
             self.running[group.id], self.appliers[group.id] = group, group.applier
 
     def _follow_own_place(self, cause: State) -> None:
@@ -289,15 +286,6 @@ class Groups:
     def not_made(self) -> list[int]:
         """Returns the ids of the groups whose state machines could not be made."""
         return list(self._failed.copy())
-
-    def measure(self) -> Meter:
-        """Makes all groups count their proposals and values, also later groups. Returns the meter that they share."""
-        with self._lock:
-            if self._meter is None:
-                self._meter = Meter()
-                for group in self.running.values():
-                    group.proposals.measure(self._meter)
-            return self._meter
 
     def find(self, name: str, id_: int = 0) -> Group | None:
         """Like :meth:`get`, but returns None if the answer may change when this node has caught up with the first group."""

@@ -13,6 +13,7 @@ from msgspec import Struct
 
 from paxos.alarm import ADVICE
 from paxos.errors import NodeClosed
+from paxos.group.slow import PARTS
 from paxos.members.membership import Member, node_names
 from paxos.members.waiting import waits_for
 from paxos.node.groups import Groups
@@ -99,6 +100,7 @@ class Overview(Struct, frozen=True):
     group_count: int  #: the number of named groups
     attention: int  #: at least this number of them has problems or changes
     groups: list[GroupView]  #: up to 100 of these, the worst first
+    slow: list[Problem]  #: the slow commands and calls of the last five minutes; they do not change the health
 
 
 def take_overview(runtime: NodeRuntime, wait: float = WAIT, *, every_group: bool = False) -> Overview | None:
@@ -139,8 +141,16 @@ def _take(runtime: NodeRuntime, wait: float, every_group: bool) -> Overview:
     return Overview(
         "down" if outages else "degraded" if degraded else "healthy", own, master, members.version, members.pending,
         views, problems, alarms, [*map(printable, waits_for(members, infos, reached))] if members.members else [],
-        len(runtime.groups.table.rows), attention, groups if every_group else groups[:MOST_FACTS],
+        len(runtime.groups.table.rows), attention, groups if every_group else groups[:MOST_FACTS], _slow(facts),
     )  # fmt: skip
+
+
+def _slow(facts: dict[int, Facts]) -> list[Problem]:
+    return [
+        Problem(f"node {node}: {printable(text)}", PARTS.get(cause, "Look at the problems and the log of this node"))
+        for node, told in facts.items()
+        for cause, text in told.slow
+    ]
 
 
 def _member(member: Member, connected: bool, facts: Facts | None) -> MemberView:

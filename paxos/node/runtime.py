@@ -18,6 +18,7 @@ from paxos.engine.events import Event
 from paxos.errors import NodeClosed, error_repr
 from paxos.group.applier import LEFT_BEHIND
 from paxos.group.group import Group
+from paxos.group.slow import SlowCalls
 from paxos.group.state import node_closed
 from paxos.node.balancing import Balancer
 from paxos.node.checkpoint_turns import CheckpointTurns
@@ -96,6 +97,7 @@ class NodeRuntime:
         log_budget: LogBudget,
         hangs: Hangs,
         tails: Tails,
+        slow: SlowCalls,
     ) -> None:
         self.engine = platform.engine
         #: Makes the ids of callers random, so that they differ even if the data directory was copied.
@@ -115,6 +117,7 @@ class NodeRuntime:
         self._log_budget = log_budget
         self._hangs = hangs
         self._tails = tails
+        self.slow = slow
         self._comparisons = Comparisons(groups.running)
         self._key_alarms = KeyAlarms(groups.running)
         self.reports = Reports(groups.running)
@@ -211,6 +214,7 @@ class NodeRuntime:
     def do_regular_work(self) -> None:
         """Does the regular work. Groups without events may have calls that are late, for example because the disk hangs."""
         self._hangs.note_progress()
+        self.slow.end_quiet()
         # This loop over all groups takes about 2 ms for 10,000 idle groups.
         late: list[tuple[int, None]] = [
             (id_, None)

@@ -143,8 +143,15 @@ class Survey:
         return Facts(
             asked, self._wall(), __version__, most_lag, leads, free, self._log_write(), self._certificates.expires,
             sorted(node for node, up in engine.peers().items() if not up), self._alarms(troubles),
-            {id_: troubles[id_] for id_ in worst}, len(troubles),
+            {id_: troubles[id_] for id_ in worst}, len(troubles), self._slow(),
         )  # fmt: skip
+
+    def _slow(self) -> list[tuple[str, str]]:
+        slow = self._first.proposals.slow.recent()
+        found = [("apply", str(each)) for each in slow.commands[:3]] + [
+            (each.cause, str(each)) for each in slow.calls[:2]
+        ]
+        return [(cause, printable(text)) for cause, text in found]
 
     def _alarms(self, troubles: dict[int, str]) -> list[AlarmFact]:
         now, found = self._engine.now(), []

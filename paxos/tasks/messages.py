@@ -255,6 +255,8 @@ class Facts(Message, frozen=True):
     #: By the id of a group: what is wrong with it on the sender. The worst groups come first.
     troubles: Annotated[dict[U64, Text], Meta(max_length=MOST_FACTS)]
     troubled: U32  # the number of such groups, also of those that `troubles` has no room for
+    #: Its slowest commands and newest slow calls: the longest part of the time, or "" if it is unknown, and a sentence.
+    slow: Annotated[list[tuple[Text, Text]], Meta(max_length=MOST_FACTS)]
 
 
 ALL: Final = (

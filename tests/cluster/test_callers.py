@@ -17,7 +17,6 @@ import paxos
 from banks import Bank
 from fake_node import Fake, told
 from nodes import Cluster, Journal, book, run, until
-from paxos.engine._meter import Meter
 from paxos.group.numbers import Numbers
 from paxos.remote.replies import encode
 from paxos.system import callers
@@ -309,9 +308,10 @@ class Till(paxos.Replicated):
 
 def test_each_call_of_a_batch_is_checked_and_gets_its_own_outcome(tmp_path: Path) -> None:
     async def story(c: Cluster) -> None:
-        node, meter = c.nodes[1], Meter()
+        node = c.nodes[1]
         assert await node.execute_many([Till.add(0)] * 2) == [0, 0]
-        node._calls.group.proposals.measure(meter)
+        meter = node._calls.group.proposals.meter
+        meter.counts = True
         values: list[Any] = [Till.add(1), Till.add(-1), b"no command", Bank.deposit(1), "text", Till.add(2)]
         calls = [*map(node.execute, values), node.execute(Till.add(4), machine=9)]
         outcomes = await asyncio.gather(*calls, return_exceptions=True)

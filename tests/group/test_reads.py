@@ -14,6 +14,7 @@ import pytest
 import paxos
 from paxos.checkpoints.manifest import Manifest
 from paxos.engine._node_engine import GroupEngine
+from paxos.engine._receiver import Callers
 from paxos.engine.events import ReadAnswer
 from paxos.errors import PaxosError
 from paxos.group._reads import ANSWERED_AT_ONCE, MAX_WAITING
@@ -98,7 +99,14 @@ class World:
         machines = cast("dict[int, paxos.StateMachine]", self.machines)
         state = Mock(serves=False, refusal=lambda machine, do: self.refusal, explain=lambda error: error)
         self.reads = Reads(
-            cast(GroupEngine, self.engine), state, machines, lambda: self.applied, cast("Any", self), itertools.count(1)
+            cast(GroupEngine, self.engine),
+            state,
+            machines,
+            lambda: self.applied,
+            cast("Any", self),
+            itertools.count(1),
+            Callers(),
+            Mock(),
         )
 
     def later(self, seconds: float, call: Callable[[], object]) -> None:

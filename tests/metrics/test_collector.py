@@ -71,6 +71,40 @@ def test_proposals_are_counted_and_timed(tmp_path: Path, kind: str | None, early
     asyncio.run(main())
 
 
+class Sleeper(paxos.Replicated):
+    @paxos.command
+    def nap(self, seconds: float) -> None:
+        time.sleep(seconds)
+
+    @paxos.command
+    def blink(self) -> None:
+        pass
+
+
+class SleeperApart(Sleeper):
+    own_thread = True
+
+
+@pytest.mark.parametrize("sleeper", [Sleeper, SleeperApart])
+def test_each_command_is_timed_and_a_slow_one_is_logged(
+    tmp_path: Path, sleeper: type[Sleeper], caplog: pytest.LogCaptureFixture
+) -> None:
+    async def main() -> None:
+        options: Any = {"state_machine": sleeper, "kinds": {"sleeper": sleeper}, "slow_call": 0.01}
+        async with paxos.Node.open(tmp_path, node_id=1, cluster=book(1), **options) as node:
+            collector, name = Collector(node), sleeper.__name__
+            for group in (node, await node.create_group("g", kind="sleeper")):
+                await group.execute_many([sleeper.nap(0.02), sleeper.blink(), sleeper.blink()], timeout=DEADLINE)
+            assert [figure(collector, "commands_total", command=f"{name}.{each}") for each in ("nap", "blink")] == [
+                2,
+                4,
+            ]
+            assert figure(collector, "command_seconds_total", command=f"{name}.nap") >= 0.04
+            assert any("a slow write" in line for line in caplog.messages)
+
+    asyncio.run(main())
+
+
 def test_proposals_without_results_are_counted_by_outcome(tmp_path: Path) -> None:
     async def main() -> None:
         async with alone(tmp_path / "a", max_pending=1) as node:
@@ -120,7 +154,11 @@ def test_three_nodes_share_a_registry(tmp_path: Path) -> None:
             )
             assert figure(collector, "applied_instances", node_id=at) == (await master.status()).applied
             page = generate_latest(registry).decode()
-            assert [name for name in OF_NODE | OF_GROUP if f"# TYPE paxos_{name} " not in page] == ["state_figure"]
+            assert [name for name in OF_NODE | OF_GROUP if f"# TYPE paxos_{name} " not in page] == [
+                "commands_total",
+                "command_seconds_total",
+                "state_figure",
+            ]
 
             await until(lambda: all(Health.of(node).ready for node in nodes.values()), "all nodes are ready")
             others = [id_ for id_, node in nodes.items() if node is not master]

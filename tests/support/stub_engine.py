@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Self
 
+from paxos.engine._meter import Meter
+
 
 class StubEngine:
     """Stands for the first group of node 1 in a formed cluster of three, and for the node itself."""
@@ -19,6 +21,9 @@ class StubEngine:
 
     def set_wall_clock(self, offset: int) -> None:
         """The stub makes no stamps."""
+
+    def new_meter(self) -> Meter:
+        return Meter()
 
     def formed(self) -> bool:
         return True

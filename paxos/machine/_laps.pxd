@@ -1,0 +1,24 @@
+# cython: language_level=3
+cimport cython
+from libc.stdint cimport int64_t
+
+ctypedef int64_t (*Now)(void *context) noexcept nogil
+
+@cython.final
+cdef class Cost:
+    cdef int64_t calls, time
+
+@cython.final
+cdef class Laps:
+    cdef Now now                    # the clock of the node, in ns
+    cdef void *context
+    cdef dict costs                 # a Cost for each name of a command
+    cdef object name                # the command of the longest run; None: there was no run
+    cdef int64_t calls, longest     # the number of calls in this run, and its time
+
+    # Counts a run of equal commands that began at the time `begun`. Returns the present time.
+    cdef int64_t lap(self, name, int64_t calls, int64_t begun) except? -1
+
+# Makes the commands on this thread count for `laps`. Keep a reference to it until you have called this function with None.
+cdef void laps_use(Laps laps) noexcept
+cdef Laps laps_used()

@@ -1,0 +1,40 @@
+# cython: language_level=3
+"""Times the commands of an instance. The clock is read once for each run of equal commands, not for each command."""
+cimport cython
+from cpython.object cimport PyObject
+from libc.stdint cimport int64_t
+
+cdef extern from *:
+    "static _Thread_local PyObject *paxos_laps;"
+    PyObject *used "paxos_laps"
+
+cdef enum:
+    MOST_NAMES = 256                # each name is a series of a metric
+
+
+@cython.final
+cdef class Cost:
+    pass
+
+
+@cython.final
+cdef class Laps:
+    cdef int64_t lap(self, name, int64_t calls, int64_t begun) except? -1:
+        cdef int64_t now = self.now(self.context)
+        cdef Cost cost = <Cost>self.costs.get(name)
+        if cost is None:
+            cost = self.costs.setdefault(name if len(self.costs) < MOST_NAMES else "other", Cost())
+        cost.calls += calls
+        cost.time += now - begun
+        if now - begun > self.longest:
+            self.name, self.calls, self.longest = name, calls, now - begun
+        return now
+
+
+cdef void laps_use(Laps laps) noexcept:
+    global used
+    used = NULL if laps is None else <PyObject *>laps
+
+
+cdef Laps laps_used():
+    return None if used == NULL else <Laps>used

@@ -1,0 +1,225 @@
+"""The line for a slow call names the part in which a delay was injected. All delays are simulated, so timing decides nothing."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Any
+
+import pytest
+
+import paxos
+from paxos.group.slow import PARTS, SlowCall, Slowness
+from paxos.node.overview import take_overview
+from paxos.testing import SimCluster
+
+DELAY = 0.25
+NS = int(DELAY * 1e9)
+#: Lets time pass at the node that the test watches.
+STALL: list[Callable[[object], None]] = []
+
+
+@pytest.fixture(autouse=True)
+def short_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("paxos.group.slow.RECENT", 6 * 10**9)
+
+
+class Bank(paxos.Replicated):
+    def __init__(self) -> None:
+        self.total = 0
+
+    @paxos.command
+    def deposit(self, amount: int) -> None:
+        self.total += amount
+
+    @paxos.command
+    def audit(self, secret: str) -> None:
+        STALL[0](self)
+
+    @paxos.query
+    def balance(self) -> int:
+        return self.total
+
+    @paxos.query
+    def report(self, secret: str) -> None:
+        STALL[0](self)
+
+
+class ThreadBank(Bank):
+    own_thread = True
+
+
+class Scene:
+    """A cluster whose node ``at`` gets the calls."""
+
+    def __init__(self, sim: SimCluster, at: int, group: str, bank: type[Bank]) -> None:
+        self.bank = bank
+        self.sim, self.world, self.at, self.index, self.name = sim, sim.cluster.world, at, at - 1, group
+        self.runtime = sim.node(at)._local.runtime
+        self.group: Any = sim.node(at)
+        STALL[:] = [self._stall]
+
+    def _stall(self, machine: object) -> None:
+        if any(machine is self.sim.machine(self.at, group=name) for name in ("", self.name)):
+            self.world.clock(self.index, jump=NS)
+
+    def recent(self) -> Slowness:
+        return self.runtime.slow.recent()
+
+    async def rest(self) -> None:
+        """Waits until the node has forgotten all slow calls. A fast call does not count."""
+        await self.sim.sleep(6)
+        await self.group.execute(self.bank.deposit(1))
+        second = self.runtime._hangs._round
+        while self.runtime._hangs._round == second:  # the timer of a node takes events, although Python is paused
+            await self.sim.sleep(0.1)
+        assert self.recent() == Slowness()
+
+    def blames(self, part: str, kind: str = "write") -> SlowCall:
+        """Returns the newest slow call. All its parts are known, and only ``part`` is long."""
+        call = self.recent().calls[0]
+        times = {name: took for name, took in call.parts.items() if took is not None}
+        assert (call.kind, call.group, call.failed, tuple(times)) == (kind, self.name, False, tuple(PARTS)), call
+        assert [name for name, took in times.items() if took > DELAY / 4] == [part], call
+        assert sum(times.values()) == pytest.approx(call.seconds), call
+        return call
+
+
+def play(
+    story: Callable[[Scene], Awaitable[None]], bank: type[Bank] = Bank, way: str = "master", limit: float = 0.2
+) -> None:
+    async def main() -> None:
+        master = (await sim.node(1).status()).master_id
+        scene = Scene(sim, master % 3 + 1 if way == "follower" else master, "tenant" if way == "named" else "", bank)
+        if way == "named":
+            scene.group = await scene.group.create_group("tenant", kind="bank")
+        if way == "client":
+            scene.group = await sim.connect(scene.at)
+        await scene.group.execute(bank.deposit(1))
+        await scene.rest()  # the start may have been slow
+        await story(scene)
+
+    options: Any = {"slow_call": limit, "election_timeout": 10, "heartbeat": 2, "window": 8, "batch_bytes": 4096}
+    with SimCluster(bank, kinds={"bank": bank}, seed=1, limit=1000, **options) as sim:
+        sim.run(main())
+
+
+WAYS = [(Bank, "master"), (Bank, "follower"), (Bank, "named"), (Bank, "client"), (ThreadBank, "master")]
+
+
+@pytest.mark.parametrize(("bank", "way"), WAYS)
+def test_each_delay_is_blamed_on_its_part(bank: type[Bank], way: str) -> None:
+    async def story(s: Scene) -> None:
+        for key in (None, "key"):
+            await s.group.execute(bank.audit("hidden"), key=key)
+            command = s.blames("apply").command
+            assert command is not None
+            assert (command.group, command.name, command.calls) == (s.name, f"{bank.__name__}.audit", 1)
+            await s.rest()
+
+        await s.group.read(bank.report("hidden"))
+        assert f"{bank.__name__}.report" in str(s.blames("apply", "read"))
+        assert "hidden" not in repr(s.recent())
+        await s.rest()
+
+        for call, kind in [
+            (lambda: s.group.execute(bank.deposit(1)), "write"),
+            (lambda: s.group.read(bank.balance()), "read"),
+        ]:
+            s.world.network(delay=(NS // 2, NS // 2))
+            await call()
+            assert s.blames("other nodes", kind).command is None
+            s.world.network(delay=(1000, 1000))
+            await s.rest()
+
+            s.world.pause_python(s.index, True)
+            waiting = asyncio.ensure_future(call())
+            await s.sim.sleep(0.005)
+            assert not waiting.done()
+            s.world.clock(s.index, jump=NS)
+            s.world.pause_python(s.index, False)
+            await waiting
+            s.blames("event loop", kind)
+            await s.rest()
+
+        s.world.disk(s.index, hang=NS)
+        await s.group.execute(bank.deposit(1))
+        s.blames("log write")
+
+    play(story, bank, way)
+
+
+@pytest.mark.parametrize("bank", [Bank, ThreadBank])
+def test_a_call_behind_a_slow_command_names_that_command(bank: type[Bank]) -> None:
+    async def story(s: Scene) -> None:
+        s.world.pause_python(s.index, True)  # so both instances arrive together
+        other = s.sim.node(s.at % 3 + 1)
+        await other.execute(bank.audit("x"))
+        waiting = asyncio.ensure_future(s.group.execute(bank.deposit(1)))
+        await s.sim.sleep(0.02)
+        s.world.pause_python(s.index, False)
+        await waiting
+        assert f"{bank.__name__}.audit in the first group took 0.250 s" in str(s.blames("queue"))
+
+    play(story, bank)
+
+
+def test_only_the_rest_of_a_long_write_counts() -> None:
+    async def story(s: Scene) -> None:
+        s.world.disk(s.index, hang=4 * NS)
+        elsewhere = asyncio.ensure_future(s.sim.node(s.at % 3 + 1).execute(Bank.deposit(1)))
+        await s.sim.sleep(3.9 * DELAY)
+        s.world.network(delay=(NS, NS))
+        await s.group.execute(Bank.deposit(1))
+        s.blames("other nodes")
+        await elsewhere
+
+    play(story)
+
+
+def test_a_failed_call_says_what_is_unknown() -> None:
+    async def story(s: Scene) -> None:
+        s.sim.partition([s.at], [node for node in (1, 2, 3) if node != s.at])
+        for kind, call in [("write", Bank.deposit(1)), ("read", Bank.balance())]:
+            with suppress(paxos.OutcomeUnknown, paxos.NotAvailable):
+                await (s.group.execute if kind == "write" else s.group.read)(call, timeout=1 if kind == "write" else 5)
+            slow = s.recent().calls[0]
+            assert (slow.kind, slow.failed) == (kind, True)
+            assert str(slow).endswith("other nodes unknown, event loop unknown, apply unknown")
+
+    play(story)
+
+
+def test_lines_have_a_bounded_rate_and_other_nodes_show_them(caplog: pytest.LogCaptureFixture) -> None:
+    async def story(s: Scene) -> None:
+        with caplog.at_level(logging.WARNING, "paxos"):
+            for _ in range(5):
+                await s.group.execute(Bank.audit("x"))
+            await s.group.execute_many(
+                [Bank.deposit(1), *[Bank.audit("x")] * 3, Bank.deposit(1)]
+            )  # more than twice as slow
+        lines = [line for line in caplog.messages if "slow" in line]
+        assert [line.startswith(f"node {s.at}: a slow write in group 'tenant' took 0.") for line in lines] == [True] * 2
+        assert lines[1].endswith("apply 0.750 s; Bank.audit in group 'tenant' took 0.750 s for 3 calls")
+        assert s.runtime.slow.meter.commands()["Bank.audit"] == (8, pytest.approx(8 * DELAY))
+        assert s.runtime.slow.meter.commands()["Bank.deposit"] == (4, 0)
+        elsewhere = s.sim.node(s.at % 3 + 1)._local.runtime
+        take_overview(elsewhere, 0)
+        await s.sim.sleep(0.1)
+        overview = take_overview(elsewhere, 0)
+        assert overview is not None
+        assert overview.slow[0].text == f"node {s.at}: Bank.audit in group 'tenant' took 0.750 s for 3 calls"
+        assert "a slow write in group 'tenant' took 0.75" in overview.slow[1].text
+        await s.rest()
+
+    play(story, way="named")
+
+
+def test_the_limit_0_turns_it_off() -> None:
+    async def story(s: Scene) -> None:
+        await s.group.execute(Bank.audit("x"))
+        assert s.recent() == Slowness()
+
+    play(story, limit=0)
