@@ -19,8 +19,8 @@ from paxos.cli.target import Target, at_option
 #: The exit statuses. 1 and 2 have the same meaning as in all commands.
 EXIT: Final = {"healthy": 0, "degraded": 3, "down": 4}
 _COLORS: Final = {"healthy": "green", "degraded": "yellow", "down": "red"}
-#: The numbers of groups and of alarms that are printed without --all.
-GROUPS, ALARMS = 20, 8
+#: The numbers of groups, of alarms and of slow commands and calls that are printed without --all.
+GROUPS, ALARMS, SLOW = 20, 8, 6
 #: Seconds between two views of --watch.
 PERIOD: Final = 2.0
 
@@ -36,6 +36,7 @@ def _lines(told: dict[str, Any], every: bool) -> Iterator[str]:
     for problem in told["problems"]:
         yield from _item(f"problem: {problem['text']}", f"what to do: {problem['advice']}")
     yield from (f"waiting: {sentence}" for sentence in told["waiting"])
+    yield from _slow(told["slow"], None if every else SLOW)
     yield from _groups(told, None if every else GROUPS)
     yield from _alarms(told["alarms"], None if every else ALARMS)
 
@@ -71,6 +72,18 @@ def _members(told: dict[str, Any]) -> list[str]:
         rows.append(row)
     used = [column for column in zip(*rows, strict=True) if any(column[1:])]
     return columns(list(zip(*used, strict=True)))
+
+
+def _slow(slow: list[dict[str, str]], most: int | None) -> Iterator[str]:
+    if not slow:
+        return
+    yield ""
+    yield "slow in the last 5 minutes:"
+    for advice in dict.fromkeys(each["advice"] for each in slow[:most]):
+        texts = [each["text"] for each in slow[:most] if each["advice"] == advice]
+        yield from _item("\n".join(texts), f"what to do: {advice}")
+    if most is not None and len(slow) > most:
+        yield f"… and {len(slow) - most} more: paxos status --all shows them"
 
 
 def _groups(told: dict[str, Any], most: int | None) -> Iterator[str]:

@@ -146,10 +146,11 @@ def _take(runtime: NodeRuntime, wait: float, every_group: bool) -> Overview:
 
 
 def _slow(facts: dict[int, Facts]) -> list[Problem]:
+    # The first entry of each node comes first, so that a short list shows all nodes.
+    found = sorted((place, node, *each) for node, told in facts.items() for place, each in enumerate(told.slow))
     return [
         Problem(f"node {node}: {printable(text)}", PARTS.get(cause, "Look at the problems and the log of this node"))
-        for node, told in facts.items()
-        for cause, text in told.slow
+        for _, node, cause, text in found
     ]
 
 

@@ -148,9 +148,8 @@ class Survey:
 
     def _slow(self) -> list[tuple[str, str]]:
         slow = self._first.proposals.slow.recent()
-        found = [("apply", str(each)) for each in slow.commands[:3]] + [
-            (each.cause, str(each)) for each in slow.calls[:2]
-        ]
+        found = [("apply", str(each)) for each in slow.commands[:3]]
+        found += [(each.cause, str(each)) for each in slow.calls[:2]]
         return [(cause, printable(text)) for cause, text in found]
 
     def _alarms(self, troubles: dict[int, str]) -> list[AlarmFact]:

@@ -8,9 +8,11 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any
 
+import msgspec
 import pytest
 
 import paxos
+from paxos.cli import status
 from paxos.group.slow import PARTS, SlowCall, Slowness
 from paxos.node.overview import take_overview
 from paxos.testing import SimCluster
@@ -212,6 +214,9 @@ def test_lines_have_a_bounded_rate_and_other_nodes_show_them(caplog: pytest.LogC
         assert overview is not None
         assert overview.slow[0].text == f"node {s.at}: Bank.audit in group 'tenant' took 0.750 s for 3 calls"
         assert "a slow write in group 'tenant' took 0.75" in overview.slow[1].text
+        shown = "\n".join(status._lines(msgspec.to_builtins(overview), every=False))
+        assert f"{overview.slow[0].text}\n{overview.slow[1].text}\n" in shown
+        assert "what to do: Make the command faster" in shown
         await s.rest()
 
     play(story, way="named")
