@@ -88,17 +88,7 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
     hangs = Hangs(engine, groups, background, options.stuck_limit)
     log_budget = LogBudget(engine, running, table, platform.policy.budget)
     return NodeRuntime(
-        platform,
-        tasks,
-        groups,
-        cluster,
-        turns,
-        Balancer(first, table, running, tasks),
-        scrub,
-        log_budget,
-        hangs,
-        tails,
-        slow,
+        platform, tasks, groups, cluster, turns, Balancer(first, table, running, tasks), scrub, log_budget, hangs, tails
     )
 
 

@@ -97,7 +97,6 @@ class NodeRuntime:
         log_budget: LogBudget,
         hangs: Hangs,
         tails: Tails,
-        slow: SlowCalls,
     ) -> None:
         self.engine = platform.engine
         #: Makes the ids of callers random, so that they differ even if the data directory was copied.
@@ -117,7 +116,6 @@ class NodeRuntime:
         self._log_budget = log_budget
         self._hangs = hangs
         self._tails = tails
-        self.slow = slow
         self._comparisons = Comparisons(groups.running)
         self._key_alarms = KeyAlarms(groups.running)
         self.reports = Reports(groups.running)
@@ -210,6 +208,11 @@ class NodeRuntime:
                     break
         first.guard(self._background.deliver)
         first.guard(self._turns.start_waiting)
+
+    @property
+    def slow(self) -> SlowCalls:
+        """The slow calls of this node. All groups share them."""
+        return self.groups.first.proposals.slow
 
     def do_regular_work(self) -> None:
         """Does the regular work. Groups without events may have calls that are late, for example because the disk hangs."""
