@@ -35,7 +35,7 @@ class Trends:
 
     def __init__(self, runtime: NodeRuntime) -> None:
         self._runtime = runtime
-        self._meter = runtime.groups.measure()
+        self._meter = runtime.slow.measure()
         self._before = self._counters()
         self._due: list[int] = []  # the groups that have not had their turn
         self._worst = 0  # the group with the largest lag. It stays in view until it has caught up
