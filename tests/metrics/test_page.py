@@ -120,7 +120,9 @@ def test_a_point_looks_at_few_groups_and_keeps_the_worst_in_view(monkeypatch: py
         group.state = SimpleNamespace(outside=None)
     groups[4].applied = 2
     meter = SimpleNamespace(values=0, histograms=lambda: (None, ([(1.0, meter.values)], meter.values / 4)))
-    node = SimpleNamespace(groups=SimpleNamespace(running=groups, snapshot=groups.copy, measure=lambda: meter))
+    node = SimpleNamespace(
+        groups=SimpleNamespace(running=groups, snapshot=groups.copy), slow=Mock(measure=lambda: meter)
+    )
     made = trends.Trends(node)
     for meter.values in (0, 8, 8, 8):
         made.add_point()

@@ -25,6 +25,9 @@ class StubEngine:
     def new_meter(self) -> Meter:
         return Meter()
 
+    def histograms(self) -> tuple[tuple[list[tuple[float, int]], float], ...]:
+        return (([(float("inf"), 0)], 0.0),) * 2
+
     def formed(self) -> bool:
         return True
 
