@@ -9,6 +9,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final, Literal
 
+from paxos.errors import error_repr
 from paxos.logs import logger
 
 __all__ = ["ADVICE", "Alarm", "Alarms", "Kind", "Raised", "ends_process", "text_of_peer"]
@@ -90,8 +91,8 @@ ADVICE: Final = {
     "value-skipped": "Open the node again",
     "values-differ": "Wait until the wrong node raises the alarm `diverged`",
 }
-#: A node remembers this number of alarms, and this number of characters of each.
-_KEPT, _KEPT_TEXT = 1000, 2000
+#: A node remembers this number of alarms, and this number of characters of each, and of its exception.
+_KEPT, _KEPT_TEXT, _KEPT_ERROR = 1000, 2000, 300
 
 
 def ends_process(error: BaseException) -> bool:
@@ -224,8 +225,11 @@ class Alarms:
         logger.log(level, text, *arguments, exc_info=error, stacklevel=2, extra={"node_id": self._node_id})
         self._counts[kind] = self._counts.get(kind, 0) + 1
         said = text % arguments if arguments else text
+        kept = said[:_KEPT_TEXT]
+        if error is not None and (cause := error_repr(error)[:_KEPT_ERROR]) not in kept:
+            kept = f"{kept[: _KEPT_TEXT - _KEPT_ERROR]}. The exception: {cause}"  # `paxos status` has no traceback
         self._raised.pop((kind, self._group), None)
-        self._raised[kind, self._group] = Raised(kind, self._group, said[:_KEPT_TEXT], self._now())
+        self._raised[kind, self._group] = Raised(kind, self._group, kept, self._now())
         if len(self._raised) > _KEPT:  # thousands of groups must not push out the alarms of the node
             self._raised.pop(next(key for key in self._raised.copy() if key[1] is not None), None)
         if self._callback is not None:

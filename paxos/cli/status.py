@@ -6,7 +6,7 @@ import asyncio
 import json
 import textwrap
 import time
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from typing import Any, Final
 
 import click
@@ -23,6 +23,8 @@ _COLORS: Final = {"healthy": "green", "degraded": "yellow", "down": "red"}
 GROUPS, ALARMS, SLOW = 20, 8, 6
 #: Seconds between two views of --watch.
 PERIOD: Final = 2.0
+#: A certificate gets a note if it has fewer seconds left.
+SOON: Final = 30 * 86400
 
 
 def _lines(told: dict[str, Any], every: bool) -> Iterator[str]:
@@ -31,6 +33,7 @@ def _lines(told: dict[str, Any], every: bool) -> Iterator[str]:
     if told["members"]:
         yield ""
         yield from _members(told)
+        yield from _expiring(told)
     if told["problems"] or told["waiting"]:
         yield ""
     for problem in told["problems"]:
@@ -50,6 +53,22 @@ def _item(head: str, *paragraphs: str) -> Iterator[str]:
 def _duration(seconds: float) -> str:
     unit, name = next((each for each in ((86400, "d"), (3600, "h"), (60, "min")) if seconds >= 2 * each[0]), (1, "s"))
     return f"{seconds // unit:.0f} {name}"
+
+
+def _expiring(told: dict[str, Any]) -> Iterator[str]:
+    """Names the certificates that end soon without an alarm. That of a short-lived one comes only in its last fifth."""
+    warned = {alarm["node_id"] for alarm in told["alarms"] if alarm["kind"] == "certificate" and alarm["active"]}
+    ends = {each["node_id"]: each["certificate_expires"] for each in told["members"] if each["node_id"] not in warned}
+    if soon := {node: left for node, end in ends.items() if end and 0 < (left := end - time.time()) < SOON}:
+        yield ""
+        yield from _item(
+            f"note: a certificate of {_nodes(soon)} expires in {_duration(min(soon.values()))}",
+            "what to do: Unless a tool renews it, replace it before then; see docs/how-to/security.md",
+        )
+
+
+def _nodes(ids: Collection[int]) -> str:
+    return f"node{'s' * (len(ids) > 1)} {', '.join(map(str, sorted(ids)))}"
 
 
 def _members(told: dict[str, Any]) -> list[str]:
@@ -105,11 +124,18 @@ def _groups(told: dict[str, Any], most: int | None) -> Iterator[str]:
 
 
 def _alarms(alarms: list[dict[str, Any]], most: int | None) -> Iterator[str]:
+    # A value that fails on one node fails on all, and the same long text three times would fill the screen.
+    same: dict[tuple[str, str, bool], dict[str, Any]] = {}
+    for each in alarms:
+        same.setdefault((each["kind"], each["text"], each["active"]), {**each, "nodes": []})["nodes"].append(
+            each["node_id"]
+        )
+    alarms = list(same.values())
     # The first alarm of each kind comes first, so that many groups with the same alarm hide no other one.
     firsts = {(alarm["kind"], alarm["active"]): alarm for alarm in reversed(alarms)}
     ordered = sorted(alarms, key=lambda each: (not each["active"], firsts[each["kind"], each["active"]] is not each))
     for alarm in ordered[:most]:
-        head = f"alarm {alarm['kind']} at node {alarm['node_id']}, {_duration(alarm['age'])} ago"
+        head = f"alarm {alarm['kind']} at {_nodes(alarm['nodes'])}, {_duration(alarm['age'])} ago"
         yield ""
         if alarm["active"]:
             yield from _item(head, alarm["text"], f"what to do: {alarm['advice']}")

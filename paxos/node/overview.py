@@ -31,7 +31,7 @@ WAIT: Final = 2.0
 FRESH: Final = 3 * 10**9
 #: Two wall clocks agree if they differ by at most this many ns, as for the alarm ``clock-wrong``.
 CLOCKS_AGREE: Final = 5 * 10**9
-#: A disk is slow if a log write takes more seconds on average.
+#: A disk is slow if a log write takes more seconds on average. A fifth is enough if another member is ten times as fast.
 SLOW_DISK: Final = 0.05
 
 
@@ -214,6 +214,8 @@ def _problems(
         yield Problem(
             f"the event loop or apply() of node {own} is blocked", "Follow its alarm. Ask another node about the rest"
         )
+    writes = [10 * told.log_write for told in facts.values() if told.log_write is not None]
+    slow_disk = max(SLOW_DISK / 5, min([SLOW_DISK, *writes]))
     for member in members:
         node, told = member.node_id, facts.get(member.node_id)
         if not member.connected:
@@ -228,15 +230,15 @@ def _problems(
                 "Its event loop, apply() or disk hangs, or the network drops its packets. Ask it, or read its log",
             )
         elif told is not None:
-            yield from _problems_of(node, told, facts.keys() - {own})
+            yield from _problems_of(node, told, facts.keys() - {own}, slow_disk)
 
 
-def _problems_of(node: int, facts: Facts, answering: Collection[int]) -> Iterator[Problem]:
+def _problems_of(node: int, facts: Facts, answering: Collection[int], slow_disk: float) -> Iterator[Problem]:
     if apart := [other for other in facts.unreached if other in answering]:
         yield Problem(
             f"node {node} cannot reach {node_names(apart)}", "Check the network and the firewall between them"
         )
-    if facts.log_write is not None and facts.log_write > SLOW_DISK:
+    if facts.log_write is not None and facts.log_write > slow_disk:
         yield Problem(
             f"the disk of node {node} is slow: a log write takes {facts.log_write * 1000:.0f} ms",
             "Look for other load on this disk, or give the node a faster one",

@@ -64,7 +64,7 @@ def advice(value: ValueId | None, group: str) -> tuple[str, str]:
     return (
         f": it could not apply the value at place {value.place} (checksum {value.checksum})",
         f". If no node can apply this value, you can skip it: paxos skip {' '.join(map(str, value))}{option} --at HOST:PORT, "
-        f"or {owner}.skip{tuple(value)!r} in your own service",
+        f"or {owner}.admin.skip{tuple(value)!r} in your own service",
     )
 
 

@@ -59,12 +59,39 @@ def test_a_failed_group_is_named_with_its_alarm_until_it_is_dropped(capsys: pyte
         assert "has failed on node 1" in said
         assert "alarm apply-failed at node 1" in said
         assert "what to do: Correct the state machine" in said
+        words = " ".join(said.split())
+        assert "The exception: ValueError(" in words
+        assert "node.group('shop').admin.skip(" in words
         assert ("calm" in said, "\x1b" in said) == (False, False)
         assert main([*AT, "--all", "--json"]) == 3
         assert [group["name"] for group in json.loads(capsys.readouterr().out)["groups"]] == ["shop", "calm"]
         node.drop_group("shop", timeout=DEADLINE)
         wait_until(lambda: main(AT) == 0, "the cluster is healthy")
         assert "ago, has ended" in capsys.readouterr().out
+
+
+def test_equal_alarms_are_printed_once_and_each_certificate_that_ends_soon_is_named(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with opened():
+        main([*AT, "--json"])
+    told = json.loads(capsys.readouterr().out)
+    told["members"] = [
+        {
+            "node_id": node, "role": "voter", "address": "", "incarnation": "", "replaces": None, "connected": True,
+            "answers": True, "release": "1", "lag": 0, "leads": 0, "disk_free": 0, "log_write": None,
+            "certificate_expires": time.time() + days * 86400,
+        }
+        for node, days in {1: 3, 2: 3, 3: 5.5, 4: 31}.items()
+    ]  # fmt: skip
+    alarm = {"kind": "certificate", "text": "it ends", "age": 1, "active": True, "advice": "Renew it"}
+    told["alarms"] = [{**alarm, "node_id": node} for node in (2, 1)]
+    monkeypatch.setattr(status, "_ask", lambda at, every: told)
+    main(AT)
+    said = capsys.readouterr().out
+    assert "note: a certificate of node 3 expires in 5 d\n" in said
+    assert "alarm certificate at nodes 1, 2, 1 s ago" in said
+    assert said.count("it ends") == 1
 
 
 @pytest.mark.proof

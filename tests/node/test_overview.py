@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import get_args
 
 import msgspec
@@ -105,6 +106,16 @@ async def test_a_disk_that_has_just_become_slow_is_named_for_a_minute(sim: SimCl
     assert problems(await look(sim)) == ["the disk of node 3 is slow: a log write takes 80 ms"]
     await sim.sleep(61)
     assert (await look(sim)).health == "healthy"
+
+
+@simulated
+async def test_a_disk_is_slow_sooner_if_another_one_is_ten_times_as_fast(sim: SimCluster) -> None:
+    for times, slow in ((0.001, 0.009, 0.02), [3]), ((0.003, 0.02, 0.02), []), ((0.06, 0.06, 0.06), [1, 2, 3]):
+        for node, seconds in enumerate(times, 1):
+            runtime(sim, node).cluster.survey._log_write = partial(float, seconds)  # type: ignore[method-assign]
+        assert [text.split(":")[0] for text in problems(await look(sim))] == [
+            f"the disk of node {node} is slow" for node in slow
+        ]
 
 
 @simulated
