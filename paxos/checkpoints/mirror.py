@@ -3,7 +3,7 @@
 The child has its own GIL and can use another core, so it does not delay the node. For each checkpoint, a new child
 
 1. restores the newest checkpoint that verifies,
-2. reads all later values from the node's log (see ``log/_logreader.pyx``) and from the files of ``unapplied``, and applies them,
+2. reads all later values from the node's log (see ``chosen``) and from the files of ``unapplied``, and applies them,
 3. compares its chain checksum, and the checksums of its results and its state, with those of the node (rule 19),
 4. proves that it runs the code of the node,
 5. writes its state as a checkpoint, and ends.
@@ -26,9 +26,8 @@ import signal
 import subprocess
 import sys
 import threading
-import time
 import traceback
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -40,21 +39,19 @@ from types import ModuleType
 from typing import Any, Final
 
 from paxos.checkpoints.checkpoint import CheckpointStore, Manifest
+from paxos.checkpoints.chosen import ChosenLog
 from paxos.checkpoints.files import MANIFEST, file_name
 from paxos.checkpoints.progress import Copy
 from paxos.checkpoints.same_code import Code
 from paxos.checkpoints.snapshot import Cut, Writing, restore_machines
-from paxos.checkpoints.unapplied import unapplied_in, values_in
 from paxos.children import search_path
-from paxos.errors import CheckpointFailed, ConfigError, DamagedCheckpoint, StorageError, error_text
-from paxos.log._data_dir import DataDir, segment_number
+from paxos.errors import CheckpointFailed, ConfigError, DamagedCheckpoint, error_text
+from paxos.log._data_dir import DataDir
 from paxos.log._files import Files
-from paxos.log._logreader import LogReader
 from paxos.log._reserve import with_reserve
 from paxos.logs import logger
 from paxos.machine.statemachine import StateMachineFactory, make_machines
 from paxos.system import schemas
-from paxos.system.answers import Runs
 from paxos.system.group_table import GroupTable, files_of_group
 from paxos.system.machines import Machines
 from paxos.system.records import Check
@@ -67,8 +64,6 @@ __all__ = ["Mirror", "MirrorDiffers", "MirrorJob", "OtherCode", "obstacle", "ref
 NICE: Final = 10
 #: Time limit for the child to import the state machines, in seconds.
 BEGIN_LIMIT = 120.0
-#: The child gives up if it finds no new data in the log for this number of seconds.
-LOG_LIMIT = 30.0
 
 GUARD: Final = (
     "if the script that runs the node causes this, put the code that starts the node below "
@@ -425,49 +420,6 @@ def _new_machines(job: MirrorJob, skips: SkipList) -> Machines:
 
 def _replay(job: MirrorJob, files: Files, state: Machines, first: int, chain: int) -> None:
     """Applies the instances from ``first`` on. ``chain`` is the chain checksum before this instance."""
-    while True:
-        oldest = _oldest_segment(job)
-        files.relist()
-        for instance, after, runs in values_in(files, unapplied_in(files, job.incarnation)[0], first):
-            if instance >= job.cut.instance:
-                break
-            state.apply(instance, runs)
-            first, chain = instance + 1, after
-        try:
-            with LogReader(
-                job.directory, job.node_id, job.incarnation, first=first, chain=chain,
-                end=job.cut.instance, end_chain=job.cut.chain, group=job.group,
-            ) as log:  # fmt: skip
-                for part in _parts(log, job.cut.instance):
-                    first = -1  # an error of a state machine is final
-                    for instance, runs in part:
-                        state.apply(instance, runs)
-                    first, chain = log.chosen, log.chain
-            return
-        except StorageError:
-            # The reader also passes segments that only other groups have needed. The node may delete those at any time.
-            if first < 0 or _oldest_segment(job) == oldest:
-                raise
-
-
-def _oldest_segment(job: MirrorJob) -> int:
-    numbers = [segment_number(path.name) for path in Path(job.directory, "log").glob("*")]
-    return min([number for number in numbers if number is not None], default=0)
-
-
-def _parts(log: LogReader, end: int) -> Iterator[Sequence[tuple[int, Runs]]]:
-    """Yields the instances of the log, a few at a time. Waits for those that the node has not written yet."""
-    heard = time.monotonic()
-    while not log.done:
-        if part := log.read():
-            yield part
-            heard = time.monotonic()
-        elif time.monotonic() - heard > LOG_LIMIT:
-            segment, offset = log.place
-            raise StorageError(
-                f"{log.directory}: after {LOG_LIMIT:g} s there is no complete write at segment {segment}, offset "
-                f"{offset}. The log must hold the instances below {end}, but only those below {log.chosen} are there: "
-                "its disk hangs, or it is damaged there"
-            )
-        elif not log.done:
-            time.sleep(0.01)
+    log = ChosenLog(job.directory, job.node_id, job.incarnation, job.group, files, job.cut.instance, job.cut.chain)
+    for instance, runs in log.instances(first, chain):
+        state.apply(instance, runs)

@@ -14,8 +14,8 @@ from paxos.cli.output import complain
 
 #: Each subcommand is the object ``command`` in the module with its name, which has ``_`` in place of ``-``.
 SUBCOMMANDS: Final = (
-    "backup", "bench", "certs", "checkpoint", "copy", "demo", "drop", "log", "member", "recover", "rehearse",
-    "reset-time", "restore", "serve", "sim", "skip", "sql", "status", "upgrade", "verify",
+    "backup", "bench", "certs", "checkpoint", "copy", "demo", "drop", "history", "log", "member", "recover",
+    "rehearse", "reset-time", "restore", "serve", "sim", "skip", "sql", "state", "status", "upgrade", "verify",
 )  # fmt: skip
 
 EXAMPLES = """\b
@@ -24,6 +24,8 @@ Examples:
   paxos serve --id 1 --cluster 1=10.0.0.1:7101,2=10.0.0.2:7101,3=10.0.0.3:7101 --data /var/lib/paxos \\
     --secret /etc/paxos/secret --resp 0.0.0.0:6379 --resp-password-file /etc/paxos/password
   paxos sql shop "select count(*) from orders" --at unix:/run/shop/paxos.sock
+  paxos state --app shop:Shop --at unix:/run/shop/paxos.sock
+  paxos history --app shop:Shop --at unix:/run/shop/paxos.sock --text alice
   paxos bench --clients 1000 --value-size 100 --seconds 5
   paxos verify /var/lib/paxos        # stop the node first
   paxos log /var/lib/paxos

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import signal
 import sys
+import threading
 from collections.abc import Callable, Iterator
 
 import click
@@ -52,6 +53,9 @@ def showing_progress() -> Iterator[Callable[[str, int, int], None]]:
 @contextlib.contextmanager
 def exit_on_sigterm() -> Iterator[None]:
     """Turns SIGTERM into an exception, so that unfinished files are removed."""
+    if threading.current_thread() is not threading.main_thread():  # only that thread gets signals
+        yield
+        return
     before = signal.signal(signal.SIGTERM, lambda number, frame: sys.exit(128 + number))
     try:
         yield

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import click
 
-from paxos import DamagedCheckpoint, DamagedLog
+from paxos import DamagedLog
 from paxos.cli.files import refusing, showing_progress
 from paxos.offline import (
     TYPES,
@@ -26,11 +26,8 @@ from paxos.offline import (
     value_checksum,
 )
 
-#: Without ``--hex``, the command prints at most this number of bytes of each value.
+#: The overview names at most this number of groups.
 SHOWN: Final = 60
-#: The version and the time in a stamp; see docs/reference/log-format.md.
-STAMP: Final = struct.Struct("<4xIq32x")
-STAMP_PREFIX: Final = bytes([1, 16, 0, 0])
 
 
 @dataclass(frozen=True)
@@ -253,18 +250,10 @@ def _instance(node: StoppedNode, options: LogOptions, instance: int) -> bool:
     system = node.system(group=options.group or 0)
     places = node.values(instance, options.group or 0)
     state = "chosen" if instance < system.chosen else "accepted, not known to be chosen"
-    try:
-        copied = None if places else node.copied_values(instance, options.group or 0)
-    except DamagedCheckpoint as error:
-        _out(options, {"kind": "damage", "why": str(error)}, f"DAMAGE {error}")
-        return False
-    if copied is not None:
-        _copied_instance(options, instance, copied)
-        return True
     if not places:
         why = "it is not in the log"
         if instance < system.first_kept:
-            why = f"the log begins at instance {system.first_kept}; older instances are in a checkpoint"
+            why = f"the log begins at instance {system.first_kept}; `paxos history` shows older ones if it has a copy"
         elif instance >= system.chosen:
             why = f"only {system.chosen} instances are known to be chosen, and this node has accepted no value for it"
         told = {"kind": "instance", "instance": instance, "state": None, "why": why}
@@ -299,32 +288,14 @@ def _instance(node: StoppedNode, options: LogOptions, instance: int) -> bool:
         if "master" in fields:
             click.echo(f"  {fields['master']}")
         for at, (origin, machine, data) in enumerate(values):
-            _print_value(options, at, origin, machine, data)
-    return True
-
-
-def _copied_instance(options: LogOptions, instance: int, values: list[tuple[int, bytes]]) -> None:
-    """Prints an instance that is not in the log any more. Its copy does not say which nodes have proposed the values."""
-    told = [{"node": None, "machine": id_, "checksum": value_checksum(data), "hex": data.hex()} for id_, data in values]
-    fields = {"kind": "instance", "instance": instance, "state": "chosen", "type": "copy", "value": told}
-    _out(options, fields, f"instance {instance}: chosen; copied from the log to a file in checkpoints/")
-    if not options.as_json:
-        for at, (machine, data) in enumerate(values):
-            _print_value(
-                options, at, 0 if at == len(values) - 1 and data.startswith(STAMP_PREFIX) else None, machine, data
+            whose = f"value of node {origin}" if origin else "added by the master"
+            shown = f": {data.hex()}" if options.as_hex else ""
+            click.echo(
+                f"  place {at}, checksum {value_checksum(data)}: {whose}, state machine {machine}, {len(data)} bytes{shown}"
             )
-
-
-def _print_value(options: LogOptions, place: int, origin: int | None, machine: int, data: bytes) -> None:
-    if origin == 0 and len(data) == STAMP.size and data.startswith(STAMP_PREFIX) and not options.as_hex:
-        version, time = STAMP.unpack(data)
-        click.echo(f"  place {place}: stamp of the master, time {time / 1e9}, version {version or 'unchanged'}")
-        return
-    whose = "" if origin is None else f"value of node {origin}, "
-    shown = data.hex() if options.as_hex else _printable(data)
-    click.echo(
-        f"  place {place}, checksum {value_checksum(data)}: {whose}state machine {machine}, {len(data)} bytes: {shown}"
-    )
+    if not options.as_json:
+        click.echo(f"`paxos history --from {instance} --to {instance}` decodes the commands of a chosen instance")
+    return True
 
 
 def _change(value: Value) -> dict[str, Any]:
@@ -338,12 +309,6 @@ def _change(value: Value) -> dict[str, Any]:
     return told
 
 
-def _printable(data: bytes) -> str:
-    text = data[:SHOWN].decode("ascii", "backslashreplace")
-    text = "".join(c if c.isprintable() else f"\\x{ord(c):02x}" for c in text)
-    return text + (" …" if len(data) > SHOWN else "")
-
-
 @click.command(
     "log",
     epilog="""\b
@@ -352,7 +317,7 @@ Examples:
   paxos log /var/lib/paxos --records --limit 20
   paxos log /var/lib/paxos --records --from 1000 --to 1010
   paxos log /var/lib/paxos --records --type promise --type base --json
-  paxos log /var/lib/paxos --instance 1003 --hex              # one value, and its place in the log
+  paxos log /var/lib/paxos --instance 1003 --hex              # the bytes of one instance, and where they lie
 """,
 )
 @click.argument("directory", metavar="DIR", type=click.Path(exists=True, file_okay=False, path_type=Path))
@@ -374,7 +339,7 @@ Examples:
               "instead of single records.")  # fmt: skip
 @click.option("--limit", type=click.IntRange(min=1), help="With --records: the largest number of records to print.")
 @click.option(
-    "--instance", type=click.IntRange(min=0), help="Print the value of this instance, and its place in the log."
+    "--instance", type=click.IntRange(min=0), help="Print the records with a value for this instance, chosen or not."
 )
 @click.option(
     "--group", type=click.IntRange(min=0), help="Show only the group with this id. 0: the first group. Without this "
@@ -385,7 +350,8 @@ Examples:
 def command(**given: Any) -> None:
     """Show the content of a stopped node's log.
 
-    Without options it prints the state of the node, its cluster, and the segments of the log.
+    Without options it prints the state of the node, its cluster, and the segments of the log. To see the commands in
+    the log, use `paxos history`.
 
     \b
     Exit status:

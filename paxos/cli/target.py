@@ -66,7 +66,7 @@ def login_options(parameter: str, prefix: str = "") -> Callable[[_Command], _Com
         @functools.wraps(command)
         def run(**given: Any) -> Any:
             values = [given.pop((prefix + name).replace("-", "_")) for name in _OPTIONS]
-            given[parameter] = _target(given[parameter], prefix, *values)
+            given[parameter] = None if given[parameter] is None else _target(given[parameter], prefix, *values)
             return command(**given)
 
         for name, text in reversed(_OPTIONS.items()):

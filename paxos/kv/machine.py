@@ -161,6 +161,15 @@ class KvStateMachine(StateMachine):
     def __len__(self) -> int:
         return len(self._data)
 
+    def contents(self) -> dict[str, object]:
+        """Returns the keys that have not expired, and their deadlines in ms since 1970. ``paxos state`` prints this."""
+        state = self._state
+        if state.groups:
+            return {"the keys are in the groups": [f"keys-{number + 1}" for number in range(state.groups)]}
+        deadlines = {key: at for key, at in state.deadlines.items() if at > state.time}
+        keys = {key: value for key, value in state.data.items() if key in deadlines or key not in state.deadlines}
+        return {"keys": keys, "deadlines": deadlines}
+
     def digest(self) -> tuple[int, int, int]:
         """Returns the number of keys, their memory, and the memory limit. Nodes compare these, because most replies are OK."""
         return len(self._data), self._used, self._state.limit

@@ -34,7 +34,7 @@ from __future__ import annotations
 
 import hashlib
 import struct
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 VERSION: Final = 1
@@ -69,7 +69,8 @@ OP_MSET: Final = 27
 OP_TYPE: Final = 28
 OP_SCAN: Final = 29
 
-_OPERATIONS: Final = frozenset(value for name, value in list(globals().items()) if name.startswith("OP_"))
+_NAMES: Final = {value: name[3:] for name, value in list(globals().items()) if name.startswith("OP_")}
+_OPERATIONS: Final = frozenset(_NAMES)
 #: The highest operation. A higher one in the log comes from a newer release.
 NEWEST: Final = max(_OPERATIONS)
 
@@ -313,6 +314,47 @@ def decode_exec(value: bytes) -> tuple[bytes, bool, dict[bytes, int], list[bytes
     versions = struct.unpack_from(f"<{watched}Q", value, _EXEC_HEAD.size)
     items = _items(value, at, watched + commands)
     return token, bool(whole), dict(zip(items, versions, strict=False)), items[watched:]
+
+
+def described(value: bytes) -> tuple[str, dict[str, object]]:
+    """Returns the name and the arguments of a command in the log, for ``paxos history``. Raises MalformedValue."""
+    if len(value) < 2 or value[0] != VERSION or value[1] not in _OPERATIONS:
+        raise MalformedValue("no command of this version")
+    name = _NAMES[value[1]]
+    arguments: dict[str, object] = {} if name == "FLUSHDB" else {"key": value[2:]}
+    if name in ("SET", "EXPIRE", "GETEX"):
+        if name == "SET":
+            flags, key, data, ms = decode_set(value)
+            arguments, words = {"key": key, "value": data}, ["nx", "xx", "get", "keepttl"]
+        else:
+            key, flags, ms = decode_timed(value)
+            arguments, words = {"key": key}, ["nx", "xx", "gt", "lt"]
+        arguments |= {word: True for bit, word in enumerate(words) if flags >> bit & 1}
+        arguments |= {word: ms for flag, word in ((AFTER, "px"), (AT, "pxat")) if flags & flag}
+    elif name in ("DEL", "WATCH"):
+        arguments = {"keys": decode_many(value)}
+    elif name == "MSET":
+        items = decode_many(value)
+        arguments = {"pairs": list(zip(items[::2], items[1::2], strict=False))}
+    elif name == "RPUSH" and (items := decode_many(value)):
+        arguments = {"key": items[0], "elements": items[1:]}
+    elif name == "EXEC":
+        inner = [each for each in decode_exec(value)[3] if len(each) > 1 and each[1] in IN_EXEC]
+        arguments = {"commands": [dict([described(each)]) for each in inner]}
+    elif name == "GROUPS":
+        arguments = {"count": decode_groups(value)}
+    elif name in _FIELDS:
+        decode, *names = _FIELDS[name]
+        arguments = dict(zip(names, decode(value), strict=True))
+    return name, arguments
+
+
+_FIELDS: Final[dict[str, tuple[Callable[[bytes], tuple[object, object]], str, str]]] = {
+    "APPEND": (decode_append, "key", "value"),
+    "INCRBY": (decode_incrby, "key", "delta"),
+    "MAXMEMORY": (decode_maxmemory, "limit", "fixed"),
+    "ADDRESS": (decode_address, "node", "address"),
+}
 
 
 def _items(value: bytes, at: int, count: int) -> list[bytes]:

@@ -1,6 +1,7 @@
 """Reads the chosen values from a log that another process writes."""
 
 import os
+from collections.abc import Callable
 from typing import Self, final
 
 @final
@@ -13,10 +14,12 @@ class LogReader:
     :param node: the node id.
     :param incarnation: the incarnation of the log: 32 hexadecimal digits, as in ``NodeEngine.incarnation``.
     :param first: the first instance to read.
-    :param chain: the chain checksum of all values before ``first``. It is 0 if ``first`` is 0.
+    :param chain: the chain checksum of all values before ``first``. It is 0 if ``first`` is 0. None: the reader takes
+        the next chain checksum in the log on trust.
     :param end: one past the last instance to read.
     :param end_chain: the chain checksum of all values before ``end``, as reported by the node.
     :param group: the id of the group.
+    :param pace: is called after each read from the disk. It may wait, or raise an exception.
     :raises StorageError: the log cannot be read, belongs to another node, no longer contains ``first``, or is damaged.
     """
 
@@ -27,10 +30,11 @@ class LogReader:
         incarnation: str,
         *,
         first: int,
-        chain: int,
+        chain: int | None,
         end: int,
         end_chain: int,
         group: int = 0,
+        pace: Callable[[], object] | None = None,
     ) -> Self: ...
     @property
     def directory(self) -> str: ...
@@ -40,6 +44,9 @@ class LogReader:
     @property
     def chain(self) -> int:
         """The chain checksum of all values before ``chosen``."""
+    @property
+    def chained(self) -> bool:
+        """Whether ``chain`` is known."""
     @property
     def done(self) -> bool:
         """True after read() has returned all values before ``end``, and their chain checksum was right."""

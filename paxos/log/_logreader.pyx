@@ -1,5 +1,5 @@
 # cython: language_level=3
-"""Reads the chosen values from a log that a node in another process is writing.
+"""Reads the chosen values from a log that a node may be writing.
 
 The reader takes no lock and changes nothing. It reads the writes in order and checks them in the same way as recovery.
 It uses a write only if all records of the write are valid.
@@ -45,6 +45,11 @@ from paxos.log._data_dir import segment_number
 from paxos.log._recovery import _REASONS
 from paxos.errors import StorageError
 
+cdef extern from "Python.h" nogil:
+    ctypedef struct PyThreadState
+    PyThreadState *PyEval_SaveThread()
+    void PyEval_RestoreThread(PyThreadState *state)
+
 cdef struct Slot:                   # an instance, and its accepted value with the highest ballot so far
     uint64_t instance
     Ballot ballot
@@ -54,6 +59,18 @@ cdef struct Slot:                   # an instance, and its accepted value with t
 cdef void slot_drop(Slot *s) noexcept nogil:
     value_unref(s.value)
     memset(s, 0, sizeof(Slot))
+
+
+cdef Disk real_disk
+disk_real(&real_disk, -1)
+
+
+cdef int read_without_gil(Disk *d, int fd, uint8_t *out, size_t size, uint64_t offset) noexcept nogil:
+    """Call it with the GIL. To release the GIL for each write in the buffer would cost a change of threads each time."""
+    cdef PyThreadState *state = PyEval_SaveThread()
+    cdef int error = real_disk.read(d, fd, out, size, offset)
+    PyEval_RestoreThread(state)
+    return error
 
 
 cdef class LogReader:
@@ -68,10 +85,12 @@ cdef class LogReader:
     cdef Slot *slots                # array of RING slots; NULL after close()
     cdef readonly uint64_t chosen   # the next instance whose chosen value the reader must find
     cdef readonly uint32_t chain    # chain checksum of all values below `chosen`
+    cdef readonly bint chained      # whether `chain` is known
+    cdef object pace
     cdef list found                 # the instances that read() will return
 
-    def __cinit__(self, directory, uint32_t node, str incarnation not None, *, uint64_t first, uint32_t chain,
-                  uint64_t end, uint32_t end_chain, uint32_t group=0):
+    def __cinit__(self, directory, uint32_t node, str incarnation not None, *, uint64_t first, chain,
+                  uint64_t end, uint32_t end_chain, uint32_t group=0, pace=None):
         self.disk.directory = -1
         reader_init(&self.log, &self.disk, node, int(incarnation[:16], 16), int(incarnation[16:], 16))
         if end < first:
@@ -79,13 +98,16 @@ cdef class LogReader:
         self.directory = os.path.join(os.path.abspath(os.fspath(directory)), "log")
         self.group = group
         self.first = self.chosen = first
-        self.chain = chain
+        self.chain = chain or 0
+        self.chained = chain is not None
+        self.pace = pace
         self.end = end
         self.end_chain = end_chain
         self.slots = <Slot *>xzalloc(RING * sizeof(Slot))
         self.found = []
         try:
             disk_real(&self.disk, os.open(self.directory, os.O_RDONLY | os.O_DIRECTORY))
+            self.disk.read = read_without_gil
             numbers = sorted(number for number in map(segment_number, os.listdir(self.directory)) if number is not None)
         except OSError as error:
             raise StorageError(f"the log in {self.directory} cannot be read: {error.strerror}") from error
@@ -145,6 +167,8 @@ cdef class LogReader:
         cdef size_t i
         for number in reversed(numbers):
             known = NULL
+            if self.pace is not None:
+                self.pace()
             self._enter(number, False)
             if reader_next(&self.log) == TAKEN:
                 for i in range(self.log.walk.table.count):
@@ -165,6 +189,7 @@ cdef class LogReader:
         """Processes the next write. Returns 0 if the log has no further complete write yet."""
         cdef size_t i
         cdef int outcome
+        cdef uint64_t begin = self.log.begin
         if self.log.walk.ended:
             self._enter(self.log.number + 1, True)
         outcome = reader_next(&self.log)
@@ -175,6 +200,8 @@ cdef class LogReader:
         for i in range(self.log.walk.table.count):
             if self.chosen < self.end:
                 self._record(&self.log.walk.table.refs[i])
+        if self.pace is not None and self.log.begin != begin:
+            self.pace()
         return 1
 
     cdef int _fail(self, int outcome) except -1:
@@ -252,6 +279,8 @@ cdef class LogReader:
         return 0
 
     cdef int _compare(self, uint32_t chain) except -1:
+        if not self.chained:
+            self.chain, self.chained = chain, True
         if chain == self.chain:
             return 0
         raise self._wrong(self.log.walk.offset, f"the chain checksum at instance {self.chosen} is {self.chain:08x} for "
@@ -268,7 +297,7 @@ cdef class LogReader:
             if s == NULL:
                 return 0
             chain = chain_next(chain, i, s.value)
-        while chain == self.end_chain and self.chosen < self.end:
+        while self.chained and chain == self.end_chain and self.chosen < self.end:
             self._choose()
         return 0
 

@@ -23,7 +23,7 @@ from paxos.errors import Applied, InvalidValue
 from paxos.machine import outcomes
 from paxos.machine._calls import Decoder, Plan, Query, usual_maker, usual_reader
 
-__all__ = ["Calls", "Declaration", "Method", "Signature", "name_in"]
+__all__ = ["Calls", "Declaration", "Method", "Signature", "name_in", "parsed_head"]
 
 _NO_DEFAULT: Final = inspect.Parameter.empty
 
@@ -253,7 +253,7 @@ def _misfit_text(names: Sequence[str], misfit: Misfit) -> str:
     return f"the argument {names[index]}{path_text(steps)} must be {misfit.expected}, but is {found}"
 
 
-def _parsed(head: bytes) -> tuple[str, list[str]]:
+def parsed_head(head: bytes) -> tuple[str, list[str]]:
     """Returns the name of the method and the names of the parameters. Raises Malformed."""
     name, _, inner = head.decode("utf-8", "replace").removesuffix(")").partition("(")
     names = inner.split(",") if inner else []
@@ -290,7 +290,7 @@ class Calls(Decoder):
         return Malformed(_misfit_text(plan.names, misfit))
 
     def new_plan(self, head: bytes) -> Plan:
-        name, given = _parsed(head)
+        name, given = parsed_head(head)
         if name not in self.methods:
             raise Unknown(f"there is no {self._noun} {name:.80}")
         method = self.methods[name]

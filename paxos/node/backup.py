@@ -36,6 +36,7 @@ from paxos.errors import (
 )
 from paxos.group.group import Group
 from paxos.group.state import dropped
+from paxos.node.excerpt import excerpt_of
 from paxos.node.groups import Groups
 from paxos.system.group_table import GroupRow
 
@@ -69,7 +70,7 @@ class BackupStream(io.RawIOBase):
         applying: threading.Thread | None = None,
         wait: Wait = _wait_for_one,
     ) -> None:
-        self._applying = applying
+        self._groups, self._applying = groups, applying
         self._stop: Future[None] = Future()
         self._taking = _Taking(groups, partial, timeout, self._stop, wait)
         self._parts = self._taking.parts()
@@ -80,6 +81,11 @@ class BackupStream(io.RawIOBase):
     def readable(self) -> bool:
         """Returns True."""
         return True
+
+    def excerpt(self, name: str, first: int | None, end: int) -> BackupStream:
+        """Makes this stream an excerpt of one group; see :mod:`paxos.node.excerpt`. Call it before the first read."""
+        self._parts = excerpt_of(self._groups, name, first, end, self._stop)
+        return self
 
     def progress(self) -> tuple[int, int] | None:
         """Returns the bytes that the awaited checkpoint has, and about how many it will have. None: no checkpoint advances."""

@@ -1,23 +1,30 @@
 """Tools for the data directories of stopped nodes. They show logs, find damage in logs and checkpoints, and recover a
-cluster that has lost its majority. They never change these directories. They also check and restore backups."""
+cluster that has lost its majority. They never change these directories. They also check and restore backups,
+and show the state and the history of a group."""
 
 from paxos.checkpoints.backup_file import new_file, save_backup
+from paxos.offline.copies import fetched_group, group_in_backup
+from paxos.offline.history import Entry, history
 from paxos.offline.judgement import Electorate, Found, LostGroup, Member, RecoveryReport, Source
 from paxos.offline.log import Place, Segment, StoppedNode, System, Write
 from paxos.offline.newcluster import NewCluster, check_place, make_cluster
+from paxos.offline.plain import DEEPEST, part_of, plain, state_of
 from paxos.offline.records import TYPES, WITH_INSTANCE, Record, Value, value_checksum
 from paxos.offline.recover import Recovery
-from paxos.offline.replay import Replica, StoredGroup, replica
+from paxos.offline.replay import GroupSource, Replica, StoredGroup, machines_of, replica
 from paxos.offline.restore import restore, verify_backup
 from paxos.offline.verify import Checked, Finding, Report, newest_checkpoint, verify
 
 __all__ = [
+    "DEEPEST",
     "TYPES",
     "WITH_INSTANCE",
     "Checked",
     "Electorate",
+    "Entry",
     "Finding",
     "Found",
+    "GroupSource",
     "LostGroup",
     "Member",
     "NewCluster",
@@ -35,12 +42,19 @@ __all__ = [
     "Value",
     "Write",
     "check_place",
+    "fetched_group",
+    "group_in_backup",
+    "history",
+    "machines_of",
     "make_cluster",
     "new_file",
     "newest_checkpoint",
+    "part_of",
+    "plain",
     "replica",
     "restore",
     "save_backup",
+    "state_of",
     "value_checksum",
     "verify",
     "verify_backup",

@@ -11,7 +11,6 @@ from typing import Any, Final, Self
 
 from typing_extensions import Buffer
 
-from paxos.checkpoints.unapplied import unapplied_in, values_in
 from paxos.engine._replay import Replay
 from paxos.errors import ConfigError
 from paxos.log._data_dir import DataDir, StoppedDataDir
@@ -188,20 +187,6 @@ class StoppedNode:
             return files_of_group(self.folder.files(), group)
         except FileNotFoundError:
             return None
-
-    def copied_values(self, instance: int, group: int = 0) -> list[tuple[int, bytes]] | None:
-        """The values of an instance that the node has copied out of its log, each with the id of its state machine.
-
-        A node copies the values of a group that cannot make a checkpoint. None: no copy has the instance.
-
-        :raises DamagedCheckpoint: the file with the copy is damaged.
-        """
-        if (files := self.checkpoint_files(group)) is None:
-            return None
-        there, _ = unapplied_in(files, self.system().incarnation)
-        for _, _, runs in values_in(files, there, instance):
-            return [(machine, value) for machine, values in runs for value in values]
-        return None
 
     def read(self, progress: Progress = silent) -> Recovered:
         """Reads the whole log, and recovers it in memory as the node does when it starts. Returns the result."""

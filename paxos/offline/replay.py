@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import difflib
 import tempfile
+from abc import ABC, abstractmethod
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from paxos.checkpoints.checkpoint import CheckpointStore, Manifest
+from paxos.checkpoints.chosen import ChosenLog, usable_checkpoints
 from paxos.checkpoints.snapshot import restore_machines, table_in
-from paxos.checkpoints.unapplied import reach, unapplied_in, values_in
 from paxos.errors import (
     ConfigError,
     DamagedLog,
@@ -21,14 +22,12 @@ from paxos.errors import (
     error_repr,
     group_title,
 )
-from paxos.log._logreader import LogReader
 from paxos.machine.statemachine import (
     NoMachine,
     StateMachine,
     StateMachineFactory,
     has_marks,
     make_machines,
-    stores_state,
 )
 from paxos.offline.log import Progress, StoppedNode, silent
 from paxos.system.agreed import FIRST
@@ -37,11 +36,11 @@ from paxos.system.group_table import GroupRow, GroupTable
 from paxos.system.machines import Machines
 from paxos.system.records import SKIPS, SYSTEM, Seal, decode
 from paxos.system.results import Results
-from paxos.system.schemas import NO_SCHEMAS, Schemas
+from paxos.system.schemas import Schemas
 from paxos.system.skip_list import SkipList
 from paxos.system.system_machine import SystemMachine
 
-__all__ = ["Replica", "StoredGroup", "cluster_state", "replica", "row_named"]
+__all__ = ["GroupSource", "Replica", "StoredGroup", "cluster_state", "machines_of", "replica", "row_named"]
 
 
 class Replica:
@@ -105,7 +104,7 @@ def replica(
     :raises ConfigError: the factory is not valid, or its state machines store their state in a place of their own.
     :raises SchemaDiffers: the state machines do not fit ``schemas``.
     """
-    machines = _made(factory)
+    machines = machines_of(factory)
     table, epoch = (GroupTable(), 0) if row is None else (None, row.first_epoch)
     state = Machines(machines, {}, skips or SkipList(), Results(machines, revision), table, epoch)
     # The first group has its schemas in its own state, and checks them there.
@@ -120,7 +119,10 @@ def replica(
         yield Replica(state, Path(work))
 
 
-def _made(factory: StateMachineFactory) -> Mapping[int, StateMachine]:
+def machines_of(factory: StateMachineFactory) -> Mapping[int, StateMachine]:
+    """Returns new state machines that no file belongs to. Raises ConfigError."""
+    for make in factory.values() if isinstance(factory, Mapping) else [factory]:
+        _refuse_own_storage(make)  # already its __init__ may open the files of a node
     try:
         machines = make_machines(factory)
     except PaxosError:
@@ -130,12 +132,16 @@ def _made(factory: StateMachineFactory) -> Mapping[int, StateMachine]:
             f"the state machine cannot be made: {error_repr(error)}. Name a function without arguments that makes it"
         ) from error
     for machine in machines.values():
-        if stores_state(machine) and not has_marks(machine):
-            raise ConfigError(
-                f"{type(machine).__name__} has last_applied(), so it stores its state itself. A replay would overwrite that "
-                "state. Use the tools of its own storage"
-            )
+        _refuse_own_storage(type(machine))
     return machines
+
+
+def _refuse_own_storage(kind: object) -> None:
+    if isinstance(kind, type) and issubclass(kind, StateMachine) and kind.last_applied is not StateMachine.last_applied:
+        raise ConfigError(
+            f"{kind.__name__} has last_applied(), so it stores its state itself, and a second object could overwrite that "
+            "state. Use the tools of its own storage"
+        )
 
 
 def cluster_state(store: CheckpointStore, manifest: Manifest | None) -> SystemMachine:
@@ -156,86 +162,42 @@ def row_named(cluster: SystemMachine, name: str) -> GroupRow:
     return cluster.table.rows[names[name]]
 
 
-class StoredGroup:
-    """The checkpoints and the log of the group ``name`` in the directory of a stopped node. The first group has no name.
+class GroupSource(ABC):
+    """The checkpoints and the chosen values of one group. Not thread-safe."""
 
-    :raises DamagedLog: the log is damaged.
-    :raises UnknownGroup: the cluster has no such group, or this node does not hold it.
-    """
+    name: str
+    """Empty for the first group."""
+    row: GroupRow | None = None
+    """None for the first group."""
+    schemas: Schemas
+    """The schemas of all kinds."""
+    store: CheckpointStore
+    skips: SkipList
+    checkpoints: list[Manifest]
+    """Those from which a replay can begin, newest first."""
+    first: int
+    """The oldest instance whose values are there."""
+    end: int
+    """One past the last instance that is known to be chosen."""
+    progress: Progress
 
-    def __init__(
-        self, node: StoppedNode, name: str = "", progress: Progress = silent, cluster: SystemMachine | None = None
-    ) -> None:
-        self._node, self._progress, self.name = node, progress, name
-        #: The row of a named group, and the schemas of the cluster.
-        self.row: GroupRow | None = None
-        self.schemas = NO_SCHEMAS
-        if name:
-            cluster = cluster or StoredGroup(node, FIRST, progress).cluster()
-            self.row, self.schemas = row_named(cluster, name), cluster.agreed.schemas
-        self.id = 0 if self.row is None else self.row.id
-        damage = node.read(progress).where
-        self._system = system = node.system(progress, self.id)
-        if damage is not None or system.contradiction is not None:
-            raise DamagedLog(f"the log in {node.path} is damaged. `paxos verify` says where, and what to do")
-        if not system.formed or (files := node.checkpoint_files(self.id)) is None:
-            raise UnknownGroup(f"{node.path} does not hold {group_title(name)}. Use the directory of a node that does")
-        self.store, self.skips = CheckpointStore(files), SkipList(files)
-        self._copies = unapplied_in(files, system.incarnation)[0]
-        #: The checkpoints from which a replay can begin, newest first.
-        self.checkpoints = [
-            each
-            for each in self.store.list()
-            if each.signature.hex() == system.signature and not self.skips.contains_skipped(each.instance)
-        ]
-        #: One past the last instance that this node knows to be chosen.
-        self.end = system.chosen
-
-    def cluster(self) -> SystemMachine:
-        """Returns the table of groups and the schemas, if this is the first group. Named groups may share the result."""
-        newest = next(iter(self.checkpoints), None)
-        cluster = cluster_state(self.store, newest)
-        for instance, runs in self.instances(0 if newest is None else newest.instance):
-            cluster.apply_cluster_records(instance, runs)
-        return cluster
-
-    @property
-    def first(self) -> int:
-        """The oldest instance that :meth:`instances` can yield."""
-        return reach(self._copies, self._system.first_kept)
+    @abstractmethod
+    def _chosen(self, first: int) -> Iterator[tuple[int, Runs]]: ...
 
     def instances(self, first: int) -> Iterator[tuple[int, Runs]]:
-        """Yields the chosen instances from ``first`` on, with their values. Raises StorageError if some are missing."""
-        for instance, runs in self._chosen(first):
-            if any(id_ == SKIPS and Seal(self.id) in map(decode, values) for id_, values in runs):
-                return  # no node applies this instance, or a later one (rule 41)
-            self._progress(f"replaying {group_title(self.name)}", instance - first, self.end - first)
-            yield instance, runs
-
-    def _chosen(self, first: int) -> Iterator[tuple[int, Runs]]:
-        system = self._system
-        if first < self.first:
+        """Yields the chosen instances from ``first`` on, with their values. Raises StorageError."""
+        if first < min(self.first, self.end):
             raise StorageError(
-                f"{self._node.path} lacks the instances {first} to {self.first - 1} of {group_title(self.name)}, and has no "
-                "usable checkpoint with them. Use the directory of another node"
+                f"the values of {group_title(self.name)} before instance {self.first} are gone, and no usable checkpoint takes "
+                "their place. Use a later instance, or another node"
             )
-        for instance, _, runs in values_in(self.store.files, self._copies, first):
+        seal = Seal(0 if self.row is None else self.row.id)
+        for instance, runs in self._chosen(first):
+            if any(id_ == SKIPS and seal in map(decode, values) for id_, values in runs):
+                self.end = instance  # no node applies this instance, or a later one (rule 41)
+                return
+            self.progress(f"reading {group_title(self.name)}", instance - first, self.end - first)
             yield instance, runs
-            first = instance + 1
-        if first >= self.end:
-            return
-        # The reader needs the chain checksum before its first instance. A checkpoint has one, and so has a base record.
-        chains = {0: 0} | {each.instance: each.chain for each in self.checkpoints}
-        chains.update(each.known for _, each in self._node.numbered(self.id) if each.type == "base" and each.known)
-        start = max(each for each in chains if each <= first)
-        with LogReader(
-            self._node.path, system.node, system.incarnation, first=start, chain=chains[start], end=self.end,
-            end_chain=system.chain, group=self.id,
-        ) as log:  # fmt: skip
-            while part := log.read():
-                yield from (each for each in part if each[0] >= first)
-            if not log.done:
-                raise DamagedLog(f"the log in {self._node.path} ends at instance {log.chosen}. Run `paxos verify`")
 
     @contextmanager
     def replayed(self, factory: StateMachineFactory, end: int | None = None) -> Iterator[Replica]:
@@ -244,9 +206,55 @@ class StoredGroup:
         with replica(factory, self.row, self.schemas, self.skips) as copy:
             if start is not None:
                 copy.restore(self.store, start)
-            if copy.next != end:
-                for instance, runs in self.instances(copy.next):
-                    copy.apply(instance, runs)
-                    if copy.next == end:
-                        break
+            for instance, runs in self.instances(copy.next) if copy.next != end else ():
+                if instance != copy.next:
+                    break
+                copy.apply(instance, runs)
+                if copy.next == end:
+                    break
+            if copy.next < (self.end if end is None else min(end, self.end)):
+                raise StorageError(f"the node has deleted instance {copy.next} from its log meanwhile. Try again")
+            copy.state.agreed.check_restored(
+                ()
+            )  # without a value after it, a schema that differs has raised no error yet
             yield copy
+
+
+class StoredGroup(GroupSource):
+    """The group ``name`` in the directory of a stopped node.
+
+    :raises DamagedLog: the log is damaged.
+    :raises UnknownGroup: the cluster has no such group, or this node does not hold it.
+    """
+
+    def __init__(
+        self, node: StoppedNode, name: str = "", progress: Progress = silent, cluster: SystemMachine | None = None
+    ) -> None:
+        self.name, self.progress = name, progress
+        if name:
+            self._cluster: SystemMachine = cluster or StoredGroup(node, FIRST, progress).cluster()
+            self.row = row_named(self._cluster, name)
+        self.id = 0 if self.row is None else self.row.id
+        damage = node.read(progress).where
+        system = node.system(progress, self.id)
+        if damage is not None or system.contradiction is not None:
+            raise DamagedLog(f"the log in {node.path} is damaged. `paxos verify` says where, and what to do")
+        if not system.formed or (files := node.checkpoint_files(self.id)) is None:
+            raise UnknownGroup(f"{node.path} does not hold {group_title(name)}. Use the directory of a node that does")
+        self.store, self.skips = CheckpointStore(files), SkipList(files)
+        self.checkpoints = usable_checkpoints(self.store, self.skips, system.signature)
+        self._log = ChosenLog(node.path, system.node, system.incarnation, self.id, files, system.chosen, system.chain)
+        self.first, self.end = self._log.oldest(system.first_kept), system.chosen
+        if not name:
+            newest = next(iter(self.checkpoints), None)
+            self._cluster = cluster_state(self.store, newest)
+            for instance, runs in self.instances(0 if newest is None else newest.instance):
+                self._cluster.apply_cluster_records(instance, runs)
+        self.schemas = self._cluster.agreed.schemas
+
+    def cluster(self) -> SystemMachine:
+        """Returns the table of groups and the schemas. Other named groups may share the result, as ``cluster``."""
+        return self._cluster
+
+    def _chosen(self, first: int) -> Iterator[tuple[int, Runs]]:
+        return self._log.since(first, self.first, self.checkpoints)

@@ -36,7 +36,7 @@ from paxos.status import BackupInfo
 from paxos.system.group_table import MAX_GROUPS, GroupRow, GroupTable, checked_name
 from paxos.system.records import SYSTEM
 
-__all__ = ["restore", "verify_backup"]
+__all__ = ["opened_backup", "restore", "verify_backup"]
 
 Backup = str | os.PathLike[str] | BinaryIO
 
@@ -52,7 +52,7 @@ def verify_backup(backup: Backup, progress: Progress = silent) -> BackupInfo:
     :raises DamagedBackup: the backup is damaged or incomplete. The message names the offset.
     :raises ConfigError: the file cannot be opened.
     """
-    with _opened(backup, progress) as reader:
+    with opened_backup(backup, progress) as reader:
         return reader.verify(partial(_check, reader))
 
 
@@ -78,7 +78,7 @@ def restore(
         raise ConfigError("no backup was named: name a file that `paxos backup` has written")
     place = free_place(to, nodes, filter(_has_log, Path(os.path.realpath(to)).parents))
     with ExitStack() as stack:
-        readers = [stack.enter_context(_opened(backup, progress)) for backup in backups]
+        readers = [stack.enter_context(opened_backup(backup, progress)) for backup in backups]
         for reader in readers:
             if reader.head.signature != readers[0].head.signature:
                 raise RecoveryRefused(
@@ -116,7 +116,8 @@ def _groups_missing(lost: list[GroupRow]) -> RecoveryRefused:
 
 
 @contextmanager
-def _opened(backup: Backup, progress: Progress) -> Iterator[BackupReader]:
+def opened_backup(backup: Backup, progress: Progress) -> Iterator[BackupReader]:
+    """Yields the reader of a backup. Raises ConfigError if the file cannot be opened."""
     with ExitStack() as stack:
         try:
             file = stack.enter_context(open(backup, "rb")) if isinstance(backup, str | os.PathLike) else backup

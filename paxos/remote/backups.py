@@ -3,6 +3,8 @@
     BACKUP BEGIN [PARTIAL] [PROGRESS]   begins a backup, and returns its first bytes
     BACKUP NEXT                         returns the next bytes, and none at the end
 
+Operators may also begin with ``BACKUP STATE`` or ``BACKUP LOG``; see :mod:`paxos.remote.operators`.
+
 ``PROGRESS`` is for Redis clients: see ``run_with_progress``.
 
 A client sends these words in the call BACKUP, after the seconds within which each group must catch up.
@@ -60,8 +62,13 @@ class BackupSender:
         self._stalled = False
         self._closed = False
 
-    def run(self, words: Sequence[bytes], timeout: float = CATCH_UP) -> asyncio.Future[bytes]:
-        """Returns the future of the reply. ``words`` follow the name of the command. Raises PaxosError."""
+    def run(
+        self, words: Sequence[bytes], timeout: float = CATCH_UP, instead: io.RawIOBase | None = None
+    ) -> asyncio.Future[bytes]:
+        """Returns the future of the reply. ``words`` follow the name of the command. Raises PaxosError.
+
+        ``BEGIN`` sends the stream ``instead``, if there is one.
+        """
         words = [word.upper() for word in words]
         if self._closed:
             raise BackupFailed("the connection has ended")
@@ -69,7 +76,8 @@ class BackupSender:
             raise BackupFailed("wait for the reply to BACKUP before you send it again")
         if words in ([b"BEGIN"], [b"BEGIN", b"PARTIAL"]):
             self._end()
-            self._under_way = self._begin(len(words) == 2, timeout), ThreadPoolExecutor(1, "paxos-backup")
+            self._tells &= instead is None
+            self._under_way = instead or self._begin(len(words) == 2, timeout), ThreadPoolExecutor(1, "paxos-backup")
         elif self._stalled:
             raise BackupFailed(
                 f"the node has ended the backup, because the client asked for no data for {IDLE:g} s. Check the disk or "

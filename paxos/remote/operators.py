@@ -4,6 +4,8 @@ The command line ``paxos`` sends these commands, and so can any Redis client::
 
     INFO
     BACKUP ...                              see paxos.remote.backups
+    BACKUP STATE name end                   begins an excerpt of a group; see paxos.node.excerpt
+    BACKUP LOG name first end
     PAXOS.CHECKPOINT [GROUP name]
     PAXOS.SKIP instance place checksum [GROUP name]
     PAXOS.UPGRADE [GROUP name]
@@ -236,6 +238,19 @@ async def _status(operator: Operator, words: Words) -> bytes:
     if overview is None:
         raise NodeClosed("the node has been closed")
     return msgspec.json.encode(overview)
+
+
+# ---- BACKUP ----
+
+
+async def _backup(operator: Operator, words: Words) -> object:
+    if not words or (count := {b"STATE": 3, b"LOG": 4}.get(words[0].upper())) is None:
+        return await operator.backup.run_with_progress(words)
+    if len(words) != count or not all(map(_is_number, words[2:])):
+        raise _wrong_arguments(f"backup|{_text(words[0].lower())}")
+    first = int(words[2]) if count == 4 else None
+    excerpt = operator.node.admin.open_backup().excerpt(_text(words[1]), first, int(words[-1]))
+    return await operator.backup.run([b"BEGIN"], instead=excerpt)
 
 
 # ---- PAXOS.CHECKPOINT ----
@@ -495,7 +510,7 @@ class Command(NamedTuple):
 
 
 COMMANDS: Final = {
-    b"BACKUP": Command(1, _ANY, lambda operator, words: operator.backup.run_with_progress(words)),
+    b"BACKUP": Command(1, _ANY, _backup),
     b"INFO": Command(1, _ANY, _info, admin=False),
     b"PAXOS.CHECKPOINT": Command(1, 3, _checkpoint),
     b"PAXOS.DROP": Command(2, 5, _drop),

@@ -27,7 +27,7 @@ import paxos
 from descriptors import no_free_descriptors, use_up
 from marks import proofs
 from nodes import Cluster, cluster, until
-from paxos.checkpoints import mirror
+from paxos.checkpoints import chosen, mirror
 from paxos.checkpoints.checkpoint import CheckpointStore, Manifest
 from paxos.checkpoints.mirror import Mirror, MirrorJob, obstacle
 from paxos.checkpoints.snapshot import Cut, Writing, has_checkpoints, restore_machines
@@ -291,7 +291,7 @@ def test_a_mirror_reads_the_values_that_were_copied_out_of_the_log(
             await group.propose(b"logged")
             monkeypatch.delattr("paxos.checkpoints.maker.Maker._make_here")
             monkeypatch.setattr(Mirror, "run", lambda self: mirror._make_checkpoint(self._job))
-            monkeypatch.setattr(mirror, "LogReader", reader := Mock(wraps=LogReader))
+            monkeypatch.setattr(chosen, "LogReader", reader := Mock(wraps=LogReader))
             first_kept = (await group.status()).first_kept
             await group.admin.checkpoint()
             assert reader.call_args.kwargs["first"] == first_kept, "the segment with earlier values may go at any time"
@@ -306,7 +306,7 @@ def test_a_mirror_reads_the_values_that_were_copied_out_of_the_log(
 def test_a_mirror_continues_after_a_segment_of_other_groups_was_deleted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    parts, oldest = mirror._parts, [1]
+    parts, oldest = chosen._parts, [1]
 
     def interrupted(log: LogReader, end: int) -> Any:
         for part in parts(log, end):
@@ -315,8 +315,8 @@ def test_a_mirror_continues_after_a_segment_of_other_groups_was_deleted(
                 oldest[0] = 2
                 raise StorageError("the segment was deleted")
 
-    monkeypatch.setattr(mirror, "_parts", interrupted)
-    monkeypatch.setattr(mirror, "_oldest_segment", lambda job: oldest[0])
+    monkeypatch.setattr(chosen, "_parts", interrupted)
+    monkeypatch.setattr(chosen, "_oldest_segment", lambda job: oldest[0])
 
     async def story() -> None:
         async with cluster(tmp_path, 1, machine=machines.Journal) as nodes:
@@ -700,14 +700,14 @@ def test_a_mirror_gives_up_if_the_log_does_not_grow(tmp_path: Path, monkeypatch:
         async with cluster(tmp_path, 1, machine=machines.Journal) as nodes:
             await written(nodes, 5)
             job = job_of(nodes[1], tmp_path / "1", machines.Journal)
-            monkeypatch.setattr(mirror, "LOG_LIMIT", 0.2)
+            monkeypatch.setattr(chosen, "LOG_LIMIT", 0.2)
             with (
                 LogReader(
                     job.directory, 1, job.incarnation, first=0, chain=0, end=job.cut.instance + 5, end_chain=0
                 ) as log,
                 pytest.raises(StorageError, match=r"no complete write at segment 1, offset .* its disk hangs"),
             ):
-                list(mirror._parts(log, job.cut.instance + 5))
+                list(chosen._parts(log, job.cut.instance + 5))
 
     run(story())
 

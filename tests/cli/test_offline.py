@@ -238,7 +238,8 @@ def test_log_prints_the_value_of_an_instance(directory: Path, capsys: pytest.Cap
     assert main(["log", str(directory), "--instance", "3"]) == 0
     out = capsys.readouterr().out
     assert "instance 3: chosen; accept at log/" in out
-    assert "value\\x012" in out
+    assert "state machine 0, 17 bytes\n" in out
+    assert "`paxos history --from 3 --to 3` decodes" in out
     assert main(["log", str(directory), "--instance", "3", "--hex"]) == 0
     assert b"value\x012".hex() in capsys.readouterr().out
     (told,) = lines(capsys, 0, "log", directory, "--instance", 3, "--json")

@@ -368,9 +368,8 @@ def test_values_that_no_node_can_apply_outlive_the_log(tmp_path: Path, capsys: p
         await c.stop()
         assert main(["verify", str(tmp_path / "1")]) == 0
         assert "values that no checkpoint has" in capsys.readouterr().out
-        assert main(["log", str(tmp_path / "1"), "--group", str(row.id), "--instance", str(row.instance)]) == 0
-        shown = capsys.readouterr().out
-        assert f"place 0, checksum {value_checksum(b'100')}: state machine 0, 3 bytes: 100" in shown
+        assert main(["history", "--data", str(tmp_path / "1"), "--group", "a", "--json"]) == 0
+        assert f'"checksum": "{value_checksum(b"100")}"' in capsys.readouterr().out
         with (
             pytest.raises(paxos.RecoveryRefused, match=r"unapplied.*Correct the state machine"),
             Recovery([tmp_path / "1"]),

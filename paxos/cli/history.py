@@ -1,0 +1,97 @@
+"""``paxos history``: prints the commands that the log of a group still has."""
+
+from __future__ import annotations
+
+import sys
+from contextlib import nullcontext
+from datetime import UTC, datetime
+from itertools import islice
+from typing import Any, Final
+
+import click
+
+from paxos import StateMachine
+from paxos.cli.app_option import app_option
+from paxos.cli.files import showing_progress
+from paxos.cli.sources import NO_END, json_text, opened, source_options
+from paxos.kv import KvStateMachine
+from paxos.kv.values import MalformedValue, described
+from paxos.offline import Entry, history, plain
+
+#: Without ``--json``, a line has at most this many characters of a command.
+SHOWN: Final = 300
+
+
+def _describe(machine: StateMachine, value: bytes) -> tuple[str, dict[str, object]] | None:
+    try:
+        return described(value) if isinstance(machine, KvStateMachine) else None
+    except MalformedValue:
+        return None
+
+
+def _call(entry: Entry) -> str:
+    if entry.arguments is None:
+        return json_text(plain(entry.value))
+    arguments = ", ".join(f"{name}={json_text(plain(value))}" for name, value in entry.arguments.items())
+    return f"{entry.command}({arguments})"
+
+
+def _line(entry: Entry, call: str, as_json: bool) -> str:
+    time = None if entry.time is None else datetime.fromtimestamp(entry.time, UTC).isoformat(timespec="milliseconds")
+    if as_json:
+        fields = {name: plain(getattr(entry, name)) for name in Entry.__slots__ if name != "value"}
+        return json_text(fields | {"time": time, "hex": entry.value.hex() if entry.arguments is None else None})
+    machine = f"machine {entry.machine}: " if entry.machine else ""
+    shown = call if len(call) <= SHOWN else f"{call[:SHOWN]}… ({len(entry.value):,} bytes)"
+    notes = "".join(f"  [{note}]" for note in entry.notes)
+    return f"{entry.instance}.{entry.place}  {time.replace('+00:00', 'Z') if time else '-'}  {machine}{shown}{notes}"
+
+
+def _gap(first: int, last: int) -> None:
+    click.echo(f"the log no longer has the instances {first} to {last}", err=True)
+
+
+@click.command(
+    "history",
+    epilog="""\b
+Examples:
+  paxos history --app bank:Bank --at unix:/run/bank/paxos.sock
+  paxos history --app bank:Bank --at 10.0.0.1:7201 --group europe --command transfer --text alice
+  paxos history --app bank:Bank --data /var/lib/paxos --from 1003 --to 1003 --json
+  paxos history --app paxos.kv:KvStateMachine --at 10.0.0.1:6379 --command set   # a node of `paxos serve`
+""",
+)
+@app_option(required=False)
+@click.option("--command", "names", metavar="NAME", multiple=True,
+              help="Only commands with this name, in any case. You may repeat this.")  # fmt: skip
+@click.option("--text", default="", help="Only commands that contain this text, as they are printed.")
+@click.option("--from", "first", type=click.IntRange(0, NO_END - 1), default=0, help="The first instance.")
+@click.option("--to", "last", type=click.IntRange(0, NO_END - 1), help="The last instance.")
+@click.option("--limit", type=click.IntRange(min=1), help="Stop after this many commands.")
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object in each line, with whole arguments.")
+@source_options
+def command(
+    app: Any, names: tuple[str, ...], text: str, first: int, last: int | None, limit: int | None, as_json: bool,
+    group: str, **places: Any,
+) -> None:  # fmt: skip
+    """Print the commands that the log of a group still has, oldest first.
+
+    Each line has the instance and the place in it, the time, and the command. Without --app, only arguments of built-in types
+    are decoded. This command changes nothing. At a running node, the user needs the commands BACKUP and INFO. See
+    docs/how-to/inspect.md.
+    """
+    if last is not None and first > last:
+        raise click.UsageError(f"--from {first} is above --to {last}")
+    end, wanted, count = NO_END if last is None else last + 1, {name.lower() for name in names}, 0
+    # A bar would be torn by lines on the same terminal.
+    bar = nullcontext(lambda what, done, of: None) if sys.stdout.isatty() else showing_progress()
+    out = sys.stdout  # the bar replaces sys.stdout
+    with bar as progress, opened(places, group, first, end, progress) as source:
+        entries = history(source, first, end, app, _describe, _gap)
+        calls = ((each, _call(each)) for each in entries if not wanted or (each.command or "").lower() in wanted)
+        for entry, call in islice((pair for pair in calls if text in pair[1]), limit):
+            click.echo(_line(entry, call, as_json), out)
+            count += 1
+    if not count:
+        hint = "" if app or not wanted else ". The commands of `paxos serve` need --app paxos.kv:KvStateMachine"
+        click.echo(f"found no such command{hint}", err=True)

@@ -1,0 +1,60 @@
+"""``paxos state``: prints the state of a group as JSON."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import click
+
+from paxos import ConfigError, StateMachine
+from paxos.cli.app_option import app_option
+from paxos.cli.files import showing_progress
+from paxos.cli.sources import NO_END, json_text, opened, source_options
+from paxos.errors import group_title
+from paxos.kv import KvStateMachine
+from paxos.offline import DEEPEST, machines_of, part_of, plain, state_of
+
+
+@click.command(
+    "state",
+    epilog="""\b
+Examples:
+  paxos state --app bank:Bank --at unix:/run/bank/paxos.sock
+  paxos state --app bank:Bank --at 10.0.0.1:7201 --group europe accounts alice   # only accounts["alice"]
+  paxos state --app bank:Bank --data /var/lib/paxos --instance 1002 --depth 1
+  paxos state --app bank:Bank --backup monday.paxos
+  paxos state --app paxos.kv:KvStateMachine --at 10.0.0.1:6379 keys user:7       # a node of `paxos serve`
+""",
+)
+@click.argument("part", nargs=-1)
+@app_option()
+@click.option("--instance", type=click.IntRange(0, NO_END - 1),
+              help="Print the state after this instance.  [default: the last one]")  # fmt: skip
+@click.option("--depth", type=click.IntRange(0, DEEPEST), default=DEEPEST, show_default=True,
+              help="Print this many levels, and only count the items below them.")  # fmt: skip
+@click.option("--backup", metavar="FILE", type=click.Path(dir_okay=False), help="A file of `paxos backup`.")
+@source_options
+def command(part: tuple[str, ...], app: Any, instance: int | None, depth: int, group: str, **places: Any) -> None:
+    """Print the state of a group as JSON, or a PART of it: attributes, keys and indexes, one after the other.
+
+    This command builds its own copy of the state, from a checkpoint and the log. It changes nothing. At a running node, the
+    user needs the commands BACKUP and INFO. See docs/how-to/inspect.md.
+    """
+    for machine in machines_of(app).values():
+        if type(machine).open_files is not StateMachine.open_files:
+            raise ConfigError(
+                f"{type(machine).__name__} keeps its state in files, so its attributes are not its state. For a SQL database, "
+                "use `paxos sql`. For a class of your own, call one of its queries with paxos.connect()"
+            )
+    end = None if instance is None else instance + 1
+    with showing_progress() as progress, opened(places, group, None, end or NO_END, progress) as source:
+        if end is not None and end > (known := max([source.end, *(each.instance for each in source.checkpoints)])):
+            raise ConfigError(f"--instance {instance}: the last instance of {group_title(group)} here is {known - 1}")
+        with source.replayed(app, end) as copy:
+            states = {
+                id_: each.contents() if isinstance(each, KvStateMachine) else state_of(each)
+                for id_, each in copy.machines.items()
+            }
+            shown = plain(part_of(states if len(states) > 1 else next(iter(states.values())), part), depth)
+    click.echo(f"{group_title(group)} " + (f"after instance {copy.next - 1}" if copy.next else "is new"), err=True)
+    click.echo(json_text(shown, indent=2))

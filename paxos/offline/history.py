@@ -1,0 +1,164 @@
+"""Finds the commands in the log of a group, and decodes them. It applies nothing."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass
+
+from paxos.codec.errors import Malformed, Unavailable
+from paxos.codec.table import Table
+from paxos.errors import InvalidValue
+from paxos.machine.commands import Command
+from paxos.machine.methods import parsed_head
+from paxos.machine.statemachine import RESERVED, StateMachine, StateMachineFactory
+from paxos.offline.records import value_checksum
+from paxos.offline.replay import GroupSource, machines_of
+from paxos.system.agreed import FIRST, is_stamp
+from paxos.system.answers import Runs
+from paxos.system.parts import PartTable
+from paxos.system.records import BATCHES, CALLS, SYSTEM, Calls, JoinParts, KeyedCalls, Record, Stamp, ValuePart, decode
+from paxos.system.schemas import code_of
+from paxos.system.skip_list import ValueId
+
+__all__ = ["Entry", "history"]
+
+#: Returns the name and the arguments of a value for a state machine that takes bytes. None: they are not known.
+Describe = Callable[[StateMachine, bytes], tuple[str, dict[str, object]] | None]
+
+
+@dataclass(frozen=True, slots=True)
+class Entry:
+    """One command. ``instance``, ``place`` and ``checksum`` name it as ``paxos skip`` does."""
+
+    instance: int
+    place: int
+    checksum: str
+    time: float | None
+    """When the master has proposed the instance, in seconds since 1970. None: the instance has no stamp."""
+    machine: int
+    command: str | None
+    """None: the value is no command that could be decoded."""
+    arguments: dict[str, object] | None
+    """None: they could not be decoded."""
+    value: bytes
+    notes: list[str]
+    """The known reasons why the command may have had no effect, or why it is not decoded."""
+
+
+def history(
+    source: GroupSource,
+    first: int,
+    end: int,
+    factory: StateMachineFactory | None,
+    describe: Describe,
+    gap: Callable[[int, int], object],
+) -> Iterator[Entry]:
+    """Yields the commands in the instances ``first`` to ``end - 1``. ``gap(first, last)`` gets the instances that are gone.
+
+    :raises SchemaDiffers: the state machines of ``factory`` are not those of the group.
+    """
+    machines = {} if factory is None else machines_of(factory)
+    kind, schemas = FIRST if source.row is None else source.row.kind, source.schemas
+    if machines and (refusal := schemas.refusal(kind, code_of(machines), used=True)) is not None:
+        raise refusal
+    typed = {id_ for name in schemas.bound.get(kind, {}).values() for id_ in schemas.texts.get(name, ())}
+    values, decoder = _Values(), _Decoder(machines, typed, describe)
+    for instance, runs in source.instances(max(first, source.first)):
+        if instance >= end:
+            break
+        if instance > first:
+            gap(first, instance - 1)
+        first = instance + 1
+        stamp = decode(runs[-1][1][-1]) if runs and runs[-1][0] == SYSTEM and is_stamp(runs[-1][1][-1]) else None
+        time = stamp.time / 1e9 if isinstance(stamp, Stamp) and stamp.time else None
+        for place, logged, machine, value, notes in values.of(instance, runs):
+            id_ = ValueId(instance, place, value_checksum(logged))
+            if source.skips.decided(id_) is not None:
+                notes.append("skipped" if source.skips.undecided(instance) != id_ else "to be skipped")
+            yield Entry(*id_, time, machine, *decoder.decode(machine, value, notes), value, notes)
+    if first < min(end, source.end):
+        gap(first, min(end, source.end) - 1)
+
+
+class _Values:
+    """Takes the values of users out of the records of the library."""
+
+    def __init__(self) -> None:
+        self._parts = PartTable()
+        self._seen: dict[object, tuple[int, int]] = {}  # the first instance and place of each key and of each call
+
+    def of(self, instance: int, runs: Runs) -> Iterator[tuple[int, bytes, int, bytes, list[str]]]:
+        """Yields for each value: its place, the bytes at this place, its state machine, the value itself, and notes."""
+        place = 0
+        for id_, run in runs:
+            batch: Calls | KeyedCalls | None = None
+            index = 0
+            for place, data in enumerate(run, place):  # noqa: B020
+                if id_ < RESERVED:
+                    yield place, data, id_, data, []
+                elif batch is not None and index < batch.count:
+                    yield place, data, batch.machine, data, self._repeated(batch, index, instance, place)
+                    index += 1
+                elif id_ == CALLS:
+                    batch, index = record if isinstance(record := decode(data), BATCHES) else None, 0
+                elif id_ == SYSTEM and (found := self._single(decode(data), instance, place)) is not None:
+                    yield place, data, *found
+            place += bool(run)
+
+    def _single(self, record: Record | None, instance: int, place: int) -> tuple[int, bytes, list[str]] | None:
+        if isinstance(record, ValuePart):
+            self._parts.add(instance, record)
+        elif isinstance(record, JoinParts):
+            whole = self._parts.join(record)
+            value = bytes(record.beginning) if whole is None else whole
+            found = (
+                self._single(decode(value), instance, place)
+                if record.machine == SYSTEM
+                else (record.machine, value, [])
+            )
+            if found is not None and whole is None:
+                found[2].append("only the beginning of a large value: its parts are missing, or in earlier instances")
+            return found
+        elif isinstance(record, BATCHES):
+            value = record.value if isinstance(record, Calls) else record.rest[record.EACH :]
+            return record.machine, value, self._repeated(record, 0, instance, place)
+        return None
+
+    def _repeated(self, batch: Calls | KeyedCalls, index: int, instance: int, place: int) -> list[str]:
+        name: object
+        if isinstance(batch, Calls):
+            what, name = "call", (batch.caller, batch.number, index)
+        else:
+            what, name = "key", batch.rest[batch.EACH * index : batch.EACH * index + 16]
+        earlier = self._seen.setdefault(name, (instance, place))
+        return [] if earlier == (instance, place) else [f"repeats the {what} of {earlier[0]}.{earlier[1]}"]
+
+
+class _Decoder:
+    """Decodes the values of a group. The state machines ``typed`` take commands."""
+
+    def __init__(self, machines: Mapping[int, StateMachine], typed: set[int], describe: Describe) -> None:
+        self._machines, self._typed, self._describe = machines, typed, describe
+        self._plain = Table({}, {})
+
+    def decode(self, id_: int, value: bytes, notes: list[str]) -> tuple[str | None, dict[str, object] | None]:
+        machine = self._machines.get(id_)
+        if machine is not None and machine.commands_of is None:
+            return self._describe(machine, value) or (None, None)
+        if id_ not in self._typed:
+            return None, None
+        if machine is not None:
+            try:
+                command = Command.decode(type(machine), value)
+                return command.name, command.arguments
+            except InvalidValue:
+                notes.append("does not fit --app")  # for example, the class has retired the version of the command
+        head, name = value[: value.find(b")") + 1], None
+        try:
+            name, names = parsed_head(head)
+            arguments = self._plain.decode_arguments(value, len(head), (None,) * len(names))
+        except (Malformed, Unavailable):
+            if machine is None:
+                notes.append("its arguments need --app")
+            return name, None
+        return name, dict(zip(names, arguments, strict=True))

@@ -1,0 +1,406 @@
+"""``paxos state`` and ``paxos history``: at a running node, on a directory, and on a backup."""
+
+from __future__ import annotations
+
+import asyncio
+import collections
+import dataclasses
+import datetime
+import decimal
+import enum
+import json
+import logging
+import math
+import shutil
+from concurrent.futures import Future
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import pytest
+
+import paxos
+from nodes import DEADLINE, book, cluster, until
+from paxos.checkpoints.chosen import ChosenLog
+from paxos.cli import main
+from paxos.cli.resp_client import ReplyError, RespClient
+from paxos.config import parse_address
+from paxos.kv import KvServer, KvStateMachine
+from paxos.kv import values as v
+from paxos.node import excerpt
+from paxos.offline import StoppedNode, StoredGroup, plain
+from paxos.offline.history import _Values
+from paxos.recipes import Counter, Dict
+from paxos.system.records import CALLS, SYSTEM, Calls
+
+
+@dataclasses.dataclass
+class Item:
+    name: str
+    price: decimal.Decimal
+
+
+class ShopV1(paxos.Replicated):
+    stock: dict[str, int]
+    items: list[Item]
+
+    def __init__(self) -> None:
+        self.stock, self.items = {}, []
+
+    @paxos.command
+    def add(self, name: str, count: int) -> None:
+        self.stock[name] = self.stock.get(name, 0) + count
+
+    @paxos.command
+    def offer(self, item: Item) -> None:
+        self.items.append(item)
+
+
+class Shop(paxos.Replicated):
+    versions = (1, 2)
+    total: int
+
+    def __init__(self) -> None:
+        self.total = 0
+
+    def upgrade_from(self, old: ShopV1) -> None:
+        self.total = sum(old.stock.values()) + len(old.items)
+
+    @paxos.command
+    def deliver(self, count: int) -> None:
+        self.total += count
+
+
+class Words(paxos.StateMachine):
+    """Has no snapshot, and cannot apply ``poison``."""
+
+    def __init__(self) -> None:
+        self.sizes: list[int] = []
+
+    def apply(self, instance: int, value: bytes) -> None:
+        if value == b"poison":
+            raise RuntimeError("cannot apply this")
+        self.sizes.append(len(value))
+
+
+class Storing(Words):
+    def __init__(self) -> None:
+        raise AssertionError("this would open the files of a node")
+
+    def last_applied(self) -> int:
+        return -1
+
+
+RECIPES = {0: Dict, 1: Counter}
+
+
+def app(name: str) -> list[str]:
+    return ["--app", f"{__name__}:{name}"]
+
+
+class Tool:
+    """Runs the command line. ``err`` is what the last run has written to stderr."""
+
+    def __init__(self, capsys: pytest.CaptureFixture[str]) -> None:
+        self._capsys, self.err = capsys, ""
+
+    async def __call__(self, *words: object, status: int = 0) -> str:
+        self._capsys.readouterr()
+        found = await asyncio.to_thread(main, [*map(str, words)])
+        out, self.err = self._capsys.readouterr()
+        assert found == status, out + self.err
+        assert not status or self.err.count("\n") == 1, "an error is one line"
+        return self.err if status else out
+
+    async def state(self, *words: object) -> Any:
+        return json.loads(await self("state", *words))
+
+    async def history(self, *words: object) -> list[dict[str, Any]]:
+        return [json.loads(line) for line in (await self("history", "--json", *words)).splitlines()]
+
+    async def calls(self, *words: object) -> list[tuple[str, Any]]:
+        return [(each["command"], each["arguments"]) for each in await self.history(*words)]
+
+
+@pytest.fixture
+def tool(capsys: pytest.CaptureFixture[str]) -> Tool:
+    return Tool(capsys)
+
+
+def files(path: Path) -> dict[Path, tuple[int, int]]:
+    return {file: (file.stat().st_size, file.stat().st_mtime_ns) for file in [path, *path.rglob("*")]}
+
+
+@pytest.mark.parametrize("name", [pytest.param("", marks=pytest.mark.proof), "europe"])
+def test_each_place_shows_the_same(tmp_path: Path, tool: Tool, name: str, caplog: pytest.LogCaptureFixture) -> None:
+    at, shop, data = book(1)[1], [*app("ShopV1"), "--group", name], tmp_path / "1"
+    state = {"stock": {"a": 3, "b\x1b\x9b": 5, "ä": 7}, "items": [{"name": "hat", "price": "1.50"}]}
+    calls = [("add", {"name": key, "count": count}) for key, count in [("a", 1), ("a", 2), ("b\x1b\x9b", 5), ("ä", 7)]]
+    offer = ("offer", {"item": {"name": "hat", "price": "1.50"}})
+
+    async def look(*place: object) -> None:
+        assert await tool.state(*shop, *place) == state
+        found = await tool.history(*shop, *place)
+        assert [(each["command"], each["arguments"]) for each in found] == [*calls[:2], calls[1], *calls[2:], offer]
+        assert [each["notes"] for each in found if each["notes"]] == [[f"repeats the key of {found[1]['instance']}.0"]]
+        assert datetime.datetime.fromisoformat(found[0]["time"]).year >= 2024
+        assert await tool.state(*shop, *place, "--instance", found[0]["instance"], "stock") == {"a": 1}
+        assert await tool.calls(*shop, *place, "--command", "ADD", "--text", "ä") == calls[3:]
+        assert await tool.calls("--group", name, *place, "--from", found[3]["instance"]) == [
+            *calls[2:],
+            ("offer", None),
+        ]
+        text = await tool("history", *shop, *place, "--to", found[3]["instance"], "--text", "b", "--limit", 1)
+        assert text.endswith('Z  add(name="b\\u001b\\u009b", count=5)\n')
+        for command in "state", "history":
+            assert "Give --app the code" in await tool(command, *app("Words"), "--group", name, *place, status=1)
+        assert "no group 'europa'" in await tool("state", *app("ShopV1"), "--group", "europa", *place, status=1)
+
+    async def story() -> None:
+        async with cluster(tmp_path, 1, machine=ShopV1, kinds={"shop": ShopV1}, serve=at, mirror=False) as nodes:
+            group = await nodes[1].create_group(name, kind="shop") if name else nodes[1]
+            await group.execute(ShopV1.add("a", 1))
+            for _ in range(2):
+                await group.execute(ShopV1.add("a", 2), key="once")
+            checkpoint = await group.admin.checkpoint()
+            await group.execute_many([ShopV1.add("b\x1b\x9b", 5), ShopV1.add("ä", 7)])
+            await group.execute(ShopV1.offer(Item("hat", decimal.Decimal("1.50"))))
+            with caplog.at_level(logging.INFO, "paxos"):
+                await look("--at", at)
+            assert "asks for 'BACKUP STATE" in caplog.text
+            assert "asks for 'BACKUP LOG" in caplog.text
+            assert (await group.status()).checkpoint == checkpoint, "a new checkpoint would shorten the history"
+            assert "with --at" in await tool("state", *shop, "--data", data, status=1)
+            await nodes[1].admin.backup(tmp_path / "backup")
+        before = files(data)
+        await look("--data", data)
+        assert files(data) == before
+        assert await tool.state(*shop, "--backup", tmp_path / "backup", "items", 0, "price") == "1.50"
+        assert await tool.state(*shop, "--data", data, "--depth", 1) == {"stock": "<3 items>", "items": "<1 item>"}
+        assert "stock has no 'c'. It has 'a'" in await tool("state", *shop, "--data", data, "stock", "c", status=1)
+        assert "the last instance" in await tool("state", *shop, "--data", data, "--instance", 999, status=1)
+        assert "are gone" in await tool("state", *shop, "--backup", tmp_path / "backup", "--instance", 0, status=1)
+
+        segment = min(shutil.copytree(data, tmp_path / "damaged").glob("log/*.seg"))
+        with segment.open("r+b") as file:
+            file.seek(3 * 4096 + 20)
+            file.write(b"damage")
+        assert "paxos verify" in await tool("history", "--data", tmp_path / "damaged", status=1)
+
+    asyncio.run(story())
+
+
+@pytest.mark.proof
+def test_commands_and_states_of_an_older_version(tmp_path: Path, tool: Tool) -> None:
+    addresses, shop = book(1), [*app("Shop"), "--data", tmp_path / "1"]
+
+    async def story() -> None:
+        async with cluster(tmp_path, 1, machine=ShopV1, addresses=addresses) as nodes:
+            await nodes[1].execute(ShopV1.add("a", 4))
+        assert await tool.state(*shop) == {"stock": {"a": 4}, "items": []}
+        async with cluster(tmp_path, 1, machine=Shop, addresses=addresses) as nodes:
+            await nodes[1].admin.upgrade(timeout=DEADLINE)
+            await nodes[1].execute(Shop.deliver(1))
+        assert await tool.state(*shop) == {"total": 5}
+        assert await tool.calls(*shop) == [("add", {"name": "a", "count": 4}), ("deliver", {"count": 1})]
+        assert "version 2" in await tool("state", *app("ShopV1"), *shop[2:], status=1)
+
+    asyncio.run(story())
+
+
+@pytest.mark.proof
+def test_recipes_bytes_large_values_and_a_failed_group(tmp_path: Path, tool: Tool) -> None:
+    at = book(1)[1]
+    words, recipes = [*app("Words"), "--at", at, "--group", "w"], [*app("RECIPES"), "--at", at]
+
+    async def story() -> None:
+        alarms: list[paxos.Alarm] = []
+        options: Any = {"kinds": {"words": Words}, "serve": at, "max_value": 4 << 20, "on_alarm": alarms.append}
+        async with cluster(tmp_path, 1, machine=RECIPES, **options) as nodes:
+            await asyncio.gather(*(nodes[1].execute(Dict.set(key, 1), key=key) for key in "abc"))
+            await nodes[1].execute(Counter.add("visits", 2))
+            assert await tool.state(*recipes, 1) == {"_totals": {"visits": 2}}
+            assert "_keys" not in await tool.state(*recipes, 0), "a transient attribute is no state"
+            assert [each["key"] for _, each in await tool.calls(*recipes, "--command", "set")] == ["a", "b", "c"]
+            assert 'machine 1: add(name="visits", amount=2)' in await tool("history", *recipes)
+
+            group, large = await nodes[1].create_group("w", kind="words"), b"x" * (3 << 20) + b"end"
+            await group.propose(b"a\xff")
+            await group.execute(large, key="large", timeout=DEADLINE)
+            with pytest.raises(paxos.PaxosError):
+                await group.propose(b"poison", timeout=DEADLINE)
+            alarm = await until(lambda: next((one for one in alarms if one.kind == "apply-failed"), None), "the alarm")
+            found = await tool.history(*words)
+            assert [bytes.fromhex(each["hex"]) for each in found] == [b"a\xff", large, b"poison"]
+            numbers = found[2]["instance"], found[2]["place"], found[2]["checksum"]
+            assert numbers == (alarm.instance, alarm.place, alarm.checksum)
+            assert "(3,145,731 bytes)" in await tool("history", *words, "--text", "xend")
+            assert f"cannot apply instance {alarm.instance}" in await tool("state", *words, status=1)
+            assert await tool.state(*words, "--instance", numbers[0] - 1) == {"sizes": [2, len(large)]}
+            await group.admin.skip(*numbers, timeout=DEADLINE)
+            assert (await tool.history(*words, "--text", "poison"))[0]["notes"] == ["skipped"]
+            assert await tool.state(*words) == {"sizes": [2, len(large)]}
+
+    asyncio.run(story())
+
+
+@pytest.mark.proof
+def test_the_key_value_service_and_its_rights(tmp_path: Path, tool: Tool, monkeypatch: pytest.MonkeyPatch) -> None:
+    (acl := tmp_path / "acl").write_text("user admin on >pw +backup +info\nuser app on >pw ~* +@all -@admin")
+    monkeypatch.setenv("PAXOS_PASSWORD", "pw")
+
+    async def story() -> None:
+        async with cluster(tmp_path, 1, machine=KvStateMachine) as nodes:
+            server = KvServer(nodes[1], access=paxos.kv.Access(acl_file=acl))
+            await server.start(*parse_address(at := book(1)[1]))
+            client = await RespClient.connect(parse_address(at)[1])
+            try:
+                for line in [
+                    "AUTH app pw",
+                    "SET a 1 NX EX 9999",
+                    "MULTI",
+                    "INCR a",
+                    "RPUSH l x y",
+                    "EXEC",
+                    "SET b 1 PXAT 1",
+                ]:
+                    await client.call(*line.split())
+                kv = ["--app", "paxos.kv:KvStateMachine", "--at", at, "--user"]
+                assert await tool.state(*kv, "admin", "keys") == {"a": "2", "l": ["x", "y"]}
+                assert (await tool.calls(*kv, "admin", "--text", '"a"')) == [
+                    ("SET", {"key": "a", "value": "1", "nx": True, "px": 9_999_000}),
+                    (
+                        "EXEC",
+                        {
+                            "commands": [
+                                {"INCRBY": {"key": "a", "delta": 1}},
+                                {"RPUSH": {"key": "l", "elements": ["x", "y"]}},
+                            ]
+                        },
+                    ),
+                ]
+                for command in "state", "history":
+                    assert "Give another --user" in await tool(command, *kv, "app", status=1)
+                await client.call("AUTH", "admin", "pw")
+                for line in "BACKUP LOG a 1", "BACKUP STATE a -1", "BACKUP STATE":
+                    with pytest.raises(ReplyError, match="wrong number of arguments"):
+                        await client.call(*line.split())
+            finally:
+                client.close()
+                await server.close()
+
+    asyncio.run(story())
+
+
+@pytest.mark.proof
+def test_a_log_whose_beginning_is_gone(tmp_path: Path, tool: Tool, monkeypatch: pytest.MonkeyPatch) -> None:
+    at = book(1)[1]
+
+    async def story() -> None:
+        async with cluster(tmp_path, 1, machine=ShopV1, serve=at, mirror=False, log_hold=0) as nodes:
+            node, count = nodes[1], 0
+
+            async def shorten() -> int:
+                nonlocal count
+                before = (await node.status()).first_kept
+                while (await node.status()).first_kept == before:
+                    await node.execute(ShopV1.add("x" * 100_000, 1))
+                    await node.admin.checkpoint()
+                    count += 1
+                await node.execute(ShopV1.add("last", count))
+                return (await node.status()).first_kept
+
+            kept = await shorten()
+            found = await tool.history("--at", at)
+            assert found[-1]["arguments"] == {"name": "last", "count": count}
+            assert found[0]["instance"] >= kept
+            assert "the log no longer has the instances 0 to " in tool.err
+
+            # The log gets shorter between two reads of the node.
+            since, loop = ChosenLog.since, asyncio.get_running_loop()
+
+            def late(*arguments: Any) -> Any:
+                monkeypatch.setattr(ChosenLog, "since", since)
+                asyncio.run_coroutine_threadsafe(shorten(), loop).result(DEADLINE)
+                raise paxos.StorageError("the segment was deleted")
+
+            monkeypatch.setattr(ChosenLog, "since", late)
+            assert all(each["instance"] > kept for each in await tool.history("--at", at))
+            assert "the log no longer has" in tool.err
+        assert (await tool.calls("--data", tmp_path / "1"))[-1] == ("add", {"name": "last", "count": count})
+        with StoppedNode(
+            tmp_path / "1"
+        ) as stopped:  # a reader without a checkpoint has no chain checksum to begin with
+            group = StoredGroup(stopped)
+            group.checkpoints = []
+            assert [instance for instance, _ in group.instances(group.first)] == list(range(group.first, group.end))
+
+    asyncio.run(story())
+
+
+def test_the_reader_at_a_node_rests_and_can_be_stopped(monkeypatch: pytest.MonkeyPatch) -> None:
+    now, rests, stop = [0.0], [], Future[None]()
+    wait = excerpt.futures.wait
+    monkeypatch.setattr(excerpt.time, "thread_time", lambda: now[0])
+    monkeypatch.setattr(excerpt.futures, "wait", lambda some, seconds: (rests.append(seconds), wait(some, 0))[1])
+    pace = excerpt._Pace(stop)
+    for now[0] in 0.0005, 0.5, 0.5005:
+        pace()
+    assert rests == [0.5 * excerpt.REST]
+    stop.set_result(None)
+    now[0] = 1
+    with pytest.raises(paxos.NotAvailable):
+        pace()
+
+
+def test_a_second_attempt_of_a_batch_is_marked() -> None:
+    values, batch = _Values(), Calls(0, 0, 2, bytes(16), 1, 0, 0, b"").encode()
+    single = Calls(0, 3, 0, bytes(16), 2, 0, 0, b"c").encode()
+    runs = [(0, [b"plain"]), (CALLS, [batch, b"a", b"b", batch, b"a", b"b"]), (SYSTEM, [single])]
+    assert [(place, machine, value, notes) for place, _, machine, value, notes in values.of(7, runs)] == [
+        (0, 0, b"plain", []),
+        (2, 0, b"a", []),
+        (3, 0, b"b", []),
+        (5, 0, b"a", ["repeats the call of 7.2"]),
+        (6, 0, b"b", ["repeats the call of 7.3"]),
+        (7, 3, b"c", []),
+    ]
+
+
+@pytest.mark.parametrize(
+    ("words", "status", "told"),
+    [
+        (["--app", "shop"], 2, "is not MODULE:CLASS"),
+        (["--app", "no_such_module:Shop"], 2, "cannot be imported"),
+        (app("Item"), 2, "is no state machine"),
+        (app("Shop"), 2, "exactly one of"),
+        ([*app("Shop"), "--at", "unix:/no/such/socket"], 1, "a running node"),
+        ([*app("Shop"), "--backup", __file__], 1, "this is no backup"),
+        ([*app("Shop"), "--data", Path(__file__).parent], 1, "not a data directory"),
+        (app("app"), 1, "cannot be made"),
+        (app("Storing"), 1, "stores its state itself"),
+        (["--app", "paxos.sql:Database"], 1, "`paxos sql`"),
+    ],
+)
+def test_bad_input_gives_one_line(tool: Tool, words: list[object], status: int, told: str) -> None:
+    assert told in asyncio.run(tool("state", *words, status=status))
+
+
+def test_each_kind_of_value_becomes_json() -> None:
+    class Point(NamedTuple):
+        x: int
+
+    ring: list[object] = []
+    ring.append(ring)
+    pairs: list[tuple[object, object]] = [
+        (enum.Enum("Colour", "RED")(1), "RED"),
+        (b"a\xff", "a\\xff"),
+        (math.inf, "inf"),
+        (1 << 20_000, hex(1 << 20_000)),
+        (datetime.date(2026, 1, 2), "2026-01-02"),
+        ({(1, "a"): Point(2), None: True}, {'[1, "a"]': {"x": 2}, "null": True}),
+        ({1: "number", "1": "text"}, [[1, "number"], ["1", "text"]]),
+        (collections.deque([paxos.OrderedSet("a")]), [["a"]]),
+        (ring, ["<cycle>"]),
+        (len, "<len>"),
+    ]
+    assert [plain(value) for value, _ in pairs] == [shown for _, shown in pairs]
