@@ -32,7 +32,13 @@ SHORTER = {
     "--paxos-seeds 5 ": "--paxos-seeds 1 ",
 }
 # The examples of these pages start many processes, so `make proofs` runs them.
-SLOW = {"docs/how-to/testing.md", "docs/how-to/run.md", "docs/how-to/sqlite.md", "docs/explanation/benchmarks.md"}
+SLOW = {
+    "docs/how-to/inspect.md",
+    "docs/how-to/testing.md",
+    "docs/how-to/run.md",
+    "docs/how-to/sqlite.md",
+    "docs/explanation/benchmarks.md",
+}
 
 
 @dataclass(frozen=True)

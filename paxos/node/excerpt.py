@@ -100,8 +100,10 @@ def _records(groups: Groups, name: str, first: int | None, end: int, pins: ExitS
                 pace()
                 yield store.piece(start, index, piece)
         pins.close()
-    if first is None and (first := 0 if start is None else start.instance) < oldest:
-        return  # the tool says what is missing
+    if first is None:
+        first = 0 if start is None else start.instance
+        if first < oldest:
+            return  # the tool says what is missing
     for instance in _instances(group, log, first, checkpoints) if first < end else ():
         pace()
         if instance[0] < end:

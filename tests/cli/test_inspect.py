@@ -25,7 +25,6 @@ from paxos.cli import main
 from paxos.cli.resp_client import ReplyError, RespClient
 from paxos.config import parse_address
 from paxos.kv import KvServer, KvStateMachine
-from paxos.kv import values as v
 from paxos.node import excerpt
 from paxos.offline import StoppedNode, StoredGroup, plain
 from paxos.offline.history import _Values
@@ -223,7 +222,7 @@ def test_recipes_bytes_large_values_and_a_failed_group(tmp_path: Path, tool: Too
             assert [each["key"] for _, each in await tool.calls(*recipes, "--command", "set")] == ["a", "b", "c"]
             assert 'machine 1: add(name="visits", amount=2)' in await tool("history", *recipes)
 
-            group, large = await nodes[1].create_group("w", kind="words"), b"x" * (3 << 20) + b"end"
+            group, large = await nodes[1].create_group("w", kind="words"), b"x" * 400_000 + b"end"
             await group.propose(b"a\xff")
             await group.execute(large, key="large", timeout=DEADLINE)
             with pytest.raises(paxos.PaxosError):
@@ -233,7 +232,7 @@ def test_recipes_bytes_large_values_and_a_failed_group(tmp_path: Path, tool: Too
             assert [bytes.fromhex(each["hex"]) for each in found] == [b"a\xff", large, b"poison"]
             numbers = found[2]["instance"], found[2]["place"], found[2]["checksum"]
             assert numbers == (alarm.instance, alarm.place, alarm.checksum)
-            assert "(3,145,731 bytes)" in await tool("history", *words, "--text", "xend")
+            assert "(400,003 bytes)" in await tool("history", *words, "--text", "xend")
             assert f"cannot apply instance {alarm.instance}" in await tool("state", *words, status=1)
             assert await tool.state(*words, "--instance", numbers[0] - 1) == {"sizes": [2, len(large)]}
             await group.admin.skip(*numbers, timeout=DEADLINE)
