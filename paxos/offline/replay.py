@@ -214,9 +214,8 @@ class GroupSource(ABC):
                     break
             if copy.next < (self.end if end is None else min(end, self.end)):
                 raise StorageError(f"the node has deleted instance {copy.next} from its log meanwhile. Try again")
-            copy.state.agreed.check_restored(
-                ()
-            )  # without a value after it, a schema that differs has raised no error yet
+            # Without a value after the checkpoint, a schema that differs has raised no error yet.
+            copy.state.agreed.check_restored(())
             yield copy
 
 

@@ -140,7 +140,8 @@ def test_each_place_shows_the_same(tmp_path: Path, tool: Tool, name: str, caplog
         assert await tool.state(*shop, *place) == state
         found = await tool.history(*shop, *place)
         assert [(each["command"], each["arguments"]) for each in found] == [*calls[:2], calls[1], *calls[2:], offer]
-        assert [each["notes"] for each in found if each["notes"]] == [[f"repeats the key of {found[1]['instance']}.0"]]
+        repeats = "repeats the key of {instance}.{place}".format(**found[1])
+        assert [each["notes"] for each in found if each["notes"]] == [[repeats]]
         assert datetime.datetime.fromisoformat(found[0]["time"]).year >= 2024
         assert await tool.state(*shop, *place, "--instance", found[0]["instance"], "stock") == {"a": 1}
         assert await tool.calls(*shop, *place, "--command", "ADD", "--text", "ä") == calls[3:]
@@ -326,9 +327,8 @@ def test_a_log_whose_beginning_is_gone(tmp_path: Path, tool: Tool, monkeypatch: 
             assert all(each["instance"] > kept for each in await tool.history("--at", at))
             assert "the log no longer has" in tool.err
         assert (await tool.calls("--data", tmp_path / "1"))[-1] == ("add", {"name": "last", "count": count})
-        with StoppedNode(
-            tmp_path / "1"
-        ) as stopped:  # a reader without a checkpoint has no chain checksum to begin with
+        # A reader without a checkpoint has no chain checksum to begin with.
+        with StoppedNode(tmp_path / "1") as stopped:
             group = StoredGroup(stopped)
             group.checkpoints = []
             assert [instance for instance, _ in group.instances(group.first)] == list(range(group.first, group.end))
