@@ -5,12 +5,12 @@ from __future__ import annotations
 import os
 import re
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from paxos.errors import ConfigError, StorageError
 from paxos.logs import logger
 
-__all__ = ["check_mount", "warn_of_volume"]
+__all__ = ["check_mount", "file_system", "warn_of_volume"]
 
 
 #: File systems that lose their files, and the time when this happens.
@@ -19,6 +19,16 @@ _FLEETING: Final = {
     "ramfs": "is in memory, and is lost when this machine stops. Use a disk",
     "tmpfs": "is in memory, and is lost when this machine stops. Use a disk",
 }
+#: File systems whose files are on another machine, or in the hands of another program.
+_REMOTE: Final = re.compile(r"nfs\d?|cifs|smb3|ceph|lustre|9p|virtiofs|vboxsf|fuse.*")
+
+
+class FileSystem(NamedTuple):
+    """The file system that holds a path."""
+
+    kind: str
+    loss: str | None  #: when it loses its files, and what to do; None if it keeps them
+    remote: bool
 
 
 def check_mount(mount: str, directory: str | os.PathLike[str]) -> None:
@@ -41,13 +51,19 @@ def check_mount(mount: str, directory: str | os.PathLike[str]) -> None:
         )
 
 
+def file_system(path: str | os.PathLike[str]) -> FileSystem:
+    """Returns the file system that holds a path."""
+    data = os.path.realpath(path)
+    kinds = _mount_points()
+    point = max((point for point in kinds if os.path.commonpath([point, data]) == point), key=len, default="")
+    kind = kinds.get(point, "an unknown file system")
+    return FileSystem(kind, _FLEETING.get(kind), bool(_REMOTE.fullmatch(kind)))
+
+
 def warn_of_volume(directory: str | os.PathLike[str]) -> None:
     """Logs a warning if the file system does not keep the data directory."""
-    data = os.path.realpath(directory)
-    kinds = _mount_points()
-    kind = kinds.get(max((point for point in kinds if os.path.commonpath([point, data]) == point), key=len, default=""))
-    if kind in _FLEETING:
-        logger.warning("the data directory %s %s for it", data, _FLEETING[kind])
+    if loss := file_system(directory).loss:
+        logger.warning("the data directory %s %s for it", os.path.realpath(directory), loss)
 
 
 def _mount_points() -> dict[str, str]:

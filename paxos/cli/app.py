@@ -14,13 +14,15 @@ from paxos.cli.output import complain
 
 #: Each subcommand is the object ``command`` in the module with its name, which has ``_`` in place of ``-``.
 SUBCOMMANDS: Final = (
-    "backup", "bench", "certs", "checkpoint", "copy", "demo", "drop", "history", "log", "member", "recover",
-    "rehearse", "reset-time", "restore", "serve", "sim", "skip", "sql", "state", "status", "upgrade", "verify",
+    "backup", "bench", "certs", "checkpoint", "copy", "demo", "doctor", "drop", "history", "log", "member",
+    "recover", "rehearse", "reset-time", "restore", "serve", "sim", "skip", "sql", "state", "status", "upgrade",
+    "verify",
 )  # fmt: skip
 
 EXAMPLES = """\b
 Examples:
   paxos demo
+  paxos doctor --data /var/lib/paxos
   paxos serve --id 1 --cluster 1=10.0.0.1:7101,2=10.0.0.2:7101,3=10.0.0.3:7101 --data /var/lib/paxos \\
     --secret /etc/paxos/secret --resp 0.0.0.0:6379 --resp-password-file /etc/paxos/password
   paxos sql shop "select count(*) from orders" --at unix:/run/shop/paxos.sock

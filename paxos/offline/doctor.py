@@ -1,0 +1,321 @@
+"""Checks a machine before it gets a node. Each check yields findings, and leaves nothing behind."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import ctypes
+import errno
+import os
+import re
+import shutil
+import socket
+import statistics
+import tempfile
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Final, Literal, NamedTuple
+
+from paxos.api.node import Node
+from paxos.config import Options, address_text, doubts, parse_address, parse_cluster, unprotected
+from paxos.errors import ConfigError, PaxosError, StorageError
+from paxos.log._segments import LogStore
+from paxos.machine.statemachine import StateMachine
+from paxos.mounts import check_mount, file_system
+from paxos.network.credentials import CLIENTS, Sources, read_for_clients
+
+#: Seconds of each measurement, unless it has its samples earlier. So a node on the same disk hardly notices it.
+SECONDS = 1.0
+_SAMPLES: Final = 500
+#: Seconds for a sync. Only a cache is faster than the first. A good SSD is far below the second.
+_TOO_FAST, _SLOW = 0.0001, 0.01
+#: Seconds to wait for a connection, and for a trial write.
+_CONNECT, _WRITE = 3.0, 60.0
+#: With fewer free bytes, the measurements could take the last room from a running node.
+_LEAST_ROOM: Final = 256 << 20
+_SEGMENT: Final = 4 << 20
+_RECORD_ACCEPT: Final = 6
+_VALUE: Final = bytes(100)  # as in `paxos bench`
+_TIME_ERROR: Final = 5  # the result of adjtimex() if nothing keeps the clock right
+
+Level = Literal["ok", "warning", "problem"]
+
+
+class Finding(NamedTuple):
+    """The result of a check. With a ``problem``, a node does not start or may lose data."""
+
+    check: str
+    level: Level
+    text: str
+
+
+def passed_on(check: str, text: object, level: Level = "problem") -> Finding:
+    """Makes one sentence of an error or a warning that a node would give."""
+    return Finding(check, level, re.sub(r"\. ([A-Z](?=[a-z ]))?", lambda end: f"; {(end[1] or '').lower()}", str(text)))
+
+
+def _ms(seconds: float) -> str:
+    return f"{seconds * 1000:.2f} ms"
+
+
+class Doctor:
+    """The checks for a node with this data directory and these options. The directory need not exist."""
+
+    def __init__(self, data: Path, options: Options) -> None:
+        self._data = data.absolute()
+        self._options = options
+        #: The directory itself, or the one in which a node would make it.
+        self._place = next(path for path in (self._data, *self._data.parents) if os.path.lexists(path))
+        self._may_write = True  # False after a finding that forbids measurements
+        self._round_trip: float | None = None  # seconds to a majority
+        #: Seconds of a sync and of a write, as medians. None: not measured.
+        self.sync: float | None = None
+        self.write: float | None = None
+
+    def volume(self) -> Iterator[Finding]:
+        """Checks the file system and its room. Call this before the measurements."""
+        try:
+            if (mount := self._options.require_mount) is not None:
+                try:
+                    check_mount(mount, self._data)
+                except StorageError:  # its text speaks of a node that has lost its data
+                    raise ConfigError(f"nothing is mounted at {mount}: mount the volume") from None
+            if not (os.path.isdir(self._place) and os.access(self._place, os.W_OK | os.X_OK)):
+                raise ConfigError(
+                    f"this user cannot make files in {self._place}: run this command as the user of the node, and let "
+                    f"that user own the directory {self._data}"
+                )
+        except PaxosError as error:
+            self._may_write = False
+            yield passed_on("file system", error)
+            return
+        found = file_system(self._place)
+        if found.loss:
+            yield passed_on("file system", f"{self._data} {found.loss}")
+        elif found.remote:
+            text = f"{self._data} is on {found.kind}, whose syncs and locks depend on another program: use a local disk"
+            yield Finding("file system", "warning", text)
+        else:
+            yield Finding("file system", "ok", f"{self._data} is on {found.kind}")
+        free = shutil.disk_usage(self._place).free
+        wanted = 2 * self._options.log_budget + 4 * self._options.segment_bytes  # see docs/how-to/sizing.md
+        for path in self._data.glob("log/*"):
+            with contextlib.suppress(FileNotFoundError):  # a running node deletes segments
+                wanted -= path.stat().st_size
+        text = f"{free / 2**30:.1f} GiB are free, and the log may need {max(wanted, 0) / 2**30:.1f} GiB of them"
+        if free < _LEAST_ROOM:
+            self._may_write = False
+            yield Finding("room", "problem", f"only {free >> 20} MiB are free, too few to measure the disk: make room")
+        elif free < wanted:
+            yield Finding("room", "warning", f"{text}: use a larger volume, or lower the option log_budget")
+        else:
+            yield Finding("room", "ok", f"{text}; checkpoints come on top")
+
+    def disk(self) -> Iterator[Finding]:
+        """Measures a sync, with the code that writes the log."""
+        if not self._may_write:
+            return
+        times: list[float] = []
+        try:
+            with (
+                self._scratch() as folder,
+                LogStore(folder, 1, segment_size=_SEGMENT, direct=self._options.direct_io) as log,
+            ):
+                for _ in _sampling(times):
+                    log.append(_RECORD_ACCEPT, 0, len(times), _VALUE)
+                    log.flush()
+                mode = log.mode
+        except (PaxosError, OSError) as error:
+            self._may_write = False
+            yield passed_on("sync", f"a trial log in {self._place} has failed, so check this disk: {error}")
+            return
+        self.sync = statistics.median(times)
+        text = f"a sync with {mode} takes {_ms(self.sync)}, the slowest of {len(times)} took {_ms(max(times))}"
+        if self.sync < _TOO_FAST:
+            advice = "only a cache is so fast: make sure that it survives a loss of power, or switch it off"
+        elif self.sync > _SLOW:
+            advice = "each write waits for that: use an SSD that no other busy program writes to"
+        elif max(times) > self._options.election_timeout:
+            advice = "such a pause can cause an election: look for other load on this disk"
+        else:
+            yield Finding("sync", "ok", text)
+            return
+        yield Finding("sync", "warning", f"{text}; {advice}")
+
+    def clock(self) -> Iterator[Finding]:
+        """Asks the kernel whether a service keeps the clock right."""
+        state = ctypes.CDLL(None).adjtimex(ctypes.create_string_buffer(512))  # a struct timex of zeros changes nothing
+        shown = f"the clock shows {time.strftime('%Y-%m-%d %H:%M:%S UTC', time.gmtime())}"
+        if state < 0:
+            yield Finding("clock", "warning", f"{shown}, but its state is hidden here: check that NTP runs on the host")
+        elif state == _TIME_ERROR:
+            yield Finding("clock", "warning", f"{shown}, but nothing keeps it right: run chrony or systemd-timesyncd")
+        else:
+            yield Finding("clock", "ok", f"{shown}, and is synchronized")
+
+    def certificates(self, node: int, clients: Path | None, client_ca: Path | None) -> Iterator[Finding]:
+        """Judges the credentials for other nodes, and those for clients in the folder ``clients``, as a node does."""
+        ports = [("other nodes", node, Sources(self._options).read)]
+        if clients is not None:
+            ports.append(("clients", CLIENTS, lambda: read_for_clients(clients, client_ca)))
+        for who, id_, read in ports:
+            try:
+                if (found := read()) is None:
+                    continue
+                expiry = found.judge(id_)
+            except ConfigError as error:
+                yield passed_on("certificates", error)
+                continue
+            if expiry is None:
+                yield Finding("certificates", "ok", "the secret is usable")
+            elif expiry.is_near(time.time()):
+                yield Finding("certificates", "warning", f"{expiry}, and then {who} cannot connect: renew it now")
+            else:
+                yield Finding("certificates", "ok", f"{expiry}, and {who} can use it until then")
+
+    def addresses(self, node: int, cluster: Mapping[int, str], bind: str | None) -> Iterator[Finding]:
+        """Checks the own address, and measures the round trips to the other nodes. These get no byte."""
+        book = parse_cluster(node, cluster)
+        join = self._options.join
+        others = {f"node {other}": book[other] for other in sorted(book) if other != node}
+        if join is not None:
+            others = {"the member": parse_address(join)}
+        if unprotected(dict(enumerate([book[node], *others.values()])), bind, self._options) is not None:
+            text = "without TLS, anybody could act as a member: use --tls or --secret, which `paxos certs` makes"
+            yield Finding("addresses", "problem", text)
+        host, port = book[node] if bind is None else parse_address(bind)
+        own = address_text(host, port)
+        try:
+            listening, taken = _own_address(host, port)
+        except OSError as error:
+            text = f"this machine cannot listen on {own} ({error.strerror or error})"
+            yield Finding("addresses", "problem", f"{text}: correct --id or --cluster, or use --bind")
+        else:
+            if taken:
+                text = f"a program listens on {own} already: use another port, unless that program is node {node}"
+                yield Finding("addresses", "warning", text)
+            else:
+                yield Finding("addresses", "ok", f"node {node} can listen on {own}")
+            for text in doubts(node, book, listening, join is not None):
+                yield passed_on("addresses", text, "warning")
+        trips = [0.0]
+        with ThreadPoolExecutor(len(book)) as pool:
+            calls = [pool.submit(_knock, *address) for address in others.values()]
+        for (name, address), call in zip(others.items(), calls, strict=True):
+            who = f"{name} at {address_text(*address)}"
+            try:
+                seconds, listens = call.result()
+            except socket.gaierror as error:
+                text = f"the name of {who} does not resolve ({error.strerror}): correct it, unless it is not made yet"
+                yield Finding("addresses", "warning", text)
+            except OSError as error:
+                text = f"{who} cannot be reached ({error.strerror or error}): check the address and the firewalls"
+                yield Finding("addresses", "warning", text)
+            else:
+                trips.append(seconds)
+                text = f"{who} {'takes' if listens else 'refuses'} a connection after {_ms(seconds)}"
+                if 2 * seconds > self._options.election_timeout:
+                    yield Finding("addresses", "warning", f"{text}, which is long: raise the option election_timeout")
+                elif listens:
+                    yield Finding("addresses", "ok", text)
+                elif join is not None:
+                    yield Finding("addresses", "warning", f"{text}: name a member that runs, or check the firewalls")
+                else:
+                    yield Finding("addresses", "ok", f"{text}; if that node runs already, check the firewalls")
+        needed = (len(others) + 1) // 2  # with this node, so many others are a majority
+        if len(trips) > needed:
+            self._round_trip = sorted(trips)[needed]
+
+    def latency(self, trial: Mapping[int, str], apart: bool) -> Iterator[Finding]:
+        """Predicts a write. ``trial`` has free addresses for the nodes that share this machine; ``apart``: there are more."""
+        if not self._may_write:
+            return
+        if apart and self._round_trip is None:
+            yield Finding(
+                "latency", "warning", "no majority answers, so a write cannot be predicted: mend the addresses"
+            )
+            return
+        try:
+            with self._scratch() as folder:
+                self.write = asyncio.run(self._try_writes(folder, trial))
+        except (PaxosError, OSError) as error:
+            yield passed_on("latency", f"a trial node has failed, so mend this first: {error}")
+            return
+        where = f"with {len(trial)} node{'s' * (len(trial) > 1)} on this machine"
+        if apart and self._round_trip is not None:
+            self.write += self._round_trip
+            where = "if the other machines are like this one"
+        yield Finding("latency", "ok", f"a small write at the master will take about {_ms(self.write)}, {where}")
+
+    async def _try_writes(self, folder: str, trial: Mapping[int, str]) -> float:
+        times: list[float] = []
+        async with contextlib.AsyncExitStack() as stack:
+            nodes = {}
+            for id_ in trial:
+                opening = Node.open(
+                    Path(folder, str(id_)), node_id=id_, cluster=trial, state_machine=_Nothing, mirror=False,
+                    segment_bytes=_SEGMENT, direct_io=self._options.direct_io,
+                )  # fmt: skip
+                nodes[id_] = await stack.enter_async_context(opening)
+            await nodes[1].propose(_VALUE, timeout=_WRITE)
+            master = await nodes[1].master()
+            at = nodes[master.node_id if master else 1]
+            for _ in _sampling(times):
+                await at.propose(_VALUE, timeout=_WRITE)
+        return statistics.median(times)
+
+    def _scratch(self) -> tempfile.TemporaryDirectory[str]:
+        return tempfile.TemporaryDirectory(prefix="paxos-doctor-", dir=self._place)
+
+
+class _Nothing(StateMachine):
+    def apply_batch(self, instance: int, values: Sequence[bytes]) -> Sequence[object]:
+        return [None] * len(values)
+
+
+def _sampling(times: list[float]) -> Iterator[None]:
+    """Adds the seconds of each round of the caller's loop to ``times``."""
+    end = time.perf_counter() + SECONDS
+    while not times or (len(times) < _SAMPLES and time.perf_counter() < end):
+        began = time.perf_counter()
+        yield
+        times.append(time.perf_counter() - began)
+
+
+def _own_address(host: str, port: int) -> tuple[str, bool]:
+    """Returns the IP address on which a node would listen, and whether a program listens there already."""
+    errors = []
+    for family, kind, _, _, address in socket.getaddrinfo(host, port, type=socket.SOCK_STREAM):
+        try:
+            with socket.socket(family, kind) as sock:
+                sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # so a node that starts now gets its port
+                sock.bind(address)
+                return str(address[0]), False
+        except OSError as error:
+            if error.errno == errno.EADDRINUSE:
+                return str(address[0]), True
+            errors.append(error)
+    raise errors[0]
+
+
+def _knock(host: str, port: int) -> tuple[float, bool]:
+    """Returns the seconds of a round trip, and whether something listens. A refusal takes a round trip, too."""
+    answers, errors = [], []
+    for family, kind, _, _, address in socket.getaddrinfo(host, port, type=socket.SOCK_STREAM):
+        try:
+            for _ in range(3):
+                with socket.socket(family, kind) as sock:
+                    sock.settimeout(_CONNECT)
+                    began, refused = time.perf_counter(), True
+                    with contextlib.suppress(ConnectionRefusedError):
+                        sock.connect(address)
+                        refused = False
+                    answers.append((refused, time.perf_counter() - began))
+        except OSError as error:
+            errors.append(error)
+    if not answers:
+        raise errors[0]
+    refused, seconds = min(answers)
+    return seconds, not refused
