@@ -6,6 +6,7 @@ import os
 import pkgutil
 import sys
 from collections.abc import Callable, Mapping
+from contextlib import redirect_stdout
 from typing import Any, TypeVar
 
 import click
@@ -25,7 +26,8 @@ def load_app(text: str) -> Any:
     if os.getcwd() not in sys.path:  # as under `python -m`
         sys.path.insert(0, os.getcwd())
     try:
-        found = pkgutil.resolve_name(text)
+        with redirect_stdout(sys.stderr):  # stdout belongs to the result of the tool
+            found = pkgutil.resolve_name(text)
     except (Exception, SystemExit) as error:  # the import runs the user's code
         raise ValueError(
             f"{text} cannot be imported: {error_repr(error)}. Run this command in the folder of your program, or set PYTHONPATH"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from contextlib import nullcontext
+from contextlib import nullcontext, redirect_stdout
 from datetime import UTC, datetime
 from itertools import islice
 from typing import Any, Final
@@ -85,13 +85,15 @@ def command(
     end, wanted, count = NO_END if last is None else last + 1, {name.lower() for name in names}, 0
     # A bar would be torn by lines on the same terminal.
     bar = nullcontext(lambda what, done, of: None) if sys.stdout.isatty() else showing_progress()
-    out = sys.stdout  # the bar replaces sys.stdout
-    with bar as progress, opened(places, group, first, end, progress) as source:
+    out, raw = sys.stdout, False  # the user's code may print, and the bar replaces sys.stdout
+    with redirect_stdout(sys.stderr), bar as progress, opened(places, group, first, end, progress) as source:
         entries = history(source, first, end, app, _describe, _gap)
         calls = ((each, _call(each)) for each in entries if not wanted or (each.command or "").lower() in wanted)
         for entry, call in islice((pair for pair in calls if text in pair[1]), limit):
             click.echo(_line(entry, call, as_json), out)
             count += 1
+            raw |= entry.command is None
     if not count:
-        hint = "" if app or not wanted else ". The commands of `paxos serve` need --app paxos.kv:KvStateMachine"
-        click.echo(f"found no such command{hint}", err=True)
+        click.echo("found no such command", err=True)
+    if app is None and (raw or (wanted and not count)):
+        click.echo("for the commands of `paxos serve`, give --app paxos.kv:KvStateMachine", err=True)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shlex
 import sys
 from collections import Counter
 from collections.abc import Iterator
@@ -52,7 +53,7 @@ def _rehearse(
     return reports, Counter(kinds.values())
 
 
-def _findings(reports: list[Rehearsal]) -> Iterator[str]:
+def _findings(reports: list[Rehearsal], directory: Path) -> Iterator[str]:
     problems: dict[str, list[Rehearsal]] = {}
     for report in reports:
         if report.problem is not None:
@@ -70,7 +71,9 @@ def _findings(reports: list[Rehearsal]) -> Iterator[str]:
             )
         else:
             yield "A sample of the state has differed. The cause may lie in earlier instances, or in the restore."
-        yield "`paxos history` shows the commands. Give new rules a new version: see docs/how-to/change-your-code.md."
+        words = ["--data", str(directory), *(["--group", group] if group else [])]
+        yield f"`paxos history {shlex.join(words)} --from {found.first} --to {found.last}` shows the commands."
+        yield "Give new rules a new version: see docs/how-to/change-your-code.md."
 
 
 def _summary(reports: list[Rehearsal], others: dict[str, int]) -> Iterator[str]:
@@ -160,6 +163,6 @@ def command(directory: Path, app: Any, kind: str, names: tuple[str, ...], result
             if verdict == "not compared"
             else verdict.upper()
         )
-        for line in (*_findings(reports), *_summary(reports, others), last):
+        for line in (*_findings(reports, directory), *_summary(reports, others), last):
             click.echo("".join(each if each.isprintable() else repr(each)[1:-1] for each in line))
     raise SystemExit(_STATUS[verdict])

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import sys
+from contextlib import redirect_stdout
 from typing import Any
 
 import click
@@ -40,6 +42,16 @@ def command(part: tuple[str, ...], app: Any, instance: int | None, depth: int, g
     This command builds its own copy of the state, from a checkpoint and the log. It changes nothing. At a running node, the
     user needs the commands BACKUP and INFO. See docs/how-to/inspect.md.
     """
+    with redirect_stdout(sys.stderr):  # the user's code may print
+        shown, next_ = _read(app, group, places, instance, part, depth)
+    click.echo(f"{group_title(group)} " + (f"after instance {next_ - 1}" if next_ else "is new"), err=True)
+    click.echo(json_text(shown, indent=2))
+
+
+def _read(
+    app: Any, group: str, places: dict[str, Any], instance: int | None, part: tuple[str, ...], depth: int
+) -> tuple[object, int]:
+    """Returns the part of the state, and the number of the instances that made it."""
     for machine in machines_of(app).values():
         if type(machine).open_files is not StateMachine.open_files:
             raise ConfigError(
@@ -55,6 +67,4 @@ def command(part: tuple[str, ...], app: Any, instance: int | None, depth: int, g
                 id_: each.contents() if isinstance(each, KvStateMachine) else state_of(each)
                 for id_, each in copy.machines.items()
             }
-            shown = plain(part_of(states if len(states) > 1 else next(iter(states.values())), part), depth)
-    click.echo(f"{group_title(group)} " + (f"after instance {copy.next - 1}" if copy.next else "is new"), err=True)
-    click.echo(json_text(shown, indent=2))
+            return plain(part_of(states if len(states) > 1 else next(iter(states.values())), part), depth), copy.next

@@ -12,6 +12,7 @@ import json
 import logging
 import math
 import shutil
+import threading
 from concurrent.futures import Future
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -31,6 +32,8 @@ from paxos.offline.history import _Values
 from paxos.recipes import Counter, Dict
 from paxos.system.records import CALLS, SYSTEM, Calls
 
+NOISE = "what the code of a user prints must not get into the JSON"
+
 
 @dataclasses.dataclass
 class Item:
@@ -44,6 +47,8 @@ class ShopV1(paxos.Replicated):
 
     def __init__(self) -> None:
         self.stock, self.items = {}, []
+        if threading.current_thread().name.startswith("asyncio"):  # the thread of the tool
+            print(NOISE)
 
     @paxos.command
     def add(self, name: str, count: int) -> None:
@@ -107,6 +112,7 @@ class Tool:
         found = await asyncio.to_thread(main, [*map(str, words)])
         out, self.err = self._capsys.readouterr()
         assert found == status, out + self.err
+        self.err = self.err.replace(NOISE + "\n", "")
         assert not status or self.err.count("\n") == 1, "an error is one line"
         return self.err if status else out
 
@@ -185,6 +191,7 @@ def test_each_place_shows_the_same(tmp_path: Path, tool: Tool, name: str, caplog
             file.seek(3 * 4096 + 20)
             file.write(b"damage")
         assert "paxos verify" in await tool("history", "--data", tmp_path / "damaged", status=1)
+        assert "paxos verify" in await tool("state", *shop, "--data", tmp_path / "damaged", status=1)
 
     asyncio.run(story())
 
@@ -278,6 +285,8 @@ def test_the_key_value_service_and_its_rights(tmp_path: Path, tool: Tool, monkey
                         },
                     ),
                 ]
+                await tool("history", *kv[2:], "admin")
+                assert "give --app paxos.kv:KvStateMachine" in tool.err
                 for command in "state", "history":
                     assert "Give another --user" in await tool(command, *kv, "app", status=1)
                 await client.call("AUTH", "admin", "pw")

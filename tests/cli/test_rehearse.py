@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import shlex
 import shutil
 import tempfile
 from collections.abc import Callable
@@ -233,6 +234,17 @@ def test_the_text(original: Path, capsys: pytest.CaptureFixture[str], app: str, 
     main(["rehearse", str(original), "--app", f"{__name__}:{app}", *options.split()])
     told = capsys.readouterr().out
     assert [word for word in words if word not in told] == [], told
+
+
+@pytest.mark.parametrize("options", [[], ["--group", "three"]])
+def test_the_advised_history_has_the_command_that_differs(
+    original: Path, capsys: pytest.CaptureFixture[str], options: list[str]
+) -> None:
+    assert main(["rehearse", str(original), "--app", f"{__name__}:OtherLastResult", *options]) == 1
+    (advice,) = [line for line in capsys.readouterr().out.splitlines() if line.startswith("`paxos history")]
+    assert main(shlex.split(advice.split("`")[1])[1:]) == 0
+    (line,) = capsys.readouterr().out.splitlines()
+    assert line.endswith("deposit(amount=3)")
 
 
 def test_bad_input_is_no_verdict_on_the_code(
