@@ -14,7 +14,7 @@ from typing import Any, Final
 import click
 from typing_extensions import Buffer
 
-from paxos import ConfigError, DirectoryInUse, SchemaDiffers
+from paxos import ConfigError, DamagedCheckpoint, DirectoryInUse, SchemaDiffers
 from paxos.cli.files import exit_on_sigterm
 from paxos.cli.params import parsed
 from paxos.cli.resp_client import ask, connect_node
@@ -83,6 +83,8 @@ def opened(
                 yield stack.enter_context(group_in_backup(places["backup"], group, progress))
     except DirectoryInUse as error:
         raise ConfigError(f"a node is running on {places['data']}: ask that node, with --at ADDRESS") from error
+    except DamagedCheckpoint as error:
+        raise ConfigError(f"a checkpoint is damaged, so use another node or a backup: {error}") from error
     except SchemaDiffers as error:  # the advice after the first sentence is for a node that does not start
         raise ConfigError(f"{str(error).partition('. ')[0]}. Give --app the code that the nodes run") from error
 

@@ -192,6 +192,9 @@ def test_each_place_shows_the_same(tmp_path: Path, tool: Tool, name: str, caplog
             file.write(b"damage")
         assert "paxos verify" in await tool("history", "--data", tmp_path / "damaged", status=1)
         assert "paxos verify" in await tool("state", *shop, "--data", tmp_path / "damaged", status=1)
+        for piece in data.glob("checkpoints/*.data"):
+            piece.write_bytes(bytes(piece.stat().st_size))
+        assert "use another node" in await tool("state", *shop, "--data", data, status=1)
 
     asyncio.run(story())
 
