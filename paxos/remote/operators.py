@@ -234,7 +234,8 @@ async def _status(operator: Operator, words: Words) -> bytes:
     if words and words[0].upper() != b"ALL":
         raise _wrong_arguments("paxos.status")
     # The event loop may be the applying thread, which must receive the answers of the other members meanwhile.
-    overview = operator.runtime and await asyncio.to_thread(take_overview, operator.runtime, every_group=bool(words))
+    runtime = operator.runtime
+    overview = None if runtime is None else await asyncio.to_thread(take_overview, runtime, every_group=bool(words))
     if overview is None:
         raise NodeClosed("the node has been closed")
     return msgspec.json.encode(overview)
