@@ -87,7 +87,7 @@ function draw(facts) {
   fill("alarms", facts.alarms.map((a) => make("li", {},
     bold(a.active ? "degraded" : "soft", a.kind), ` on node ${a.node_id}`, a.group === null ? "" : ` in the group “${a.group}”`,
     `, ${duration(Math.ceil(a.age))} ago`, soft(a.active ? a.advice : "It is over"))));
-  fill("slow", (facts.slow ?? []).map((p) => make("li", {}, sentence(p.text), soft(p.advice))));
+  fill("slow", facts.slow.map((p) => make("li", {}, sentence(p.text), soft(p.advice))));
   fill("members", table(facts.members, {
     "Node": (m) => make("b", {}, m.node_id),
     "State": (m) => (m.answers ? bold("healthy", "up") : bold("down", m.connected ? "silent" : "unreachable")),
