@@ -24,9 +24,10 @@ function fill(id, children) {
 
 const number = (n) => n.toLocaleString("en", n < 100 ? { maximumSignificantDigits: 2 } : { maximumFractionDigits: 0 });
 const plural = (n, word) => `${number(n)} ${word}${n === 1 ? "" : "s"}`;
-const duration = (s) => (s < 1 ? `${number(s * 1000)} ms` : s < 120 ? `${number(s)} s` : `${number(s / 60)} min`);
+const duration = (s) =>
+  s < 1 ? `${number(s * 1000)} ms` : s < 120 ? `${number(s)} s` : s < 7200 ? `${number(s / 60)} min` : `${number(s / 3600)} h`;
 const size = (bytes) => (bytes < 2 ** 30 ? `${number(bytes / 2 ** 20)} MiB` : `${number(bytes / 2 ** 30)} GiB`);
-const day = (seconds) => new Date(seconds * 1000).toLocaleDateString("en", { dateStyle: "medium" });
+const left = (s) => (s <= 0 ? bold("down", "expired") : `${s < 172800 ? duration(s) : plural(Math.floor(s / 86400), "day")} left`);
 const known = (value, format) => (value === null ? NONE : format(value));
 const bold = (tone, text) => make("b", { class: tone }, text);
 const soft = (...texts) => make("p", { class: "soft" }, ...texts.map((text) => make("span", {}, text)));
@@ -101,7 +102,7 @@ function draw(facts) {
     "Leads": (m) => (facts.group_count ? known(m.leads, (n) => plural(n, "group")) : NONE),
     "Free disk": (m) => known(m.disk_free, size),
     "Log write": (m) => known(m.log_write, duration),
-    "Certificate ends": (m) => known(m.certificate_expires, (at) => (1000 * at < last.at ? bold("down", "expired") : day(at))),
+    "Certificate": (m) => known(m.certificate_expires, (at) => left(at - last.at / 1000)),
   }));
   fill("waiting", facts.waiting.map((text) => make("li", {}, sentence(text))));
   fill("plots", [
