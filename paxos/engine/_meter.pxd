@@ -27,7 +27,9 @@ cdef class Meter:
     cdef public bint counts
     cdef public int64_t limit, notable, grain
     cdef int64_t busy               # time in which the applying thread has run state machines
-    cdef Laps laps                  # for the fast path
+    cdef Laps laps                  # for the applying thread
+    cdef int64_t called             # the newest result of `call_begins`
+    cdef object called_object
     cdef uint64_t moment            # of the instance whose callers get their results; see `unpack`
     cdef int64_t taken, begun, ended    # when Python took this instance from the engine, and applied it
     cdef const Timings *timings
@@ -43,7 +45,7 @@ cdef class Meter:
     # Notes that a state machine has run on the applying thread from `begun` until `now`.
     cdef void ran(self, int64_t begun, int64_t now) noexcept
     cpdef int64_t log_time(self, int64_t now) noexcept
-    cpdef int64_t call_begins(self, int64_t now) noexcept
+    cpdef object call_begins(self, int64_t now)
 
 # Returns a copy of a histogram for Python; see _meter.pyi.
 cdef tuple histogram_read(const Histogram *h)

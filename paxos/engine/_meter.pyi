@@ -25,7 +25,7 @@ class Meter:
     def now(self) -> int:
         """When the callers of the newest instance got their results."""
     def call_begins(self, now: int) -> int:
-        """Notes that a call begins now, so that ``log_time_at`` knows this time later. Returns ``now``."""
+        """Notes that a call begins now, so that ``log_time_at`` knows this time later. Returns ``now``, or up to 10 µs less."""
     def log_time(self, now: int) -> int:
         """Returns the time of all log writes so far, including the one that is under way."""
     def log_time_at(self, at: int) -> int | None:

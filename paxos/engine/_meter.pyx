@@ -31,7 +31,7 @@ cdef class Meter:
     """See the stub _meter.pyi."""
 
     def __cinit__(self):
-        self.errors = {}
+        self.errors, self.called_object = {}, 0
         self.limit = self.notable = self.grain = 1LL << 61
         clock_real(&self.clock)
         self.laps = Laps()
@@ -54,10 +54,12 @@ cdef class Meter:
         cdef int64_t ended = shared_get(&self.timings.log_write.micros) * 1000, at = shared_get(&self.timings.round_at)
         return ended + (max(now + at, 0) if at < 0 else 0)      # see round_writes
 
-    cpdef int64_t call_begins(self, int64_t now) noexcept:
-        if now >= self.writing.due:
-            sample(&self.writing, now, self.log_time(now), 0, self.grain)
-        return now
+    cpdef object call_begins(self, int64_t now):
+        if not 0 <= now - self.called < 10_000:     # the calls of a burst share one object
+            if now >= self.writing.due:
+                sample(&self.writing, now, self.log_time(now), 0, self.grain)
+            self.called, self.called_object = now, now
+        return self.called_object
 
     def log_time_at(self, int64_t at):
         cdef const Sample *s
@@ -65,7 +67,7 @@ cdef class Meter:
         for i in range(self.writing.count - 1, max(self.writing.count - SAMPLES, 0) - 1, -1):
             s = &self.writing.samples[i & (SAMPLES - 1)]
             if s.at <= at:
-                return s.total if at - s.at <= self.grain else None
+                return s.total if (at - s.at) // 2 <= self.grain else None      # a burst delays a sample a little
         return None
 
     def busy_at(self, int64_t at):

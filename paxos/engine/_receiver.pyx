@@ -186,7 +186,7 @@ cdef class Callers:
         cdef Meter meter = self.meter
         cdef int64_t took
         if len(<tuple>entry) > 3:           # see _note_moment
-            meter.moment, meter.taken = (<tuple>entry)[3:]
+            meter.moment, meter.taken = (<tuple>entry)[3], (<tuple>entry)[4]
         if (<tuple>entry)[2] is not None:
             took = meter.now - <int64_t>(<tuple>entry)[2]
             if meter.counts:
@@ -220,7 +220,7 @@ cdef class Receiver:
 
     def timed(self, apply, instance, runs, bint apart=False):
         cdef Meter meter = self.callers.meter
-        cdef Laps laps = meter.new_laps()
+        cdef Laps laps = meter.new_laps() if apart else meter.laps
         cdef Py_ssize_t count = 0
         for machine, values in runs if meter.counts else ():
             if machine == CALLS:
@@ -228,6 +228,7 @@ cdef class Receiver:
                 continue
             count += len(values) - (machine >= RESERVED and values[len(values) - 1].startswith(STAMP_PREFIX))
         self.begun = clock_now(&meter.clock)
+        laps.longest = 0
         laps_use(laps)
         try:
             results = apply(instance, runs)
@@ -397,10 +398,13 @@ cdef int _note_moment(Queues *d, const Event *e, item, Receiver receiver) except
     if receiver is None:
         return 0
     cdef dict waiting = receiver.callers.waiting
+    cdef tuple entry
     if e.type == EVENT_READ_INDEX:
         receiver.callers.read_moment, receiver.callers.read_taken = e.b, clock_now(&d.clock)
-    elif item.settled and (entry := waiting.get(item.settled[0][0])) is not None:
-        waiting[item.settled[0][0]] = (*entry, e.b, clock_now(&d.clock))     # it holds for the next callers, too
+    elif settled := item.settled:
+        seq = settled[0][0]         # the times hold for the next callers, too
+        if (entry := waiting.get(seq)) is not None:
+            waiting[seq] = (entry[0], entry[1], entry[2], e.b, clock_now(&d.clock))
     return 0
 
 

@@ -87,7 +87,10 @@ cdef class FastSender:
             chunk = [attempt.record(<uint32_t>len(values), b""), *values]
         into = SYSTEM if len(values) == 1 else CALLS
         deadline = <object>attempt.until
-        entry = attempt, deadline, proposals.meter.call_begins(attempt.proposed_at)
+        called = proposals.meter.call_begins(attempt.proposed_at)
+        if attempt.batch.opened is not None:
+            called, attempt.gathered = attempt.batch.opened, attempt.proposed_at - <int64_t>attempt.batch.opened
+        entry = attempt, deadline, called
         with proposals.lock:
             if proposals.batch_limit < 0:
                 return False
@@ -102,6 +105,7 @@ cdef class _Attempt:
     cdef Together batch
     cdef Ticket ticket              # None: the calls have keys
     cdef int64_t proposed_at, until, kept, expiry
+    cdef readonly int64_t gathered  # for this long, the first call has waited for the event loop to send the batch
 
     cdef bytes record(self, uint32_t count, bytes value):
         cdef CallHead head
@@ -150,6 +154,7 @@ cdef class Together:
     cdef readonly double timeout
     cdef readonly Py_ssize_t machine
     cdef Py_ssize_t size            # of the calls in a chunk
+    cdef object opened              # time of the first call; None: it has not waited for others
 
     cdef int send(self) except -1:
         if not self.done() and not self.sender.attempt(self):
@@ -244,6 +249,7 @@ cdef class Collector:
             self.alone = False
             self.send()
             return batch.send()
+        batch.opened = sender.proposals.meter.call_begins(sender.now())
         earlier, self.batch = self.batch, batch
         if earlier is None:
             completion.get_loop().call_soon(self.send)

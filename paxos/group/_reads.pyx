@@ -79,7 +79,9 @@ cdef class WaitingReads:
             stale, by_lease = consistency == "stale", consistency == "lease"
         now = self._engine.now()
         read.completion, read.queries, read.single, read.machine, read.count = completion, queries, single, machine, count
-        read.begun = self._callers.meter.call_begins(now)
+        read.begun = now
+        if now >= self._callers.meter.writing.due:      # else the call would only make an object
+            self._callers.meter.call_begins(now)
         if type(timeout) is float and 0 <= <double>timeout < 1e6:
             read.deadline = now + <int64_t>(<double>timeout * 1e9)
         else:

@@ -452,7 +452,7 @@ class Proposals(Callers):
         self, caller: object, called: int, moment: int, taken: int, begun: int, ended: int, now: int
     ) -> None:
         if _is_call(caller):
-            course = Course(moment, taken, begun, ended)
+            course = Course(moment, taken, begun, ended, getattr(caller, "gathered", 0))
             self.slow.answered(self._state.name, "write", called, course, now, alone=self._engine.alone)
 
     def slow_read(self, read: Read, begun: int, ended: int) -> None:

@@ -83,7 +83,7 @@ class Slowness(Struct, frozen=True):
 
 
 class Course(NamedTuple):
-    """The times of a call after it needed no other node any more."""
+    """The times of a call that tell for what it has waited."""
 
     #: When the engine had the outcome; see ``Meter.unpack``. 0: not known. None: the call has not waited for the engine.
     moment: int | None
@@ -92,6 +92,8 @@ class Course(NamedTuple):
     #: When the state machine ran.
     begun: int
     ended: int
+    #: For how long the call has waited for the event loop to send its batch.
+    gathered: int = 0
 
 
 class SlowCalls:
@@ -144,16 +146,16 @@ class SlowCalls:
         """Reports a call that has got its result. ``alone``: its group has no other node."""
         parts: dict[str, int | None] = dict.fromkeys(PARTS)
         parts["apply"] = course.ended - course.begun
-        ready = called
+        ready = sent = called + course.gathered
         if course.moment is None:
             parts["log write"] = parts["other nodes"] = 0
         elif course.moment:
             ready, written = self.meter.unpack(course.moment)
-            ready = min(max(ready, called), course.taken)
-            if (log := self._written_since(called, written, ready)) is not None:
-                parts["log write"], parts["other nodes"] = log, 0 if alone else ready - called - log
+            ready = min(max(ready, sent), course.taken)
+            if (log := self._written_since(sent, written, ready)) is not None:
+                parts["log write"], parts["other nodes"] = log, 0 if alone else ready - sent - log
         if course.moment != 0:
-            waits = [(ready, course.taken), (course.ended, now)]
+            waits = [(called, sent), (ready, course.taken), (course.ended, now)]
             busy = [self._busy(*wait) for wait in waits]
             if None not in busy:
                 others = sum(filter(None, busy))

@@ -13,6 +13,8 @@ cdef class Laps:
     cdef Now now                    # the clock of the node, in ns
     cdef void *context
     cdef dict costs                 # a Cost for each name of a command
+    cdef object last_name           # the command of the newest run, and its cost
+    cdef Cost last_cost
     cdef object name                # the command of the longest run; None: there was no run
     cdef int64_t calls, longest     # the number of calls in this run, and its time
 

@@ -21,11 +21,13 @@ cdef class Cost:
 cdef class Laps:
     cdef int64_t lap(self, name, int64_t calls, int64_t begun) except? -1:
         cdef int64_t now = self.now(self.context)
-        cdef Cost cost = <Cost>self.costs.get(name)
-        if cost is None:
-            cost = self.costs.setdefault(name if len(self.costs) < MOST_NAMES else "other", Cost())
-        cost.calls += calls
-        cost.time += now - begun
+        if name is not self.last_name:
+            cost = self.costs.get(name)
+            if cost is None:
+                cost = self.costs.setdefault(name if len(self.costs) < MOST_NAMES else "other", Cost())
+            self.last_name, self.last_cost = name, <Cost>cost
+        self.last_cost.calls += calls
+        self.last_cost.time += now - begun
         if now - begun > self.longest:
             self.name, self.calls, self.longest = name, calls, now - begun
         return now

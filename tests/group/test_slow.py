@@ -168,6 +168,18 @@ def test_a_call_behind_a_slow_command_names_that_command(bank: type[Bank]) -> No
     play(story, bank)
 
 
+def test_the_wait_for_the_rest_of_a_batch_counts() -> None:
+    async def story(s: Scene) -> None:
+        await asyncio.gather(*[s.group.execute(Bank.deposit(1)) for _ in range(3)])  # so the next calls are gathered
+        calls = [asyncio.ensure_future(s.group.execute(Bank.deposit(1))) for _ in range(3)]
+        await asyncio.sleep(0)  # the calls are in a batch, which a later callback sends
+        s.world.clock(s.index, jump=NS)
+        await asyncio.gather(*calls)
+        s.blames("event loop")
+
+    play(story)
+
+
 def test_only_the_rest_of_a_long_write_counts() -> None:
     async def story(s: Scene) -> None:
         s.world.disk(s.index, hang=4 * NS)
