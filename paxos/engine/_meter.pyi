@@ -1,15 +1,13 @@
 """Counts and times the work of the Python side of a node, for its metrics and its slow calls."""
 
-from typing import TypeAlias
-
-from typing_extensions import disjoint_base
+from typing import TypeAlias, final
 
 __test__: dict[str, str]
 
 #: For each bucket, its bound in seconds and the number of durations up to this bound. Then the sum of all durations.
 _Histogram: TypeAlias = tuple[list[tuple[float, int]], float]
 
-@disjoint_base
+@final
 class Meter:
     """All groups of a node share one meter. Any thread may read it. Times are ns of the engine's clock."""
 
