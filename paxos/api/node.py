@@ -18,6 +18,7 @@ from paxos.config import NodeOptions, Options
 from paxos.logs import logs_as
 from paxos.machine.statemachine import StateMachineFactory
 from paxos.network._engine import Engine
+from paxos.node.joining import Sockets
 from paxos.node.kinds import Kinds
 from paxos.node.local import Applying, LocalNode
 from paxos.node.real import may_open, open_node
@@ -29,6 +30,24 @@ from paxos.remote.rights import ServeGate
 from paxos.remote.server import Server
 
 __all__ = ["Node", "end_killed", "server_of"]
+
+
+async def _may_open(
+    path: str | os.PathLike[str], node: int, cluster: Mapping[int, str], bind: str | None, options: Options, waited: int
+) -> bool:
+    """Calls ``may_open`` in a thread. If the caller is cancelled, the directory is free before this function ends."""
+    sockets = Sockets()
+    asking = asyncio.to_thread(may_open, path, node, cluster, bind, options, waited, sockets)
+    if options.join is None:
+        return await asking
+    task = asyncio.create_task(asking)
+    try:
+        await asyncio.wait([task])
+    except asyncio.CancelledError:
+        sockets.cancel()
+        await asyncio.gather(task, return_exceptions=True)
+        raise
+    return task.result()
 
 
 def _discard(engine: Engine, runtime: NodeRuntime) -> None:
@@ -149,8 +168,8 @@ class Node(FirstGroup, AnyNode):
         exposed: str | None = None,
     ) -> Self:
         loop = asyncio.get_running_loop()
-        waited = 0
-        while not await asyncio.to_thread(may_open, path, node_id, cluster, bind, checked, waited):
+        known, waited = Kinds(state_machine, kinds), 0  # the cluster must not add a node that cannot start
+        while not await _may_open(path, node_id, cluster, bind, checked, waited):
             await asyncio.sleep(1)
             waited += 1
         opened: Future[tuple[Engine, NodeRuntime]] = Future()
@@ -162,7 +181,7 @@ class Node(FirstGroup, AnyNode):
                     node_id,
                     cluster,
                     bind,
-                    Kinds(state_machine, kinds),
+                    known,
                     checked,
                     loop.call_soon_threadsafe,
                     exposed,

@@ -76,13 +76,11 @@ class SyncNode(SyncFirstGroup, AnyNode):
             endpoint = None if checked.serve is None else Endpoint(checked.serve, ServeGate(checked), checked.insecure)
             exposed = None if endpoint is None else endpoint.gate.danger
             try:
-                waited = 0
+                known, waited = Kinds(state_machine, kinds), 0  # the cluster must not add a node that cannot start
                 while not may_open(path, node_id, cluster, bind, checked, waited):
                     time.sleep(1)
                     waited += 1
-                node = cls(
-                    *open_node(path, node_id, cluster, bind, Kinds(state_machine, kinds), checked, exposed=exposed)
-                )
+                node = cls(*open_node(path, node_id, cluster, bind, known, checked, exposed=exposed))
                 node._wait_for_new_groups()
             except BaseException:
                 if endpoint is not None:

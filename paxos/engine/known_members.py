@@ -25,7 +25,7 @@ from paxos.log._recovery import Recovered, recover
 from paxos.log.quarantine_mark import replace
 from paxos.protocol._codec import checksum
 
-__all__ = ["COPY", "Others", "copy_in", "decide", "keep", "newest", "others_of", "save", "signature_of"]
+__all__ = ["COPY", "Others", "copy_in", "decide", "keep", "newest", "others_of", "owner_of", "save", "signature_of"]
 
 COPY: Final = "members"
 #: The fields of a table before its rows. They change with each master, and the rows do not.
@@ -149,6 +149,12 @@ def newest(folder: DataDir) -> bytes | None:
         if (table := _in_log(log).get(0)) is not None:
             found.append(table)
     return max(found, key=lambda table: (voters_in(table) or ((-1, 0),))[0], default=None)
+
+
+def owner_of(folder: DataDir) -> int | None:
+    """Returns the id of the node that has written the newest log in a directory, or None if no log tells it."""
+    logs = map(_recovered, (folder, *reversed(folder.aside())))
+    return next((found.node for found in logs if found is not None and found.node), None)
 
 
 def signature_of(folder: DataDir) -> str:

@@ -7,6 +7,7 @@ from typing import Final
 
 from paxos.engine._node_engine import GroupEngine
 from paxos.errors import ConfigError, MembershipRefused, PaxosError
+from paxos.logs import logger
 from paxos.members.membership import ChangeKind, Members, MembershipChange
 from paxos.members.membership_changes import MembershipChanges
 from paxos.tasks.messages import AskToJoin, JoinAnswer
@@ -36,6 +37,11 @@ def admit_nodes(
             final = isinstance(error, MembershipRefused | ConfigError)
             peers.send(ASKING, JoinAnswer(node, address, str(error).encode(), final))
             return
+        if len(configured) == 1:
+            logger.warning(
+                "node %d joins, and cluster= names only this node. Unless this node has join=, it would form a second cluster "
+                "after the loss of its disk. Give it join= or --join with the address of another member", node,
+            )  # fmt: skip
         addresses = {m.node_id: at for m in members.members if (at := m.address or configured.get(m.node_id))}
         peers.send(ASKING, JoinAnswer(node, address, b"", True, engine.node.signature(), members.version, addresses))
 

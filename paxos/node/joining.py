@@ -7,7 +7,10 @@ from __future__ import annotations
 
 import os
 import socket
-from collections.abc import Iterable
+import threading
+from collections.abc import Iterable, Iterator
+from concurrent.futures import CancelledError
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -15,9 +18,9 @@ from typing import Final
 import msgspec
 
 from paxos.alarm import text_of_peer
-from paxos.config import Options, address_text, parse_address
-from paxos.engine.known_members import copy_in, newest, signature_of
-from paxos.errors import ConfigError, MembershipRefused, StorageError
+from paxos.config import Options, address_text, parse_address, reachable_from
+from paxos.engine.known_members import copy_in, newest, owner_of, signature_of
+from paxos.errors import ConfigError, MembershipRefused, StorageError, WrongDirectory
 from paxos.log._data_dir import DataDir, sync_directory
 from paxos.logs import logger
 from paxos.members.membership import Table, member_address
@@ -25,7 +28,7 @@ from paxos.network._asking import ask
 from paxos.network.credentials import Credentials, Sources
 from paxos.tasks.messages import JoinAnswer, decode
 
-__all__ = ["has_place", "joined_addresses"]
+__all__ = ["Sockets", "has_place", "joined_addresses", "refuse_half_moved"]
 
 #: Seconds for a connection, and then for the answer. A member closes the connection after 5 s.
 CONNECT_WITHIN: Final = 2.0
@@ -43,13 +46,60 @@ class _Joined(msgspec.Struct):
     addresses: dict[int, str] = {}
 
 
+class Sockets:
+    """Makes the sockets of :func:`has_place`, so that another thread can end its waits."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._open: socket.socket | None = None
+        self._cancelled = False
+
+    def cancel(self) -> None:
+        """Makes :func:`has_place` raise CancelledError, unless it has its answer. May be called on any thread."""
+        with self._lock, suppress(OSError):  # the socket may have no connection
+            self._cancelled = True
+            if self._open is not None:
+                self._open.shutdown(socket.SHUT_RDWR)
+
+    @contextmanager
+    def new(self, family: int) -> Iterator[socket.socket]:
+        """Yields a socket for one question."""
+        with socket.socket(family, socket.SOCK_STREAM) as sock:
+            self._use(sock)
+            try:
+                yield sock
+            finally:
+                self._use(None)
+
+    def _use(self, sock: socket.socket | None) -> None:
+        with self._lock:
+            self._open = sock
+            if self._cancelled:
+                raise CancelledError
+
+
+def refuse_half_moved(path: str | os.PathLike[str]) -> None:
+    """Raises StorageError if a move into ``removed/`` is not finished. Its next step would move the data of this start, too."""
+    if os.path.exists(Path(path, "removed/moving")):
+        raise StorageError(
+            f"{os.fspath(path)}: the node was stopped while it moved its old data to removed/. Start it with join= or "
+            "--join, so that it finishes this"
+        )
+
+
 def joined_addresses(path: str | os.PathLike[str]) -> dict[int, tuple[str, int]]:
     """Returns the addresses that a node has got when it joined."""
     return {node: parse_address(address) for node, address in _read(Path(path)).addresses.items()}
 
 
 def has_place(
-    path: str | os.PathLike[str], node: int, own: tuple[str, int], bind: str | None, options: Options, tell: bool
+    path: str | os.PathLike[str],
+    node: int,
+    own: tuple[str, int],
+    bind: str | None,
+    options: Options,
+    tell: bool,
+    sockets: Sockets,
 ) -> bool:
     """Returns whether the node may open. If it has no place yet, asks for one. ``own`` is its address in ``cluster=``.
 
@@ -73,10 +123,14 @@ def has_place(
             if joined.addresses.keys() - present:
                 _write(top, _Joined(joined.signature, {n: at for n, at in joined.addresses.items() if n in present}))
             return True
+        if (owner := owner_of(folder)) not in (None, node):  # these may be the promises of a member
+            raise WrongDirectory(
+                f"{top} belongs to node {owner}, not to node {node}: name this node's own data directory"
+            )
         _check_port(own if bind is None else parse_address(bind))
         signature = signature_of(folder) or joined.signature
         places = [options.join, *joined.addresses.values(), *(each.address for each in table.rows if each.address)]
-        answer = _ask_all(places, node, member_address(address_text(*own)), signature, options, tell)
+        answer = _ask_all(places, node, member_address(address_text(*own)), signature, options, tell, sockets)
         if answer is None or answer.version < table.version:  # an older table may be from before the removal
             return False
         _write(top, _Joined(answer.signature, {n: at for n, at in answer.addresses.items() if n != node}))
@@ -104,7 +158,7 @@ def _check_port(address: tuple[str, int]) -> None:
 
 
 def _ask_all(
-    places: Iterable[str], node: int, address: str, signature: str, options: Options, tell: bool
+    places: Iterable[str], node: int, address: str, signature: str, options: Options, tell: bool, sockets: Sockets
 ) -> JoinAnswer | None:
     """Asks at each IP address of each place, until a member decides. A name may also lead to strangers."""
     credentials, silent = Sources(options).read(), []
@@ -117,7 +171,7 @@ def _ask_all(
             silent.append(f"{place}: {error}")
             continue
         for family, _, _, _, where in found:
-            question = partial(_ask, family, where, node, address, signature)
+            question = partial(_ask, sockets, family, where, node, address, signature)
             try:
                 try:
                     answer = question(credentials)
@@ -145,7 +199,13 @@ def _ask_all(
 
 
 def _ask(
-    family: int, where: tuple[object, ...], node: int, address: str, signature: str, credentials: Credentials | None
+    sockets: Sockets,
+    family: int,
+    where: tuple[object, ...],
+    node: int,
+    address: str,
+    signature: str,
+    credentials: Credentials | None,
 ) -> JoinAnswer:
     """Asks one member. Raises OSError or EOFError if a later attempt may succeed."""
 
@@ -167,10 +227,14 @@ def _ask(
             raise OSError(text_of_peer(answer.reason))
         return answer
 
-    with socket.socket(family, socket.SOCK_STREAM) as sock:
+    with sockets.new(family) as sock:
         sock.settimeout(CONNECT_WITHIN)
         sock.connect(where)
-        return ask(sock, credentials, node, address, bytes.fromhex(signature), ANSWER_WITHIN, take)
+        asked = address_text(*sock.getpeername()[:2])
+        answer = ask(sock, credentials, node, address, bytes.fromhex(signature), ANSWER_WITHIN, take)
+    # A member that has formed its cluster alone may know itself only as 0.0.0.0.
+    lost = {n: asked for n, at in answer.addresses.items() if reachable_from(parse_address(at)[0]) == "nowhere"}
+    return msgspec.structs.replace(answer, addresses=answer.addresses | lost)
 
 
 def _read(top: Path) -> _Joined:

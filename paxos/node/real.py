@@ -37,7 +37,7 @@ from paxos.network._engine import Engine
 from paxos.network.credentials import Sources
 from paxos.node.assemble import assemble
 from paxos.node.certificates import NodeCertificates
-from paxos.node.joining import has_place, joined_addresses
+from paxos.node.joining import Sockets, has_place, joined_addresses, refuse_half_moved
 from paxos.node.kinds import Kinds
 from paxos.node.platform import Platform
 from paxos.node.runtime import NodeRuntime
@@ -56,10 +56,11 @@ def may_open(
     bind: str | None,
     options: Options,
     attempts: int,
+    sockets: Sockets | None = None,
 ) -> bool:
     """Returns whether the node's name resolves, and whether a node with ``join`` has a place. If not, ask again in a second.
 
-    This function blocks. ``attempts`` counts the earlier calls.
+    This function blocks. ``attempts`` counts the earlier calls. With ``sockets``, another thread can cancel the question.
     """
     if not own_name_known(node_id, cluster, bind, attempts):
         return False
@@ -70,7 +71,7 @@ def may_open(
     book = parse_cluster(node_id, cluster)
     if (danger := unprotected(book | {0: parse_address(options.join)}, bind, options)) is not None:
         raise ConfigError(danger)
-    return has_place(path, node_id, book[node_id], bind, options, tell=attempts % 20 == 0)
+    return has_place(path, node_id, book[node_id], bind, options, attempts % 20 == 0, sockets or Sockets())
 
 
 def open_node(
@@ -91,6 +92,8 @@ def open_node(
     refuse_in_child()
     code = loaded_code() if options.mirror else None
     _check_surroundings(path, options)
+    warn_of_volume(path)
+    refuse_half_moved(path)
     book = joined_addresses(path) | parse_cluster(node_id, cluster)
     sources, danger = Sources(options), unprotected(book, bind, options)
     credentials = sources.read()
@@ -146,7 +149,6 @@ def _check_surroundings(path: str | os.PathLike[str], options: Options) -> None:
     open_standard_streams()
     if options.require_mount is not None:
         check_mount(options.require_mount, path)
-    warn_of_volume(path)
     largest = resource.getrlimit(resource.RLIMIT_FSIZE)[0]
     if largest != resource.RLIM_INFINITY and largest < max(options.segment_bytes, LARGEST_FILE):
         raise ConfigError(

@@ -24,6 +24,7 @@ from paxos.config import Options, parse_address
 from paxos.kv import KvStateMachine
 from paxos.kv.groups import KIND
 from paxos.members.membership import ChangeKind, Table
+from paxos.node.joining import joined_addresses
 from paxos.node.real import may_open
 from paxos.system.group_table import GroupTable
 from paxos.system.records import NodeRemoved
@@ -214,10 +215,69 @@ def test_data_of_one_cluster_never_joins_another_one(site: Site) -> None:
     assert other.members().ids == (3,)
 
 
+@pytest.mark.proof
+def test_the_directory_of_another_node_stays_as_it_is(site: Site) -> None:
+    first = site.first()
+    with site.open(2, join=1) as second:
+        votes(second)
+    old = site.files("2")
+    with pytest.raises(paxos.WrongDirectory, match="belongs to node 2, not to node 3"):
+        site.open(3, join=1, folder="2")
+    assert site.files("2") == old
+    assert first.members().ids == (1, 2)
+
+
+@pytest.mark.proof
+def test_a_first_node_that_names_only_itself(site: Site, caplog: pytest.LogCaptureFixture) -> None:
+    site.first(cluster={1: site.at[1].replace("127.0.0.1", "0.0.0.0")}, bind=site.at[1], **SECRET)
+    wait_until(lambda: site.asks(2, 1, **SECRET), "the node has a place")
+    assert joined_addresses(site.path / "2") == {1: parse_address(site.at[1])}
+    assert "would form a second cluster" in caplog.text
+
+
+@pytest.mark.proof
+def test_a_node_without_a_state_machine_asks_for_no_place(site: Site) -> None:
+    first = site.first()
+    given: dict[str, Any] = {"node_id": 2, "cluster": {2: site.at[2]}, "join": site.at[1], **SECRET}
+
+    async def join() -> None:
+        await paxos.Node.open(site.path / "2", **given)
+
+    with pytest.raises(paxos.ConfigError, match="needs state_machine="):
+        paxos.SyncNode.open(site.path / "2", **given)
+    with pytest.raises(paxos.ConfigError, match="needs state_machine="):
+        asyncio.run(join())
+    assert first.members().ids == (1,)
+
+
+def test_a_cancelled_open_frees_the_directory(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("paxos.node.joining.ANSWER_WITHIN", 2 * DEADLINE)
+
+    async def join() -> None:
+        await paxos.Node.open(
+            site.path / "2", node_id=2, cluster={2: site.at[2]}, join=site.at[1], state_machine=Journal
+        )
+
+    async def main(silent: socket.socket) -> None:
+        task = asyncio.create_task(join())
+        connection, _ = await asyncio.to_thread(silent.accept)
+        with connection:
+            task.cancel()
+            await asyncio.wait([task], timeout=DEADLINE)
+            assert task.cancelled()
+            assert not site.asks(2, 5)
+
+    with socket.create_server(parse_address(site.at[1])) as silent:
+        silent.settimeout(DEADLINE)
+        asyncio.run(main(silent))
+
+
 def test_a_move_that_a_crash_has_interrupted_goes_on(site: Site) -> None:
     for name in ("removed/001/log/a", "removed/moving/checkpoints/b", "log/c", "group-7/state/d", "password"):
         (site.path / "2" / name).parent.mkdir(parents=True, exist_ok=True)
         (site.path / "2" / name).touch()
+    with pytest.raises(paxos.StorageError, match="Start it with join="):
+        site.open(2)
     assert not site.asks(2, 5)
     found = {str(file.relative_to(site.path / "2")) for file in (site.path / "2").rglob("*") if file.is_file()}
     moved = {f"removed/002/{name}" for name in ("checkpoints/b", "log/c", "group-7/state/d")}
