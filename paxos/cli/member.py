@@ -100,6 +100,7 @@ def _advice(told: dict[str, Any], words: tuple[str, ...]) -> list[str]:
         f"now start node {new}, with an empty directory: paxos serve --id {new} --cluster {there} --data … --resp …{where}",
         "if the other nodes run `paxos sql node` or your own program, run that instead, with the same id and cluster",
         f"if the other nodes have --secret or --tls, add the same --secret FILE, or --tls DIR for node {new}",
+        "a node with --join needs no list of the others, and may keep its directory from before a removal",
     ]
 
 

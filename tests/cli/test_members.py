@@ -286,4 +286,5 @@ def test_the_command_line_prints_the_members_of_the_service(capsys: pytest.Captu
         "if the other nodes run `paxos sql node` or your own program, run that instead, with the same id and cluster"
     )
     reminder = "if the other nodes have --secret or --tls, add the same --secret FILE, or --tls DIR for node 4"
-    assert capsys.readouterr().out.splitlines() == [*shown, advice, other, reminder]
+    joins = "a node with --join needs no list of the others, and may keep its directory from before a removal"
+    assert capsys.readouterr().out.splitlines() == [*shown, advice, other, reminder, joins]

@@ -222,7 +222,7 @@ def test_the_directory_of_another_node_stays_as_it_is(site: Site) -> None:
         votes(second)
     old = site.files("2")
     with pytest.raises(paxos.WrongDirectory, match="belongs to node 2, not to node 3"):
-        site.open(3, join=1, folder="2")
+        may_open(site.path / "2", 3, {3: site.at[3]}, None, Options(join=site.at[1], **SECRET), 0)
     assert site.files("2") == old
     assert first.members().ids == (1, 2)
 
