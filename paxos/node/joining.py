@@ -238,10 +238,10 @@ def _ask(
 
 
 def _read(top: Path) -> _Joined:
+    if not os.path.exists(top / "joined"):  # if the directory itself is not usable, the engine says why
+        return _Joined()
     try:
         return msgspec.json.decode((top / "joined").read_bytes(), type=_Joined)
-    except FileNotFoundError:
-        return _Joined()
     except (OSError, msgspec.DecodeError) as error:
         raise StorageError(
             f"{top / 'joined'} cannot be read: {error}. Move this file away, and name the other nodes in cluster="
