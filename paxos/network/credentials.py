@@ -79,7 +79,18 @@ class Credentials:
                 if not enough(one.expires > now for one in every):
                     raise ConfigError(f"{min(every)}, which is in the past. Replace it")
                 found += [one for one in every if one.expires > now]
+        if self.authorities is not None and not _any_valid(self.authorities, now):
+            raise ConfigError(
+                f"no authority in {self.authorities.path} is valid yet. Keep the old one beside the new one"
+            )
         return min(found)
+
+
+def _any_valid(file: File, now: float) -> bool:
+    # One at a time, because `holders` knows only the newest certificate of an authority.
+    blocks = re.findall(rb"(?s)-----BEGIN (?:X509 )?CERTIFICATE-----.*?-----END [^\n]*", file.data)
+    each = (holders(File(file.path, block)) for block in blocks)
+    return any(issued <= now < expires for one in each for expires, issued in one.values())
 
 
 class Sources:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable
+from contextlib import suppress
 
 from paxos.errors import ConfigError
 from paxos.logs import logger
@@ -52,6 +53,9 @@ class Renewal(ABC):
                     f"{error}. This node goes on with what it has read before. Correct the files before you restart it"
                 )
             self._refusal = str(error)
+        if self.expiry is not None and self.expiry.expires <= time.time():
+            with suppress(ConfigError):  # the port may do without this authority; if it cannot, the alarm below stays
+                self.expiry = self._used.judge(self._node)
         if self.expiry is not None and self.expiry.is_near(time.time()):
             troubles.append(
                 f"{self.expiry}. After that, {self._who} cannot connect, and this node cannot start. Replace the files; "

@@ -137,7 +137,9 @@ def test_another_authority_does_not_replace_that_of_the_nodes(tmp_path: Path, sa
 
 
 @ports
-@pytest.mark.parametrize("fault", ["expired", "not yet valid", "only for clients", "intermediate", "authority"])
+@pytest.mark.parametrize(
+    "fault", ["expired", "not yet valid", "only for clients", "intermediate", "authority", "early authority"]
+)
 def test_a_good_certificate_is_not_swapped_for_a_bad_one(tmp_path: Path, kind: str, fault: str) -> None:
     root = make("root")
     port = Port(kind, put(tmp_path, [make("node", root, (-1, 100))], [root]))
@@ -145,12 +147,12 @@ def test_a_good_certificate_is_not_swapped_for_a_bad_one(tmp_path: Path, kind: s
     upper = make("upper", root, (-9, -1 if fault == "intermediate" else 9))
     lower = make("lower", upper)
     days = {"expired": (-9, -1), "not yet valid": (1, 9)}.get(fault, (-9, 9))
-    trusted = make("root", days=(-9, -1), like=root) if fault == "authority" else root
+    trusted = make("root", days={"authority": (-9, -1), "early authority": (1, 9)}.get(fault, (-9, 300)), like=root)
     put(tmp_path, [make("node", lower, days, server=fault != "only for clients"), lower, upper], [trusted])
     assert ["goes on with what it has read before" in text for text in port.alarms()] == [True]
     assert port.days_left() == 100
     assert getattr(port.used, "context", None) is context
-    with pytest.raises(paxos.ConfigError, match=r"would refuse|in the past"):
+    with pytest.raises(paxos.ConfigError, match=r"would refuse|in the past|is valid yet"):
         Port(kind, tmp_path)
 
 
@@ -159,6 +161,24 @@ def test_an_expired_authority_may_stay_beside_the_present_one(tmp_path: Path, ki
     root = make("root")
     port = Port(kind, put(tmp_path, [make("node", root)], [make("old", days=(-9, -1)), root]))
     assert (port.alarms(), port.days_left()) == ([], 300)
+
+
+@ports
+def test_the_next_certificate_of_an_authority_may_wait_beside_the_present_one(tmp_path: Path, kind: str) -> None:
+    root = make("root", days=(-300, 20))
+    port = Port(kind, put(tmp_path, [make("node", root)], [make("root", days=(10, 200), like=root), root]))
+    assert (port.alarms(), port.days_left()) == ([], 200)
+
+
+@pytest.mark.parametrize("needed", [False, True])
+def test_the_alarm_about_an_authority_of_clients_ends_with_it_if_another_one_is_left(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, needed: bool
+) -> None:
+    root = make("root")
+    port = Port("clients", put(tmp_path, [make("node", root)], [make("old", days=(-300, 5)), *[root] * (not needed)]))
+    assert len(port.alarms()) == 1
+    monkeypatch.setattr(time, "time", lambda now=time.time: now() + 10 * DAY)
+    assert (len(port.alarms()), port.days_left()) == ((1, -5) if needed else (0, 290))
 
 
 def test_files_that_change_after_they_were_judged_are_not_used(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
