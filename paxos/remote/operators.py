@@ -31,7 +31,9 @@ import contextlib
 import itertools
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeAlias
+from weakref import WeakKeyDictionary
 
 import msgspec
 
@@ -226,6 +228,9 @@ async def _info(operator: Operator, sections: Words) -> str:
 
 # ---- PAXOS.STATUS ----
 
+#: The overviews that are being made, by the event loop of the port and the word ALL.
+_overviews: Final[WeakKeyDictionary[NodeRuntime, dict[tuple[object, bool], asyncio.Future[Any]]]] = WeakKeyDictionary()
+
 
 async def _status(operator: Operator, words: Words) -> bytes:
     """Returns the overview of the cluster as JSON."""
@@ -233,9 +238,15 @@ async def _status(operator: Operator, words: Words) -> bytes:
 
     if words and words[0].upper() != b"ALL":
         raise _wrong_arguments("paxos.status")
-    # The event loop may be the applying thread, which must receive the answers of the other members meanwhile.
-    runtime = operator.runtime
-    overview = None if runtime is None else await asyncio.to_thread(take_overview, runtime, every_group=bool(words))
+    overview = None
+    if (runtime := operator.runtime) is not None:
+        # The event loop may be the applying thread, which must receive the answers of the other members meanwhile. Callers
+        # share a thread, because it waits for a silent member, and the application needs the same few threads.
+        loop, every, under_way = asyncio.get_running_loop(), bool(words), _overviews.setdefault(runtime, {})
+        if (loop, every) not in under_way:
+            under_way[loop, every] = loop.run_in_executor(None, partial(take_overview, runtime, every_group=every))
+            under_way[loop, every].add_done_callback(lambda _: under_way.pop((loop, every)))
+        overview = await asyncio.shield(under_way[loop, every])
     if overview is None:
         raise NodeClosed("the node has been closed")
     return msgspec.json.encode(overview)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import json
 import threading
@@ -9,6 +10,7 @@ import time
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -16,6 +18,7 @@ import paxos
 from nodes import DEADLINE, book
 from paxos.cli import main, status
 from paxos.node import overview
+from paxos.remote.operators import COMMANDS, Operator
 from process_cluster import wait_until
 
 AT = "status", "--at", "unix:socket"
@@ -46,6 +49,20 @@ def test_a_cluster_that_has_not_formed_is_down(capsys: pytest.CaptureFixture[str
     with opened(2):
         assert main(AT) == 4
     assert "problem: node 1 has not formed or joined a cluster yet" in capsys.readouterr().out
+
+
+def test_callers_share_one_thread_of_the_application(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(overview, "take_overview", take := Mock(return_value=7))
+    operator, run = Operator(Mock(), dict, Mock()), COMMANDS[b"PAXOS.STATUS"].run
+
+    async def story() -> None:
+        calls = [asyncio.ensure_future(run(operator, [])) for _ in range(50)]
+        await asyncio.sleep(0)
+        calls[0].cancel()
+        assert (await asyncio.gather(*calls[1:]), take.call_count) == ([b"7"] * 49, 1)
+        assert (await run(operator, []), take.call_count) == (b"7", 2)
+
+    asyncio.run(story())
 
 
 def test_a_failed_group_is_named_with_its_alarm_until_it_is_dropped(capsys: pytest.CaptureFixture[str]) -> None:
