@@ -61,7 +61,7 @@ ADVICE: Final = {
     "callback-failed": "Correct the function that has raised the exception",
     "certificate": "Replace the files that the alarm names; see docs/how-to/security.md",
     "checkpoint-damaged": "Check the disk",
-    "checkpoint-failed": "Correct the cause. The log grows until a checkpoint succeeds",
+    "checkpoint-failed": "Correct the cause. The alarm lasts until a checkpoint succeeds; `paxos checkpoint` makes one",
     "checkpoint-foreign": "Find the node that runs with the data directory of another cluster",
     "clock-wrong": "Correct the clock of this machine",
     "disk-full": "Make room on the volume, but delete nothing in the data directory; see docs/how-to/repair.md",
@@ -77,7 +77,7 @@ ADVICE: Final = {
     "majority-lost": "Keep all data directories, and choose a way out in docs/how-to/groups.md",
     "many-keys": "Raise the limit with admin.set_key_limit(); see docs/how-to/retries.md",
     "mirror-differs": "Find the setting that the child process lacks; see docs/how-to/checks.md",
-    "newer-members": "Stop the node that runs on a copy of a data directory; see docs/how-to/repair.md",
+    "newer-members": "Stop the node that runs on a copy of a data directory. The alarm lasts until this node restarts",
     "old-copy": "Restart the node; see docs/how-to/repair.md",
     "place-taken": "Start the node again; see docs/how-to/repair.md",
     "removed": "Stop the node",
@@ -144,6 +144,7 @@ class Raised:
 
     kind: Kind
     group: str | None
+    group_id: int
     text: str
     #: The time in ns, by the clock of :class:`Alarms`.
     at: int
@@ -177,13 +178,14 @@ class Alarms:
         self._call = call or (lambda function, alarm: function(alarm))
         self._counts: dict[str, int] = {}
         self._group: str | None = None
+        self._group_id = 0
 
-    def of_group(self, name: str) -> Alarms:
+    def of_group(self, name: str, id_: int) -> Alarms:
         """Returns an object that raises the alarms of a group of this node. They name the group."""
         alarms = Alarms(self._node_id, self._callback, self._call, self._now)
         alarms._raised = self._raised
         alarms._counts = self._counts
-        alarms._group = name
+        alarms._group, alarms._group_id = name, id_
         return alarms
 
     @property
@@ -229,7 +231,7 @@ class Alarms:
         if error is not None and (cause := error_repr(error)[:_KEPT_ERROR]) not in kept:
             kept = f"{kept[: _KEPT_TEXT - _KEPT_ERROR]}. The exception: {cause}"  # `paxos status` has no traceback
         self._raised.pop((kind, self._group), None)
-        self._raised[kind, self._group] = Raised(kind, self._group, kept, self._now())
+        self._raised[kind, self._group] = Raised(kind, self._group, self._group_id, kept, self._now())
         if len(self._raised) > _KEPT:  # thousands of groups must not push out the alarms of the node
             self._raised.pop(next(key for key in self._raised.copy() if key[1] is not None), None)
         if self._callback is not None:

@@ -146,7 +146,7 @@ class _GroupBuilder:
     ) -> Group:
         platform, options = self._platform, self._options
         engine = platform.engine.group(id_)
-        alarms = self._alarms.of_group(name) if name else self._alarms
+        alarms = self._alarms.of_group(name, id_) if name else self._alarms
         guard = Guard(alarms, platform.strict)
         own = self._kinds.make(id_, kind, factory)
         last = {number: machine.last_applied() for number, machine in own.items()}

@@ -53,7 +53,7 @@ class MissingVoters:
                 if self._nodes < wanted
                 else "`paxos status` shows what the group waits for"
             )
-            self._first.alarms.of_group(self._table.rows[id_].name).sound(
+            self._first.alarms.of_group(self._table.rows[id_].name, id_).sound(
                 "few-voters", "it has %d of the %d voters that it wants, so it survives fewer failures. %s",
                 present, wanted, advice, level=logging.WARNING,
             )  # fmt: skip

@@ -133,7 +133,7 @@ def _take(runtime: NodeRuntime, wait: float, every_group: bool) -> Overview:
         sum(bool(group.problems or group.changes) for group in groups),
         *(told.troubled - (0 in told.troubles) for told in facts.values()),
     )
-    outages = list(_outages(runtime, master, facts, reached))
+    outages = list(_outages(runtime, master, facts, reached, native))
     problems = outages + list(_problems(own, views, facts, native, python))
     alarms = sorted(_alarms(facts), key=lambda alarm: (not alarm.active, alarm.age))
     # Only an option can cause the alarm `insecure`, so the operator has chosen it.
@@ -178,12 +178,16 @@ def _alarms(facts: dict[int, Facts]) -> Iterator[AlarmView]:
 
 
 def _outages(
-    runtime: NodeRuntime, master: int | None, facts: dict[int, Facts], reached: Collection[int]
+    runtime: NodeRuntime, master: int | None, facts: dict[int, Facts], reached: Collection[int], stuck: bool
 ) -> Iterator[Problem]:
     """Yields the reason why the first group takes no writes, as far as this node can tell."""
     own, voters = runtime.engine.node_id, runtime.first.members.now.voters
     lost = [node for node in voters if node not in reached]
-    if not voters:
+    if stuck:  # this node is as good as cut off, and its knowledge of the master and of its connections is old
+        yield Problem(
+            f"the native thread of node {own} stands still", "Check its disk. Ask another node about the rest"
+        )
+    elif not voters:
         yield Problem(
             f"node {own} has not formed or joined a cluster yet",
             "A new cluster waits for all its nodes: start each of them. The log of this node says what it waits for",
@@ -195,6 +199,10 @@ def _outages(
             f"node {own} reaches no majority of the voters",
             f"Start {node_names(lost)}. If they run, node {own} is cut off: check its network, and ask another node",
         )
+    elif full := _too_many_full(voters, facts):
+        yield Problem(
+            f"the cluster takes no writes, because the disk is full on {node_names(full)}", ADVICE["disk-full"]
+        )
     elif master is None:
         yield Problem(
             f"node {own} knows no master", "An election takes seconds. If this stays, mend the other problems"
@@ -203,13 +211,15 @@ def _outages(
         yield Problem("no voter applies the values of the first group", "Follow the alarms")
 
 
+def _too_many_full(voters: Collection[int], facts: dict[int, Facts]) -> list[int]:
+    """Returns the voters whose disk is full, if the other voters are no majority. A master refuses values then."""
+    full = [node for node in voters if node in facts and facts[node].disk_full]
+    return full if 2 * len(full) >= len(voters) else []
+
+
 def _problems(
     own: int, members: list[MemberView], facts: dict[int, Facts], native: bool, python: bool
 ) -> Iterator[Problem]:
-    if native:
-        yield Problem(
-            f"the native thread of node {own} stands still", "Check its disk. Ask another node about the rest"
-        )
     if python:
         yield Problem(
             f"the event loop or apply() of node {own} is blocked", "Follow its alarm. Ask another node about the rest"
@@ -260,7 +270,7 @@ def _notable(groups: Groups, facts: dict[int, Facts], reached: Collection[int]) 
         if id_ not in ids:
             alike[row.voters, row.hosts, row.everywhere, row.wanted].append(row)
     for info, same in zip(groups.describe(same[0] for same in alike.values()), alike.values(), strict=True):
-        if _changes(info) or _shortages(info, reached):
+        if _changes(info) or _shortages(info, facts, reached):
             ids.update(row.id for row in same)
     return groups.describe(rows[id_] for id_ in sorted(ids) if id_ in rows)
 
@@ -270,10 +280,12 @@ def _changes(group: GroupInfo) -> list[str]:
     return moves + ["is being dropped"] * group.dropping
 
 
-def _shortages(group: GroupInfo, reached: Collection[int]) -> list[str]:
+def _shortages(group: GroupInfo, facts: dict[int, Facts], reached: Collection[int]) -> list[str]:
     found = []
     if 2 * len(lost := [node for node in group.voters if node not in reached]) >= len(group.voters):
         found.append(f"has no majority without {node_names(lost)}")
+    if full := _too_many_full(group.voters, facts):
+        found.append(f"takes no writes, because the disk is full on {node_names(full)}")
     if (missing := group.wanted - len(group.voters)) > len(group.joining):
         found.append(f"misses {missing} of {group.wanted} voters")
     return found
@@ -289,7 +301,7 @@ def _groups(infos: list[GroupInfo], facts: dict[int, Facts], reached: Collection
             printable(info.name), printable(info.kind), info.id, info.instance is not None,
             None if info.master is None else info.master.node_id, info.voters,
             [f"{what} on {node_names(nodes)}" for what, nodes in troubles.get(info.id, {}).items()]
-            + _shortages(info, reached),
+            + _shortages(info, facts, reached),
             _changes(info),
         )
         for info in infos

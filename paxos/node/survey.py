@@ -141,7 +141,8 @@ class Survey:
         except OSError:  # the volume is gone, so it has no room
             free = 0
         return Facts(
-            asked, self._wall(), __version__, most_lag, leads, free, self._log_write(), self._certificates.expires,
+            asked, self._wall(), __version__, most_lag, leads, free, self._first.engine.status().disk_full,
+            self._log_write(), self._certificates.expires,
             sorted(node for node, up in engine.peers().items() if not up), self._alarms(troubles),
             {id_: troubles[id_] for id_ in worst}, len(troubles), self._slow(),
         )  # fmt: skip
@@ -165,13 +166,12 @@ class Survey:
 
     def _is_active(self, alarm: Raised, troubles: dict[int, str]) -> bool:
         """Returns whether the cause of an alarm is still there."""
-        row = None if alarm.group is None else self._groups.table.find(alarm.group)
-        if alarm.ended or (alarm.group is not None and row is None):  # the group was dropped
+        id_ = alarm.group_id
+        if alarm.ended or (id_ and id_ not in self._groups.table.rows):  # dropped; a new group may have its name
             return False
-        id_ = 0 if row is None else row.id
         if alarm.kind == "few-voters":
             return id_ in self._missing_voters.groups
-        if alarm.kind in ("group-failed", "schema-differs") and row is None:  # the node raises these for a whole kind
+        if alarm.kind in ("group-failed", "schema-differs") and not id_:  # the node raises these for a whole kind
             return FAILED in troubles.values()
         if alarm.kind in _WHILE_FAILED:
             return troubles.get(id_) == FAILED

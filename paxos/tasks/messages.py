@@ -248,6 +248,7 @@ class Facts(Message, frozen=True):
     lag: U64  # the most chosen instances that one of its groups has not applied
     leads: U32  # the number of named groups that it leads
     disk_free: U64  # bytes
+    disk_full: bool  # whether its log has no room for another segment
     log_write: Seconds | None  # the mean time of its last log writes; None: it has not written for a minute
     certificate_expires: U64  # seconds since the epoch; 0: it has no certificate
     unreached: Annotated[list[U32], Meta(max_length=1 << 8)]  # the members to which it has no connection

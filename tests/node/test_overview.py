@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 from typing import get_args
 
@@ -133,6 +134,55 @@ async def test_alarms_end_with_their_causes(sim: SimCluster) -> None:
     assert (seen.health, sorted(alarms(seen))) == ("healthy", [(1, "state-warning", False), (3, "clock-wrong", False)])
 
 
+@simulated
+async def test_a_new_group_does_not_inherit_the_alarms_of_its_name(sim: SimCluster) -> None:
+    group = await sim.node(1).create_group("shop", kind="k")
+    await group.propose(b"two")
+    runtime(sim, 1).groups.running[max(runtime(sim, 1).groups.running)].alarms.sound("log-too-long", "a lot", level=0)
+    assert alarms(await look(sim)) == [(1, "log-too-long", True)]
+    await sim.node(1).drop_group("shop")
+    await sim.sleep(3)
+    await sim.node(1).create_group("shop", kind="k")
+    await sim.sleep(3)
+    seen = await look(sim)
+    assert (seen.health, alarms(seen)) == ("healthy", [(1, "log-too-long", False)])
+
+
+@simulated
+async def test_full_disks_of_a_majority_are_an_outage_although_there_is_a_master(sim: SimCluster) -> None:
+    await sim.node(1).create_group("shop", kind="k")
+    await sim.sleep(3)
+    master = (await look(sim)).master
+    assert master is not None
+    full = [node for node in (1, 2, 3) if node != master]
+    for node in full:
+        sim.cluster.world.disk(node - 1, full=True, room=0)
+    for _ in range(400):
+        with suppress(paxos.DiskFull):
+            await sim.node(master).propose(bytes(3000))
+    await sim.sleep(5)
+    with pytest.raises(paxos.DiskFull):
+        await sim.node(master).group("shop").propose(b"two")
+    seen, why = await look(sim, master), f"takes no writes, because the disk is full on nodes {full[0]}, {full[1]}"
+    assert (seen.health, seen.master, problems(seen)) == ("down", master, [f"the cluster {why}"])
+    assert [group.problems for group in seen.groups] == [[why]]
+    for node in full:
+        sim.cluster.world.disk(node - 1, full=False)
+    await sim.sleep(5)
+    seen = await look(sim)
+    assert (seen.problems, seen.groups) == ([], [])
+
+
+@simulated
+async def test_a_node_whose_disks_hang_does_not_say_that_the_cluster_takes_writes(sim: SimCluster) -> None:
+    for index in range(3):
+        sim.cluster.world.disk(index, hang=20 * 10**9)
+    with pytest.raises(paxos.OutcomeUnknown):
+        await sim.node(2).propose(b"two", timeout=12)
+    seen = await look(sim)
+    assert (seen.health, problems(seen)) == ("down", ["the native thread of node 2 stands still"])
+
+
 def test_an_alarm_about_one_event_ends_after_some_time(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(survey, "EVENT_LASTS", 3 * 10**9)
     monkeypatch.setattr(survey, "SHOWN", 8 * 10**9)
@@ -185,7 +235,7 @@ async def test_the_alarms_of_many_groups_hide_no_alarm_of_the_node_and_fit_into_
     own = runtime(sim, 1).first.alarms
     own.sound("certificate", "soon", level=0)
     for number in range(1500):
-        own.of_group(str(number)).sound("apply-failed", "%s", "\U0001f600" * 3000, level=0)
+        own.of_group(str(number), number + 1).sound("apply-failed", "%s", "\U0001f600" * 3000, level=0)
     assert len(own.raised) == 1000
     seen = await look(sim)
     assert (len(seen.alarms), alarms(seen)[0]) == (MOST_FACTS, (1, "certificate", True))
