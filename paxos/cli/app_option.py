@@ -17,6 +17,11 @@ from paxos.errors import error_repr
 
 _Command = TypeVar("_Command", bound=Callable[..., Any])
 
+revision_option = click.option(
+    "--results-revision", type=click.IntRange(0, 2**32 - 1), default=0, show_default=True,
+    help="The option results_revision that nodes have with this code.",
+)  # fmt: skip
+
 
 def load_app(text: str) -> Any:
     """Imports ``module:name``, and returns a value for ``state_machine=``. Raises ValueError."""

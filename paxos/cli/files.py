@@ -52,12 +52,14 @@ def showing_progress() -> Iterator[Callable[[str, int, int], None]]:
 
 @contextlib.contextmanager
 def exit_on_sigterm() -> Iterator[None]:
-    """Turns SIGTERM into an exception, so that unfinished files are removed."""
+    """Turns SIGTERM, and the SIGHUP of a terminal that closes, into an exception, so that unfinished files are removed."""
     if threading.current_thread() is not threading.main_thread():  # only that thread gets signals
         yield
         return
-    before = signal.signal(signal.SIGTERM, lambda number, frame: sys.exit(128 + number))
+    numbers = [signal.SIGTERM] + [signal.SIGHUP] * (signal.getsignal(signal.SIGHUP) != signal.SIG_IGN)  # as under nohup
+    before = {each: signal.signal(each, lambda number, frame: sys.exit(128 + number)) for each in numbers}
     try:
         yield
     finally:
-        signal.signal(signal.SIGTERM, before)
+        for each, handler in before.items():
+            signal.signal(each, handler)

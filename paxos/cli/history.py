@@ -77,8 +77,8 @@ def command(
     """Print the commands that the log of a group still has, oldest first.
 
     Each line has the instance and the place in it, the time, and the command. Without --app, only arguments of built-in types
-    are decoded. This command changes nothing. At a running node, the user needs the commands BACKUP and INFO. See
-    docs/how-to/inspect.md.
+    are decoded. A command may have raised an exception, or may have been refused: the log does not say so. This command changes
+    nothing. At a running node, the user needs the commands BACKUP and INFO. See docs/how-to/inspect.md.
     """
     if last is not None and first > last:
         raise click.UsageError(f"--from {first} is above --to {last}")

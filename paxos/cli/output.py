@@ -16,7 +16,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, Final
 
-__all__ = ["Output", "columns", "complain", "member_cells"]
+__all__ = ["Output", "columns", "complain", "member_cells", "printable"]
 
 #: Number of messages that may wait. Further ones are lost.
 _MOST: Final = 10_000
@@ -74,13 +74,18 @@ def _write(stream: int, line: str) -> None:
             return
 
 
+def printable(line: str) -> str:
+    """Returns a line without any character that a terminal would obey."""
+    return "".join(each if each.isprintable() else repr(each)[1:-1] for each in line)
+
+
 def complain(line: str) -> None:
     """Writes the last message of a process to stderr. Gives up if nobody reads it."""
     poll = select.poll()
     poll.register(2, select.POLLOUT)
     if poll.poll(_PATIENCE * 1000):
         with suppress(OSError):
-            print(line, file=sys.stderr, flush=True)
+            print(printable(line), file=sys.stderr, flush=True)
 
 
 def columns(rows: Sequence[Sequence[str]]) -> list[str]:

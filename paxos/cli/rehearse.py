@@ -15,20 +15,21 @@ from typing import Any, Final
 import click
 
 from paxos import StorageError, UnknownGroup
-from paxos.cli.app_option import app_option
+from paxos.cli.app_option import app_option, revision_option
 from paxos.cli.files import exit_on_sigterm, refusing, showing_progress
+from paxos.cli.output import printable
 from paxos.cli.params import json_option
 from paxos.errors import DamagedCheckpoint, group_title, kind_title, listed
 from paxos.offline import StoppedNode
 from paxos.offline.log import Progress
-from paxos.offline.rehearsal import Rehearsal, Rehearser
+from paxos.offline.rehearsal import Rehearsal, rehearse
 from paxos.offline.replay import StoredGroup, row_named
 
 _STATUS: Final = {"passed": 0, "failed": 1, "not compared": 3}
 
 
 def _rehearse(
-    node: StoppedNode, rehearser: Rehearser, kind: str, names: tuple[str, ...], progress: Progress
+    node: StoppedNode, app: Any, revision: int, kind: str, names: tuple[str, ...], progress: Progress
 ) -> tuple[list[Rehearsal], dict[str, int]]:
     """Returns the reports, and the number of the other groups of the cluster by kind."""
     first = StoredGroup(node, progress=progress)
@@ -48,7 +49,7 @@ def _rehearse(
         progress("groups", done, len(names) or 1)
         # One bar for all groups, because there may be thousands.
         stored = StoredGroup(node, name, lambda _, at, of: progress("this group", at, of), cluster) if name else first
-        reports.append(rehearser.rehearse(stored))
+        reports.append(rehearse(stored, app, revision))
         del kinds[name]
     return reports, Counter(kinds.values())
 
@@ -115,14 +116,14 @@ Examples:
 @app_option()
 @click.option("--kind", default="", metavar="KIND", help="Rehearse all groups of this kind that the node holds.")
 @click.option("--group", "names", multiple=True, metavar="NAME", help="Rehearse this group. May be repeated.")
-@click.option("--results-revision", type=click.IntRange(0, 2**32 - 1), default=0, show_default=True,
-              help="The option results_revision that the nodes will have.")  # fmt: skip
+@revision_option
 @json_option
 def command(directory: Path, app: Any, kind: str, names: tuple[str, ...], results_revision: int, as_json: bool) -> None:
     """Try new code on the data directory of a stopped node, or on a copy of it. The command changes nothing.
 
     It checks the schema, replays the log, and compares the results with the checksums of the old code. Then it converts the
-    state to the newest version, and measures the time. Without --kind and --group, it rehearses the first group.
+    state to the newest version, and measures the time. It also writes and restores checkpoints, in a temporary folder.
+    Without --kind and --group, it rehearses the first group.
 
     \b
     Exit status:
@@ -143,7 +144,7 @@ def command(directory: Path, app: Any, kind: str, names: tuple[str, ...], result
             StoppedNode(directory) as node,
         ):
             node.read(progress)
-            reports, others = _rehearse(node, Rehearser(node, app, results_revision), kind, names, progress)
+            reports, others = _rehearse(node, app, results_revision, kind, names, progress)
     except DamagedCheckpoint as error:
         raise click.UsageError(
             f"a checkpoint in {directory} is damaged, so use the directory of another node: {error}"
@@ -164,5 +165,5 @@ def command(directory: Path, app: Any, kind: str, names: tuple[str, ...], result
             else verdict.upper()
         )
         for line in (*_findings(reports, directory), *_summary(reports, others), last):
-            click.echo("".join(each if each.isprintable() else repr(each)[1:-1] for each in line))
+            click.echo(printable(line))
     raise SystemExit(_STATUS[verdict])

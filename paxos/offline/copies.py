@@ -5,17 +5,16 @@ from __future__ import annotations
 import shutil
 import tempfile
 from collections.abc import Iterable, Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, contextmanager
 from typing import IO, Final
 
 import msgspec
 
 from paxos.checkpoints.checkpoint import CheckpointStore, Manifest
 from paxos.errors import StorageError, UnknownGroup, group_title
-from paxos.log._data_dir import DataDir
 from paxos.node.excerpt import Head
 from paxos.offline.log import Progress, silent
-from paxos.offline.replay import GroupSource, cluster_state, row_named
+from paxos.offline.replay import GroupSource, cluster_state, row_named, scratch_files
 from paxos.offline.restore import Backup, opened_backup
 from paxos.system.answers import Runs
 from paxos.system.skip_list import SkipList
@@ -30,9 +29,7 @@ _instance: Final = msgspec.msgpack.Decoder(tuple[int, list[tuple[int, list[bytes
 class _Copy(GroupSource):
     def __init__(self, name: str, progress: Progress, stack: ExitStack) -> None:
         self.name, self.progress, self.skips, self.checkpoints = name, progress, SkipList(), []
-        folder = DataDir(stack.enter_context(tempfile.TemporaryDirectory(prefix="paxos-copy-")))
-        stack.enter_context(closing(folder)).open()
-        self._files = folder.files()
+        self._files = stack.enter_context(scratch_files())
         self.store = CheckpointStore(self._files)
         self._records: Iterator[bytes] = iter(())
 

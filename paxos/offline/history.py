@@ -15,8 +15,21 @@ from paxos.offline.records import value_checksum
 from paxos.offline.replay import GroupSource, machines_of
 from paxos.system.agreed import FIRST, is_stamp
 from paxos.system.answers import Runs
+from paxos.system.callers import WINDOW
 from paxos.system.parts import PartTable
-from paxos.system.records import BATCHES, CALLS, SYSTEM, Calls, JoinParts, KeyedCalls, Record, Stamp, ValuePart, decode
+from paxos.system.records import (
+    BATCHES,
+    CALLS,
+    SYSTEM,
+    AbandonKey,
+    Calls,
+    JoinParts,
+    KeyedCalls,
+    Record,
+    Stamp,
+    ValuePart,
+    decode,
+)
 from paxos.system.schemas import code_of
 from paxos.system.skip_list import ValueId
 
@@ -80,12 +93,24 @@ def history(
         gap(first, min(end, source.end) - 1)
 
 
+@dataclass(slots=True)
+class _Caller:
+    """Has only the batches from the watermark on, because a log may have millions."""
+
+    watermark: int
+    batches: dict[int, tuple[int, int]]
+    """By number: the instance and the place of the first value."""
+
+
 class _Values:
     """Takes the values of users out of the records of the library."""
 
     def __init__(self) -> None:
         self._parts = PartTable()
-        self._seen: dict[object, tuple[int, int]] = {}  # the first instance and place of each key and of each call
+        self._keys: dict[
+            bytes, tuple[str, int, int]
+        ] = {}  # the beginning of the note for a later use, and the first place
+        self._callers: dict[bytes, _Caller] = {}
 
     def of(self, instance: int, runs: Runs) -> Iterator[tuple[int, bytes, int, bytes, list[str]]]:
         """Yields for each value: its place, the bytes at this place, its state machine, the value itself, and notes."""
@@ -119,19 +144,28 @@ class _Values:
             if found is not None and whole is None:
                 found[2].append("only the beginning of a large value: its parts are missing, or in earlier instances")
             return found
+        elif isinstance(record, AbandonKey):
+            self._keys.setdefault(record.key, ("its key was abandoned at", instance, place))
         elif isinstance(record, BATCHES):
             value = record.value if isinstance(record, Calls) else record.rest[record.EACH :]
             return record.machine, value, self._repeated(record, 0, instance, place)
         return None
 
     def _repeated(self, batch: Calls | KeyedCalls, index: int, instance: int, place: int) -> list[str]:
-        name: object
-        if isinstance(batch, Calls):
-            what, name = "call", (batch.caller, batch.number, index)
+        if isinstance(batch, KeyedCalls):
+            key = batch.rest[batch.EACH * index : batch.EACH * index + 16]
+            note, *earlier = self._keys.setdefault(key, ("repeats the key of", instance, place))
         else:
-            what, name = "key", batch.rest[batch.EACH * index : batch.EACH * index + 16]
-        earlier = self._seen.setdefault(name, (instance, place))
-        return [] if earlier == (instance, place) else [f"repeats the {what} of {earlier[0]}.{earlier[1]}"]
+            caller = self._callers.setdefault(batch.caller, _Caller(0, {}))
+            if batch.watermark > caller.watermark:
+                for number in range(caller.watermark, min(batch.watermark, caller.watermark + WINDOW)):
+                    caller.batches.pop(number, None)
+                caller.watermark = batch.watermark
+            if batch.number < caller.watermark:
+                return ["a late attempt"]
+            first = caller.batches.setdefault(batch.number, (instance, place - index))
+            note, earlier = "repeats the call of", [first[0], first[1] + index]
+        return [] if earlier == [instance, place] else [f"{note} {earlier[0]}.{earlier[1]}"]
 
 
 class _Decoder:

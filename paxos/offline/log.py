@@ -7,6 +7,7 @@ import struct
 from array import array
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import Any, Final, Self
 
 from typing_extensions import Buffer
@@ -16,6 +17,7 @@ from paxos.errors import ConfigError
 from paxos.log._data_dir import DataDir, StoppedDataDir
 from paxos.log._files import Files
 from paxos.log._recovery import Recovered, recover
+from paxos.node.tails import Tails
 from paxos.offline.records import Record, formation_fields, incarnation_text, membership_fields
 from paxos.protocol._codec import checksum
 from paxos.system.group_table import files_of_group
@@ -187,6 +189,11 @@ class StoppedNode:
             return files_of_group(self.folder.files(), group)
         except FileNotFoundError:
             return None
+
+    @cached_property
+    def tails(self) -> Tails:
+        """The checksums that the node has stored when it closed. The directory must have ``checkpoints/``."""
+        return Tails(self.folder.files(), self.system().incarnation)
 
     def read(self, progress: Progress = silent) -> Recovered:
         """Reads the whole log, and recovers it in memory as the node does when it starts. Returns the result."""

@@ -7,8 +7,9 @@ import enum
 import json
 import math
 from collections import deque
-from collections.abc import Mapping, Sequence, Set
+from collections.abc import Iterable, Mapping, Sequence, Set
 from contextlib import suppress
+from typing import Any, TypeAlias
 
 from paxos.codec._objects import attributes
 from paxos.codec.errors import Unstorable
@@ -21,6 +22,8 @@ __all__ = ["DEEPEST", "part_of", "plain", "state_of"]
 
 #: Python's stack has room for this many levels.
 DEEPEST = 100
+#: An object that is in several places is repeated if it has at most this many parts, and these have no parts.
+_REPEATED = 16
 
 
 def state_of(machine: StateMachine) -> object:
@@ -51,7 +54,10 @@ def _level(value: object) -> object:
         return list(value)
     with suppress(Unstorable, TypeError):  # a state machine that takes bytes may hold any object
         if not callable(value) or isinstance(value, StateMachine):
-            return {name: each for name, each in attributes(value).items() if not name.startswith("__pydantic")}
+            found: dict[str, Any] = attributes(value)
+            for name in "__pydantic_extra__", "__pydantic_private__":
+                found |= found.get(name) or {}
+            return {name: each for name, each in found.items() if not name.startswith("__pydantic")}
     if isinstance(value, StateMachine):
         return dict(vars(value))
     return f"<{getattr(value, '__qualname__', type(value).__qualname__)}>"
@@ -62,19 +68,48 @@ def _key(key: object) -> str:
     return shown if isinstance(shown, str) else json.dumps(shown, ensure_ascii=False)
 
 
-def plain(value: object, depth: int = DEEPEST, above: frozenset[int] = frozenset()) -> object:
-    """Returns a value as dicts, lists, texts and numbers. Parts below ``depth`` levels are only counted."""
-    level = _level(value)
-    if not isinstance(level, dict | list):
-        return level
-    if id(value) in above:
-        return "<cycle>"
-    if depth <= 0 and level:
-        return f"<{len(level)} item{'s' * (len(level) > 1)}>"
-    above |= {id(value)}
-    if isinstance(level, dict):
-        return {name: plain(each, depth - 1, above) for name, each in level.items()}
-    return [plain(each, depth - 1, above) for each in level]
+#: A place in a value: the place above it, and the last step. None is the whole value.
+_Place: TypeAlias = "tuple[_Place, object] | None"
+
+
+def plain(value: object, depth: int = DEEPEST) -> object:
+    """Returns a value as dicts, lists, texts and numbers. Parts below ``depth`` levels are only counted.
+
+    An object that is in several places appears at the highest one, and the others name that place. Objects that refer to each
+    other may have more paths than any machine can print.
+    """
+    top = [value]
+    seen: dict[int, tuple[object, _Place]] = {}  # it holds the objects, so that their ids stay theirs
+    waiting: deque[tuple[Any, Any, _Place, int]] = deque([(top, 0, None, depth)])
+    while waiting:
+        parent, step, place, left = waiting.popleft()
+        parent[step] = level = _level(part := parent[step])
+        if not isinstance(level, dict | list) or not level:
+            continue
+        if id(part) in seen and (len(level) > _REPEATED or any(_has_parts(each) for _, each in _items(level))):
+            parent[step] = f"<same as {_place_text(seen[id(part)][1])}>"
+        elif left <= 0:
+            parent[step] = f"<{len(level)} item{'s' * (len(level) > 1)}>"
+        else:
+            seen.setdefault(id(part), (part, place))
+            waiting.extend((level, at, (place, at), left - 1) for at, each in _items(level) if not _is_plain(each))
+    return top[0]
+
+
+def _items(level: dict[Any, object] | list[object]) -> Iterable[tuple[Any, object]]:
+    return level.items() if isinstance(level, dict) else enumerate(level)
+
+
+def _is_plain(value: object) -> bool:
+    return type(value) is str or (type(value) is int and value.bit_length() < 64)
+
+
+def _has_parts(value: object) -> bool:
+    return isinstance(_level(value), dict | list)
+
+
+def _place_text(place: _Place) -> str:
+    return "." if place is None else f"{'' if place[0] is None else _place_text(place[0])}.{place[1]}"
 
 
 def part_of(value: object, path: Sequence[str]) -> object:

@@ -1,22 +1,25 @@
-"""Tries new code on the checkpoints and the log of a stopped node, before a cluster gets this code. It changes no directory."""
+"""Tries new code on the checkpoints and the log of a stopped node, before a cluster gets this code. It changes no directory.
+
+``paxos state`` uses the same replay, because other code would show a state that no node has had.
+"""
 
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, field
 
-from paxos.checkpoints.checkpoint import Manifest
-from paxos.errors import DamagedState, PaxosError, StorageError, UnknownVersion
+from paxos.checkpoints.checkpoint import CheckpointStore, Manifest
+from paxos.checkpoints.snapshot import has_checkpoints
+from paxos.errors import DamagedState, PaxosError, StateMachineFailed, StorageError, UnknownVersion
 from paxos.machine.statemachine import RESERVED, StateMachineFactory
-from paxos.node.tails import Tails
-from paxos.offline.log import StoppedNode
-from paxos.offline.replay import Replica, StoredGroup, replica
+from paxos.offline.replay import GroupSource, Replica, replica, scratch_files
 from paxos.system.answers import Runs
-from paxos.system.records import BATCHES, CALLS, SYSTEM, Check, JoinParts, decode
+from paxos.system.records import BATCHES, CALLS, SYSTEM, Check, JoinParts, Samples, decode
 from paxos.system.results import OtherResults
 
-__all__ = ["Difference", "Rehearsal", "Rehearser", "Upgrade"]
+__all__ = ["Difference", "OtherResults", "Rehearsal", "Upgrade", "rehearse", "replayed"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,46 +122,111 @@ class _Replay:
                 self._open = [each for each in self._open if each >= mine.end]
 
 
-class Rehearser:
-    """Rehearses groups of ``node`` with the state machines of ``factory``, and the option results_revision. Not thread-safe."""
+class _Sample:
+    """A sample of a state. Nodes stop if their samples differ (rule 19)."""
 
-    def __init__(self, node: StoppedNode, factory: StateMachineFactory, revision: int = 0) -> None:
-        self._factory, self._revision = factory, revision
-        files = node.checkpoint_files()
-        self._tails = None if files is None else Tails(files, node.system().incarnation)
+    def __init__(self, copy: Replica) -> None:
+        self._chosen: Samples = copy.state.results.choose(copy.next)
+        self._checksum = copy.state.checksums(copy.next, self._chosen).state
 
-    def rehearse(self, stored: StoredGroup) -> Rehearsal:
-        """Replays a group, and converts its state. Raises StorageError if the directory is at fault, and not the code."""
-        report = Rehearsal(stored.name)
-        starts: list[Manifest | None] = [each for each in stored.checkpoints if each.instance >= stored.first]
-        if stored.first == 0 or not starts:
-            starts.append(None)
-        try:
-            # The oldest start gives the most results to compare. But a node begins with the newest one.
-            for start in starts[:0:-1]:
-                try:
-                    self._replay(stored, start, report, upgrade=False)
+    def expect_in(self, copy: Replica, otherwise: str) -> None:
+        found = copy.state.checksums(copy.next, self._chosen).state
+        if None not in (found, self._checksum) and found != self._checksum:
+            raise StateMachineFailed(otherwise)
+
+
+@contextmanager
+def _replay(
+    source: GroupSource,
+    factory: StateMachineFactory,
+    revision: int,
+    start: Manifest | None,
+    end: int | None,
+    report: Rehearsal,
+) -> Iterator[Replica]:
+    with replica(factory, source.row, source.schemas, source.skips, revision) as copy:
+        if start is not None:
+            copy.restore(source.store, start)
+
+        def instances() -> Iterator[tuple[int, Runs]]:
+            for each in source.instances(copy.next) if copy.next != end else ():
+                if each[0] != copy.next:
+                    return
+                yield each
+                if copy.next == end:
+                    return
+
+        _Replay(copy, report, start).run(instances(), source.tail)
+        if copy.next < (source.end if end is None else min(end, source.end)):
+            raise StorageError(f"the node has deleted instance {copy.next} from its log meanwhile. Try again")
+        copy.state.agreed.check_restored(())  # without a value after it, a schema that differs has raised no error yet
+        yield copy
+
+
+def replayed(
+    source: GroupSource, factory: StateMachineFactory, revision: int, end: int | None, report: Rehearsal
+) -> AbstractContextManager[Replica]:
+    """Yields the state after the instances below ``end``, or after all. ``report`` gets what was compared.
+
+    ``revision`` is the option results_revision. Raises OtherResults, and the errors of :func:`replica`.
+    """
+    start = next((each for each in source.checkpoints if end is None or each.instance <= end), None)
+    return _replay(source, factory, revision, start, end, report)
+
+
+def rehearse(source: GroupSource, factory: StateMachineFactory, revision: int = 0) -> Rehearsal:
+    """Replays a group, and converts its state. Raises StorageError if the directory is at fault, and not the code."""
+    report = Rehearsal(source.name)
+    starts: list[Manifest | None] = [each for each in source.checkpoints if each.instance >= source.first]
+    if source.first == 0 or not starts:
+        starts.append(None)
+    try:
+        # The oldest start gives the most results to compare. But a node begins with the newest one.
+        for start in starts[:0:-1]:
+            try:
+                with _replay(source, factory, revision, start, None, report):
                     break
-                except UnknownVersion:  # code may drop the versions before the newest checkpoint
-                    continue
-            self._replay(stored, starts[0], report, upgrade=True)
-        except OtherResults as error:
-            report.problem = f"{error.what} differ from those that the old code has computed"
-        except PaxosError as error:
-            if isinstance(error, StorageError) and not isinstance(error, DamagedState):
-                raise
-            report.problem = str(error)
-        return report
+            except UnknownVersion:  # code may drop the versions before the newest checkpoint
+                continue
+        _go_on(source, factory, revision, starts[0], report)
+    except OtherResults as error:
+        report.problem = f"{error.what} differ from those that the old code has computed"
+    except PaxosError as error:
+        if isinstance(error, StorageError) and not isinstance(error, DamagedState):
+            raise
+        report.problem = str(error)
+    return report
 
-    def _replay(self, stored: StoredGroup, start: Manifest | None, report: Rehearsal, *, upgrade: bool) -> None:
-        with replica(self._factory, stored.row, stored.schemas, stored.skips, self._revision) as copy:
-            if start is not None:
-                copy.restore(stored.store, start)
-            tail = None if self._tails is None else self._tails.of(stored.id)
-            _Replay(copy, report, start).run(stored.instances(copy.next), tail)
-            agreed = copy.state.agreed
-            agreed.check_restored(())  # without a value after it, a schema that differs has raised no error yet
-            if upgrade and agreed.in_force < agreed.known[1]:
-                old, begun = agreed.in_force, time.perf_counter()
+
+def _go_on(
+    source: GroupSource, factory: StateMachineFactory, revision: int, start: Manifest | None, report: Rehearsal
+) -> None:
+    """Does what nodes do after the rollout: a replay, checkpoints, the conversion, and restarts."""
+    with scratch_files() as files:
+        store = CheckpointStore(files)
+        saved: list[tuple[Manifest, _Sample]] = []  # before the conversion, and after it
+
+        def save(copy: Replica) -> None:
+            if copy.next and has_checkpoints(copy.machines):
+                saved.append((copy.checkpoint(store), _Sample(copy)))
+
+        with _replay(source, factory, revision, start, None, report) as copy:
+            save(copy)
+            if (old := (agreed := copy.state.agreed).in_force) < agreed.known[1]:
+                begun = time.perf_counter()
                 copy.upgrade()
                 report.upgrade = Upgrade(old, agreed.in_force, time.perf_counter() - begun)
+                save(copy)
+        while saved:
+            manifest, sample = saved.pop(0)
+            with replica(factory, source.row, source.schemas, source.skips, revision) as again:
+                again.restore(store, manifest, "its own checkpoint")
+                sample.expect_in(
+                    again, "a checkpoint of the new code gives back another state. Check how it is restored"
+                )
+                if saved:
+                    again.upgrade()
+                    saved[0][1].expect_in(
+                        again,
+                        "two conversions of the same state differ. The conversion must use no clock and no chance",
+                    )

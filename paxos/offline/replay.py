@@ -6,12 +6,12 @@ import difflib
 import tempfile
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Mapping
-from contextlib import ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
 from pathlib import Path
 
 from paxos.checkpoints.checkpoint import CheckpointStore, Manifest
 from paxos.checkpoints.chosen import ChosenLog, usable_checkpoints
-from paxos.checkpoints.snapshot import restore_machines, table_in
+from paxos.checkpoints.snapshot import Cut, Writing, restore_machines, table_in
 from paxos.errors import (
     ConfigError,
     DamagedLog,
@@ -22,6 +22,8 @@ from paxos.errors import (
     error_repr,
     group_title,
 )
+from paxos.log._data_dir import DataDir
+from paxos.log._files import Files
 from paxos.machine.statemachine import (
     NoMachine,
     StateMachine,
@@ -34,13 +36,43 @@ from paxos.system.agreed import FIRST
 from paxos.system.answers import Runs
 from paxos.system.group_table import GroupRow, GroupTable
 from paxos.system.machines import Machines
-from paxos.system.records import SKIPS, SYSTEM, Seal, decode
+from paxos.system.records import SKIPS, SYSTEM, Check, Seal, decode
 from paxos.system.results import Results
 from paxos.system.schemas import Schemas
 from paxos.system.skip_list import SkipList
 from paxos.system.system_machine import SystemMachine
 
-__all__ = ["GroupSource", "Replica", "StoredGroup", "cluster_state", "machines_of", "replica", "row_named"]
+__all__ = [
+    "GroupSource",
+    "Replica",
+    "StoredGroup",
+    "cluster_state",
+    "machines_of",
+    "replica",
+    "row_named",
+    "scratch_files",
+]
+
+
+@contextmanager
+def scratch_files() -> Iterator[Files]:
+    """Yields a temporary folder for checkpoints."""
+    with tempfile.TemporaryDirectory(prefix="paxos-copy-") as path, closing(DataDir(path)) as folder:
+        folder.open()
+        yield folder.files()
+
+
+@contextmanager
+def _users_code(kind: type[PaxosError], failure: str, advice: str = "") -> Iterator[None]:
+    """Turns what the user's code raises into an error of this kind. Its ``sys.exit(0)`` must not look like a success."""
+    try:
+        yield
+    except (PaxosError, KeyboardInterrupt):
+        raise
+    except BaseException as error:
+        if isinstance(error, SystemExit) and isinstance(error.code, int) and error.code > 128:  # from a signal
+            raise
+        raise kind(f"{failure}: {error_repr(error)}{advice}") from error
 
 
 class Replica:
@@ -54,9 +86,9 @@ class Replica:
         self.next = 0
         self._work = work
 
-    def restore(self, store: CheckpointStore, manifest: Manifest) -> None:
-        """Restores a checkpoint. Raises PaxosError."""
-        with self._blaming(f"restore checkpoint {manifest.instance}"):
+    def restore(self, store: CheckpointStore, manifest: Manifest, what: str = "") -> None:
+        """Restores a checkpoint, which errors call ``what``. Raises PaxosError."""
+        with self._blaming(f"restore {what or f'checkpoint {manifest.instance}'}"):
             restore_machines(store, manifest, self.state.machines, self._work / "snapshot")
             self._commit(manifest.instance - 1)
         self.next = manifest.instance
@@ -73,20 +105,22 @@ class Replica:
         with self._blaming(f"convert the state of version {self.state.agreed.in_force}"):
             self.state.agreed.rehearse_upgrade(self.next)
             self._commit(self.next)
+        self.next += 1
+
+    def checkpoint(self, store: CheckpointStore) -> Manifest:
+        """Writes a checkpoint that fits no log. Raises PaxosError."""
+        cut = Cut(self.next, 0, bytes(16), b"")
+        with self._blaming("write a checkpoint"), Writing(store, cut, self._work / "snapshot") as writing:
+            writing.take(self.state.machines)
+            return writing.commit()
 
     def _commit(self, instance: int) -> None:
         for machine in filter(has_marks, self.machines.values()):
             machine.commit_instance(instance, b"replay", instance)  # nothing reads these marks
 
-    @contextmanager
-    def _blaming(self, what: str) -> Iterator[None]:
-        try:
-            yield
-        except PaxosError:
-            raise
-        except Exception as error:  # the user's code may raise any exception
-            names = " and ".join(type(machine).__name__ for machine in self.machines.values())
-            raise StateMachineFailed(f"{names} cannot {what}: {error_repr(error)}") from error
+    def _blaming(self, what: str) -> AbstractContextManager[None]:
+        names = " and ".join(type(machine).__name__ for machine in self.machines.values())
+        return _users_code(StateMachineFailed, f"{names} cannot {what}")
 
 
 @contextmanager
@@ -114,7 +148,8 @@ def replica(
         for id_, machine in machines.items():
             if has_marks(machine):
                 (folder := Path(work, str(id_))).mkdir()
-                machine.open_files(folder)
+                with _users_code(StateMachineFailed, f"{type(machine).__name__} cannot open its files"):
+                    machine.open_files(folder)
                 opened.callback(machine.close_files)
         yield Replica(state, Path(work))
 
@@ -123,14 +158,10 @@ def machines_of(factory: StateMachineFactory) -> Mapping[int, StateMachine]:
     """Returns new state machines that no file belongs to. Raises ConfigError."""
     for make in factory.values() if isinstance(factory, Mapping) else [factory]:
         _refuse_own_storage(make)  # already its __init__ may open the files of a node
-    try:
+    with _users_code(
+        ConfigError, "the state machine cannot be made", ". Name a function without arguments that makes it"
+    ):
         machines = make_machines(factory)
-    except PaxosError:
-        raise
-    except Exception as error:  # the user's code may raise any exception
-        raise ConfigError(
-            f"the state machine cannot be made: {error_repr(error)}. Name a function without arguments that makes it"
-        ) from error
     for machine in machines.values():
         _refuse_own_storage(type(machine))
     return machines
@@ -179,6 +210,8 @@ class GroupSource(ABC):
     """The oldest instance whose values are there."""
     end: int
     """One past the last instance that is known to be chosen."""
+    tail: Check | None = None
+    """The checksums that a closing node has stored for its last instances."""
     progress: Progress
 
     @abstractmethod
@@ -198,25 +231,6 @@ class GroupSource(ABC):
                 return
             self.progress(f"reading {group_title(self.name)}", instance - first, self.end - first)
             yield instance, runs
-
-    @contextmanager
-    def replayed(self, factory: StateMachineFactory, end: int | None = None) -> Iterator[Replica]:
-        """Yields the state after the instances below ``end``. By default, these are all. For errors, see :func:`replica`."""
-        start = next((each for each in self.checkpoints if end is None or each.instance <= end), None)
-        with replica(factory, self.row, self.schemas, self.skips) as copy:
-            if start is not None:
-                copy.restore(self.store, start)
-            for instance, runs in self.instances(copy.next) if copy.next != end else ():
-                if instance != copy.next:
-                    break
-                copy.apply(instance, runs)
-                if copy.next == end:
-                    break
-            if copy.next < (self.end if end is None else min(end, self.end)):
-                raise StorageError(f"the node has deleted instance {copy.next} from its log meanwhile. Try again")
-            # Without a value after the checkpoint, a schema that differs has raised no error yet.
-            copy.state.agreed.check_restored(())
-            yield copy
 
 
 class StoredGroup(GroupSource):
@@ -241,6 +255,7 @@ class StoredGroup(GroupSource):
         if not system.formed or (files := node.checkpoint_files(self.id)) is None:
             raise UnknownGroup(f"{node.path} does not hold {group_title(name)}. Use the directory of a node that does")
         self.store, self.skips = CheckpointStore(files), SkipList(files)
+        self.tail = node.tails.of(self.id)
         self.checkpoints = usable_checkpoints(self.store, self.skips, system.signature)
         self._log = ChosenLog(node.path, system.node, system.incarnation, self.id, files, system.chosen, system.chain)
         self.first, self.end = self._log.oldest(system.first_kept), system.chosen

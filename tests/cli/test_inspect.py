@@ -11,18 +11,23 @@ import enum
 import json
 import logging
 import math
+import os
 import shutil
+import signal
+import sys
 import threading
 from concurrent.futures import Future
 from pathlib import Path
 from typing import Any, NamedTuple
 
+import pydantic
 import pytest
 
 import paxos
 from nodes import DEADLINE, book, cluster, until
 from paxos.checkpoints.chosen import ChosenLog
 from paxos.cli import main
+from paxos.cli.files import exit_on_sigterm
 from paxos.cli.resp_client import ReplyError, RespClient
 from paxos.config import parse_address
 from paxos.kv import KvServer, KvStateMachine
@@ -30,7 +35,7 @@ from paxos.node import excerpt
 from paxos.offline import StoppedNode, StoredGroup, plain
 from paxos.offline.history import _Values
 from paxos.recipes import Counter, Dict
-from paxos.system.records import CALLS, SYSTEM, Calls
+from paxos.system.records import CALLS, SYSTEM, AbandonKey, Calls, KeyedCalls
 
 NOISE = "what the code of a user prints must not get into the JSON"
 
@@ -84,6 +89,27 @@ class Words(paxos.StateMachine):
         if value == b"poison":
             raise RuntimeError("cannot apply this")
         self.sizes.append(len(value))
+
+
+class OtherWords(Words):
+    def apply(self, instance: int, value: bytes) -> Any:
+        self.sizes.append(-1)
+        return "another result"
+
+
+class Hostile(Exception):
+    def __repr__(self) -> str:
+        return "\x1b[2J"
+
+
+class RaisingWords(Words):
+    def apply(self, instance: int, value: bytes) -> None:
+        raise Hostile
+
+
+class ExitingWords(Words):
+    def apply(self, instance: int, value: bytes) -> None:
+        sys.exit(0)
 
 
 class Storing(Words):
@@ -400,6 +426,10 @@ def test_each_kind_of_value_becomes_json() -> None:
     class Point(NamedTuple):
         x: int
 
+    class Model(pydantic.BaseModel, extra="allow"):
+        a: int
+        _private: int = 3
+
     ring: list[object] = []
     ring.append(ring)
     pairs: list[tuple[object, object]] = [
@@ -411,7 +441,59 @@ def test_each_kind_of_value_becomes_json() -> None:
         ({(1, "a"): Point(2), None: True}, {'[1, "a"]': {"x": 2}, "null": True}),
         ({1: "number", "1": "text"}, [[1, "number"], ["1", "text"]]),
         (collections.deque([paxos.OrderedSet("a")]), [["a"]]),
-        (ring, ["<cycle>"]),
+        (ring, ["<same as .>"]),
+        (Model(a=1, more=2), {"a": 1, "more": 2, "_private": 3}),
         (len, "<len>"),
     ]
     assert [plain(value) for value, _ in pairs] == [shown for _, shown in pairs]
+
+
+def test_objects_that_refer_to_each_other_are_printed_once() -> None:
+    users: list[dict[str, Any]] = [{"friends": []} for _ in range(5)]
+    for user in users:
+        user["friends"] += [each for each in users if each is not user]
+    small, large = [1], list(range(17))
+    shown: Any = plain({"deep": [[users[1]]], "users": users, "small": [small, small], "large": [large, large]})
+    assert shown["users"][0] == {"friends": [f"<same as .users.{at}>" for at in range(1, 5)]}
+    assert shown["deep"] == [["<same as .users.1>"]]
+    assert (shown["small"], shown["large"]) == ([small, small], [large, "<same as .large.0>"])
+
+
+def test_late_attempts_and_abandoned_keys_are_marked() -> None:
+    def call(number: int, watermark: int) -> bytes:
+        return Calls(0, 0, 0, bytes(16), number, watermark, 0, b"v").encode()
+
+    values, keyed = _Values(), KeyedCalls(0, 0, 0, 0, 0, 0, bytes(32) + b"v").encode()
+    runs = [(SYSTEM, [call(0, 0), call(2, 2), call(1, 0), AbandonKey(0, 0, bytes(16)).encode(), keyed])]
+    assert [each[4] for each in values.of(7, runs)] == [[], [], ["a late attempt"], ["its key was abandoned at 7.3"]]
+    assert list(values._callers[bytes(16)].batches) == [2]
+
+
+@pytest.mark.proof
+def test_other_code_prints_no_state(tmp_path: Path, tool: Tool) -> None:
+    at, data = book(1)[1], ["--data", tmp_path / "1"]
+
+    async def story() -> None:
+        async with cluster(tmp_path, 1, machine=Words, serve=at, mirror=False) as nodes:
+            await nodes[1].propose(b"a")
+            await until(lambda: not nodes[1]._runtime.first.applier.machines.results.unrecorded, "the checksums")
+            assert "differ from those at the nodes" in await tool("state", *app("OtherWords"), "--at", at, status=1)
+        assert await tool.state(*app("Words"), *data) == {"sizes": [1]}
+        assert "checksum" not in tool.err
+        assert "--results-revision 1" in await tool("state", *app("OtherWords"), *data, status=1)
+        assert await tool.state(*app("OtherWords"), *data, "--results-revision", 1) == {"sizes": [-1]}
+        assert "no checksum confirms: 1" in tool.err
+        assert (await tool("state", *app("RaisingWords"), *data, status=1)).endswith(": \\x1b[2J\n")
+        assert "SystemExit(0)" in await tool("state", *app("ExitingWords"), *data, status=1)
+
+    asyncio.run(story())
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP])
+def test_a_signal_unwinds_so_that_copies_are_removed(number: int) -> None:
+    before = signal.signal(number, lambda *_: None)
+    try:
+        with pytest.raises(SystemExit), exit_on_sigterm():
+            os.kill(os.getpid(), number)
+    finally:
+        signal.signal(number, before)

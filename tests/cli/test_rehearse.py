@@ -6,7 +6,9 @@ import asyncio
 import json
 import shlex
 import shutil
+import sys
 import tempfile
+import uuid
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -47,6 +49,27 @@ class FailsOnRealState(Bank):
     def upgrade_from(self, old: BankV1) -> None:
         if old.total:
             raise ValueError("too \x1b rich")
+
+
+class Exits(Bank):
+    def upgrade_from(self, old: BankV1) -> None:
+        if old.total:
+            sys.exit(0)
+
+
+class ByChance(Bank):
+    def upgrade_from(self, old: BankV1) -> None:
+        self.cents = uuid.uuid4().int if old.total else 0
+
+
+class NoCheckpoint(BankV1):
+    def snapshot(self, writer: Any) -> None:
+        raise KeyError("index")
+
+
+class LosesNewState(Bank):
+    def after_restore(self) -> None:
+        self.cents //= 2
 
 
 class Retired(BankV1):
@@ -156,6 +179,8 @@ def test_right_code_passes_and_the_state_is_converted(rehearse: Rehearse) -> Non
         ("NewField", "differs from the schema"), ("FailsOnRealState", "cannot convert the state of version 1"),
         ("Retired", "version 1 of the rules"), ("Raises", "cannot restore checkpoint"),
         ("OtherState", "the contents of the state"), ("LosesState", "the contents of the state"),
+        ("Exits", "SystemExit(0)"), ("ByChance", "two conversions"), ("NoCheckpoint", "cannot write a checkpoint"),
+        ("LosesNewState", "gives back another state"),
     ],
 )  # fmt: skip
 def test_wrong_code_fails(rehearse: Rehearse, app: str, problem: str) -> None:
@@ -187,7 +212,7 @@ def test_a_state_on_disk_gets_a_temporary_folder_and_nothing_changes(
     before = files()
     CONVERTED.clear()
     assert rehearse(0, "Notes", "--kind", "notes")["groups"][0]["compared"] == 2
-    assert CONVERTED == [["a", "b"]]
+    assert CONVERTED == [["a", "b"]] * 2
     assert files() == before
     assert not list(tmp_path.iterdir())
 
