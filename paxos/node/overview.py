@@ -40,7 +40,7 @@ class MemberView(Struct, frozen=True):
 
     node_id: int
     role: str  #: as in :class:`paxos.Member`
-    address: str
+    address: str  #: the stored one, or else that in ``cluster=`` of the node that has made the overview
     incarnation: str
     replaces: int | None
     connected: bool
@@ -126,7 +126,10 @@ def _take(runtime: NodeRuntime, wait: float, every_group: bool) -> Overview:
     facts = {node: told for node, told in answers.items() if node in reached and now - told.asked < FRESH}
     facts = dict(sorted({**facts, own: runtime.cluster.survey.own_facts(now)}.items()))
     master = status.master_id if status.established and status.master_id in reached else None
-    views = [_member(member, member.node_id in reached, facts.get(member.node_id)) for member in members.members]
+    views = [
+        _member(member, runtime.addresses.get(member.node_id, ""), member.node_id in reached, facts.get(member.node_id))
+        for member in members.members
+    ]
     infos = runtime.groups.infos() if every_group else _notable(runtime.groups, facts, reached)
     groups = _groups(infos, facts, reached)
     attention = max(
@@ -154,8 +157,9 @@ def _slow(facts: dict[int, Facts]) -> list[Problem]:
     ]
 
 
-def _member(member: Member, connected: bool, facts: Facts | None) -> MemberView:
-    known = member.node_id, member.role, printable(member.address), member.incarnation, member.replaces, connected
+def _member(member: Member, configured: str, connected: bool, facts: Facts | None) -> MemberView:
+    address = printable(member.address or configured)
+    known = member.node_id, member.role, address, member.incarnation, member.replaces, connected
     if facts is None:
         return MemberView(*known, False)
     return MemberView(
