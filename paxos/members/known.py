@@ -91,10 +91,10 @@ class KnownMembers:
             if old is None and new is not None:
                 self._alarms.log(
                     logging.INFO,
-                    "node %d is a member now, as %s, at %s (change %d)",
+                    "node %d is a member now, as %s%s (change %d)",
                     id_,
                     called(new.role),
-                    _at(new),
+                    new.address and f", at {new.address}",  # only the first group has addresses
                     now.version,
                 )
             elif new is None:

@@ -186,7 +186,11 @@ def _ask_all(
                 hopeful |= not isinstance(error, ConnectionRefusedError)
             except (ConfigError, MembershipRefused) as error:
                 silent.append(f"{place}: {error}")
-                refusals.append(type(error)(f"node {node} cannot join at {place}: {error}"))
+                # A port for clients fails in the handshake, too.
+                port = ". join= needs a port for nodes, not one of serve=, --resp or metrics" * (
+                    "TLS has failed" in str(error)
+                )
+                refusals.append(type(error)(f"node {node} cannot join at {place}: {error}{port}"))
             else:
                 if answer.reason:
                     raise MembershipRefused(f"node {node} cannot join at {place}: {text_of_peer(answer.reason)}")

@@ -86,7 +86,10 @@ def test_a_node_joins_and_restarts_without_the_address(site: Site) -> None:
 
 
 @pytest.mark.proof
-def test_any_member_answers_with_certificates_and_the_node_gets_the_groups(site: Site) -> None:
+def test_any_member_answers_with_certificates_and_the_node_gets_the_groups(
+    site: Site, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level("INFO", "paxos")
     authority = Authority(site.path / "certs")
     tls = {}
     for node in (1, 2, 3):
@@ -98,6 +101,8 @@ def test_any_member_answers_with_certificates_and_the_node_gets_the_groups(site:
     third = site.open(3, join=3 - wait_until(lambda: first.status().master_id, "a master is known"), tls=tls[3])
     wait_until(lambda: [group.voters for group in third.groups()] == [(1, 2, 3)], "the group has the node")
     assert third.group("g").execute(b"y", timeout=DEADLINE) == 1
+    wait_until(lambda: "group 'g': node 3 is a member now" in caplog.text, "the group logs the change")
+    assert "the address in cluster=" not in caplog.text
 
     Authority(site.path / "other").issue(4, 30)
     with pytest.raises(paxos.ConfigError, match=r"node 4 cannot join at .*not trusted"):
@@ -126,7 +131,7 @@ def test_a_name_may_lead_to_the_node_itself_and_to_strangers(site: Site, monkeyp
 
 def test_a_stranger_cannot_join(site: Site, caplog: pytest.LogCaptureFixture) -> None:
     first = site.first()
-    with pytest.raises(paxos.ConfigError, match="compare tls= and secret="):
+    with pytest.raises(paxos.ConfigError, match=r"compare tls= and secret=.*needs a port for nodes"):
         site.open(2, join=1, secret=b"x" * 32)
     wait_until(lambda: site.asks(2, 1, insecure=True) or "the same secret= or tls=" in caplog.text, "the node says why")
     assert first.members().ids == (1,)
