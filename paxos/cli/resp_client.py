@@ -82,6 +82,11 @@ def as_dict(reply: list[Any]) -> dict[str, Any]:
     return dict(zip(values[::2], values[1::2], strict=True))
 
 
+_WHICH_ADDRESS: Final = (
+    "Name the address that a running node was given with --resp or serve=, not that of --cluster or --metrics"
+)
+
+
 class RequestFailed(PaxosError):
     """A node cannot be reached, or has not done what it was asked for. The message says why."""
 
@@ -102,7 +107,9 @@ async def connect(target: Target) -> RespClient:
             return client
     except (OSError, ReplyError, hiredis.ProtocolError) as error:
         why = reason_of(error) if isinstance(error, OSError) else str(error)
-        usual = "Name the address that a running node was given with --resp or serve=, not one of --cluster"
+        usual = _WHICH_ADDRESS
+        if isinstance(error, ConnectionRefusedError | FileNotFoundError):
+            why, usual = "nothing listens there", f"If that node is down, ask another one. {usual}"
         raise RequestFailed(f"{target}: {why.rstrip('.') or 'no answer'}. {_way_in(target, error) or usual}") from error
 
 
@@ -178,14 +185,16 @@ async def connect_node(where: Target) -> tuple[RespClient, dict[str, str]]:
             fields = await client.info(_INFO_WITHIN)
         except TimeoutError:
             raise RequestFailed(
-                f"{where}: no answer to INFO within {_INFO_WITHIN:g} s: this is no node of the key-value service, or "
-                "it hangs"
+                f"{where}: no answer to INFO within {_INFO_WITHIN:g} s: the node hangs, or this is no port of a node for "
+                f"clients. {_WHICH_ADDRESS}"
             ) from None
         except (ReplyError, OSError, hiredis.ProtocolError, AttributeError, UnicodeDecodeError) as error:
             _explain_refusal(where, error)
-            raise RequestFailed(f"{where}: this is no node of the key-value service ({error})") from error
+            raise RequestFailed(
+                f"{where}: this is no port of a node for clients ({error}). {_WHICH_ADDRESS}"
+            ) from error
         if "paxos_node_id" not in fields:
-            raise RequestFailed(f"{where}: this is a Redis server, but no node of the key-value service")
+            raise RequestFailed(f"{where}: this is a Redis server, but no port of a node for clients")
     except BaseException:
         client.close()
         raise

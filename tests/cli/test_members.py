@@ -60,6 +60,7 @@ def test_members_are_added_and_removed_by_command(make_cluster: MakeCluster) -> 
     cluster.wait_ready()
     one = cluster.nodes[1]
     wait_until(lambda: all(member["answers"] for member in show(one)["members"]), "one address shows all members")
+    assert [member["address"] for member in show(one)["members"]] == [cluster.nodes[n].address for n in (1, 2, 3)]
     head, _, titles, *rows = run("status", "--at", at(one)).stdout.splitlines()
     assert head.endswith("as node 1 sees it")
     assert titles.split()[:8] == ["node", "role", "address", "data", "directory", "release", "lag", "free"]
@@ -155,7 +156,9 @@ def test_an_address_without_a_node_gives_a_clear_error(capsys: pytest.CaptureFix
     port = free_port()
     for command in (["status"], ["member", "remove", "1"]):
         assert main([*command, "--at", f"127.0.0.1:{port}"]) == 1
-        assert f"127.0.0.1:{port}: " in (err := capsys.readouterr().err)
+        assert f"127.0.0.1:{port}: nothing listens there. If that node is down, ask another" in (
+            err := capsys.readouterr().err
+        )
         assert "Name the address that a running node was given with --resp" in err
     with socket.create_server(("127.0.0.1", 0)) as listener:
         other = listener.getsockname()[1]
@@ -171,7 +174,8 @@ def test_an_address_without_a_node_gives_a_clear_error(capsys: pytest.CaptureFix
         thread.start()
         for command in (["status"], ["member", "promote", "1"]):
             assert main([*command, "--at", f"127.0.0.1:{other}"]) == 1
-            assert "no node of the key-value service" in capsys.readouterr().err
+            assert "no port of a node for clients" in (err := capsys.readouterr().err)
+            assert "Name the address that a running node was given with --resp" in err
         thread.join(DEADLINE)
 
 

@@ -531,7 +531,7 @@ def test_checkpoint_refuses_an_address_that_is_no_node(
     says.append(answer)
     assert main(["checkpoint", f"127.0.0.1:{port}"]) == 1
     err = capsys.readouterr().err
-    assert "no node of the key-value service" in err
+    assert "no port of a node for clients" in err
     assert err.count("\n") == 1
 
 

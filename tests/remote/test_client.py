@@ -429,6 +429,7 @@ def test_a_cancelled_proposal_is_not_sent_later(tmp_path: Path) -> None:
     ("address", "error", "words"),
     [
         ("unix:", paxos.ConfigError, "has no path"),
+        ("redis://host:6379", paxos.ConfigError, "is a URL: write HOST:PORT"),
         ("/run/node.sock", paxos.ConfigError, "write unix: before the path"),
         ("localhost", paxos.ConfigError, "is not HOST:PORT"),
         (7201, paxos.ConfigError, "is no text"),
