@@ -13,7 +13,7 @@ import click
 
 from paxos import StateMachine
 from paxos.cli.params import parsed
-from paxos.errors import error_repr
+from paxos.offline.replay import raised_at
 
 _Command = TypeVar("_Command", bound=Callable[..., Any])
 
@@ -26,17 +26,18 @@ revision_option = click.option(
 def load_app(text: str) -> Any:
     """Imports ``module:name``, and returns a value for ``state_machine=``. Raises ValueError."""
     module, _, name = text.partition(":")
-    if not module or not name:
-        raise ValueError(f"{text!r} is not MODULE:CLASS, for example shop.state:Shop")
+    if not module or not name or module.endswith(".py") or "/" in module:
+        raise ValueError(f"{text!r} is not MODULE:CLASS, for example shop.state:Shop for the file shop/state.py")
     if os.getcwd() not in sys.path:  # as under `python -m`
         sys.path.insert(0, os.getcwd())
     try:
         with redirect_stdout(sys.stderr):  # stdout belongs to the result of the tool
             found = pkgutil.resolve_name(text)
     except (Exception, SystemExit) as error:  # the import runs the user's code
-        raise ValueError(
-            f"{text} cannot be imported: {error_repr(error)}. Run this command in the folder of your program, or set PYTHONPATH"
-        ) from error
+        advice = ""
+        if isinstance(error, ModuleNotFoundError):
+            advice = ". Run this command in the folder and with the packages of your program, or set PYTHONPATH"
+        raise ValueError(f"{text} cannot be imported: {raised_at(error)}{advice}") from error
     for each in found.values() if isinstance(found, Mapping) else [found]:
         if not callable(each) or (isinstance(each, type) and not issubclass(each, StateMachine)):
             raise ValueError(f"{text} is no state machine: name what the nodes get as state_machine=, or in kinds=")
@@ -44,8 +45,16 @@ def load_app(text: str) -> Any:
 
 
 def app_option(*, required: bool = True) -> Callable[[_Command], _Command]:
-    """Adds ``--app`` to a command, which gets the factory of the state machines as ``app``."""
+    """Adds ``--app`` to a command, which gets the factory of the state machines as ``app``.
+
+    The text of the option is in ``meta["app"]`` of the context.
+    """
+
+    def load(ctx: click.Context, param: click.Parameter, text: str | None) -> object:
+        ctx.meta["app"] = text
+        return parsed(load_app)(ctx, param, text)
+
     return click.option(
-        "--app", metavar="MODULE:CLASS", callback=parsed(load_app), required=required,
+        "--app", metavar="MODULE:CLASS", callback=load, required=required,
         help="The state machine of the group: a class, a function that makes one, or a dict of them by id.",
     )  # fmt: skip

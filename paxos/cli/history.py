@@ -5,7 +5,6 @@ from __future__ import annotations
 import sys
 from contextlib import nullcontext, redirect_stdout
 from datetime import UTC, datetime
-from itertools import islice
 from typing import Any, Final
 
 import click
@@ -14,6 +13,7 @@ from paxos import StateMachine
 from paxos.cli.app_option import app_option
 from paxos.cli.files import showing_progress
 from paxos.cli.sources import NO_END, json_text, opened, source_options
+from paxos.errors import listed
 from paxos.kv import KvStateMachine
 from paxos.kv.values import MalformedValue, described
 from paxos.offline import Entry, history, plain
@@ -63,7 +63,7 @@ Examples:
 )
 @app_option(required=False)
 @click.option("--command", "names", metavar="NAME", multiple=True,
-              help="Only commands with this name, in any case. You may repeat this.")  # fmt: skip
+              help="Only commands with this name, such as pay or Shop.pay, in any case. You may repeat this.")  # fmt: skip
 @click.option("--text", default="", help="Only commands that contain this text, as they are printed.")
 @click.option("--from", "first", type=click.IntRange(0, NO_END - 1), default=0, help="The first instance.")
 @click.option("--to", "last", type=click.IntRange(0, NO_END - 1), help="The last instance.")
@@ -82,18 +82,26 @@ def command(
     """
     if last is not None and first > last:
         raise click.UsageError(f"--from {first} is above --to {last}")
-    end, wanted, count = NO_END if last is None else last + 1, {name.lower() for name in names}, 0
+    end, count = NO_END if last is None else last + 1, 0
+    wanted = {name.rpartition(".")[2].lower() for name in names}  # the line of a slow call and the metrics say Shop.pay
+    seen: set[str | None] = set()
     # A bar would be torn by lines on the same terminal.
     bar = nullcontext(lambda what, done, of: None) if sys.stdout.isatty() else showing_progress()
-    out, raw = sys.stdout, False  # the user's code may print, and the bar replaces sys.stdout
+    out, undecoded = sys.stdout, False  # the user's code may print, and the bar replaces sys.stdout
     with redirect_stdout(sys.stderr), bar as progress, opened(places, group, first, end, progress) as source:
-        entries = history(source, first, end, app, _describe, _gap)
-        calls = ((each, _call(each)) for each in entries if not wanted or (each.command or "").lower() in wanted)
-        for entry, call in islice((pair for pair in calls if text in pair[1]), limit):
-            click.echo(_line(entry, call, as_json), out)
-            count += 1
-            raw |= entry.command is None
+        for entry in history(source, first, end, app, _describe, _gap):
+            seen.add(entry.command)
+            if wanted and (entry.command or "").lower() not in wanted:
+                continue
+            undecoded |= entry.command is not None and entry.arguments is None
+            if text in (call := _call(entry)):
+                click.echo(_line(entry, call, as_json), out)
+                if (count := count + 1) == limit:
+                    break
     if not count:
-        click.echo("found no such command", err=True)
-    if app is None and (raw or (wanted and not count)):
+        others = listed(sorted(json_text(name) for name in seen if name))
+        click.echo("found no such command" + (f". These instances have {others}" if others else ""), err=True)
+    if app is None and None in seen:
         click.echo("for the commands of `paxos serve`, give --app paxos.kv:KvStateMachine", err=True)
+    if app is None and undecoded and text:
+        click.echo("--text may have missed commands whose arguments need --app", err=True)

@@ -54,7 +54,7 @@ def _rehearse(
     return reports, Counter(kinds.values())
 
 
-def _findings(reports: list[Rehearsal], directory: Path) -> Iterator[str]:
+def _findings(reports: list[Rehearsal], directory: Path, app: str) -> Iterator[str]:
     problems: dict[str, list[Rehearsal]] = {}
     for report in reports:
         if report.problem is not None:
@@ -72,7 +72,7 @@ def _findings(reports: list[Rehearsal], directory: Path) -> Iterator[str]:
             )
         else:
             yield "A sample of the state has differed. The cause may lie in earlier instances, or in the restore."
-        words = ["--data", str(directory), *(["--group", group] if group else [])]
+        words = ["--app", app, "--data", str(directory), *(["--group", group] if group else [])]
         yield f"`paxos history {shlex.join(words)} --from {found.first} --to {found.last}` shows the commands."
         yield "Give new rules a new version: see docs/how-to/change-your-code.md."
 
@@ -164,6 +164,7 @@ def command(directory: Path, app: Any, kind: str, names: tuple[str, ...], result
             if verdict == "not compared"
             else verdict.upper()
         )
-        for line in (*_findings(reports, directory), *_summary(reports, others), last):
+        findings = _findings(reports, directory, click.get_current_context().meta["app"])
+        for line in (*findings, *_summary(reports, others), last):
             click.echo(printable(line))
     raise SystemExit(_STATUS[verdict])

@@ -8,7 +8,7 @@ from typing import Any
 
 import click
 
-from paxos import ConfigError, StateMachine
+from paxos import ConfigError, StateMachine, StateMachineFailed
 from paxos.cli.app_option import app_option, revision_option
 from paxos.cli.files import showing_progress
 from paxos.cli.sources import NO_END, json_text, opened, source_options
@@ -55,6 +55,8 @@ def command(
             f"with this --app, {error.what} differ from those at the nodes. Give --app the code that the nodes run. If they "
             f"have the option results_revision, or to print this other state, give --results-revision {results_revision + 1}"
         ) from error
+    except StateMachineFailed as error:
+        raise StateMachineFailed(f"{error}. For the state before a failure, give an earlier --instance") from error
     line = f"{group_title(group)} " + (f"after instance {next_ - 1}" if next_ else "is new")
     if unsure := report.replayed - report.compared:
         line += f", if the nodes run the code of --app (instances whose results no checksum confirms: {unsure:,})"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import array
 import enum
+import inspect
 import json
 import math
 from collections import deque
@@ -12,10 +13,12 @@ from contextlib import suppress
 from typing import Any, TypeAlias
 
 from paxos.codec._objects import attributes
+from paxos.codec.classes import describe
 from paxos.codec.errors import Unstorable
 from paxos.codec.leaves import leaf_of
 from paxos.errors import ConfigError, listed
-from paxos.machine.replicated import serving
+from paxos.machine.replicated import Replicated, serving
+from paxos.machine.rules import rules_of
 from paxos.machine.statemachine import StateMachine
 
 __all__ = ["DEEPEST", "part_of", "plain", "state_of"]
@@ -54,13 +57,23 @@ def _level(value: object) -> object:
         return list(value)
     with suppress(Unstorable, TypeError):  # a state machine that takes bytes may hold any object
         if not callable(value) or isinstance(value, StateMachine):
-            found: dict[str, Any] = attributes(value)
-            for name in "__pydantic_extra__", "__pydantic_private__":
-                found |= found.get(name) or {}
-            return {name: each for name, each in found.items() if not name.startswith("__pydantic")}
+            return _attributes(value)
     if isinstance(value, StateMachine):
         return dict(vars(value))
     return f"<{getattr(value, '__qualname__', type(value).__qualname__)}>"
+
+
+def _attributes(value: object) -> dict[str, object]:
+    """An attribute such as ``sold: int = 0`` is only in the class until a command assigns it, but it is a part of the state."""
+    found: dict[str, Any] = attributes(value)
+    for name in "__pydantic_extra__", "__pydantic_private__":
+        found |= found.get(name) or {}
+    kind = type(value)
+    for name in rules_of(kind).hints if isinstance(value, Replicated) else describe(kind).fields:
+        default = inspect.getattr_static(kind, name, found)
+        if default is not found and not hasattr(default, "__get__"):
+            found.setdefault(name, default)
+    return {name: each for name, each in found.items() if not name.startswith("__pydantic")}
 
 
 def _key(key: object) -> str:

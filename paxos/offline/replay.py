@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import difflib
+import sys
 import tempfile
+import traceback
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Mapping
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
@@ -48,6 +50,7 @@ __all__ = [
     "StoredGroup",
     "cluster_state",
     "machines_of",
+    "raised_at",
     "replica",
     "row_named",
     "scratch_files",
@@ -72,7 +75,16 @@ def _users_code(kind: type[PaxosError], failure: str, advice: str = "") -> Itera
     except BaseException as error:
         if isinstance(error, SystemExit) and isinstance(error.code, int) and error.code > 128:  # from a signal
             raise
-        raise kind(f"{failure}: {error_repr(error)}{advice}") from error
+        raise kind(f"{failure}: {raised_at(error)}{advice}") from error
+
+
+def raised_at(error: BaseException) -> str:
+    """Returns an exception of the user's code, with its last place in that code. The tools print no traceback."""
+    for frame, line in reversed(list(traceback.walk_tb(error.__traceback__))):
+        package = str(frame.f_globals.get("__name__")).partition(".")[0]
+        if package != "paxos" and package not in sys.stdlib_module_names:
+            return f"{error_repr(error)} at {frame.f_code.co_filename}:{line}"
+    return error_repr(error)
 
 
 class Replica:

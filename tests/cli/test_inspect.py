@@ -18,7 +18,7 @@ import sys
 import threading
 from concurrent.futures import Future
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, ClassVar, NamedTuple
 
 import pydantic
 import pytest
@@ -177,6 +177,11 @@ def test_each_place_shows_the_same(tmp_path: Path, tool: Tool, name: str, caplog
         assert datetime.datetime.fromisoformat(found[0]["time"]).year >= 2024
         assert await tool.state(*shop, *place, "--instance", found[0]["instance"], "stock") == {"a": 1}
         assert await tool.calls(*shop, *place, "--command", "ADD", "--text", "ä") == calls[3:]
+        assert await tool.calls(*shop, *place, "--command", "Shop.offer") == [offer]
+        assert await tool.calls("--group", name, *place, "--command", "ofer") == []
+        assert tool.err == 'found no such command. These instances have "add", "offer"\n'
+        assert await tool.calls("--group", name, *place, "--text", '"hat"') == []
+        assert "may have missed" in tool.err
         assert await tool.calls("--group", name, *place, "--from", found[3]["instance"]) == [
             *calls[2:],
             ("offer", None),
@@ -271,6 +276,8 @@ def test_recipes_bytes_large_values_and_a_failed_group(tmp_path: Path, tool: Too
             assert numbers == (alarm.instance, alarm.place, alarm.checksum)
             assert "(400,003 bytes)" in await tool("history", *words, "--text", "xend")
             assert f"cannot apply instance {alarm.instance}" in await tool("state", *words, status=1)
+            assert f"RuntimeError('cannot apply this') at {__file__}:" in tool.err
+            assert "give an earlier --instance" in tool.err
             assert await tool.state(*words, "--instance", numbers[0] - 1) == {"sizes": [2, len(large)]}
             await group.admin.skip(*numbers, timeout=DEADLINE)
             assert (await tool.history(*words, "--text", "poison"))[0]["notes"] == ["skipped"]
@@ -407,7 +414,9 @@ def test_a_second_attempt_of_a_batch_is_marked() -> None:
     ("words", "status", "told"),
     [
         (["--app", "shop"], 2, "is not MODULE:CLASS"),
-        (["--app", "no_such_module:Shop"], 2, "cannot be imported"),
+        (["--app", "no_such_module:Shop"], 2, "or set PYTHONPATH"),
+        (["--app", "shop.py:Shop"], 2, "is not MODULE:CLASS"),
+        (app("Missing"), 2, "has no attribute 'Missing'\") (see"),
         (app("Item"), 2, "is no state machine"),
         (app("Shop"), 2, "exactly one of"),
         ([*app("Shop"), "--at", "unix:/no/such/socket"], 1, "a running node"),
@@ -420,6 +429,24 @@ def test_a_second_attempt_of_a_batch_is_marked() -> None:
 )
 def test_bad_input_gives_one_line(tool: Tool, words: list[object], status: int, told: str) -> None:
     assert told in asyncio.run(tool("state", *words, status=status))
+
+
+def test_a_default_that_no_command_has_replaced_is_in_the_state() -> None:
+    class Seat:
+        __slots__ = ("__dict__", "guest")
+        guest: str
+        row: int = 1
+
+    class Venue(paxos.Replicated):
+        own_thread: bool = True
+        LIMIT: ClassVar[int] = 9
+        cache: paxos.Transient[int] = 0
+        sold: int = 0
+        name: str | None = None
+
+    venue = Venue()
+    venue.name = "Globe"
+    assert plain([venue, Seat()]) == [{"sold": 0, "name": "Globe"}, {"row": 1}]
 
 
 def test_each_kind_of_value_becomes_json() -> None:

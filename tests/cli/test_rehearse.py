@@ -267,6 +267,7 @@ def test_the_advised_history_has_the_command_that_differs(
 ) -> None:
     assert main(["rehearse", str(original), "--app", f"{__name__}:OtherLastResult", *options]) == 1
     (advice,) = [line for line in capsys.readouterr().out.splitlines() if line.startswith("`paxos history")]
+    assert f"--app {__name__}:OtherLastResult" in advice, "arguments of the user's classes need it"
     assert main(shlex.split(advice.split("`")[1])[1:]) == 0
     (line,) = capsys.readouterr().out.splitlines()
     assert line.endswith("deposit(amount=3)")
