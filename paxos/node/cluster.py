@@ -86,6 +86,8 @@ class Cluster:
             first.engine, first.peers, first.tasks, tasks, first.mastership, first.members, place, self.steps,
             addresses, lambda: first.error is not None,
         )  # fmt: skip
+        #: The addresses in ``cluster=``, by node.
+        self.addresses = addresses
         admit_nodes(first.engine, first.peers, tasks, self.changes, addresses)
         self._drops = Drops(groups, tasks)
         self._reporting: Task | None = None

@@ -126,8 +126,9 @@ def _take(runtime: NodeRuntime, wait: float, every_group: bool) -> Overview:
     facts = {node: told for node, told in answers.items() if node in reached and now - told.asked < FRESH}
     facts = dict(sorted({**facts, own: runtime.cluster.survey.own_facts(now)}.items()))
     master = status.master_id if status.established and status.master_id in reached else None
+    configured = runtime.cluster.addresses
     views = [
-        _member(member, runtime.addresses.get(member.node_id, ""), member.node_id in reached, facts.get(member.node_id))
+        _member(member, configured.get(member.node_id, ""), member.node_id in reached, facts.get(member.node_id))
         for member in members.members
     ]
     infos = runtime.groups.infos() if every_group else _notable(runtime.groups, facts, reached)

@@ -99,8 +99,6 @@ class NodeRuntime:
         tails: Tails,
     ) -> None:
         self.engine = platform.engine
-        #: The addresses in ``cluster=``, by node.
-        self.addresses = platform.addresses
         #: Makes the ids of callers random, so that they differ even if the data directory was copied.
         self.salt = b"" if platform.simulated else os.urandom(16)
         self._background = platform.background
