@@ -510,7 +510,7 @@ def test_other_code_prints_no_state(tmp_path: Path, tool: Tool) -> None:
         assert "--results-revision 1" in await tool("state", *app("OtherWords"), *data, status=1)
         assert await tool.state(*app("OtherWords"), *data, "--results-revision", 1) == {"sizes": [-1]}
         assert "no checksum confirms: 1" in tool.err
-        assert (await tool("state", *app("RaisingWords"), *data, status=1)).endswith(": \\x1b[2J\n")
+        assert ": \\x1b[2J at " in await tool("state", *app("RaisingWords"), *data, status=1)
         assert "SystemExit(0)" in await tool("state", *app("ExitingWords"), *data, status=1)
 
     asyncio.run(story())
