@@ -793,7 +793,6 @@ cdef class GroupEngine:
             frames_sent=s.frames_sent, frames_received=s.frames_received, bytes_sent=s.bytes_sent,
             bytes_received=s.bytes_received, frames_dropped=s.frames_dropped,
             frames_refused={REASON_NAMES[i]: s.refused[i] for i in range(REASONS)},
-            certificate_expires=node.validity[1] if self.id == 0 else 0,
             log_segments=s.segments, log_size=s.log_size, disk_full=bool(s.disk_full), log_mode=node.log_mode,
             log_writes=s.writes, log_bytes=s.log_bytes, log_records=s.log_records, log_ns=s.log_time,
             quarantined=node.quarantined, damage=node.damage,

@@ -68,7 +68,6 @@ class EngineStatus(Struct, frozen=True, kw_only=True):
     bytes_received: int
     frames_dropped: int
     frames_refused: dict[str, int]
-    certificate_expires: int
 
     # -- the log of the node
     log_segments: int
