@@ -390,7 +390,7 @@ def parse_address(text: str) -> tuple[str, int]:
         if host.startswith("[") and host.endswith("]"):
             host = str(ipaddress.IPv6Address(host[1:-1]))
         else:
-            if not host.isascii():
+            if len(host) <= MAX_HOST:  # also an ASCII name, or its look-up would raise UnicodeError for "a..b"
                 host = host.encode("idna").decode("ascii")
             if not re.fullmatch(r"[A-Za-z0-9_.-]+", host):
                 port = ""  # the text as a whole is wrong

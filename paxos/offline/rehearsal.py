@@ -158,7 +158,9 @@ def _replay(
 
         _Replay(copy, report, start).run(instances(), source.tail)
         if copy.next < (source.end if end is None else min(end, source.end)):
-            raise StorageError(f"the node has deleted instance {copy.next} from its log meanwhile. Try again")
+            raise StorageError(
+                f"the node has deleted instance {copy.next} from its log meanwhile. Try again, or read a backup"
+            )
         copy.state.agreed.check_restored(())  # without a value after it, a schema that differs has raised no error yet
         yield copy
 

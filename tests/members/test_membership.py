@@ -186,7 +186,7 @@ def test_addresses_are_stored_in_one_form() -> None:
     assert member_address("bücher.example:7101") == "xn--bcher-kva.example:7101"
     book = parse_cluster(1, {1: "bücher.example:7", 2: "[0:0::1]:7", 3: "127.0.0.1:7"})
     assert book == {1: ("xn--bcher-kva.example", 7), 2: ("::1", 7), 3: ("127.0.0.1", 7)}
-    for bad in ("a..ü:7", "ü" * 64 + ":7", "[a]:7"):
+    for bad in ("a..ü:7", "ü" * 64 + ":7", "[a]:7", "a..b:7", "x" * 64 + ":7"):
         with pytest.raises(paxos.ConfigError, match="is not a valid host"):
             parse_cluster(1, {1: bad})
     for bad, why in (
