@@ -102,6 +102,9 @@ def command(
         others = listed(sorted(json_text(name) for name in seen if name))
         click.echo("found no such command" + (f". These instances have {others}" if others else ""), err=True)
     if app is None and None in seen:
-        click.echo("for the commands of `paxos serve`, give --app paxos.kv:KvStateMachine", err=True)
+        click.echo(
+            "each value is shown whole. If it is a command of `paxos serve`, give --app paxos.kv:KvStateMachine",
+            err=True,
+        )
     if app is None and undecoded and text:
         click.echo("--text may have missed commands whose arguments need --app", err=True)

@@ -70,7 +70,9 @@ class Credentials:
             return None
         times = check_credentials(self, node)
         if node != CLIENTS:
-            return Expiry(*times, f"{self.certificate.path} or its authority")
+            own = any(expires == times[0] for expires, _ in holders(self.certificate).values())
+            file = self.certificate if own or self.authorities is None else self.authorities
+            return Expiry(*times, f"a certificate in {file.path}")
         now, found = time.time(), []
         # Each certificate of the chain is needed. An authority that has expired does no harm beside a valid one.
         for file, enough in ((self.certificate, all), (self.authorities, any)):

@@ -202,7 +202,7 @@ def _outages(
     elif 2 * len(lost) >= len(voters):
         yield Problem(
             f"node {own} reaches no majority of the voters",
-            f"Start {node_names(lost)}. If they run, node {own} is cut off: check its network, and ask another node",
+            f"Ask another node. If it answers, node {own} is cut off: check its network. Otherwise start {node_names(lost)}",
         )
     elif full := _too_many_full(voters, facts):
         yield Problem(

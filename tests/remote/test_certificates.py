@@ -181,6 +181,15 @@ def test_the_alarm_about_an_authority_of_clients_ends_with_it_if_another_one_is_
     assert (len(port.alarms()), port.days_left()) == ((1, -5) if needed else (0, 290))
 
 
+@ports
+@pytest.mark.parametrize("soon", ["tls.crt", "ca.crt"])
+def test_the_alarm_names_the_file_that_expires(tmp_path: Path, kind: str, soon: str) -> None:
+    days = {name: (-300, 5 if name == soon else 100) for name in ("tls.crt", "ca.crt")}
+    root = make("root", days=days["ca.crt"])
+    (text,) = Port(kind, put(tmp_path, [make("node", root, days["tls.crt"])], [root])).alarms()
+    assert f"{tmp_path / soon} is valid only until" in text
+
+
 def test_files_that_change_after_they_were_judged_are_not_used(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     root, load = make("root"), tls.load_identity
 
