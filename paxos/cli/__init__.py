@@ -24,6 +24,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
         from paxos.cli.app import run
 
         return run(arguments)
+    except KeyboardInterrupt:  # during the imports
+        print("paxos: interrupted", file=sys.stderr)
+        return 130
     except ModuleNotFoundError as error:
         if (error.name or "").partition(".")[0] not in ("click", "cryptography", "rich"):
             raise

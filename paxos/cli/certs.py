@@ -199,4 +199,6 @@ def command(
         click.echo(f"{folder / AUTHORITY_KEY}: the key of a new authority. Keep it safe; no node needs it")
     for node in ids:
         made = authority.issue(node, days, names)
-        click.echo(f"{made}: valid for {days} days. Copy it to node {node}, and name it with --tls or tls=")
+        click.echo(
+            f"{made}: valid for {days} day{'s' * (days > 1)}. Copy it to node {node}, and name it with --tls or tls="
+        )

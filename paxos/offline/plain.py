@@ -134,7 +134,7 @@ def part_of(value: object, path: Sequence[str]) -> object:
         elif isinstance(level, list) and step.isdecimal() and int(step) < len(level):
             value = level[int(step)]
         else:
-            has = f"{len(level)} items, from 0 on" if isinstance(level, list) else "no parts"
+            has = f"the length {len(level)}, and counts from 0" if isinstance(level, list) else "no parts"
             if isinstance(level, dict) and level:
                 has = listed([f"{name!r:.80}" for name in level])
             raise ConfigError(f"{' '.join(['the state', *path[:done]])} has no {step!r}. It has {has}")
