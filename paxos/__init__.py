@@ -15,8 +15,6 @@ import os
 from importlib.machinery import EXTENSION_SUFFIXES
 from typing import TYPE_CHECKING
 
-from paxos.release import __version__ as __version__
-
 if TYPE_CHECKING:
     from paxos.alarm import Alarm
     from paxos.api.admin import Admin, SyncAdmin
@@ -35,6 +33,7 @@ if TYPE_CHECKING:
     from paxos.machine.statemachine import Consistency, SnapshotReader, SnapshotWriter, StateMachine
     from paxos.members.mastership import Master
     from paxos.members.membership import Member, Members
+    from paxos.release import __version__ as __version__
     from paxos.status import BackupInfo, GroupInfo, NodeStatus
     from paxos.system.keys import Outcome
 
@@ -152,6 +151,8 @@ if not TYPE_CHECKING:  # if a type checker saw this function, it would accept an
                 if found is not None:
                     globals()[name] = found
                     return found
+        if name == "__version__":
+            return importlib.import_module(f"{__name__}.release").__version__
         if name in (*_MODULES, "sql"):  # such as paxos.errors
             return importlib.import_module(f"{__name__}.{name}")
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

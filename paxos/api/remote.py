@@ -9,9 +9,9 @@ from typing import Any, ClassVar, Final, Protocol
 
 from paxos.config import voter_ids
 from paxos.errors import PartialOutcome, ValueTooLarge
-from paxos.group._reads import check_consistency
 from paxos.machine.choice import class_names, machine_id
 from paxos.machine.commands import Command, Query, method_for, value_bytes
+from paxos.machine.statemachine import check_consistency
 from paxos.members.membership import Members, MembershipChange
 from paxos.remote import calling
 from paxos.remote.asking import Watch, ask

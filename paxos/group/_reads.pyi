@@ -110,6 +110,3 @@ class WaitingReads:
 
         One callback of the event loop wakes all their tasks.
         """
-
-def check_consistency(consistency: str, max_staleness: float | None) -> None:
-    """Raises ConfigError unless these are valid arguments of a read."""

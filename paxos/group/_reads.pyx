@@ -11,10 +11,10 @@ import threading
 from collections import deque
 
 from paxos.alarm import ends_process
-from paxos.errors import ConfigError, Overloaded
+from paxos.errors import Overloaded
+from paxos.machine.statemachine import CONSISTENCIES, check_consistency
 from paxos.tasks.completion import complete_raised, complete_with, nanoseconds
 
-cdef tuple CONSISTENCIES = ("linearizable", "lease", "stale")
 MAX_WAITING = 65536
 ANSWERED_AT_ONCE = 512
 
@@ -24,13 +24,6 @@ cdef object FAILED = object()
 cdef enum:
     COUNTED_AT_ONCE = 16            # queries of a client that are answered before the size of the answers is checked
     TIMER_SLACK = 50_000_000        # a read may exceed its deadline by this many ns, so that several reads can share a timer
-
-
-cpdef check_consistency(consistency, max_staleness):
-    if consistency != "linearizable" and consistency not in CONSISTENCIES:
-        raise ConfigError(f"consistency={consistency!r}: use one of {', '.join(map(repr, CONSISTENCIES))}")
-    if max_staleness is not None and not (consistency == "stale" and max_staleness >= 0):
-        raise ConfigError(f"max_staleness={max_staleness!r} is a time in seconds, for consistency='stale' only")
 
 
 # Objects from the free list do not count for the garbage collector, which would otherwise run during each burst of reads.
@@ -74,7 +67,8 @@ cdef class WaitingReads:
         cdef bint stale = False, held, by_lease = False
         cdef int64_t leased = -1, now
         cdef Read read = Read.__new__(Read)
-        check_consistency(consistency, max_staleness)
+        if max_staleness is not None or consistency not in CONSISTENCIES:     # the usual read saves the call
+            check_consistency(consistency, max_staleness)
         if consistency != "linearizable":
             stale, by_lease = consistency == "stale", consistency == "lease"
         now = self._engine.now()

@@ -6,7 +6,7 @@ import difflib
 import inspect
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, ClassVar, Final, Literal, Never, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Literal, Never, Protocol, TypeAlias, get_args
 from weakref import WeakSet
 
 from paxos.errors import ConfigError
@@ -14,6 +14,7 @@ from paxos.machine.context import Context, context_of, read_without_node
 from paxos.machine.inspection import NEWEST, Span, annotated_names, known_versions, of_library
 
 __all__ = [
+    "CONSISTENCIES",
     "RESERVED",
     "Consistency",
     "NoMachine",
@@ -21,6 +22,7 @@ __all__ = [
     "SnapshotWriter",
     "StateMachine",
     "StateMachineFactory",
+    "check_consistency",
     "has_files",
     "has_marks",
     "has_snapshot",
@@ -43,6 +45,15 @@ class SnapshotWriter(Protocol):
 
 #: The guarantee of a read; see :meth:`paxos.Group.read`.
 Consistency: TypeAlias = Literal["linearizable", "lease", "stale"]
+CONSISTENCIES: Final = get_args(Consistency)
+
+
+def check_consistency(consistency: str, max_staleness: float | None) -> None:
+    """Raises ConfigError unless these are valid arguments of a read."""
+    if consistency not in CONSISTENCIES:
+        raise ConfigError(f"consistency={consistency!r}: use one of {', '.join(map(repr, CONSISTENCIES))}")
+    if max_staleness is not None and not (consistency == "stale" and max_staleness >= 0):
+        raise ConfigError(f"max_staleness={max_staleness!r} is a time in seconds, for consistency='stale' only")
 
 
 def read_exactly(reader: SnapshotReader, size: int, what: str) -> bytes:

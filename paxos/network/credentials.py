@@ -71,8 +71,8 @@ class Credentials:
         times = check_credentials(self, node)
         if node != CLIENTS:
             own = any(expires == times[0] for expires, _ in holders(self.certificate).values())
-            file = self.certificate if own or self.authorities is None else self.authorities
-            return Expiry(*times, f"a certificate in {file.path}")
+            first = self.certificate if own or self.authorities is None else self.authorities
+            return Expiry(*times, f"a certificate in {first.path}")
         now, found = time.time(), []
         # Each certificate of the chain is needed. An authority that has expired does no harm beside a valid one.
         for file, enough in ((self.certificate, all), (self.authorities, any)):

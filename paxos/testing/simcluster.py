@@ -120,7 +120,9 @@ def _options(options: NodeOptions) -> Options:
                 "cluster.connect() returns a client"
             )
     if options.get("join"):
-        raise ConfigError("option join=: simulated nodes have no addresses to ask at. Add the node with admin.add()")
+        raise ConfigError(
+            "option join=: simulated nodes have no addresses to ask at, so omit this option. Add the node with admin.add()"
+        )
     checked = Options.make(**options)
     if "log_budget" in options:
         return checked

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import logging
 import threading
 import time
 from pathlib import Path
@@ -65,7 +66,10 @@ def test_callers_share_one_thread_of_the_application(monkeypatch: pytest.MonkeyP
     asyncio.run(story())
 
 
-def test_a_failed_group_is_named_with_its_alarm_until_it_is_dropped(capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_failed_group_is_named_with_its_alarm_until_it_is_dropped(
+    capsys: pytest.CaptureFixture[str], caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level(logging.CRITICAL + 1, "paxos")  # a worker of pytest-xdist cannot send a traceback with a surrogate
     with opened(kinds={"k": Blocking}) as node:
         node.create_group("calm", kind="k", timeout=DEADLINE).wait_ready(DEADLINE)
         with pytest.raises(paxos.StateMachineFailed):

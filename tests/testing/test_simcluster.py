@@ -219,7 +219,9 @@ def test_every_option_of_a_node_is_honoured_or_refused(
     monkeypatch: pytest.MonkeyPatch, sim_cluster: MakeSimCluster
 ) -> None:
     refused = {"require_mount": "/data", "serve": "unix:/tmp/socket", "tls": "a", "secret": "b", "insecure": True}
-    refused |= {"metrics": "127.0.0.1:9464", "spin": 0.001} | dict.fromkeys(SERVE_FILES, "file")
+    refused |= {"metrics": "127.0.0.1:9464", "spin": 0.001, "stop_delay": 1.0, "join": "127.0.0.1:1"} | dict.fromkeys(
+        SERVE_FILES, "file"
+    )
     for name, value in refused.items():
         with pytest.raises(ConfigError, match=f"option {name}=.* omit this option"):
             sim_cluster(Counter, **{name: value})
