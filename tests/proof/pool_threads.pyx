@@ -6,6 +6,7 @@ test_thread_races.py builds a program without an interpreter from this file; see
 - preparer: makes spares.
 - engine: takes a spare for each new segment, and gives old segments back.
 - files (two threads): open and close other files, as for checkpoints, and ask for the state of the pool.
+- grower: only sets the length of the spares. No other lock orders this call, so each schedule shows a missing one.
 """
 from libc.errno cimport ENOSPC
 from libc.stdint cimport uint64_t
@@ -95,9 +96,14 @@ cdef void *files(void *name) noexcept nogil:
     return NULL
 
 
+cdef void *grower(void *context) noexcept nogil:
+    pool_grow(&pool, SEGMENT_MIN)
+    return NULL
+
+
 cdef public int main() noexcept nogil:
     global open_file
-    cdef pthread_t threads[4]
+    cdef pthread_t threads[5]
     cdef rlimit limit
     cdef int i
     disk_real(&disk, open(".", O_RDONLY))
@@ -112,7 +118,8 @@ cdef public int main() noexcept nogil:
     pthread_create(&threads[1], NULL, engine, NULL)
     pthread_create(&threads[2], NULL, files, <void *><const char *>"one")
     pthread_create(&threads[3], NULL, files, <void *><const char *>"two")
-    for i in range(1, 4):
+    pthread_create(&threads[4], NULL, grower, NULL)
+    for i in range(1, 5):
         pthread_join(threads[i], NULL)
     pool_stop(&pool)
     pthread_join(threads[0], NULL)
