@@ -12,9 +12,10 @@ from collections import deque
 
 from paxos.alarm import ends_process
 from paxos.errors import Overloaded
-from paxos.machine.statemachine import CONSISTENCIES, check_consistency
+from paxos.machine import statemachine
 from paxos.tasks.completion import complete_raised, complete_with, nanoseconds
 
+cdef tuple CONSISTENCIES = statemachine.CONSISTENCIES
 MAX_WAITING = 65536
 ANSWERED_AT_ONCE = 512
 
@@ -68,7 +69,7 @@ cdef class WaitingReads:
         cdef int64_t leased = -1, now
         cdef Read read = Read.__new__(Read)
         if max_staleness is not None or consistency not in CONSISTENCIES:     # the usual read saves the call
-            check_consistency(consistency, max_staleness)
+            statemachine.check_consistency(consistency, max_staleness)
         if consistency != "linearizable":
             stale, by_lease = consistency == "stale", consistency == "lease"
         now = self._engine.now()
