@@ -64,6 +64,19 @@ def baseline() -> dict[str, Row]:
         return count_commit(commit)
 
 
+def count_against(old: dict[str, Row] | None) -> dict[str, Row]:
+    """Counts this tree. After a rise, counts again with other addresses, and returns the lower count of each row.
+
+    Python caches attributes by the addresses of their names. Two names that share a slot by chance cost up to 3 %. The path of
+    the checkout can decide that. A real rise shows in both counts.
+    """
+    new = count(TOP)
+    if old is None or all(row["total"] <= (1 + LIMIT) * old.get(name, row)["total"] for name, row in new.items()):
+        return new
+    again = count(TOP, moved=True)
+    return {name: min(row, again[name], key=lambda each: each["total"]) for name, row in new.items()}
+
+
 def compare(old: dict[str, Row], new: dict[str, Row]) -> None:
     """Prints both counts. Raises an error if a row has risen by more than the limit."""
     if old.keys() != new.keys():
@@ -102,7 +115,7 @@ def main(record: bool) -> None:
     present = tools()
     old = None if record else baseline()
     with Console().status("counting"):
-        new = count(TOP)
+        new = count_against(old)
     compare(new if old is None else old, new)
     if record:
         BASELINE.write_text(json.dumps({"tools": present, "rows": new}, indent=1) + "\n")

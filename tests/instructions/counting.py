@@ -35,6 +35,12 @@ ROWS = {
     "typed read": ("read", "master", ()),
 }
 
+#: Runs a script after it has used some memory for names, and some version numbers of classes.
+MOVED = """import runpy, sys
+kept = ["n" * (size % 40 + 2) for size in range(10_007)], [hasattr(type("", (), {})(), "n") for _ in range(37)]
+del sys.argv[0]
+runpy.run_path(sys.argv[0], run_name="__main__")"""
+
 
 class Row(TypedDict):
     """Figures per value. Only the total decides. The figures of the functions explain a rise."""
@@ -114,14 +120,14 @@ def costs(profile: str) -> Iterator[tuple[str, int]]:
                 function = name_of(now["ob"], value)
 
 
-def count(tree: Path) -> dict[str, Row]:
-    """Counts the package in ``tree``, which must be built."""
+def count(tree: Path, *, moved: bool = False) -> dict[str, Row]:
+    """Counts the package in ``tree``, which must be built. With ``moved``, its objects get other addresses."""
     # Variables such as PYTHONMALLOC and PYTHONASYNCIODEBUG must not reach the program.
     environment = {name: environ[name] for name in ("PATH", "LD_LIBRARY_PATH") if name in environ}
     environment |= {"PYTHONHASHSEED": "0", "PYTHONPATH": str(tree)}
     # Valgrind counts each byte of `rep movsb` as an instruction. Long copies would hide all other work.
     environment["GLIBC_TUNABLES"] = ":".join(f"glibc.cpu.x86_rep_{op}_threshold={1 << 30}" for op in ("movsb", "stosb"))
-    program = [sys.executable, "-P", HERE / "loads.py"]
+    program = [sys.executable, "-P", *(["-c", MOVED] if moved else []), HERE / "loads.py"]
     # This run comes first, because it also writes the bytecode files. Compiling under callgrind is slow.
     bytecodes = json.loads(output(*program, env=environment))
     with tempfile.TemporaryDirectory() as folder:

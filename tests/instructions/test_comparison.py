@@ -44,6 +44,12 @@ def test_a_rise_above_the_limit_fails_and_names_the_function(capsys: pytest.Capt
     assert capsys.readouterr().out.endswith("+51 instructions in step\n")
 
 
+@pytest.mark.parametrize(("first", "second", "taken"), [(149, 0, 149), (151, 120, 120), (151, 160, 151)])
+def test_only_a_rise_is_counted_again(monkeypatch: pytest.MonkeyPatch, first: int, second: int, taken: int) -> None:
+    monkeypatch.setattr(command, "count", lambda tree, moved=False: rows(second if moved else first))
+    assert command.count_against(rows(100)) == rows(taken)
+
+
 def test_the_counts_of_other_tools_are_not_used(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(command, "BASELINE", tmp_path / "baseline.json")
     command.BASELINE.write_text(json.dumps({"tools": {"Cython": "1"}, "rows": rows(100)}))
