@@ -10,7 +10,7 @@ import pytest
 
 import paxos
 from handles import leads, submit
-from nodes import DEADLINE, Journal, book
+from nodes import DEADLINE, PATIENT, Journal, book
 
 
 def test_concurrent_proposals_of_threads_are_applied_once(tmp_path: Path) -> None:
@@ -22,7 +22,8 @@ def test_concurrent_proposals_of_threads_are_applied_once(tmp_path: Path) -> Non
 
     addresses = book()
     nodes = [
-        paxos.SyncNode.open(tmp_path / str(i), node_id=i, cluster=addresses, state_machine=make) for i in addresses
+        paxos.SyncNode.open(tmp_path / str(i), node_id=i, cluster=addresses, state_machine=make, **PATIENT)
+        for i in addresses
     ]
     try:
         for node in nodes:
@@ -46,7 +47,8 @@ class Register(Journal):
 def test_threads_read_values_written_by_other_threads(tmp_path: Path) -> None:
     addresses = book()
     nodes = [
-        paxos.SyncNode.open(tmp_path / str(i), node_id=i, cluster=addresses, state_machine=Register) for i in addresses
+        paxos.SyncNode.open(tmp_path / str(i), node_id=i, cluster=addresses, state_machine=Register, **PATIENT)
+        for i in addresses
     ]
 
     def write_and_read(i: int) -> list[bool]:
@@ -55,6 +57,10 @@ def test_threads_read_values_written_by_other_threads(tmp_path: Path) -> None:
         return [reader.read(b"%d" % i, timeout=DEADLINE), *reader.read_many([b"%d" % i, b"x"], timeout=DEADLINE)]
 
     try:
+        for (
+            node
+        ) in nodes:  # the first master may lose its place at once, and its proposals would end with OutcomeUnknown
+            node.wait_ready(DEADLINE)
         with ThreadPoolExecutor(16) as pool:
             assert list(pool.map(write_and_read, range(150))) == [[True, True, False]] * 150
         assert nodes[1].read(b"x", consistency="stale") is False
