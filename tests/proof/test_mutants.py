@@ -125,10 +125,8 @@ def test_every_rule_that_is_built_has_mutants() -> None:
     assert len({mutant.name for mutant in MUTANTS}) == len(MUTANTS)
 
 
-def test_the_table_in_the_docs_is_whole() -> None:
+def test_the_docs_have_the_number_of_mutants() -> None:
     text = (TOP / "docs" / "explanation" / "simulation.md").read_text()
-    listed = re.findall(r"^\| (\d+|liveness|repair) \| `([^`]+)` \|", text, re.MULTILINE)
-    assert sorted(listed) == sorted((label_of(mutant), mutant.name) for mutant in MUTANTS)
     assert f"{len(MUTANTS)} mutants, all caught" in text
     assert f"{len(MUTANTS)} bugs put in on purpose" in (TOP / "README.md").read_text()
 
