@@ -3,8 +3,9 @@
 #   make quick        tests of protocol and log: seconds
 #   make test         all that a contributor needs to trust a change: minutes         ARGS="-k name" picks some
 #                     the same in random order; it prints the seed                    ARGS="--random-order-bucket=global"
-#   make check        all that CI runs: lint, tests, proofs, sanitizers, wheel
-# Proofs, which `make check` runs in a shorter form:
+#   make check        what CI runs for each change: tests, lint, most proofs, a mutant of each rule, wheel
+#   make nightly      the rest: the longest proofs, all other mutants, fuzzing, sanitizers, long benchmarks
+# Proofs, which those two run as a whole or in a shorter form:
 #   make proofs       long explorations and many simulated lives
 #   make mutants      bugs put in on purpose: is each of them caught?                 ARGS="-k name" picks some
 #   make explore      scopes of the explorer                                          ARGS="--list", ARGS="return three"
@@ -29,6 +30,8 @@
 PYTHON ?= python3
 VENV   ?= .venv
 ARGS   ?=
+# `make check` and `make nightly` each take a part of the proofs and of the mutants, by this expression of markers.
+PART   ?=
 BIN    := $(VENV)/bin
 PY     := $(BIN)/python
 # Tests wait for disks and timers more than for processors, so there are more workers than those. With four workers, two
@@ -47,7 +50,7 @@ unexport PYTHONDONTWRITEBYTECODE
 STUBS   := $(subst /,.,$(patsubst %.pyi,%,$(wildcard paxos/_*.pyi paxos/*/_*.pyi)))
 SOURCES := $(wildcard paxos/*.pyx paxos/*.pxd paxos/*/*.pyx paxos/*/*.pxd tests/proof/*.pyx tests/proof/*.pxd) setup.py
 
-.PHONY: build demo quick test check programs proofs mutants explore log-lives idle-leases corruption-rounds kill-rounds fault-rounds sql-campaign lint docs format hints \
+.PHONY: build demo quick test check nightly programs proofs mutants explore log-lives idle-leases corruption-rounds kill-rounds fault-rounds sql-campaign lint docs format hints \
         debug-test sim-coverage bench bench-once peers wheel failover fuzz instructions django-suite clean
 
 # -- set-up: a stamp each, so that nothing is done twice
@@ -97,15 +100,18 @@ test: build
 check:
 	bash .ci/run
 
+nightly:
+	bash .ci/run nightly
+
 programs: build $(VENV)/.dev $(VENV)/.peers
 	@sh .ci/programs
 	$(PYTEST) tests -m programs $(ARGS)
 
 proofs: build
-	$(PYTEST) tests -m proof $(ARGS)
+	$(PYTEST) tests -m "proof$(if $(PART), and $(PART))" $(ARGS)
 
 mutants: build
-	$(PYTEST) tests/proof -m mutants $(ARGS)
+	$(PYTEST) tests/proof -m "mutants$(if $(PART), and $(PART))" $(ARGS)
 
 explore: build
 	$(PROOF) proof.explore $(ARGS)

@@ -17,6 +17,7 @@ import pytest
 
 import paxos
 from banks import Bank, FeeBank
+from marks import nightly
 from nodes import DEADLINE, Cluster, book, until
 from paxos.cli import main
 from paxos.cli.resp_client import ReplyError, RespClient
@@ -408,7 +409,7 @@ async def test_drop_needs_the_nodes_of_the_group_unless_it_is_forced(site: Site)
         assert "group '': use a text" in await site.paxos("drop", "", status=1)
 
 
-@pytest.mark.parametrize("count", [25, pytest.param(3000, marks=pytest.mark.proof)])
+@pytest.mark.parametrize("count", [25, *nightly(3000)])
 def test_the_output_stays_short_for_many_groups(site: Site, count: int) -> None:
     async def body() -> None:
         async with site.running() as node:

@@ -16,7 +16,7 @@ from typing import Any
 
 import pytest
 
-from marks import proofs
+from marks import nightly
 from paxos.cli.app import run
 from paxos.cli.sim import parse_faults, parse_seeds
 from paxos.testing import campaign, parallel_seeds
@@ -37,7 +37,7 @@ def as_json(capsys: pytest.CaptureFixture[str], *arguments: str) -> tuple[int, d
     return status, report
 
 
-@pytest.mark.parametrize(("seeds", "values"), [(2, 20), *proofs((12, 600))])
+@pytest.mark.parametrize(("seeds", "values"), [(2, 20), *nightly((12, 600))])
 def test_a_campaign_reports_its_figures(capsys: pytest.CaptureFixture[str], seeds: int, values: int) -> None:
     status, report = as_json(capsys, "--seeds", f"0:{seeds}", "--minutes", "0.1", "--jobs", "2", "--nodes", "mixed")
     assert status == 0

@@ -11,6 +11,7 @@ from unittest.mock import Mock
 import pytest
 
 from calls import Call, master_of
+from marks import nightly
 from paxos.alarm import Alarm
 from paxos.checkpoints.maker import Maker
 from paxos.errors import NotAvailable, PaxosError
@@ -21,7 +22,7 @@ from paxos.testing.faults import Fault, Faults
 from paxos.testing.workload import Registers
 
 
-@pytest.mark.parametrize(("first", "seeds"), [(0, 4), pytest.param(100, 150, marks=pytest.mark.proof)])
+@pytest.mark.parametrize(("first", "seeds"), [(0, 4), *nightly((100, 150))])
 def test_random_faults_violate_no_guarantee_of_any_group(first: int, seeds: int) -> None:
     total = Outcome()
     for seed in range(first, first + seeds):

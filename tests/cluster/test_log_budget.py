@@ -13,6 +13,7 @@ import pytest
 
 import paxos
 from failing import BUDGET, LARGE, Bug, Failing, Sum, copied, fill, longest
+from marks import nightly
 from paxos.checkpoints.maker import Maker
 from paxos.checkpoints.progress import HANGS, STALLS
 from paxos.node.checkpoint_turns import MIRRORS
@@ -357,7 +358,7 @@ def test_mirrors_that_hang_are_few() -> None:
     play(story, nodes=1, first=1)
 
 
-@pytest.mark.parametrize("groups", [100, pytest.param(1000, marks=pytest.mark.proof)])
+@pytest.mark.parametrize("groups", [100, *nightly(1000)])
 def test_many_groups_under_writes_keep_the_log_within_twice_its_budget(groups: int) -> None:
     """The writes fill the budget in one second."""
 

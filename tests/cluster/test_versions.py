@@ -56,6 +56,7 @@ async def test_a_rolling_change_under_faults_keeps_all_nodes_equal(world: SimClu
 
 
 @pytest.mark.proof
+@pytest.mark.nightly
 @simulate(Bank, seeds=range(100, 200), checkpoint_instances=40)
 async def test_a_hundred_rolling_changes(world: SimCluster) -> None:
     await roll(world)

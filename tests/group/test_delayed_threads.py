@@ -247,6 +247,7 @@ def test_a_thread_switch_during_close_leaves_no_call_behind(tmp_path: Path) -> N
 
 
 @pytest.mark.proof
+@pytest.mark.nightly
 @pytest.mark.parametrize("modules", MODULES, ids=lambda modules: modules[0])
 def test_a_thread_switch_at_any_line_harms_no_call(modules: list[str], tmp_path: Path) -> None:
     files = {str(PACKAGE / module) for module in modules}
@@ -254,6 +255,7 @@ def test_a_thread_switch_at_any_line_harms_no_call(modules: list[str], tmp_path:
 
 
 @pytest.mark.proof
+@pytest.mark.nightly
 def test_a_thread_switch_at_any_line_harms_no_task(tmp_path: Path) -> None:
     modules = (
         "api/node.py",

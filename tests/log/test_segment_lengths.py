@@ -169,6 +169,7 @@ def test_crashes_at_the_end_of_a_segment_lose_no_record() -> None:
 
 
 @pytest.mark.proof
+@pytest.mark.nightly
 def test_two_crashes_at_the_end_of_a_segment_lose_no_record() -> None:
     """Here the next start is interrupted at each place, too."""
     for turn, (case, again) in enumerate(itertools.product(ENDS, range(12))):

@@ -96,7 +96,9 @@ def _log(seed: int) -> str | None:
 
 def _test(name: str) -> int:
     tests = Path(__file__).resolve().parent.parent
-    command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", str(tests / name)]
+    # Only tests that `make check` runs may catch a mutant. So that command fails if somebody really makes such a mistake.
+    options = ["-q", "--exitfirst", "-m", "not nightly", "-p", "no:cacheprovider"]
+    command = [sys.executable, "-m", "pytest", *options, str(tests / name)]
     run = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False)
     if run.returncode not in (0, 1):  # the test has neither passed nor failed
         print(run.stdout, file=sys.stderr)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 from collections.abc import Callable
@@ -13,7 +14,7 @@ import pytest
 from paxos.errors import ConfigError
 from proof.hunt import CAUGHT, main
 from proof.mutants import MUTANTS, Mutant
-from proof.mutating import build, extent, find, hunt, record_seed, without_comments
+from proof.mutating import LIKELY_SEEDS, build, extent, find, hunt, record_seed, without_comments
 
 TOP = Path(__file__).resolve().parent.parent.parent
 
@@ -66,7 +67,16 @@ FOUND_BY_THE_SERVICE = (
 )  # fmt: skip
 
 
+#: ``make check`` hunts the first mutant of each rule. ``make nightly`` hunts all others.
+FIRST = {label_of(mutant): mutant for mutant in reversed(MUTANTS)}
+CASES = [
+    pytest.param(mutant.name, marks=[] if FIRST[label_of(mutant)] is mutant else [pytest.mark.nightly])
+    for mutant in sorted(MUTANTS, key=lambda mutant: -mutant.seeds)
+]
+
+
 @pytest.mark.mutants
+@pytest.mark.nightly
 @pytest.mark.parametrize("name", FOUND_BY_THE_SERVICE)
 def test_mutant_is_caught_by_the_service(name: str, tmp_path: Path) -> None:
     mutant = replace(find(name), hunt="service", seeds=300)
@@ -75,7 +85,7 @@ def test_mutant_is_caught_by_the_service(name: str, tmp_path: Path) -> None:
 
 
 @pytest.mark.mutants
-@pytest.mark.parametrize("name", [mutant.name for mutant in sorted(MUTANTS, key=lambda mutant: -mutant.seeds)])
+@pytest.mark.parametrize("name", CASES)
 def test_mutant_is_caught(name: str, tmp_path: Path, record_property: Callable[[str, object], None]) -> None:
     mutant = find(name)
     build(mutant, tmp_path)
@@ -90,6 +100,18 @@ def test_mutant_is_caught(name: str, tmp_path: Path, record_property: Callable[[
         if scope and how.startswith("explore"):
             assert int(words.partition(" ")[0].replace(",", "")) <= most
             assert violation in words
+
+
+@pytest.mark.proof
+@pytest.mark.parametrize(
+    "how", sorted({each.hunt for each in MUTANTS if not each.hunt.startswith(("test", "explore"))})
+)
+def test_the_seeds_that_catch_mutants_find_nothing_in_the_real_code(how: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """These seeds reach the rare situations that the rules are for. So they stand in for the long campaigns."""
+    monkeypatch.setattr("faulthandler.enable", lambda: None)
+    likely = json.loads(LIKELY_SEEDS.read_text())
+    for seed in sorted({likely.get(mutant.name, 0) for mutant in MUTANTS if mutant.hunt == how}):
+        assert main([*how.split(), str(seed), str(seed + 1)]) == 0
 
 
 def test_every_mutant_fits_the_sources() -> None:

@@ -25,6 +25,7 @@ import pydantic
 import pytest
 
 import paxos
+from marks import nightly
 
 PARIS = ZoneInfo("Europe/Paris")
 #: No two of them are the same, but many are equal.
@@ -107,13 +108,13 @@ _numbers = itertools.count()
 
 
 def rounds(short: int, long: int) -> Any:
-    """Gives a test its number of ``examples``: few in ``make test``, and more in ``make proofs``.
+    """Gives a test its number of ``examples``: few in ``make test``, and more in ``make nightly``.
 
     PAXOS_CODEC_ROUNDS multiplies the latter.
     """
     short = max(1, short // 3) if os.environ.get("PAXOS_DEBUG") else short
     long *= int(os.environ.get("PAXOS_CODEC_ROUNDS", "1"))
-    return pytest.mark.parametrize("examples", [short, pytest.param(long, marks=pytest.mark.proof)])
+    return pytest.mark.parametrize("examples", [short, *nightly(long)])
 
 
 def module_of(source: str) -> Any:

@@ -12,6 +12,7 @@ import pytest
 from proof._memory_disk import MemoryDisk
 
 from calls import Call, master_of
+from marks import nightly, proofs
 from paxos.checkpoints.manifest import Manifest
 from paxos.errors import ConfigError, StorageError
 from paxos.testing._sim import World
@@ -28,16 +29,7 @@ CHECKED = bool(os.environ.get("PAXOS_DEBUG"))
 # ---- campaigns ----
 
 
-@pytest.mark.parametrize(
-    ("first", "seeds"),
-    [
-        (0, 4),
-        pytest.param(4, 6, marks=pytest.mark.proof),
-        pytest.param(10, 100, marks=pytest.mark.proof),
-        pytest.param(110, 100, marks=pytest.mark.proof),
-        pytest.param(210, 100, marks=pytest.mark.proof),
-    ],
-)
+@pytest.mark.parametrize(("first", "seeds"), [(0, 4), *proofs((4, 6), (10, 100)), *nightly((110, 100), (210, 100))])
 def test_random_faults_violate_no_guarantee(first: int, seeds: int) -> None:
     """Runs clusters under random faults. ``paxos sim`` runs more of them."""
     plan = Plan(nodes=0)

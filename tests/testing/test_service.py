@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from marks import nightly, proofs
 from paxos.testing.campaign import Outcome, Plan, run, workload_of
 from paxos.testing.cluster import EPOCH, SECOND, Violation
 from paxos.testing.ledgers import Entry
@@ -32,9 +33,8 @@ RARE_FEATURES = (
     ("spares", "first", "seeds"),
     [
         (0, 0, 6),
-        pytest.param(2, 6, 3, marks=pytest.mark.proof),
-        pytest.param(0, 100, 120, marks=pytest.mark.proof),
-        pytest.param(2, 300, 50, marks=pytest.mark.proof),
+        *proofs((2, 6, 3), (2, 300, 50)),
+        *nightly((0, 100, 120)),
     ],
 )
 def test_all_features_together_keep_their_promises_under_faults(spares: int, first: int, seeds: int) -> None:
