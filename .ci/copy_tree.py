@@ -12,7 +12,7 @@ import sys
 from pathlib import Path
 
 FOLDERS = ("paxos", "tests", "docs", "examples", "benchmarks", "wheels", ".ci")
-FILES = ("setup.py", "pyproject.toml", "conftest.py", "README.md", "CHANGELOG.md", "LICENSE", "Makefile")
+FILES = ("setup.py", "pyproject.toml", "conftest.py", "README.md", "CHANGELOG.md", "LICENSE", "NOTICE", "Makefile")
 
 
 def copy_tree(tree: Path) -> None:

@@ -4,7 +4,7 @@
 # This image has a C compiler and the headers of OpenSSL.
 FROM python:3.11-bookworm AS build
 WORKDIR /src
-COPY LICENSE README.md pyproject.toml setup.py ./
+COPY LICENSE NOTICE README.md pyproject.toml setup.py ./
 COPY paxos paxos
 RUN python -m venv /opt/paxos && /opt/paxos/bin/pip install --no-cache-dir ".[cli]"
 

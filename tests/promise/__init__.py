@@ -1,0 +1,1 @@
+"""The promise of docs/reference/compatibility.md: what each release has written, and the public names."""

@@ -1,0 +1,39 @@
+"""No public name and no signature changes unnoticed."""
+
+from __future__ import annotations
+
+import difflib
+from collections.abc import Callable
+
+import pytest
+
+import paxos
+from promise import names
+
+
+def changes() -> list[str]:
+    listed = names.FILE.read_text().splitlines()
+    return [line for line in difflib.unified_diff(listed, list(names.lines()), n=0) if line[1] not in "+-@"]
+
+
+def test_the_public_names_are_the_listed_ones() -> None:
+    assert not (changed := changes()), "\n".join([
+        "the public interface has changed:",
+        *changed,
+        "If you want this, run `python tests/promise/names.py`, commit names.txt, and describe the change in CHANGELOG.md.",
+        "Programs of users may need the lines with a minus: see docs/reference/compatibility.md.",
+    ])  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    ("change", "line"),
+    [
+        (lambda patch: patch.delattr(paxos.Admin, "resign"), "-paxos.Admin.resign("),
+        (lambda patch: patch.setattr(paxos.Event, "color", 1, raising=False), "+paxos.Event.color = 1"),
+        (lambda patch: patch.setitem(paxos.Group.abandon.__kwdefaults__, "timeout", 1.0), "+paxos.Group.abandon("),
+    ],
+    ids=["removed", "added", "default"],
+)
+def test_a_change_is_noticed(monkeypatch: pytest.MonkeyPatch, change: Callable[[object], None], line: str) -> None:
+    change(monkeypatch)
+    assert any(each.startswith(line) for each in changes())

@@ -1,0 +1,19 @@
+"""The versions in which this build talks to other nodes and to clients."""
+
+from __future__ import annotations
+
+import re
+
+from paxos.engine import formats
+from paxos.remote import replies
+from sources import TOP
+
+
+def spoken() -> dict[str, list[int]]:
+    """The oldest and the newest version of each protocol."""
+    wire = dict(re.findall(r"WIRE_(OLDEST|VERSION) = (\d+)", (TOP / "paxos/protocol/_types.pxd").read_text()))
+    return {
+        "frames": [int(wire["OLDEST"]), int(wire["VERSION"])],
+        "cluster": [formats.OLDEST, formats.NEWEST],
+        "clients": [replies.VERSION, replies.VERSION],
+    }
