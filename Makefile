@@ -17,7 +17,7 @@
 # And:
 #   make programs     tests that need other programs, such as Prometheus and Ray
 #   make lint         ruff, mypy --strict, stubs against the compiled modules
-#   make docs         the reference pages that come from docstrings
+#   make site         the documentation site, in build/site; a broken link fails it
 #   make debug-test   unit tests on a build with sanitizers and with checks of bounds, overflow and None
 #   make sim-coverage what simulations alone reach of protocol and log                ARGS="--seeds 300"
 #   make bench        `pytest --benchmark`: about 3 minutes                           ARGS="-m long" runs the others
@@ -50,7 +50,7 @@ unexport PYTHONDONTWRITEBYTECODE
 STUBS   := $(subst /,.,$(patsubst %.pyi,%,$(wildcard paxos/_*.pyi paxos/*/_*.pyi)))
 SOURCES := $(wildcard paxos/*.pyx paxos/*.pxd paxos/*/*.pyx paxos/*/*.pxd tests/proof/*.pyx tests/proof/*.pxd) setup.py
 
-.PHONY: build demo quick test check nightly programs proofs mutants explore log-lives idle-leases corruption-rounds kill-rounds fault-rounds sql-campaign lint docs format hints \
+.PHONY: build demo quick test check nightly programs proofs mutants explore log-lives idle-leases corruption-rounds kill-rounds fault-rounds sql-campaign lint site format hints \
         debug-test sim-coverage bench bench-once peers wheel failover fuzz instructions django-suite clean
 
 # -- set-up: a stamp each, so that nothing is done twice
@@ -67,6 +67,11 @@ $(VENV)/.test: $(VENV)/.made pyproject.toml | build/.directives
 
 $(VENV)/.dev: $(VENV)/.test
 	$(PY) -m pip install --quiet --disable-pip-version-check --no-build-isolation --editable ".[dev]"
+	@touch $@ $(VENV)/.site
+
+# The extra dev includes this one.
+$(VENV)/.site: $(VENV)/.test
+	$(PY) -m pip install --quiet --disable-pip-version-check --no-build-isolation --editable ".[site]"
 	@touch $@
 
 # No extra has atheris, because it has wheels for few platforms.
@@ -150,8 +155,11 @@ lint: build $(VENV)/.dev
 	$(BIN)/mypy tests/support/typed_commands.py examples
 	$(PY) -m mypy.stubtest --allowlist .ci/stubtest_allowlist --ignore-unused-allowlist $(STUBS)
 
-docs: build
-	$(PY) .ci/reference.py
+# Always from the start, because Sphinx does not repeat its warnings about the pages that it has read before.
+site: build $(VENV)/.site
+	rm -rf build/site build/site-cache
+	$(PY) -m sphinx --quiet --fail-on-warning --conf-dir docs --doctree-dir build/site-cache . build/site
+	@echo "open build/site/index.html"
 
 format: $(VENV)/.dev
 	$(BIN)/ruff format .

@@ -9,17 +9,23 @@ joins a block with the one before it.
 
 from __future__ import annotations
 
+import doctest
+import importlib
+import inspect
 import os
 import re
-import runpy
 import subprocess
 import sys
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, fields, replace
 from pathlib import Path
 
+import click
 import pytest
 
+import paxos
 from marks import proofs
+from paxos.cli.app import cli
+from paxos.metrics import catalog
 
 TOP = Path(__file__).resolve().parent.parent
 RUN = {"python", "py", "sh", "bash", "shell", "console"}
@@ -89,6 +95,10 @@ def shell(block: Block) -> str:
 
 def documents() -> list[Path]:
     return [path for path in [TOP / "README.md", *sorted((TOP / "docs").rglob("*.md"))] if path.exists()]
+
+
+def sources() -> list[Path]:
+    return [path for path in sorted((TOP / "paxos").rglob("*")) if path.suffix in (".py", ".pyx", ".pxd")]
 
 
 def examples() -> list[Block]:
@@ -182,8 +192,63 @@ def test_failing_and_excluded_examples_are_recognised(tmp_path: Path) -> None:
         parse("<!-- no-run -->\n```sh\ntrue\n```\n", "t.md")
 
 
-def test_reference_pages_are_as_the_docstrings_say() -> None:
-    """``make docs`` writes them."""
-    reference = runpy.run_path(str(TOP / ".ci" / "reference.py"))
-    old = [path.name for path, text in reference["pages"]().items() if (TOP / path).read_text() != text]
-    assert not old, f"run `make docs`, which changes {old}"
+# -- The reference. `make site` builds it from the code, and checks its links. These tests need no Sphinx.
+
+
+def test_the_list_of_pages_has_each_page() -> None:
+    """The navigation of the site comes from this list."""
+    listed = re.findall(r"^- \[.+?\]\(([^)#]+)\)", (TOP / "docs/README.md").read_text(), re.MULTILINE)
+    pages = {path.relative_to(TOP / "docs").as_posix() for path in (TOP / "docs").rglob("*.md")}
+    assert pages - set(listed) == {"README.md"}
+
+
+def test_each_page_that_the_code_names_exists() -> None:
+    named = {page for path in sources() for page in re.findall(r"docs/[\w/-]+\.md", path.read_text())}
+    assert "docs/reference/options.md" in named
+    assert [page for page in sorted(named) if not (TOP / page).exists()] == []
+
+
+@pytest.mark.parametrize("part", ["api", "kv", "metrics", "offline", "recipes", "sql", "testing"])
+def test_each_public_name_has_a_docstring_and_a_place_in_the_reference(part: str) -> None:
+    module = importlib.import_module("paxos" if part == "api" else f"paxos.{part}")
+    page = (TOP / f"docs/reference/{part}.md").read_text()
+    listed = {"Options", *re.findall(r"^\.\. auto\w+:: (\w+)", page, re.MULTILINE)}  # Options has a page of its own
+    whole = re.search(rf"automodule:: {module.__name__}\n(?! +:no-members:)", page)
+    for name in module.__all__:
+        value = getattr(module, name)
+        defined = inspect.isclass(value) or inspect.isroutine(value)
+        assert not defined or value.__doc__, f"{name} has no docstring"
+        assert name in listed or (whole and defined), f"add {name} to docs/reference/{part}.md"
+
+
+def test_each_option_has_a_docstring() -> None:
+    source = inspect.getsource(paxos.Options)
+    explained = re.findall(r'^    (\w+): .*\n(?:(?: {8}|    \)).*\n)*    """', source, re.MULTILINE)
+    assert explained == [field.name for field in fields(paxos.Options)]
+
+
+def test_each_metric_has_a_text_and_a_place_in_the_reference() -> None:
+    page = (TOP / "docs/reference/metrics.md").read_text()
+    tables = {name: table for name, table in vars(catalog).items() if name.startswith("OF_")}
+    assert re.findall(r"^```\{metrics\} (\w+)", page, re.MULTILINE) == list(tables)
+    assert all(text for table in tables.values() for text in table.values())
+
+
+def test_each_command_and_each_of_its_options_has_a_help_text() -> None:
+    waiting: list[click.Command] = [cli]
+    while waiting:
+        command = waiting.pop()
+        assert command.help, command.name
+        options = [each for each in command.params if isinstance(each, click.Option) and not each.hidden]
+        assert [option.name for option in options if not option.help] == [], command.name
+        if isinstance(command, click.Group):
+            context = click.Context(command)
+            waiting += [command.get_command(context, name) for name in command.list_commands(context)]
+
+
+def test_the_examples_in_docstrings_work() -> None:
+    paths = [path.relative_to(TOP).with_suffix("") for path in sources() if ">>> " in path.read_text()]
+    assert paths
+    for path in paths:
+        failed, tried = doctest.testmod(importlib.import_module(".".join(path.parts)), verbose=False)
+        assert (failed, tried > 0) == (0, True), path

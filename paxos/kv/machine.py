@@ -264,7 +264,7 @@ class KvStateMachine(StateMachine):
 
         A query may also be a transaction of such commands. It keeps its answer itself, and the reply is None.
 
-        A reply is wrapped in :class:`Unsure` if it may be another one in a new instance, only because time has passed.
+        A reply is wrapped in ``Unsure`` if it may be another one in a new instance, only because time has passed.
 
         :raises ValueError: a query is not a read-only command.
         """

@@ -65,8 +65,10 @@ class Unsure:
     reply: Reply
 
 
+#: What a command returns. None is the null reply.
 Reply: TypeAlias = "int | bytes | list[Reply] | Status | ErrorReply | Map | Part | NullArray | None"
 
+#: The reply of a command that has succeeded, and has no other result.
 OK: Final = Status(b"OK")
 PONG: Final = Status(b"PONG")
 

@@ -49,7 +49,8 @@ class KvServer:
     :param client_memory: largest number of bytes that all clients hold together, in unfinished and unanswered commands
         and in answers that they have not taken. Default: an eighth of the memory of this machine or container.
     :param reads: the consistency of read-only commands.
-    :param groups: the groups that have the keys, from :func:`key_groups`. Default: the state machine of the node.
+    :param groups: the groups that have the keys, from :func:`paxos.kv.groups.key_groups`. Default: the state machine of
+        the node.
     :param access: users and certificates. Default: all clients have all rights, but only on a loopback address.
     """
 

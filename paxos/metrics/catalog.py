@@ -1,4 +1,4 @@
-"""The name, type and meaning of each metric. ``make docs`` makes docs/reference/metrics.md from these tables."""
+"""The name, type and meaning of each metric. The site shows these tables on the page docs/reference/metrics.md."""
 
 from __future__ import annotations
 

@@ -13,6 +13,7 @@ from paxos.protocol._codec import checksum
 
 __all__ = ["TYPES", "WITH_INSTANCE", "Record", "Value", "ballot_text", "incarnation_text"]
 
+#: The name of each type of record, by its number.
 TYPES: Final = {
     1: "write",
     2: "identity",
