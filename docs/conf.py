@@ -8,7 +8,7 @@ from pathlib import Path
 
 sys.path[:0] = [str(Path(__file__).parent), str(Path(__file__).parent.parent)]
 
-import paxos
+import paxos  # noqa: E402
 
 project = html_title = "Paxos for Python"
 version = release = paxos.__version__

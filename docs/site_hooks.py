@@ -52,8 +52,9 @@ def navigation() -> dict[str, list[str]]:
     for line in (TOP / "docs/README.md").read_text().splitlines():
         if found := re.fullmatch(r"##+ (.+)|(For \w+).*:", line):
             entries = parts.setdefault(found[1] or found[2], [])
-        elif found := re.match(r"\s*[-|] \[(.+?)\]\(([^)#]+)\.md\)", line):
-            if (page := posixpath.normpath(f"docs/{found[2]}")) not in seen:
+        elif found := re.match(r"- \[(.+?)\]\(([^)#]+)\.md\)", line):
+            page = posixpath.normpath(f"docs/{found[2]}")
+            if page not in seen:
                 seen.add(page)
                 entries.append(f"{found[1].replace('`', '')} <{page}>")
     others = [*(path.stem for path in sorted(TOP.glob("*.md"))), "wheels/README"]
@@ -124,12 +125,9 @@ def comment_of(name: str) -> list[str]:
     """Returns the text at the definition of a constant or an alias. autodoc only searches the module that exports it."""
     package, _, short = name.rpartition(".")
     for home, module in sorted(sys.modules.items()):
-        if (
-            home.startswith(f"{package}.")
-            and vars(module).get(short) is PUBLIC[name]
-            and module.__file__.endswith(".py")
-        ):
-            if text := ModuleAnalyzer.for_module(home).find_attr_docs().get(("", short)):
+        if home.startswith(f"{package}.") and short in vars(module) and module.__file__.endswith(".py"):
+            text = ModuleAnalyzer.for_module(home).find_attr_docs().get(("", short))
+            if text and getattr(module, short) is PUBLIC[name]:
                 return list(text)
     return []
 
