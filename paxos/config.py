@@ -199,7 +199,8 @@ class Options:
     incarnation."""
     metrics: str | None = None
     """``HOST:PORT`` at which the node answers HTTP requests for the status page ``/``, ``/metrics``, ``/healthz`` and
-    ``/readyz``, such as ``127.0.0.1:9464``. The pages need no password. They show the names of groups, but no values."""
+    ``/readyz``, such as ``127.0.0.1:9464``. The pages need no password. They show the names of groups, but no values.
+    The option needs the extra ``cypaxos[metrics]``."""
     follow: Sequence[int] = ()
     """Ids of at most 8 nodes. If this node has no vote, for example because it is a follower, it learns the chosen
     values from one of them: the first in the list that answers. If none answers or the list is empty, the node chooses
