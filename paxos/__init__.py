@@ -31,11 +31,10 @@ if TYPE_CHECKING:
     from paxos.machine.context import Context
     from paxos.machine.replicated import Replicated
     from paxos.machine.statemachine import Consistency, SnapshotReader, SnapshotWriter, StateMachine
-    from paxos.members.mastership import Master
     from paxos.members.membership import Member, Members
     from paxos.release import __version__ as __version__
-    from paxos.status import BackupInfo, GroupInfo, NodeStatus
-    from paxos.system.keys import Outcome
+    from paxos.status import BackupInfo, GroupInfo, Master, NodeStatus
+    from paxos.system.outcome import Outcome
 
 _CORE = os.path.join(__path__[0], "_core")
 if os.path.exists(_CORE + ".pyx") and not any(os.path.exists(_CORE + suffix) for suffix in EXTENSION_SUFFIXES):
@@ -119,41 +118,37 @@ __all__ = [
     "query",
 ]
 
-#: The modules that define the public names, in the order in which they are searched. Modules that load fast come first.
-_MODULES = (
-    "errors",
-    "machine.context",
-    "codec.classes",
-    "codec.ordered_set",
-    "machine.statemachine",
-    "machine.commands",
-    "machine.replicated",
-    "status",
-    "alarm",
-    "config",
-    "members.mastership",
-    "members.membership",
-    "system.keys",
-    "api.admin",
-    "api.subscription",
-    "api.group",
-    "api.client",
-    "api.node",
-    "api.sync",
-)
+#: The modules that define the public names. All other public names are errors.
+_MODULES = {
+    "alarm": ("Alarm",),
+    "api.admin": ("Admin", "SyncAdmin"),
+    "api.client": ("Client", "SyncClient", "connect", "connect_sync"),
+    "api.group": ("Group", "SyncGroup"),
+    "api.node": ("Node",),
+    "api.subscription": ("Event", "Subscription", "SyncSubscription"),
+    "api.sync": ("SyncNode",),
+    "codec.classes": ("Transient",),
+    "codec.ordered_set": ("FrozenOrderedSet", "OrderedSet"),
+    "config": ("Options",),
+    "machine.commands": ("Command", "Query", "command", "query"),
+    "machine.context": ("Context",),
+    "machine.replicated": ("Replicated",),
+    "machine.statemachine": ("Consistency", "SnapshotReader", "SnapshotWriter", "StateMachine"),
+    "members.membership": ("Member", "Members"),
+    "status": ("BackupInfo", "GroupInfo", "Master", "NodeStatus"),
+    "system.outcome": ("Outcome",),
+}
 
 if not TYPE_CHECKING:  # if a type checker saw this function, it would accept any misspelt name
 
     def __getattr__(name: str) -> object:
         if name in __all__:
-            for module in _MODULES:
-                found = getattr(importlib.import_module(f"{__name__}.{module}"), name, None)
-                if found is not None:
-                    globals()[name] = found
-                    return found
+            module = next((module for module, names in _MODULES.items() if name in names), "errors")
+            found = globals()[name] = getattr(importlib.import_module(f"{__name__}.{module}"), name)
+            return found
         if name == "__version__":
             return importlib.import_module(f"{__name__}.release").__version__
-        if name in (*_MODULES, "sql"):  # such as paxos.errors
+        if name in ("alarm", "config", "errors", "sql", "status"):
             return importlib.import_module(f"{__name__}.{name}")
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
 

@@ -18,6 +18,7 @@ from paxos.logs import logger
 __all__ = [
     "AUTHORITIES",
     "BOUNDS",
+    "CATCH_UP",
     "CERTIFICATE",
     "DEFAULTS",
     "KEY",
@@ -45,6 +46,8 @@ MAX_MEMBERS = 31
 MAX_ID = (1 << 32) - 2  # the largest node id
 MAX_HOST = 247  # maximum number of characters in a host, so that HOST:PORT fits into a membership
 SECRET_BYTES = 32
+#: Seconds within which each group of a backup must find its master and catch up, by default.
+CATCH_UP: Final = 30.0
 #: The files in the folder of ``tls=``. Kubernetes and cert-manager use the same names.
 AUTHORITIES = "ca.crt"
 CERTIFICATE = "tls.crt"

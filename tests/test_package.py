@@ -32,9 +32,71 @@ def test_importing_the_package_loads_none_of_its_modules() -> None:
     assert not {"asyncio", "zstandard", "google_crc32c"} & loaded
 
 
-def test_a_client_does_not_load_the_engine() -> None:
-    loaded = {name for name in loaded_by("import paxos; paxos.connect") if name.startswith("paxos.engine.")}
-    assert loaded == {"paxos.engine._wakeups"}  # it only wakes tasks
+def below(package: str, loaded: set[str]) -> set[str]:
+    return {name.removeprefix(f"{package}.") for name in loaded if name.startswith(f"{package}.")}
+
+
+#: Neither a node nor a client loads these packages.
+UNUSED = {
+    "click",
+    "rich",
+    "prometheus_client",
+    "sqlite3",
+    "pydantic",
+    "difflib",
+    "paxos.kv",
+    "paxos.sql",
+    "paxos.testing",
+}
+
+
+def test_a_client_loads_no_engine_and_no_log() -> None:
+    loaded = loaded_by("import paxos; paxos.Replicated, paxos.connect, paxos.connect_sync")
+    assert below("paxos.engine", loaded) == {"_wakeups"}  # it only wakes tasks
+    assert not {"keys", "group_table", "system_machine"} & below("paxos.system", loaded)
+    assert not {"paxos.protocol", "paxos.log", "paxos.checkpoints", "paxos.node", "paxos.remote.server"} & loaded
+    assert not {"zstandard", "google_crc32c", "multiprocessing", *UNUSED} & loaded
+
+
+def test_a_node_loads_no_client_and_no_server() -> None:
+    loaded = loaded_by("import paxos; paxos.Replicated, paxos.Node, paxos.SyncNode")
+    assert below("paxos.remote", loaded) == {"greenlets", "loop_thread"}
+    assert not {"paxos.api.client", "paxos.metrics", "paxos.offline", "hiredis", *UNUSED} & loaded
+
+
+SERVED = """
+import os, paxos
+class Counter(paxos.Replicated):
+    total: int = 0
+    @paxos.command
+    def add(self) -> int:
+        self.total += 1
+        return self.total
+    @paxos.query
+    def get(self) -> int:
+        return self.total
+os.chdir(%r)
+with paxos.SyncNode.open("data", node_id=1, cluster={1: "127.0.0.1:%d"}, state_machine=Counter, serve="unix:s") as node:
+    node.wait_ready(60)
+    with paxos.connect_sync("unix:s") as client:
+        before = set(sys.modules)
+        for caller in (node, client):
+            caller.execute(Counter.add(), timeout=60)
+            caller.execute(Counter.add(), key=repr(caller), timeout=60)
+            caller.read(Counter.get(), timeout=60)
+            caller.abandon("key")
+"""
+
+
+def test_calls_and_the_end_of_a_node_import_nothing(tmp_path: Path) -> None:
+    """A late import would fail if the process had no free descriptor."""
+    assert loaded_by(SERVED % (str(tmp_path), free_port())) == set()
+
+
+@pytest.mark.proof
+@pytest.mark.parametrize("name", [names[0] for names in paxos._MODULES.values()])
+def test_a_public_name_needs_no_other_before_it(name: str) -> None:
+    assert loaded_by(f"from paxos import {name}")
 
 
 def test_the_pytest_plugin_loads_only_itself_and_its_settings() -> None:

@@ -12,12 +12,13 @@ from paxos.network._engine import Engine
 from paxos.node.local import ELSEWHERE, LocalNode
 from paxos.node.runtime import RUNTIMES, NodeRuntime
 from paxos.node.stopping import STOPS, Stop
-from paxos.remote.server import Server
 
 if TYPE_CHECKING:
     from paxos.metrics.server import MetricsServer
+    from paxos.remote.addresses import Endpoint
+    from paxos.remote.server import Server
 
-__all__ = ["AnyNode", "Process", "metrics_server"]
+__all__ = ["AnyNode", "Process", "metrics_server", "open_endpoint"]
 
 
 @contextmanager
@@ -34,6 +35,17 @@ def metrics_server(node_id: int, options: Options) -> Iterator[MetricsServer | N
     except BaseException:
         server.close()
         raise
+
+
+def open_endpoint(options: Options) -> Endpoint | None:
+    """Listens at the address of the option ``serve``. Other nodes need not load the server."""
+    if options.serve is None:
+        return None
+    import paxos.remote.server  # noqa: F401  (an import may fail, so it comes before the node takes anything)
+    from paxos.remote.addresses import Endpoint
+    from paxos.remote.rights import ServeGate
+
+    return Endpoint(options.serve, ServeGate(options), options.insecure)
 
 
 class Process(Protocol):

@@ -16,7 +16,7 @@ from paxos.machine.replicated import Replicated
 from paxos.machine.statemachine import Consistency
 from paxos.members.membership import Members
 from paxos.status import GroupInfo, Master, NodeStatus
-from paxos.system.keys import Outcome
+from paxos.system.outcome import Outcome
 from paxos.tasks._pending import Pending, pending
 from paxos.tasks.subscriptions import checked_callback
 

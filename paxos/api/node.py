@@ -8,9 +8,9 @@ import threading
 from collections.abc import Mapping
 from concurrent.futures import Future
 from types import TracebackType
-from typing import Self, Unpack
+from typing import TYPE_CHECKING, Self, Unpack
 
-from paxos.api.common import AnyNode, Process, metrics_server
+from paxos.api.common import AnyNode, Process, metrics_server, open_endpoint
 from paxos.api.group import FirstGroup
 from paxos.api.opening import opening
 from paxos.api.waiting import LoopWaiter
@@ -24,10 +24,11 @@ from paxos.node.local import Applying, LocalNode
 from paxos.node.real import may_open, open_node
 from paxos.node.runtime import NodeRuntime
 from paxos.node.stopping import LOOK_EVERY
-from paxos.remote.addresses import Endpoint
 from paxos.remote.greenlets import refuse_greenlets
-from paxos.remote.rights import ServeGate
-from paxos.remote.server import Server
+
+if TYPE_CHECKING:
+    from paxos.remote.addresses import Endpoint
+    from paxos.remote.server import Server
 
 __all__ = ["Node", "end_killed", "server_of"]
 
@@ -65,6 +66,8 @@ def end_killed(node: Node) -> None:
 
 def server_of(node: Node, endpoint: Endpoint) -> Server:
     """Returns a server for the clients of a node."""
+    from paxos.remote.server import Server  # open_endpoint has loaded it
+
     return Server(endpoint, node, node._local, here=True)
 
 
@@ -140,10 +143,9 @@ class Node(FirstGroup, AnyNode):
         refuse_greenlets()
         checked = Options.make(**options)
         with logs_as(node_id), metrics_server(node_id, checked) as metrics:
-            if checked.serve is None:
+            if (endpoint := open_endpoint(checked)) is None:
                 node = await cls._open(path, node_id, cluster, state_machine, bind, kinds, checked)
                 return node._opened(checked, metrics)
-            endpoint = Endpoint(checked.serve, ServeGate(checked), checked.insecure)
             try:
                 node = await cls._open(
                     path, node_id, cluster, state_machine, bind, kinds, checked, endpoint.gate.danger

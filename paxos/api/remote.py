@@ -21,8 +21,8 @@ from paxos.remote.replies import LARGEST
 from paxos.remote.subscribing import subscribe
 from paxos.remote.verbs import VERBS
 from paxos.status import Master
-from paxos.system.group_table import FIND_GROUP, checked_name
-from paxos.system.keys import Outcome, required_key
+from paxos.system.group_names import FIND_GROUP, checked_name
+from paxos.system.outcome import Outcome, required_key
 from paxos.tasks.completion import Completion, Then, ThenEach, nanoseconds
 from paxos.tasks.feeds import Attaching, Feed
 from paxos.tasks.subscriptions import NextChange

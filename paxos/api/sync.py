@@ -11,7 +11,7 @@ from contextvars import copy_context
 from types import TracebackType
 from typing import Self, Unpack
 
-from paxos.api.common import AnyNode, metrics_server
+from paxos.api.common import AnyNode, metrics_server, open_endpoint
 from paxos.api.group import FirstGroup, SyncFirstGroup
 from paxos.api.waiting import OtherLoopWaiter
 from paxos.config import NodeOptions, Options
@@ -23,11 +23,8 @@ from paxos.node.local import Applying, LocalNode
 from paxos.node.real import may_open, open_node
 from paxos.node.runtime import NodeRuntime
 from paxos.node.stopping import LOOK_EVERY
-from paxos.remote.addresses import Endpoint
 from paxos.remote.greenlets import refuse_greenlets
 from paxos.remote.loop_thread import LoopThread
-from paxos.remote.rights import ServeGate
-from paxos.remote.server import Server
 from paxos.tasks.completion import FOREVER
 
 __all__ = ["SyncNode"]
@@ -73,7 +70,7 @@ class SyncNode(SyncFirstGroup, AnyNode):
         refuse_greenlets()
         checked = Options.make(**options)
         with logs_as(node_id), metrics_server(node_id, checked) as metrics:
-            endpoint = None if checked.serve is None else Endpoint(checked.serve, ServeGate(checked), checked.insecure)
+            endpoint = open_endpoint(checked)
             exposed = None if endpoint is None else endpoint.gate.danger
             try:
                 known, waited = Kinds(state_machine, kinds), 0  # the cluster must not add a node that cannot start
@@ -87,6 +84,8 @@ class SyncNode(SyncFirstGroup, AnyNode):
                     endpoint.close()
                 raise
             if endpoint is not None:
+                from paxos.remote.server import Server  # open_endpoint has loaded it
+
                 served = FirstGroup(node._local, OtherLoopWaiter())
                 node._server = Server(endpoint, served, node._local, here=False)
                 node._serving = LoopThread(f"paxos-serve-{node_id}")

@@ -15,14 +15,13 @@ import msgspec
 from paxos.checkpoints.manifest import MAX_MANIFEST, Manifest
 from paxos.errors import DamagedBackup, DamagedCheckpoint, group_title
 from paxos.log.disk_formats import unknown_version
+from paxos.members.membership import MAX_NAME
 from paxos.protocol._codec import checksum
 from paxos.status import BackupInfo
-from paxos.system.group_table import MAX_GROUPS, MAX_NAME
+from paxos.system.group_table import MAX_GROUPS
 
-__all__ = ["CATCH_UP", "END", "MAGIC", "BackupHead", "BackupReader", "Framer", "GroupHead", "Section"]
+__all__ = ["END", "MAGIC", "BackupHead", "BackupReader", "Framer", "GroupHead", "Section"]
 
-#: Seconds within which each group of a backup must find its master and catch up, by default.
-CATCH_UP: Final = 30.0
 T = TypeVar("T")
 
 VERSION: Final = 3

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import difflib
 import inspect
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
@@ -200,6 +199,8 @@ class StateMachine:
         if annotated or kind.paxos is not StateMachine.paxos:
             raise _name_taken(kind)
         if kind.apply is StateMachine.apply and kind.apply_batch is StateMachine.apply_batch:
+            import difflib  # only the definition of a wrong class needs it
+
             near = difflib.get_close_matches("apply", [each for each in vars(kind) if callable(vars(kind)[each])], 1)
             hint = f". Is {near[0]}() misspelt?" if near else ""
             raise ConfigError(f"{name} must define apply() or apply_batch(){hint}")

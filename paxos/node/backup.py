@@ -18,10 +18,11 @@ from typing import Any, Final, TypeVar
 import msgspec
 from typing_extensions import Buffer
 
-from paxos.checkpoints.backup_format import CATCH_UP, END, MAGIC, BackupHead, Framer, GroupHead
+from paxos.checkpoints.backup_format import END, MAGIC, BackupHead, Framer, GroupHead
 from paxos.checkpoints.files import MANIFEST, file_name, read_manifest
 from paxos.checkpoints.manifest import Manifest
 from paxos.checkpoints.snapshot import table_in
+from paxos.config import CATCH_UP
 from paxos.errors import (
     BackupFailed,
     CheckpointFailed,

@@ -29,7 +29,8 @@ from paxos.node.survey import Survey
 from paxos.node.versions import Versions
 from paxos.status import GroupInfo
 from paxos.system.epochs import epoch_at
-from paxos.system.group_table import GroupAnswer, GroupRow, checked_name
+from paxos.system.group_names import checked_name
+from paxos.system.group_table import GroupAnswer, GroupRow
 from paxos.system.records import EMPTY, CreateGroup, KnownKinds, SetVoters
 from paxos.tasks.completion import Completion, nanoseconds
 from paxos.tasks.runner import Task, Tasks

@@ -31,7 +31,7 @@ from paxos.node.calling import Sender, Sending, checked, limits
 from paxos.node.executing import Term, Timing
 from paxos.node.runtime import NodeRuntime
 from paxos.system.answers import Answer, Verdict
-from paxos.system.keys import Outcome, required_key
+from paxos.system.outcome import Outcome, required_key
 from paxos.system.records import AbandonKey, KeyedCalls
 from paxos.tasks.completion import Completion, complete, complete_with, copied, in_doubt, nanoseconds
 

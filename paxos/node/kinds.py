@@ -15,7 +15,7 @@ from paxos.machine.statemachine import (
     make_machines,
 )
 from paxos.system.agreed import FIRST
-from paxos.system.group_table import checked_name
+from paxos.system.group_names import checked_name
 from paxos.system.schemas import BYTES, Code, code_of
 
 __all__ = ["Kinds"]

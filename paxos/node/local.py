@@ -23,8 +23,8 @@ from paxos.node.executing import reset_time, set_event_limit, set_key_lifetime, 
 from paxos.node.keyed import Abandoning
 from paxos.node.lookups import Absent, Reference
 from paxos.node.runtime import NodeRuntime
-from paxos.system.group_table import FIND_GROUP, checked_name
-from paxos.system.keys import required_key
+from paxos.system.group_names import FIND_GROUP, checked_name
+from paxos.system.outcome import required_key
 from paxos.system.skip_list import value_id
 from paxos.tasks.completion import Completion, Then, ThenEach, complete, complete_with, nanoseconds
 from paxos.tasks.feeds import Attaching, Feed

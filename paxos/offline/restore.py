@@ -33,7 +33,8 @@ from paxos.offline.newcluster import Kept, NewCluster, Origin, building, free_pl
 from paxos.offline.records import membership_fields
 from paxos.offline.survivors import Checkpoint
 from paxos.status import BackupInfo
-from paxos.system.group_table import MAX_GROUPS, GroupRow, GroupTable, checked_name
+from paxos.system.group_names import checked_name
+from paxos.system.group_table import MAX_GROUPS, GroupRow, GroupTable
 from paxos.system.records import SYSTEM
 
 __all__ = ["opened_backup", "restore", "verify_backup"]

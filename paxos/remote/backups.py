@@ -26,7 +26,7 @@ from typing import Any, Final, Protocol, runtime_checkable
 
 from typing_extensions import Buffer
 
-from paxos.checkpoints.backup_format import CATCH_UP
+from paxos.config import CATCH_UP
 from paxos.errors import BackupFailed, ConfigError, NotAvailable, OutcomeUnknown
 from paxos.remote.link import Call, Link, Target
 from paxos.tasks.completion import NOBODY, Completion, ThreadFuture, complete

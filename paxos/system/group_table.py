@@ -20,23 +20,19 @@ import msgspec
 from paxos.errors import ConfigError
 from paxos.log._files import Files
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter
-from paxos.members.membership import MAX_NAME, VOTER, Row, Table
+from paxos.members.membership import VOTER, Row, Table
 from paxos.system import records as r
+from paxos.system.group_names import checked_name
 
 __all__ = [
-    "FIND_GROUP",
-    "MAX_NAME",
     "GroupAnswer",
     "GroupRow",
     "GroupTable",
     "TableListener",
-    "checked_name",
     "files_of_group",
     "group_of_file",
 ]
 
-#: A call without a time limit waits this many seconds for the table, if its node does not know its group yet.
-FIND_GROUP: Final = 10.0
 #: The version of the snapshot.
 VERSION: Final = 3
 #: The largest number of groups of a cluster.
@@ -87,15 +83,6 @@ class GroupAnswer:
     refusal: str = ""
     missing: tuple[int, ...] = ()
     """The nodes that do not know the kind yet, leave the cluster, or must finish a drop. The same call may succeed later."""
-
-
-def checked_name(what: str, name: object) -> str:
-    """Checks the name of a group or kind, and returns it. Raises ConfigError if it is not valid."""
-    if not isinstance(name, str) or not name or not name.isprintable():
-        raise ConfigError(f"{what} {name!r}: use a text of printable characters")
-    if (size := len(name.encode("utf-8", "surrogatepass"))) > MAX_NAME:
-        raise ConfigError(f"{what} {name[:20]!r}...: its name has {size} bytes; at most {MAX_NAME} are possible")
-    return name
 
 
 def files_of_group(files: Files, group: int) -> Files:

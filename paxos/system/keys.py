@@ -10,21 +10,18 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
 import msgspec
 
-from paxos.errors import ConfigError
-from paxos.machine._fingerprints import key_bytes
 from paxos.machine.statemachine import RESERVED
 from paxos.system._keystore import KeyStore
 from paxos.system.answers import EXPIRED, FULL, MALFORMED, Answer, GivenMany, Step, Verdict, answer_of, packed
 from paxos.system.callers import LEFT_OUT
 from paxos.system.records import AbandonKey, KeyedCalls
 
-__all__ = ["KeyTable", "Outcome", "required_key"]
+__all__ = ["KeyTable"]
 
 _SETTINGS: Final = struct.Struct("<QQQ")  # lifetime, limit, the latest expiry under an earlier lifetime
 _NEVER: Final = (1 << 64) - 1
@@ -46,24 +43,6 @@ _NO_RESULT, _BYTES, _MSGPACK, _SKIPPED, _ABANDONED = _STATES
 
 #: The results for the keys that an instance asks for while they have no result. The same instance may apply their values.
 _Asked = dict[bytes, object]
-
-
-@dataclass(frozen=True, slots=True)
-class Outcome:
-    """The final outcome of a key, as ``abandon`` returns it. Attempts that are still under way cannot change it.
-
-    To get the result of a value that was applied, repeat ``execute`` with the key.
-    """
-
-    applied: bool
-    """True: the value was applied exactly once. False: it was not applied, and it never will be."""
-
-
-def required_key(key: object) -> bytes:
-    """Returns the key of a caller as bytes. Raises ConfigError if it is not valid."""
-    if not isinstance(key, (str, bytes)) or not 0 < len(key) <= 1024:
-        raise ConfigError(f"key={key!r:.80} must be a str or bytes with a length of 1 to 1024")
-    return key_bytes(key)
 
 
 def _key_at(digests: bytes, index: int) -> bytes:

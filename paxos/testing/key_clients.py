@@ -15,7 +15,7 @@ from typing import Any
 from paxos.errors import Fenced, KeyReused, PaxosError, ResultNotKept
 from paxos.group.group import Group
 from paxos.node.keyed import Abandoning, execute
-from paxos.system.keys import Outcome, required_key
+from paxos.system.outcome import Outcome, required_key
 from paxos.system.records import SYSTEM
 from paxos.system.system_machine import SystemMachine
 from paxos.testing.cluster import MS, Callback, Replica, Violation

@@ -41,7 +41,7 @@ from paxos.errors import (
 )
 from paxos.machine.commands import Query
 from paxos.machine.statemachine import StateMachineFactory
-from paxos.system.keys import Outcome
+from paxos.system.outcome import Outcome
 from paxos.testing.cluster import EPOCH, SECOND, Disk, Violation
 from paxos.testing.disk_ledgers import ON_DISK, damage_ledger, with_companion
 from paxos.testing.faults import Fault

@@ -1,0 +1,22 @@
+"""What a caller needs of :mod:`paxos.system.group_table`. Clients load this module, but not the table and its files."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from paxos.errors import ConfigError
+from paxos.members.membership import MAX_NAME
+
+__all__ = ["FIND_GROUP", "checked_name"]
+
+#: A call without a time limit waits this many seconds for the table, if its node does not know its group yet.
+FIND_GROUP: Final = 10.0
+
+
+def checked_name(what: str, name: object) -> str:
+    """Checks the name of a group or kind, and returns it. Raises ConfigError if it is not valid."""
+    if not isinstance(name, str) or not name or not name.isprintable():
+        raise ConfigError(f"{what} {name!r}: use a text of printable characters")
+    if (size := len(name.encode("utf-8", "surrogatepass"))) > MAX_NAME:
+        raise ConfigError(f"{what} {name[:20]!r}...: its name has {size} bytes; at most {MAX_NAME} are possible")
+    return name

@@ -1,0 +1,28 @@
+"""What a caller needs of :mod:`paxos.system.keys`. Clients load this module, but not the table of keys."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from paxos.errors import ConfigError
+from paxos.machine._fingerprints import key_bytes
+
+__all__ = ["Outcome", "required_key"]
+
+
+@dataclass(frozen=True, slots=True)
+class Outcome:
+    """The final outcome of a key, as ``abandon`` returns it. Attempts that are still under way cannot change it.
+
+    To get the result of a value that was applied, repeat ``execute`` with the key.
+    """
+
+    applied: bool
+    """True: the value was applied exactly once. False: it was not applied, and it never will be."""
+
+
+def required_key(key: object) -> bytes:
+    """Returns the key of a caller as bytes. Raises ConfigError if it is not valid."""
+    if not isinstance(key, (str, bytes)) or not 0 < len(key) <= 1024:
+        raise ConfigError(f"key={key!r:.80} must be a str or bytes with a length of 1 to 1024")
+    return key_bytes(key)
