@@ -106,7 +106,7 @@ def test_mutant_is_caught(name: str, tmp_path: Path, record_property: Callable[[
 @pytest.mark.parametrize(
     "how", sorted({each.hunt for each in MUTANTS if not each.hunt.startswith(("test", "explore"))})
 )
-def test_the_seeds_that_catch_mutants_find_nothing_in_the_real_code(how: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_hunters_find_nothing_in_the_real_code_with_the_likely_seeds(how: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """These seeds reach the rare situations that the rules are for. So they stand in for the long campaigns."""
     monkeypatch.setattr("faulthandler.enable", lambda: None)
     likely = json.loads(LIKELY_SEEDS.read_text())

@@ -8,7 +8,6 @@ from dataclasses import replace
 import pytest
 
 import paxos
-from marks import nightly, proofs
 from paxos.errors import ConfigError, Fenced, NotAvailable, OutcomeUnknown, ResultNotKept
 from paxos.recipes import Counter
 from paxos.testing import NotSimulated, SimCluster, Violation
@@ -32,7 +31,7 @@ FEATURES = (
 
 @pytest.mark.parametrize(
     ("spares", "first", "seeds"),
-    [(0, 0, 2), *nightly((0, 100, 150)), *proofs((2, 300, 20))],
+    [(0, 0, 2), pytest.param(0, 100, 150, marks=pytest.mark.proof), pytest.param(2, 300, 20, marks=pytest.mark.proof)],
 )
 def test_every_call_keeps_its_promises_while_connections_break(spares: int, first: int, seeds: int) -> None:
     total = Outcome()

@@ -7,7 +7,6 @@ import contextlib
 
 import pytest
 
-from marks import nightly, proofs
 from paxos.errors import DiskFull
 from paxos.recipes import Counter, Lock, Queue
 from paxos.testing import SimCluster
@@ -37,7 +36,8 @@ def test_one_seed_of_each_feature(scene: type) -> None:
     play(next(seed for seed in range(100) if scenes_of(seed) == [scene]))
 
 
-@pytest.mark.parametrize(("spares", "first", "seeds"), [*nightly((0, 100, 100)), *proofs((2, 300, 10))])
+@pytest.mark.proof
+@pytest.mark.parametrize(("spares", "first", "seeds"), [(0, 100, 100), (2, 300, 10)])
 def test_subscriptions_and_recipes_keep_their_promises_under_all_faults(spares: int, first: int, seeds: int) -> None:
     total = Outcome()
     for seed in range(first, first + seeds):

@@ -28,7 +28,6 @@ def test_groups_lose_no_value_whatever_happens_to_their_nodes() -> None:
 
 
 @pytest.mark.proof
-@pytest.mark.nightly
 def test_groups_lose_no_value_in_many_runs() -> None:
     total = play(range(1000, 1150), 15)
     assert all(total[what] for what in ("leases", "reads", "changes of voters", "old copies"))
