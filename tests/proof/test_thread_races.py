@@ -69,8 +69,6 @@ def test_a_call_without_the_mutex_is_found(function: str, objects: list[Path], t
     assert function in race_in([mutant, *objects[1:]], tmp_path)
 
 
-# Whether the threads meet in these rare calls depends on the scheduler, and that must not decide `make check`.
-@pytest.mark.nightly
 @pytest.mark.parametrize(("module", "function"), [(0, "pool_full"), (0, "pool_grow"), (1, "reserve_returned")])
 def test_a_use_of_the_pool_without_its_mutex_is_found(
     module: int, function: str, pool_objects: list[Path], tmp_path: Path
