@@ -19,6 +19,11 @@ jobs:
       fail-fast: false
       matrix:
         python: ["3.11", "3.12", "3.13", "3.14", "3.14t", "3.15"]
+        portable: [""]
+        include:
+          - { python: "3.11", portable: "1" } # the calls that macOS uses
+    env:
+      PAXOS_PORTABLE: ${{ matrix.portable }}
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
