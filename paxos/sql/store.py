@@ -97,7 +97,7 @@ class Reader:
     def __init__(self, path: Path, mode: str = "mode=rw") -> None:
         self.path = path
         self._db = sqlite3.connect(
-            f"{path.as_uri()}?{mode}", _WAIT / 1000, isolation_level=None, check_same_thread=False, uri=True
+            f"{path.as_uri()}?{mode}", timeout=_WAIT / 1000, isolation_level=None, check_same_thread=False, uri=True
         )
         self._db.text_factory = bytes  # damage may turn a blob into a text
         self._last_mark = -1  # its instance, as the head names it
