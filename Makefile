@@ -16,6 +16,7 @@
 #   make corruption-rounds, kill-rounds, fault-rounds   damaged directories, kills, faults of real processes
 # And:
 #   make programs     tests that need other programs, such as Prometheus and Ray
+#   make newest       some tests on the newest Python, and a cluster of two Pythons; needs python3.15 or micromamba
 #   make lint         ruff, mypy --strict, stubs against the compiled modules
 #   make site         the documentation site, in build/site; a broken link fails it
 #   make debug-test   unit tests on a build with sanitizers and with checks of bounds, overflow and None
@@ -25,7 +26,7 @@
 #   make peers        the library beside dragonboat, etcd, PySyncObj and Redis        ARGS=--help
 #   make django-suite Django's own tests, on a plain file and on three nodes          ARGS="schema migrations"
 #   make wheel        a wheel, repaired, in wheelhouse/
-# PYTHON names the interpreter to build the virtual environment with (3.11 or later).
+# PYTHON names the interpreter of the virtual environment (3.11 or later). Another one makes the environment anew.
 
 PYTHON ?= python3
 VENV   ?= .venv
@@ -51,18 +52,29 @@ STUBS   := $(subst /,.,$(patsubst %.pyi,%,$(wildcard paxos/_*.pyi paxos/*/_*.pyi
 SOURCES := $(wildcard paxos/*.pyx paxos/*.pxd paxos/*/*.pyx paxos/*/*.pxd tests/proof/*.pyx tests/proof/*.pxd) setup.py
 
 .PHONY: build demo quick test check nightly programs proofs mutants explore log-lives idle-leases corruption-rounds kill-rounds fault-rounds sql-campaign lint site format hints \
-        debug-test sim-coverage bench bench-once peers wheel failover fuzz instructions django-suite clean
+        debug-test newest sim-coverage bench bench-once peers wheel failover fuzz instructions django-suite clean
 
 # -- set-up: a stamp each, so that nothing is done twice
 
+# Without PYTHON, the environment keeps its interpreter.
+WHICH := -c 'import sys; print(sys.base_prefix, sys.version)' 2>&1
+ifneq ($(origin PYTHON),file)
+ifneq ($(shell $(PYTHON) $(WHICH)),$(shell $(PY) $(WHICH)))
+.PHONY: $(VENV)/.made
+endif
+endif
+
+# Only a directory that this rule has made is cleared.
 $(VENV)/.made:
 	@sh .ci/prerequisites $(PYTHON)
-	$(PYTHON) -m venv $(VENV)
+	$(PYTHON) -m venv $(if $(wildcard $@),--clear )$(VENV)
 	@touch $@
 
+# The extra comes in a step of its own, because a package without a wheel for this Python needs an isolated build.
 $(VENV)/.test: $(VENV)/.made pyproject.toml | build/.directives
 	$(PY) -m pip install --quiet --disable-pip-version-check "setuptools>=77" "Cython>=3.1"
-	$(PY) -m pip install --quiet --disable-pip-version-check --no-build-isolation --editable ".[test]"
+	$(PY) -m pip install --quiet --disable-pip-version-check --no-build-isolation --no-deps --editable .
+	$(PY) -m pip install --quiet --disable-pip-version-check "cypaxos[test]"
 	@touch $@
 
 $(VENV)/.dev: $(VENV)/.test
@@ -172,6 +184,9 @@ hints: build $(VENV)/.dev
 
 debug-test: $(VENV)/.test
 	bash .ci/debug_test.sh $(abspath $(PY)) $(ARGS)
+
+newest: build
+	bash .ci/newest $(abspath $(PY)) $(ARGS)
 
 sim-coverage: $(VENV)/.test
 	$(PY) .ci/sim_coverage.py $(ARGS)

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import importlib
 import os
+import sys
 from importlib.machinery import EXTENSION_SUFFIXES
 from typing import TYPE_CHECKING
 
@@ -42,6 +43,23 @@ if os.path.exists(_CORE + ".pyx") and not any(os.path.exists(_CORE + suffix) for
         f"the sources in {os.path.dirname(__path__[0])} are not built: run `make build` there. To import an installed "
         "paxos instead, run Python in another folder"
     )
+
+
+def _switch_the_gil_on() -> None:
+    """The compiled modules need the GIL. Free-threaded Python switches it on when it loads one of them."""
+    import warnings
+
+    with warnings.catch_warnings():
+        # This warning advises PYTHON_GIL=0, and each command and each child process would print it.
+        warnings.filterwarnings("ignore", "The global interpreter lock", RuntimeWarning)
+        importlib.import_module(f"{__name__}.machine._laps")  # the smallest one
+    if not _has_gil():
+        raise ImportError("paxos needs the GIL: start Python without PYTHON_GIL=0 and without -X gil=0")
+
+
+_has_gil = getattr(sys, "_is_gil_enabled", lambda: True)
+if not _has_gil():
+    _switch_the_gil_on()
 
 __all__ = [
     "AccessDenied",

@@ -6,6 +6,7 @@ import json
 import os
 import subprocess
 import sys
+import sysconfig
 from pathlib import Path
 
 import pytest
@@ -21,9 +22,23 @@ def loaded_by(statement: str) -> set[str]:
     """The modules that a statement loads in a fresh interpreter."""
     code = f"import json, sys\nbefore = set(sys.modules)\n{statement}\nprint(json.dumps([*set(sys.modules) - before]))"
     command = [sys.executable, "-c", code]
-    environment = {**os.environ, "PYTHONPATH": str(TOP)}
+    # On free-threaded Python without PYTHON_GIL, the package loads one more module, which switches the GIL on.
+    environment = {**os.environ, "PYTHONPATH": str(TOP), "PYTHON_GIL": "1"}
     run = subprocess.run(command, env=environment, capture_output=True, text=True, check=True)
     return set(json.loads(run.stdout))
+
+
+def test_the_package_runs_only_with_the_gil() -> None:
+    def imported(*options: str, first: str = "") -> subprocess.CompletedProcess[str]:
+        code = f"import sys; {first}import paxos; assert getattr(sys, '_is_gil_enabled', lambda: True)()"
+        command = [sys.executable, "-W", "error", *options, "-c", code]
+        return subprocess.run(command, env={"PYTHONPATH": str(TOP)}, capture_output=True, text=True, check=False)
+
+    usual = imported()
+    assert (usual.returncode, usual.stderr) == (0, "")
+    free_threaded = sysconfig.get_config_var("Py_GIL_DISABLED")
+    forced = imported("-X", "gil=0") if free_threaded else imported(first="sys._is_gil_enabled = bool; ")
+    assert "ImportError: paxos needs the GIL" in forced.stderr
 
 
 def test_importing_the_package_loads_none_of_its_modules() -> None:

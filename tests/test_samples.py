@@ -4,10 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import io
-import os
 import random
-import subprocess
-import sys
 import tracemalloc
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable
@@ -21,6 +18,7 @@ import pytest
 
 import paxos
 from large_states import SHAPES, Box, Color, Holder, Key, Model, Name, Numbered, Ticket, chain, graph, holding, numbers
+from other_pythons import OTHERS, output_of
 from paxos.machine.replicated import states_of
 from paxos.machine.samples import LARGEST, choose, take
 from paxos.system.results import Results
@@ -92,10 +90,8 @@ def test_another_process_takes_the_same_samples() -> None:
         chosen = choose(machine, 1) or b""
         lines.append(f"{shape}:{chosen.hex()}\n")
         expected.append(str(take(machine, chosen)))
-    environment = {**os.environ, "PYTHONHASHSEED": "77", "PYTHONPATH": os.pathsep.join(sys.path)}
-    command = [sys.executable, "-c", PROGRAM, str(SIZE)]
-    done = subprocess.run(command, input="".join(lines), env=environment, text=True, capture_output=True, check=True)
-    assert done.stdout.split() == expected
+    for python in OTHERS:
+        assert output_of(python, PROGRAM, str(SIZE), stdin="".join(lines)).split() == expected, python
 
 
 # -- differences are found

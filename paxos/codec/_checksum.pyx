@@ -16,13 +16,14 @@ from fractions import Fraction
 from functools import partial
 
 from paxos.codec import leaves
-from paxos.codec.classes import is_foreign, is_immutable, plain_name
+from paxos.codec.classes import OLD_MEMBER_NAMES, is_foreign, is_immutable, name_of_member, plain_name
 from paxos.codec.errors import Unstorable
 
 cdef extern from "Python.h":
     object PyObject_GenericGetDict(object value, void *context)
 
 cdef tuple LEAVES = leaves.LEAVES
+cdef dict RENAMED = OLD_MEMBER_NAMES
 
 cdef enum:
     DEEPEST = 128           # levels; this limits the stack
@@ -153,7 +154,10 @@ cdef class Checksum:
             self.mix_blob(16, LEAVES[access.leaf].encode(value))
             return 0
         if access.is_enum:
-            return self.visit(value._value_ if access.is_flag else value._name_, depth + 1)
+            if access.is_flag:
+                return self.visit(value._value_, depth + 1)
+            name = value._name_
+            return self.visit(name_of_member(value) if name in RENAMED else name, depth + 1)
         if access.container is not None:
             if hasattr(access.container.kind, "__len__"):
                 self.mix(<uint64_t>access.container.kind.__len__(value))

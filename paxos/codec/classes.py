@@ -25,6 +25,7 @@ from paxos.codec.leaves import leaf_of
 
 __all__ = [
     "FIELDS_SET",
+    "OLD_MEMBER_NAMES",
     "Description",
     "Transient",
     "annotations_of",
@@ -32,6 +33,7 @@ __all__ = [
     "describe",
     "is_foreign",
     "is_immutable",
+    "name_of_member",
     "own_classes",
     "plain_name",
     "resolved",
@@ -58,6 +60,13 @@ _UNCHANGING: Final = (
 )  # fmt: skip
 _HEAP_TYPE, _IMMUTABLE_TYPE = 1 << 9, 1 << 8  # flags of classes
 _VERSION_SUFFIX: Final = re.compile(r"(?<=\w)V\d+\b")
+#: Python 3.13 has renamed these members of HTTPStatus. Bytes and checksums have the old names, which every Python knows.
+OLD_MEMBER_NAMES: Final = {
+    "CONTENT_TOO_LARGE": "REQUEST_ENTITY_TOO_LARGE",
+    "URI_TOO_LONG": "REQUEST_URI_TOO_LONG",
+    "RANGE_NOT_SATISFIABLE": "REQUESTED_RANGE_NOT_SATISFIABLE",
+    "UNPROCESSABLE_CONTENT": "UNPROCESSABLE_ENTITY",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,10 +117,18 @@ def without_version(name: str) -> str:
 @cached
 def plain_name(kind: type) -> str:
     """Returns the name by which schemas and bytes know a class. It does not depend on the module of a user's class."""
+    if kind is re.error:
+        return "re.error"  # Python 3.13 has renamed it
     if is_foreign(kind):
         package = kind.__module__.partition(".")[0].lstrip("_")
         return kind.__name__ if package == "builtins" else f"{package}.{kind.__name__}"
     return without_version(kind.__qualname__.rpartition("<locals>.")[2])
+
+
+def name_of_member(member: enum.Enum) -> str:
+    """Returns the name by which schemas and bytes know a member of an enum. It is the same on every Python."""
+    name = member._name_
+    return OLD_MEMBER_NAMES[name] if name in OLD_MEMBER_NAMES and is_foreign(type(member)) else name
 
 
 # -- annotations

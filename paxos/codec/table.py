@@ -20,7 +20,7 @@ import msgspec
 from paxos.codec._objects import attributes
 from paxos.codec._shapes import Shape
 from paxos.codec._values import Codec, Layout, set_attribute
-from paxos.codec.classes import FIELDS_SET, Description, describe, plain_name, without_version
+from paxos.codec.classes import FIELDS_SET, Description, describe, name_of_member, plain_name, without_version
 from paxos.codec.errors import Malformed, Undeclared, Unknown, Unstorable
 from paxos.codec.leaves import leaf_of
 from paxos.codec.ordered_set import FrozenOrderedSet, OrderedSet
@@ -118,7 +118,7 @@ class Table(Codec):
             return b"%x" % member._value_
         if type(member).__members__.get(member._name_) is not member:
             raise Unstorable(member, f"is no member of {type(member).__name__}. Add it to the enum")
-        return member._name_.encode()
+        return name_of_member(member).encode()
 
     def layout_to_write(self, value: object, names: tuple[Any, ...]) -> Layout:
         kind = type(value)

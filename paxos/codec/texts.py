@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from paxos.codec._checksum import Checksum
 from paxos.codec._objects import attributes
-from paxos.codec.classes import plain_name
+from paxos.codec.classes import name_of_member, plain_name
 from paxos.codec.errors import Unstorable
 from paxos.codec.leaves import leaf_of
 
@@ -31,7 +31,7 @@ def exact(value: object) -> str:
     if _is_short(value) or (type(value) in (list, tuple, dict) and not value):
         return ascii(value)
     if isinstance(value, enum.Enum):
-        return f"{plain_name(type(value))}.{value._name_}"
+        return f"{plain_name(type(value))}.{name_of_member(value)}"
     checksum = Checksum(_STEPS)
     checksum.add(value)
     return f"<{plain_name(type(value))} with the checksum {checksum.value:016x}>"

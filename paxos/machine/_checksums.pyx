@@ -4,6 +4,7 @@
 No code of the user runs here. So a result cannot raise an exception, or change while it is read.
 All sums and products wrap around on purpose.
 """
+import re
 from decimal import Decimal
 
 from cpython.bytearray cimport PyByteArray_AS_STRING, PyByteArray_GET_SIZE
@@ -103,7 +104,7 @@ cdef uint64_t _of(object value, Py_ssize_t items, int depth) except? 0:
     if type(value) is Decimal:
         return _of_text(DECIMAL, str(value).upper())        # the context of the thread decides between e and E
     if issubclass(type(value), BaseException):
-        return _of_text(ERROR, _name_of(type(value)))
+        return _of_text(ERROR, "error" if type(value) is re.error else _name_of(type(value)))  # renamed in Python 3.13
     return _pair(OTHER, 0)
 
 

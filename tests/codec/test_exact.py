@@ -3,9 +3,6 @@
 from __future__ import annotations
 
 import itertools
-import os
-import subprocess
-import sys
 from collections import Counter, OrderedDict, defaultdict, deque
 from dataclasses import dataclass
 from random import Random
@@ -18,6 +15,7 @@ from hypothesis import strategies as st
 
 import paxos
 from drawn_values import LEAVES, STYLES, Drawn, Values, restored, rounds, snapshot_of
+from other_pythons import OTHERS, output_of
 from paxos.codec._checksum import Checksum
 from paxos.machine import outcomes
 from same_values import difference
@@ -227,7 +225,6 @@ def summaries() -> list[object]:
 @pytest.mark.processes
 def test_checksums_and_calls_do_not_depend_on_the_hash_seed() -> None:
     program = f"import runpy; print(runpy.run_path({__file__!r}, run_name='other')['summaries']())"
-    seed = "1" if os.environ.get("PYTHONHASHSEED") != "1" else "2"
-    environment = os.environ | {"PYTHONHASHSEED": seed, "PYTHONPATH": os.pathsep.join(sys.path)}
-    other = subprocess.run([sys.executable, "-c", program], env=environment, capture_output=True, text=True, check=True)
-    assert other.stdout.strip() == str(summaries())
+    expected = str(summaries())
+    for python in OTHERS:
+        assert output_of(python, program).strip() == expected, python

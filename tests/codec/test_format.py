@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import array
 import enum
+import http
 import ipaddress
 import pathlib
+import re
 import uuid
 import zlib
 from collections import defaultdict, deque
@@ -23,7 +25,11 @@ import pytest
 
 import paxos
 from drawn_values import restored, snapshot_of
+from paxos.codec._checksum import Checksum
+from paxos.codec.classes import plain_name
 from paxos.codec.table import Table
+from paxos.codec.texts import exact
+from paxos.machine._checksums import checksum_of
 from same_values import difference
 
 
@@ -170,3 +176,16 @@ def test_ipv6_has_the_same_bytes_on_every_python(value: object, text: bytes) -> 
     data = table.encode_result(value, True)
     assert data.endswith(text)
     assert repr(table.decode_result(data)) == repr(value)
+
+
+def test_what_python_has_renamed_keeps_its_name() -> None:
+    statuses = [*map(http.HTTPStatus, (413, 414, 416, 422))]
+    table, checksum = Table([http.HTTPStatus], {}), Checksum(1000)
+    data = table.encode_result(statuses, True)
+    checksum.add(statuses)
+    assert table.decode_result(data, 6 if data[0] == 0xC1 else 0) == statuses
+    assert data.endswith(sized(b"UNPROCESSABLE_ENTITY"))
+    assert exact(statuses[0]) == "http.HTTPStatus.REQUEST_ENTITY_TOO_LARGE"
+    assert plain_name(re.error) == "re.error"
+    assert (checksum.value, checksum_of(re.error(""))) == (13642324235144422268, 1603872747)
+    assert exact(enum.Enum("Own", "URI_TOO_LONG")(1)) == "Own.URI_TOO_LONG"
