@@ -89,7 +89,7 @@ def name_commands(app: Sphinx, tree: nodes.document) -> None:
 
 def add_index(app: Sphinx, error: Exception | None) -> None:
     """Web servers look for index.html."""
-    if error is None:
+    if error is None and app.builder.name == "html":
         shutil.copy(app.outdir / "README.html", app.outdir / "index.html")
 
 
