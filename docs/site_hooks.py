@@ -146,19 +146,19 @@ def complete_docstring(app: Sphinx, what: str, name: str, value: Any, options: A
         lines += ["", f"Default: ``{getattr(DEFAULTS, short)!r}``."]
         lines += [f"Range: {range_of(short)}.", ""] if short in BOUNDS else [""]
     if name in PUBLIC and inspect.isclass(value) and (bases := shown_bases(value)):
-        lines[:0] = [f"*Subclass of* {', '.join(f':class:`~{base}`' for base in bases)}.", ""]
+        lines[:0] = [f"*Subclass of* {', '.join(f':class:`{base}`' for base in bases)}.", ""]
     link_pages(lines)
 
 
 def shown_bases(value: type) -> list[str]:
-    """Returns the nearest base classes that users know: the public ones, and those of errors and ``sqlite3``."""
+    """Returns the nearest base classes that users know: the public ones, and the errors of Python."""
     names: list[str] = []
     for base in value.__bases__:
         if base in CLASSES:
             names.append(CLASSES[base])
         elif base.__module__.startswith("paxos"):
             names += shown_bases(base)
-        elif issubclass(base, BaseException) or base.__module__ == "sqlite3":
+        elif issubclass(base, BaseException):
             names.append(f"{base.__module__}.{base.__name__}".removeprefix("builtins."))
     return names
 
