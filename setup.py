@@ -3,7 +3,9 @@
 ``PAXOS_PROOF=1`` also builds those below ``tests/proof``, in place. Only the tests of a checkout need them.
 
 ``PAXOS_OPENSSL`` links OpenSSL statically, as wheels need it. It names the prefix of an installation, or is ``system``.
-Without it, the shared library of the system is used.
+Without it, the shared library of the system is used. On macOS, this is that of Homebrew or MacPorts.
+
+``CC``, ``CPPFLAGS``, ``CFLAGS`` and ``LDFLAGS`` count as usual. ``CFLAGS`` override the flags of this file.
 
 ``PAXOS_DEBUG`` selects a variant:
 
@@ -23,6 +25,7 @@ from __future__ import annotations
 import gc
 import hashlib
 import os
+import shlex
 import shutil
 import subprocess
 import sys
@@ -34,6 +37,15 @@ import Cython
 from Cython.Build import cythonize
 from setuptools import Extension, setup
 from setuptools.command.build_ext import build_ext
+
+if sys.platform in ("win32", "cygwin"):
+    raise SystemExit(
+        "cypaxos does not run on Windows itself: install it in WSL (https://learn.microsoft.com/windows/wsl)."
+    )
+
+MACOS = sys.platform == "darwin"
+COMPILER = shlex.split(os.environ.get("CC") or sysconfig.get_config_var("CC") or "cc")
+CFLAGS = shlex.split(os.environ.get("CFLAGS", ""))
 
 COVERAGE = os.environ.get("PAXOS_DEBUG") == "coverage"
 DEBUG = os.environ.get("PAXOS_DEBUG", "") not in ("", "0", "coverage")
@@ -47,7 +59,10 @@ KEPT = Path(os.environ.get("PAXOS_BUILD_KEPT", "build/kept")).absolute()
 GENERATED = ["-Wno-sign-compare"]
 
 # The modules read what the network and the disk give them.
-HARDENED = ["-fstack-protector-strong", "-fstack-clash-protection", "-U_FORTIFY_SOURCE", "-D_FORTIFY_SOURCE=2"]
+HARDENED = ["-fstack-protector-strong", *([] if MACOS else ["-fstack-clash-protection"])]
+if not any("_FORTIFY_SOURCE" in flag or flag == "-O0" for flag in CFLAGS):
+    HARDENED += ["-U_FORTIFY_SOURCE", "-D_FORTIFY_SOURCE=2"]
+HARDENED_LINK = [] if MACOS else ["-Wl,-z,relro,-z,now"]
 
 # These come last, so that they override other flags. Optimized C would merge many branches of the source.
 COUNTED = ["-O0", "-U_FORTIFY_SOURCE", "--coverage"]
@@ -67,14 +82,13 @@ DIRECTIVES: dict[str, object] = {
 
 def sanitizers() -> str:
     """The value of -fsanitize for this compiler and interpreter; "" if they support no sanitizer."""
-    compiler = (sysconfig.get_config_var("CC") or "cc").split()
     with tempfile.TemporaryDirectory() as folder:
         source = Path(folder, "probe.c")
         source.write_text("int probe(int a) { return a + 1; }\n")
         library = Path(folder, "probe.so")
         load = [sys.executable, "-c", f"import ctypes; ctypes.CDLL({str(library)!r}).probe(1)"]
         for checks in ("address,undefined", "undefined"):
-            build = [*compiler, f"-fsanitize={checks}", "-shared", "-fPIC", str(source), "-o", str(library)]
+            build = [*COMPILER, f"-fsanitize={checks}", "-shared", "-fPIC", str(source), "-o", str(library)]
             if subprocess.run(build, capture_output=True, check=False).returncode != 0:
                 continue
             needed = subprocess.run(["ldd", str(library)], capture_output=True, text=True, check=False).stdout
@@ -88,10 +102,7 @@ def sanitizers() -> str:
 def flags() -> tuple[list[str], list[str]]:
     """The compiler flags and the linker flags of this variant."""
     if not DEBUG:
-        return ["-O2", "-g0", "-fvisibility=hidden", "-pthread", *HARDENED, *GENERATED], [
-            "-pthread",
-            "-Wl,-z,relro,-z,now",
-        ]
+        return ["-O2", "-g0", "-fvisibility=hidden", "-pthread", *HARDENED, *GENERATED], ["-pthread", *HARDENED_LINK]
     # The reports of sanitizers need only functions and lines. Describing the variables takes a third of the time.
     compile_args = ["-O1", "-g1", "-fno-omit-frame-pointer", "-fvisibility=hidden", "-pthread", *GENERATED]
     link_args = ["-pthread"]
@@ -114,8 +125,7 @@ class BuildExt(build_ext):
         self.force = True
 
     def run(self) -> None:
-        compiler = (sysconfig.get_config_var("CC") or "cc").split()[0]
-        self.version = subprocess.run([compiler, "--version"], capture_output=True, check=True).stdout
+        self.version = subprocess.run([*COMPILER, "--version"], capture_output=True, check=True).stdout
         super().run()
 
     def build_extension(self, ext: Extension) -> None:
@@ -154,6 +164,12 @@ def link_openssl(module: Extension) -> None:
     prefix = os.environ.get("PAXOS_OPENSSL")
     if not prefix:
         module.libraries += ["ssl", "crypto"]
+        # macOS has no OpenSSL of its own, and its compiler does not search these folders.
+        usual = ("/opt/homebrew/opt/openssl@3", "/usr/local/opt/openssl@3", "/opt/local/libexec/openssl3")
+        if MACOS and "openssl" not in os.environ.get("LDFLAGS", ""):
+            for folder in [each for each in usual if os.path.isdir(each)][:1]:
+                module.include_dirs.append(f"{folder}/include")
+                module.library_dirs.append(f"{folder}/lib")
         return
     for name in ("libssl.a", "libcrypto.a"):
         archive = f"{prefix}/lib/{name}"
@@ -166,7 +182,7 @@ def link_openssl(module: Extension) -> None:
         module.include_dirs.append(f"{prefix}/include")
     module.define_macros.append(("PAXOS_OWN_OPENSSL", "1"))
     # With hidden symbols, this OpenSSL and that of Python never call each other.
-    module.extra_link_args.append("-Wl,--exclude-libs,ALL")
+    module.extra_link_args.append("-Wl,-exported_symbol,_PyInit__tls" if MACOS else "-Wl,--exclude-libs,ALL")
 
 
 def cython_declarations() -> str:
@@ -190,6 +206,9 @@ def extensions() -> list[Extension]:
     if not sources:
         raise SystemExit("no paxos/_*.pyx here: run setup.py from the top of the source tree")
     compile_args, link_args = flags()
+    if CFLAGS:
+        # setuptools puts CFLAGS before the flags of a module, and in place of those of Python. Two of these must stay.
+        compile_args += ["-fwrapv", "-DNDEBUG", *CFLAGS]
     modules = [
         Extension(
             ".".join(source.with_suffix("").parts).removeprefix("tests."),

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import os
 import re
-from pathlib import Path
 from typing import Final, NamedTuple
 
 from paxos.errors import ConfigError, StorageError
+from paxos.kernel import mounted
 from paxos.logs import logger
 
 __all__ = ["check_mount", "file_system", "warn_of_volume"]
@@ -20,7 +20,7 @@ _FLEETING: Final = {
     "tmpfs": "is in memory, and is lost when this machine stops. Use a disk",
 }
 #: File systems whose files are on another machine, or in the hands of another program.
-_REMOTE: Final = re.compile(r"nfs\d?|cifs|smb3|ceph|lustre|9p|virtiofs|vboxsf|fuse.*")
+_REMOTE: Final = re.compile(r"nfs\d?|cifs|smb3|ceph|lustre|9p|virtiofs|vboxsf|smbfs|afpfs|webdav|macfuse|fuse.*")
 
 
 class FileSystem(NamedTuple):
@@ -68,9 +68,5 @@ def warn_of_volume(directory: str | os.PathLike[str]) -> None:
 
 def _mount_points() -> dict[str, str]:
     """Returns the kinds of all mounted file systems by mount point. ``os.path.ismount`` would miss some bind mounts."""
-    points = {}
-    for line in Path("/proc/self/mountinfo").read_text(encoding="utf-8", errors="surrogateescape").splitlines():
-        before, _, after = line.partition(" - ")
-        if (kind := after.split()[0]) != "autofs":  # such an entry is there before the volume is mounted
-            points[re.sub(r"\\([0-7]{3})", lambda octal: chr(int(octal[1], 8)), before.split()[4])] = kind
-    return points
+    # An entry of autofs is there before the volume is mounted.
+    return {point: kind for point, kind in mounted() if kind != "autofs"}

@@ -15,6 +15,7 @@ from typing import BinaryIO
 from paxos.checkpoints.backup_format import BackupReader
 from paxos.checkpoints.files import SYNC_BYTES
 from paxos.errors import BackupFailed, ConfigError
+from paxos.kernel import sync_all, sync_data
 from paxos.log._data_dir import sync_directory
 from paxos.status import BackupInfo
 
@@ -36,7 +37,7 @@ def save_backup(
     try:
         with new_file(Path(to)) as file:
             # One large sync at the end would delay the log of a node that uses the same disk.
-            return _copy(read, file, lambda: os.fdatasync(file.fileno()), progress)
+            return _copy(read, file, lambda: sync_data(file.fileno()), progress)
     except OSError as error:
         raise BackupFailed(f"{to} cannot be written: {error.strerror or error}. Name another place") from error
 
@@ -87,7 +88,7 @@ def new_file(path: Path) -> Iterator[BinaryIO]:
         with open(unfinished, "wb", opener=lambda *_: handle) as file:  # so that its `name` is the path
             yield file
             file.flush()
-            os.fsync(handle)
+            sync_all(handle)
         try:
             os.link(unfinished, path)  # unlike a rename, this never replaces a file
         except OSError as error:

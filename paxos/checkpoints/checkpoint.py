@@ -39,6 +39,7 @@ from paxos.checkpoints.manifest import INFLATES, PIECE, PLAIN, SMALL, ZSTD, Entr
 from paxos.checkpoints.progress import Copy
 from paxos.checkpoints.receiver import CheckpointReceiver
 from paxos.errors import CheckpointFailed, DamagedCheckpoint, StorageError
+from paxos.kernel import sync_all, sync_data
 from paxos.log._data_dir import sync_directory
 from paxos.log._files import File, Files
 from paxos.protocol._codec import checksum
@@ -166,8 +167,8 @@ class CheckpointStore:
                     out.write(data)
                     out.flush()
                     if len(data) == SYNC_BYTES:
-                        os.fdatasync(out.fileno())
-                os.fsync(out.fileno())
+                        sync_data(out.fileno())
+                sync_all(out.fileno())
         for folder in folders:
             sync_directory(folder)
 

@@ -8,7 +8,7 @@ The child has its own GIL and can use another core, so it does not delay the nod
 4. proves that it runs the code of the node,
 5. writes its state as a checkpoint, and ends.
 
-The child takes no lock and opens no socket. If the node ends, the kernel kills the child.
+The child takes no lock and opens no socket. If the node ends, the child ends, too.
 
 The child is a new interpreter and not a fork. A fork would inherit the locks that other threads of the node hold at
 that moment. The child is started with ``subprocess``, because ``multiprocessing`` leaves an extra process running,
@@ -18,7 +18,6 @@ always imports the main script, and refuses to work in daemonic processes. Only 
 
 from __future__ import annotations
 
-import ctypes
 import os
 import runpy
 import shutil
@@ -38,6 +37,7 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any, Final
 
+from paxos._kernel import end_with_parent
 from paxos.checkpoints.checkpoint import CheckpointStore, Manifest
 from paxos.checkpoints.chosen import ChosenLog
 from paxos.checkpoints.files import MANIFEST, file_name
@@ -46,6 +46,7 @@ from paxos.checkpoints.same_code import Code
 from paxos.checkpoints.snapshot import Cut, Writing, restore_machines
 from paxos.children import search_path
 from paxos.errors import CheckpointFailed, ConfigError, DamagedCheckpoint, error_text
+from paxos.kernel import offer_to_oom_killer, process_work
 from paxos.log._data_dir import DataDir
 from paxos.log._files import Files
 from paxos.log._reserve import with_reserve
@@ -74,7 +75,6 @@ _BOOT: Final = (
     "import sys; from multiprocessing.connection import Connection; c = Connection(int(sys.argv[1])); "
     "sys.path[:] = c.recv(); from paxos.checkpoints.mirror import _serve; _serve(c)"
 )
-_PR_SET_PDEATHSIG: Final = 1
 
 _child = False  # True in a mirror process
 
@@ -214,15 +214,9 @@ class Mirror:
         if process is None:
             return 0, 0
         try:
-            times = with_reserve(Path(f"/proc/{process.pid}/stat").read_text).rpartition(")")[2].split()[11:13]
+            return with_reserve(partial(process_work, process.pid))
         except OSError:
             return 0, 0  # the child has ended
-        cpu = sum(map(int, times))
-        try:
-            words = with_reserve(Path(f"/proc/{process.pid}/io").read_text).split()  # rchar: 5 wchar: 7 …
-        except OSError:
-            return cpu, cpu  # the kernel does not show these numbers to this process
-        return int(words[1]) + int(words[3]), cpu
 
     def cancel(self, why: str = "it was cancelled") -> None:
         """Kills the child process, if there is one, without waiting for its end. ``run()`` then fails soon, with the
@@ -305,10 +299,7 @@ def _serve(connection: Connection) -> None:
     # Ctrl-C also sends SIGINT to this process. Only the parent reacts to it.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     parent, sys.argv, main, nice = connection.recv()
-    if ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0) != 0:
-        raise OSError("prctl(PR_SET_PDEATHSIG) failed, so this process could outlive its parent")
-    if os.getppid() != parent:
-        os._exit(1)  # the parent died before the prctl() call
+    end_with_parent(parent)
     os.nice(nice)
     _raise_oom_score()
     status = 0
@@ -346,7 +337,7 @@ def _raise_oom_score() -> None:
     """If memory runs out, the kernel ends the process with the highest score. This must be the child, because the node
     survives without a checkpoint. A process may always raise its own score."""
     try:
-        Path("/proc/self/oom_score_adj").write_text("1000", encoding="ascii")
+        offer_to_oom_killer()
     except OSError as error:
         logger.warning("if memory runs out, the kernel may end the node and not this process: %s", error)
 

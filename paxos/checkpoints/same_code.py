@@ -11,8 +11,9 @@ import sys
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Final
+
+from paxos.kernel import process_start
 
 __all__ = ["Code", "loaded_code"]
 
@@ -20,10 +21,9 @@ __all__ = ["Code", "loaded_code"]
 def _process_start() -> int:
     """Returns the time in ns since the epoch at which this process has begun."""
     try:
-        ticks = int(Path("/proc/self/stat").read_bytes().rpartition(b")")[2].split()[19]) + 1
+        return process_start()
     except OSError:
         return time.time_ns()  # the import of this module is the earliest moment that is known
-    return time.time_ns() - time.clock_gettime_ns(time.CLOCK_BOOTTIME) + ticks * 10**9 // os.sysconf("SC_CLK_TCK")
 
 
 _BEGUN: Final = _process_start()  # a forked process keeps the time of its parent, which may have imported the code

@@ -21,6 +21,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from paxos.cli.params import parse_nodes, parsed
 from paxos.config import AUTHORITIES, CERTIFICATE, KEY, SECRET_BYTES, address_text, member_id, parse_address
 from paxos.errors import ConfigError
+from paxos.kernel import sync_all
 
 AUTHORITY_KEY: Final = "ca.key"
 AUTHORITY_DAYS: Final = 7300
@@ -34,11 +35,11 @@ def _write(path: Path, data: bytes, *, private: bool = False, replace: bool = Fa
             os.fchmod(file.fileno(), 0o600 if private else 0o644)
             file.write(data)
             file.flush()
-            os.fsync(file.fileno())
+            sync_all(file.fileno())
         (os.replace if replace else os.link)(file.name, path)
     folder = os.open(path.parent, os.O_RDONLY)
     try:
-        os.fsync(folder)
+        sync_all(folder)
     finally:
         os.close(folder)
 

@@ -18,6 +18,7 @@ from paxos.cli.files import exit_on_sigterm, showing_progress
 from paxos.cli.resp_client import RequestFailed
 from paxos.cli.sql_shell import connected, interruptible, reads_option, timeout_option
 from paxos.cli.target import Target, at_option
+from paxos.kernel import sync_data
 from paxos.offline import new_file
 from paxos.sql.file import last_writer
 from paxos.sql.protocol import PAGE
@@ -177,7 +178,7 @@ def export(database: str, file: Path, at: Target, reads: str) -> None:
     ):
 
         def step(status: int, left: int, pages: int) -> None:
-            os.fdatasync(unfinished.fileno())  # one large sync at the end would delay the log of the node
+            sync_data(unfinished.fileno())  # one large sync at the end would delay the log of the node
             progress("copying", pages - left, pages)
 
         copy.executescript("pragma journal_mode=off; pragma synchronous=off")  # `new_file` syncs, or removes the file

@@ -10,6 +10,7 @@ The comments in the struct Queues say which threads may use the fields below the
 A thread that holds the mutex must not wait for the GIL, and must not run Python code.
 """
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from paxos._kernel cimport Wake
 from paxos.engine._admission cimport Admission
 from paxos.engine._ids cimport Ids, ids_get
 from paxos.protocol._types cimport Ballot, Value
@@ -179,8 +180,8 @@ cdef struct GroupQueue:             # what the engine and Python tell each other
 cdef struct Queues:
     pthread_mutex_t mutex
     Clock clock
-    int wake_engine                 # eventfd that wakes the engine; -1 in a simulator
-    int wake_python                 # eventfd that wakes Python; -1 in a simulator, which calls queues_wanted() instead
+    Wake wake_engine                # wakes the engine; -1 in a simulator
+    Wake wake_python                # wakes Python; -1 in a simulator, which calls queues_wanted() instead
     uint32_t node
     uint32_t restart_count
     uint64_t inc_hi
@@ -242,7 +243,6 @@ cdef struct Queues:
     uint64_t max_value
     uint64_t max_chunk
 
-cdef int64_t boottime() noexcept nogil      # CLOCK_BOOTTIME in ns
 
 cdef void clock_real(Clock *c) noexcept nogil
 cdef inline int64_t clock_now(const Clock *c) noexcept nogil:
@@ -297,7 +297,7 @@ cdef bint queues_sleep(Queues *d) noexcept nogil
 
 # Shows that the Python side is alive, although it takes no events now.
 cdef void queues_alive(Queues *d) noexcept nogil
-# Returns whether Python should call drain(). The eventfd wake_python is readable in the same cases.
+# Returns whether Python should call drain(). wake_python is readable in the same cases.
 cdef bint queues_wanted(const Queues *d) noexcept nogil
 
 # -- Python's threads

@@ -2,21 +2,22 @@
 """The two queues between the engine's thread and Python. They are designed to need few system calls.
 
 One queue brings chunks and orders from Python to the engine. The engine empties this queue at the start of a round.
-Python writes the engine's eventfd only while the engine sleeps. Therefore, a series of submissions needs only one
+Python signals the engine only while the engine sleeps. Therefore, a series of submissions needs only one
 system call, and submissions to a busy engine need none.
 
 The other queue brings events from the engine to Python. The engine adds events at the end of a round, or just before a
-log write. The engine writes Python's eventfd only if the eventfd is not readable yet. drain() reads the eventfd only
+log write. The engine signals Python only if the last signal is cleared. drain() clears the signal only
 after the queue has become empty.
 
 To wake Python costs more than to apply a hundred small values. So values that no call at this node waits for wake Python
 at most once in `wake_every` ns. The first value after a pause is not delayed.
 """
-from libc.errno cimport EAGAIN, EINTR, errno
+from libc.errno cimport errno
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdio cimport fprintf, stderr
 from libc.stdlib cimport abort, free
 from libc.string cimport memcpy, memset, strlen
+from paxos._kernel cimport Wake, boottime, wake_clear, wake_close, wake_open, wake_signal
 from paxos.engine._ids cimport ids_free, ids_put, ids_remove
 from paxos.protocol._types cimport Value, value_new, value_ref, value_unref, xalloc, xrealloc, xzalloc
 
@@ -26,24 +27,6 @@ cdef extern from "<pthread.h>" nogil:
     int pthread_mutex_lock(pthread_mutex_t *mutex)
     int pthread_mutex_unlock(pthread_mutex_t *mutex)
 
-cdef extern from "<sys/eventfd.h>" nogil:
-    int eventfd(unsigned int initial, int flags)
-    int EFD_CLOEXEC
-    int EFD_NONBLOCK
-
-cdef extern from "<unistd.h>" nogil:
-    ssize_t read(int fd, void *data, size_t size)
-    ssize_t write(int fd, const void *data, size_t size)
-    int close(int fd)
-
-cdef extern from "<time.h>" nogil:
-    ctypedef long time_t
-    struct timespec:
-        time_t tv_sec
-        long tv_nsec
-    int CLOCK_BOOTTIME
-    int clock_gettime(int clock, timespec *out)
-
 cdef enum:
     QUEUE_BYTES = 67108864          # maximum bytes of values in the queue to Python; later values stay in the log
     EVENT_WEIGHT = 64               # the event of a queued value counts as this many bytes, in addition to the value
@@ -51,15 +34,6 @@ cdef enum:
     ORDER_BYTES = 16777216          # maximum bytes of queued orders. A full queue drops messages to other nodes
     GATHER_BYTES = 131072           # this many bytes are worth a log write of their own
     COALESCE = 4096                 # if more events than this are queued, a new EVENT_MASTER replaces the previous one
-
-
-cdef int64_t boottime() noexcept nogil:
-    cdef timespec t
-    if clock_gettime(CLOCK_BOOTTIME, &t) != 0:
-        # Leases and elections depend on this clock, so the process must not continue without the clock.
-        fprintf(stderr, "paxos: clock_gettime(CLOCK_BOOTTIME) failed (errno %d)\n", errno)
-        abort()
-    return <int64_t>t.tv_sec * 1000000000 + t.tv_nsec
 
 
 cdef int64_t _boottime(void *context) noexcept nogil:
@@ -83,46 +57,28 @@ cdef inline void unlock(Queues *d) noexcept nogil:
         abort()
 
 
-cdef void signal(int fd) noexcept nogil:
-    cdef uint64_t one = 1
-    if fd < 0:
-        return
-    while write(fd, &one, 8) != 8:
-        if errno == EAGAIN:
-            return                  # the counter is full, so the descriptor is already readable
-        if errno != EINTR:
-            fprintf(stderr, "paxos: writing an eventfd failed (errno %d)\n", errno)
-            abort()
+cdef void signal(const Wake *w) noexcept nogil:
+    if wake_signal(w) != 0:
+        fprintf(stderr, "paxos: waking a thread failed (errno %d)\n", errno)
+        abort()
 
 
-cdef void silence(int fd) noexcept nogil:
-    cdef uint64_t count
-    if fd < 0:
-        return
-    while read(fd, &count, 8) != 8:
-        if errno == EAGAIN:
-            return                  # the descriptor was not readable
-        if errno != EINTR:
-            fprintf(stderr, "paxos: reading an eventfd failed (errno %d)\n", errno)
-            abort()
+cdef void silence(const Wake *w) noexcept nogil:
+    if wake_clear(w) != 0:
+        fprintf(stderr, "paxos: clearing the signal of a thread failed (errno %d)\n", errno)
+        abort()
 
 
 cdef int queues_init(Queues *d, bint descriptors) noexcept nogil:
     cdef int error
     memset(d, 0, sizeof(Queues))
-    d.wake_engine = -1
-    d.wake_python = -1
+    d.wake_engine = d.wake_python = Wake(-1, -1)
     error = pthread_mutex_init(&d.mutex, NULL)
     if error:
         return error
     clock_real(&d.clock)
-    if descriptors:
-        d.wake_engine = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK)
-        if d.wake_engine < 0:
-            return errno
-        d.wake_python = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK)
-        if d.wake_python < 0:
-            return errno
+    if descriptors and (wake_open(&d.wake_engine) != 0 or wake_open(&d.wake_python) != 0):
+        return errno
     d.ring_size = 1024
     d.ring = <Event *>xalloc(d.ring_size * sizeof(Event))
     d.first.next_seq = d.first.oldest = 1
@@ -190,15 +146,11 @@ cdef void queues_free(Queues *d) noexcept nogil:
     queues_forget(d)
     ids_free(&d.others)
     group_free(&d.first)
-    # An eventfd holds no data, so a failed close loses nothing.
-    if d.wake_engine >= 0 and close(d.wake_engine) != 0:
-        fprintf(stderr, "paxos: closing an eventfd failed (errno %d)\n", errno)
-    if d.wake_python >= 0 and close(d.wake_python) != 0:
-        fprintf(stderr, "paxos: closing an eventfd failed (errno %d)\n", errno)
+    wake_close(&d.wake_engine)
+    wake_close(&d.wake_python)
     pthread_mutex_destroy(&d.mutex)
     memset(d, 0, sizeof(Queues))
-    d.wake_engine = -1
-    d.wake_python = -1
+    d.wake_engine = d.wake_python = Wake(-1, -1)
 
 
 # ---- engine's thread ----
@@ -302,7 +254,7 @@ cdef void handed_over(Queues *d) noexcept nogil:
     d.sleeping = False
     unlock(d)
     if wake:
-        signal(d.wake_engine)
+        signal(&d.wake_engine)
 
 
 cdef void copy_for_engine(Queues *d) noexcept nogil:
@@ -338,7 +290,7 @@ cdef void queues_publish(Queues *d, const Status *status, bint blocked) noexcept
     d.fresh_bytes = 0
     d.unawaited = 0
     if wake:
-        signal(d.wake_python)
+        signal(&d.wake_python)
 
 
 cdef void queues_ping(Queues *d) noexcept nogil:
@@ -351,7 +303,7 @@ cdef void queues_ping(Queues *d) noexcept nogil:
     copy_for_engine(d)
     unlock(d)
     if wake:
-        signal(d.wake_python)
+        signal(&d.wake_python)
 
 
 cdef void queues_oldest(Queues *d, uint64_t segment) noexcept nogil:
@@ -483,7 +435,7 @@ cdef void queues_poke(Queues *d) noexcept nogil:
         d.signalled_at = clock_now(&d.clock)
     unlock(d)
     if wake:
-        signal(d.wake_python)
+        signal(&d.wake_python)
 
 
 cdef void queues_alive(Queues *d) noexcept nogil:
@@ -600,12 +552,12 @@ cdef size_t queues_pop(Queues *d, int64_t now, size_t most, Event **events) noex
     # A signal is written without the mutex, so it may arrive after an earlier call has taken its events.
     if d.head == d.tail and (d.signalled or count == 0):
         d.signalled = False
-        silence(d.wake_python)      # hold the mutex here, so that this does not remove the signal of a newer event
+        silence(&d.wake_python)     # hold the mutex here, so that this does not remove the signal of a newer event
     if d.blocked and d.bytes < QUEUE_BYTES / 2:
         d.blocked = False
         wake = d.sleeping
         d.sleeping = False
     unlock(d)
     if wake:
-        signal(d.wake_engine)
+        signal(&d.wake_engine)
     return count

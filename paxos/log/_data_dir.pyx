@@ -20,6 +20,7 @@ from paxos.log._segment_pool cimport CHUNK
 from paxos.protocol._types cimport BLOCK, SEGMENT_VERSION
 
 from paxos.errors import DamagedLog, DirectoryInUse, StorageError
+from paxos.kernel import sync_all, sync_data
 from paxos.log.disk_formats import refuse_unknown_formats
 
 cdef enum:
@@ -45,7 +46,7 @@ def sync_directory(path):
     """Makes the names in a directory durable."""
     fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
     try:
-        os.fsync(fd)
+        sync_all(fd)
     finally:
         os.close(fd)
 
@@ -138,7 +139,7 @@ cdef class DataDir:
         with open(os.path.join(self.log, "why.txt"), "w", encoding="utf-8") as note:
             note.write(why + "\n")
             note.flush()
-            os.fsync(note.fileno())
+            sync_all(note.fileno())
         sync_directory(self.log)
         os.rename(self.log, place)
         sync_directory(top)
@@ -270,7 +271,7 @@ cdef class DataDir:
         """Makes the contents of a file durable."""
         fd = os.open(self.where(name), os.O_RDWR)
         try:
-            os.fdatasync(fd)
+            sync_data(fd)
         finally:
             os.close(fd)
 

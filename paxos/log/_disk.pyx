@@ -1,41 +1,23 @@
 # cython: language_level=3
 """The functions of the real disk. They repeat interrupted system calls, and continue after short reads and writes."""
 from libc.errno cimport EBADMSG, EINTR, EINVAL, EIO, ENOENT, ENOSYS, EOPNOTSUPP, EPERM, errno
-from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from libc.stdint cimport int64_t, uint8_t, uint64_t
 from posix.stat cimport fstat, struct_stat
-from posix.time cimport CLOCK_MONOTONIC, clock_gettime, timespec
 from posix.types cimport mode_t, off_t
 
+from paxos._kernel cimport allocate, direct_flags, link_count, monotonic, sync_all, sync_data, uncache
 from paxos.log._reserve cimport reserve_lend, reserve_refill, reserve_returned
 from paxos.protocol._types cimport BLOCK
 
 cdef extern from "<fcntl.h>" nogil:
-    int O_RDONLY, O_RDWR, O_CREAT, O_EXCL, O_CLOEXEC, O_DIRECT, O_DSYNC, O_NOFOLLOW
-    int AT_EMPTY_PATH, POSIX_FADV_DONTNEED
+    int O_RDONLY, O_RDWR, O_CREAT, O_EXCL, O_CLOEXEC, O_NOFOLLOW
     int openat(int directory, const char *name, int flags, ...)
-    int fallocate(int fd, int mode, off_t offset, off_t length)
-    int posix_fadvise(int fd, off_t offset, off_t length, int advice)
 
 cdef extern from "<unistd.h>" nogil:
     ssize_t pread(int fd, void *out, size_t size, off_t offset)
     ssize_t pwrite(int fd, const void *data, size_t size, off_t offset)
-    int fdatasync(int fd)
-    int fsync(int fd)
     int close(int fd)
-    long syscall(long number, ...)
     int unlinkat(int directory, const char *name, int flags)
-
-cdef extern from "<sys/syscall.h>" nogil:
-    long SYS_statx
-
-cdef enum:
-    STATX_NLINK = 4
-
-cdef struct Statx:                  # the kernel's struct statx, which older C libraries do not declare
-    uint32_t stx_mask
-    uint32_t unused[3]
-    uint32_t stx_nlink
-    uint64_t rest[29]
 
 cdef extern from "<stdio.h>" nogil:
     int renameat(int old_directory, const char *old, int new_directory, const char *new)
@@ -51,7 +33,10 @@ cdef int _open(Disk *d, const char *name, int flags, int *fd) noexcept nogil:
     if flags & DISK_NEW:
         how |= O_EXCL
     if flags & DISK_DIRECT:
-        how |= O_DIRECT | O_DSYNC
+        if not direct_flags():
+            fd[0] = -1
+            return EINVAL
+        how |= direct_flags()
     while True:
         fd[0] = openat(d.directory, name, how, <mode_t>0o600)
         error = errno if fd[0] < 0 else 0
@@ -66,7 +51,7 @@ cdef int _open(Disk *d, const char *name, int flags, int *fd) noexcept nogil:
 
 
 cdef int _close(Disk *d, int fd) noexcept nogil:
-    # On Linux the descriptor is closed even after EINTR, so close() must not be called again.
+    # The descriptor is closed even after EINTR, so close() must not be called again.
     cdef int error = errno if close(fd) != 0 else 0
     reserve_returned()
     return 0 if error == EINTR else error
@@ -74,15 +59,8 @@ cdef int _close(Disk *d, int fd) noexcept nogil:
 
 cdef int _still_there(int fd) noexcept nogil:
     """Returns ENOENT if the file was deleted. What is written to such a file is lost when the process ends."""
-    cdef struct_stat st
-    cdef Statx links
-    # fstat also reads the times of the file. Since Linux 6.13, the next write must then give the file a new time, and this
-    # can cost a second write to the disk.
-    if syscall(SYS_statx, fd, <const char *>"", AT_EMPTY_PATH, STATX_NLINK, &links) == 0 and links.stx_mask & STATX_NLINK:
-        return ENOENT if links.stx_nlink == 0 else 0
-    if fstat(fd, &st) != 0:         # old kernels and some sandboxes have no statx
-        return errno
-    return ENOENT if st.st_nlink == 0 else 0
+    cdef int links = link_count(fd)
+    return errno if links < 0 else ENOENT if links == 0 else 0
 
 
 cdef int _write(Disk *d, int fd, const uint8_t *data, size_t size, uint64_t offset, bint direct) noexcept nogil:
@@ -106,7 +84,7 @@ cdef int _write(Disk *d, int fd, const uint8_t *data, size_t size, uint64_t offs
 
 
 cdef int _allocate(Disk *d, int fd, uint64_t size) noexcept nogil:
-    while fallocate(fd, 0, 0, <off_t>size) != 0:
+    while allocate(fd, size) != 0:
         if errno == ENOSYS or errno == EINVAL or errno == EPERM:    # some sandboxes and file systems refuse it like this
             return EOPNOTSUPP
         if errno != EINTR:
@@ -138,14 +116,14 @@ cdef int _size(Disk *d, int fd, uint64_t *out) noexcept nogil:
 
 
 cdef int _sync(Disk *d, int fd) noexcept nogil:
-    while fdatasync(fd) != 0:
+    while sync_data(fd) != 0:
         if errno != EINTR:
             return errno
     return 0
 
 
 cdef int _sync_directory(Disk *d) noexcept nogil:
-    while fsync(d.directory) != 0:
+    while sync_all(d.directory) != 0:
         if errno != EINTR:
             return errno
     return 0
@@ -160,13 +138,11 @@ cdef int _unlink(Disk *d, const char *name) noexcept nogil:
 
 
 cdef void _uncache(Disk *d, int fd) noexcept nogil:
-    posix_fadvise(fd, 0, 0, POSIX_FADV_DONTNEED)
+    uncache(fd)
 
 
 cdef int64_t _now(Disk *d) noexcept nogil:
-    cdef timespec t
-    clock_gettime(CLOCK_MONOTONIC, &t)      # cannot fail: the clock exists and the pointer is valid
-    return <int64_t>t.tv_sec * 1000000000 + t.tv_nsec
+    return monotonic()
 
 
 cdef void disk_real(Disk *d, int directory) noexcept nogil:

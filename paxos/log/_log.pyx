@@ -7,6 +7,7 @@ from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free
 from libc.string cimport memcpy, memset
 
+from paxos._kernel cimport prefer_huge_pages
 from paxos.protocol._codec cimport crc32c, crc_joined
 from paxos.protocol._types cimport (
     BLOCK, RECORD_VERSION, Record, RECORD_WRITE, RecordWrite, SEGMENT_MAGIC, SEGMENT_VERSION, xrealloc,
@@ -14,10 +15,6 @@ from paxos.protocol._types cimport (
 
 cdef extern from "<stdlib.h>" nogil:
     int posix_memalign(void **out, size_t alignment, size_t size)
-
-cdef extern from "<sys/mman.h>" nogil:
-    int MADV_HUGEPAGE
-    int madvise(void *memory, size_t size, int advice)
 
 cdef enum:
     HUGE_PAGE = 2097152
@@ -41,7 +38,7 @@ cdef uint8_t *log_memory(size_t size) noexcept nogil:
         xrealloc(NULL, <size_t>-1 >> 1)     # prints "out of memory" and ends the process
     if huge:
         # A direct write has a cost for each separate page, above all on a virtual disk. The kernel may ignore this advice.
-        madvise(memory, size, MADV_HUGEPAGE)
+        prefer_huge_pages(memory, size)
     return <uint8_t *>memory
 
 

@@ -21,12 +21,12 @@ data is lost. The pool removes the unfinished file, so that the file
 does not use up the remaining space. The next attempt follows after one second. Until an attempt succeeds, the log uses
 the spares that are ready. A master steps down before the last spare is used. Without a spare, the node stops logging.
 """
-from libc.errno cimport EDQUOT, ENOSPC, EOPNOTSUPP, ETIMEDOUT
-from libc.stdint cimport uint8_t, uint64_t
+from libc.errno cimport EDQUOT, ENOSPC, EOPNOTSUPP
+from libc.stdint cimport int64_t, uint8_t, uint64_t
 from libc.stdio cimport snprintf
 from libc.string cimport memset
-from posix.time cimport CLOCK_MONOTONIC, clock_gettime, timespec
 
+from paxos._kernel cimport cond_init, cond_wait_until, monotonic
 from paxos.log._disk cimport DISK_CREATE, DISK_NEW, DISK_WRITE, Disk
 from paxos.log._log cimport log_blocks
 from paxos.protocol._types cimport BLOCK
@@ -34,15 +34,8 @@ from paxos.protocol._types cimport BLOCK
 cdef extern from "<pthread.h>" nogil:
     int pthread_mutex_init(pthread_mutex_t *mutex, const void *attributes)
     int pthread_mutex_destroy(pthread_mutex_t *mutex)
-    ctypedef struct pthread_condattr_t:
-        pass
-    int pthread_condattr_init(pthread_condattr_t *attributes)
-    int pthread_condattr_setclock(pthread_condattr_t *attributes, int clock)
-    int pthread_condattr_destroy(pthread_condattr_t *attributes)
-    int pthread_cond_init(pthread_cond_t *cond, const pthread_condattr_t *attributes)
     int pthread_cond_destroy(pthread_cond_t *cond)
     int pthread_cond_wait(pthread_cond_t *cond, pthread_mutex_t *mutex)
-    int pthread_cond_timedwait(pthread_cond_t *cond, pthread_mutex_t *mutex, const timespec *until)
     int pthread_cond_signal(pthread_cond_t *cond)
 
 cdef enum:
@@ -70,18 +63,13 @@ cdef void making_name(char *out, uint64_t number) noexcept nogil:
 # ---- spares ----
 
 cdef void pool_init(SegmentPool *f, Disk *disk, uint64_t limit, uint64_t least) noexcept nogil:
-    cdef pthread_condattr_t attributes
     memset(f, 0, sizeof(SegmentPool))
     f.disk = disk
     f.limit = f.longest = limit
     f.least = least
     f.length = min(<uint64_t>FIRST, least)
-    # On Linux, these functions cannot fail.
-    pthread_mutex_init(&f.mutex, NULL)
-    pthread_condattr_init(&attributes)
-    pthread_condattr_setclock(&attributes, CLOCK_MONOTONIC)     # changes of the system time must not lengthen the wait
-    pthread_cond_init(&f.wake, &attributes)
-    pthread_condattr_destroy(&attributes)
+    pthread_mutex_init(&f.mutex, NULL)      # cannot fail without attributes
+    cond_init(&f.wake)
 
 
 cdef void pool_stop(SegmentPool *f) noexcept nogil:
@@ -96,25 +84,15 @@ cdef void pool_free(SegmentPool *f) noexcept nogil:
     pthread_mutex_destroy(&f.mutex)
 
 
-cdef void _from_now(timespec *until, long ns) noexcept nogil:
-    clock_gettime(CLOCK_MONOTONIC, until)       # cannot fail: the clock exists and the pointer is valid
-    until.tv_nsec += ns                         # ns is at most one second
-    if until.tv_nsec >= 1000000000:
-        until.tv_nsec -= 1000000000
-        until.tv_sec += 1
-
-
 cdef bint _pause(SegmentPool *f) noexcept nogil:
     """Waits for a short time, so that the engine can use the disk. Returns whether the thread must stop.
 
     The wait ends early when the engine takes a spare.
     """
-    cdef timespec until
     cdef bint stop
     pthread_mutex_lock(&f.mutex)
-    _from_now(&until, PACE)
     if not f.stopping:
-        pthread_cond_timedwait(&f.wake, &f.mutex, &until)
+        cond_wait_until(&f.wake, &f.mutex, monotonic() + PACE)
     stop = f.stopping
     pthread_mutex_unlock(&f.mutex)
     return stop
@@ -345,9 +323,8 @@ cdef bint _replace_bare(SegmentPool *f) noexcept nogil:
 
 
 cdef void pool_prepare(SegmentPool *f) noexcept nogil:
-    cdef timespec until
+    cdef int64_t until = 0
     cdef bint failed = False
-    _from_now(&until, POOL_RETRY)
     pthread_mutex_lock(&f.mutex)
     while not f.stopping:
         if _replace_bare(f):
@@ -355,11 +332,11 @@ cdef void pool_prepare(SegmentPool *f) noexcept nogil:
         if _enough(f) or f.preparer_error:
             pthread_cond_wait(&f.wake, &f.mutex)
             continue
-        if failed and f.full and pthread_cond_timedwait(&f.wake, &f.mutex, &until) != ETIMEDOUT:
+        if failed and f.full and not cond_wait_until(&f.wake, &f.mutex, until):
             continue                # the wait ended early: a spare was taken or added, or the thread must stop
         pthread_mutex_unlock(&f.mutex)
         failed = not pool_make(f, True)
-        _from_now(&until, POOL_RETRY)
+        until = monotonic() + POOL_RETRY
         pthread_mutex_lock(&f.mutex)
     pthread_mutex_unlock(&f.mutex)
 

@@ -39,6 +39,7 @@ from paxos.protocol._types cimport BLOCK, Record, RECORD_IDENTITY, RECORD_STARTS
 from paxos.log._data_dir import damage
 from paxos.log._recovery import recover
 from paxos.errors import DamagedLog, StorageError, WrongDirectory
+from paxos.kernel import DATA_SYNC, PORTABLE
 
 
 cdef uint64_t _end(const RecordTable *found, uint64_t durable) noexcept nogil:
@@ -184,7 +185,7 @@ cdef class LogStore:
         cdef Disk *d = self.store.disk
         cdef int fd = -1, error, other
         if not direct:
-            self.mode = "pwrite + fdatasync (O_DIRECT was not asked for)"
+            self.mode = f"pwrite + {DATA_SYNC} (O_DIRECT was not asked for)"
             return
         memset(self.store.block, 0, BLOCK)
         error = d.open(d, b"probe.tmp", DISK_WRITE | DISK_CREATE | DISK_DIRECT, &fd)
@@ -196,9 +197,10 @@ cdef class LogStore:
         if other != ENOENT:
             self._check(other, "removing probe.tmp")
         if pool_no_room(error):
-            self.mode = "pwrite + fdatasync (the disk was full when the log was opened: O_DIRECT could not be tried)"
+            self.mode = f"pwrite + {DATA_SYNC} (the disk was full when the log was opened: O_DIRECT could not be tried)"
         elif error == EINVAL:
-            self.mode = "pwrite + fdatasync (this file system refuses O_DIRECT)"
+            why = "the portable calls have no O_DIRECT" if PORTABLE else "this file system refuses O_DIRECT"
+            self.mode = f"pwrite + {DATA_SYNC} ({why})"
         else:
             self._check(error, "a test write")
             self.store.direct = True

@@ -7,14 +7,13 @@ and the log with them.
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import os
 import shutil
-import signal
 import time
 from collections.abc import Callable, Iterator
 from typing import Final
 
+from paxos.kernel import is_open_only_here
 from paxos.logs import logger
 
 __all__ = ["freed_in_steps", "remove_tree"]
@@ -64,10 +63,8 @@ def _shorten(fd: int, hurried: Callable[[], bool]) -> None:
     status = os.fstat(fd)
     if status.st_nlink:
         return  # an operator may have made a hard link as a copy
-    # The kernel refuses this lease if the file is open anywhere else. The usual signal of a lease would end the process.
-    fcntl.fcntl(fd, fcntl.F_SETSIG, signal.SIGURG)
-    fcntl.fcntl(fd, fcntl.F_SETLEASE, fcntl.F_WRLCK)
-    fcntl.fcntl(fd, fcntl.F_SETLEASE, fcntl.F_UNLCK)
+    if not is_open_only_here(fd):
+        return
     for size in range(status.st_size - STEP, 0, -STEP):
         if hurried():
             return

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import socket
 import time
 from http import HTTPStatus
 from typing import Any, Final
@@ -16,6 +15,7 @@ from typing import Any, Final
 from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
 
 from paxos.config import parse_address
+from paxos.kernel import defer_accept
 from paxos.logs import logger
 from paxos.metrics.collector import Collector
 from paxos.metrics.health import Health
@@ -44,9 +44,9 @@ class MetricsServer:
 
     def __init__(self, address: str, node_id: int) -> None:
         self._socket = listen(parse_address(address), "the node cannot serve metrics at")
-        # The system keeps a connection to itself until the client speaks. So silent clients take no time of the node, and no
+        # Linux keeps a connection to itself until the client speaks. So silent clients take no time of the node, and no
         # place in the queue of the socket.
-        self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_DEFER_ACCEPT, int(SECONDS))
+        defer_accept(self._socket, int(SECONDS))
         self._node: object | None = None
         self._registry = CollectorRegistry()
         ProcessCollector(registry=self._registry)

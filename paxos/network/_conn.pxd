@@ -4,6 +4,7 @@
 Only the engine's thread uses these functions.
 """
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from paxos._kernel cimport Poller
 from paxos.engine._queues cimport Queues
 from paxos.network._outqueue cimport OutQueue
 from paxos.network._pieces cimport Transfer
@@ -54,7 +55,7 @@ cdef struct Conn:
     uint64_t inc_hi                 # incarnation of the other node, as its HELLO says
     uint64_t inc_lo
     uint8_t version                 # version of the protocol in received frames; the handshake sets this field
-    bint blocked                    # true while the send buffer of the socket is full; EPOLLOUT reports free room
+    bint blocked                    # true while the send buffer of the socket is full; WRITABLE reports free room
     bint more                       # true if there may be bytes to read
     int64_t opened
     int64_t deadline
@@ -113,7 +114,7 @@ cdef struct Configured:
     char text[256]
 
 cdef struct Net:
-    int epoll
+    Poller poller
     int listening
     uint32_t node
     uint32_t max_frame
@@ -166,7 +167,6 @@ cdef void note_as(Net *net, int reason, const Conn *conn, const char *why) noexc
 cdef void complain(Net *net, const char *what, int error) noexcept nogil
 cdef Conn *conn_new(int fd, int kind, int state, int64_t now, int64_t deadline, const Address *address) noexcept nogil
 cdef void conn_free(Conn *conn) noexcept nogil                  # frees the memory; call drop() first
-cdef int watch(Net *net, Conn *conn, int operation, unsigned int events) noexcept nogil
 # Closes a connection. net_sweep frees its memory at the end of the round, because an event may still point to it.
 cdef void drop(Net *net, Conn *conn) noexcept nogil
 # Returns whether a dialled connection has been open for at least one second. If so, the peer has accepted this node.

@@ -5,22 +5,20 @@ from libc.errno cimport errno
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 from libc.stdio cimport snprintf
 from libc.stdlib cimport free
-from libc.string cimport memset, strerror
+from libc.string cimport strerror
+from paxos._kernel cimport TcpLimits, poller_remove, tcp_limit
 from paxos.engine._queues cimport queues_log
 from paxos.log._reserve cimport reserve_returned
 from paxos.network._outqueue cimport out_reset
 from paxos.network._pieces cimport transfer_free
-from paxos.network._sockets cimport (
-    EPOLL_CTL_DEL, IPPROTO_TCP, SOL_SOCKET, SO_KEEPALIVE, TCP_KEEPCNT, TCP_KEEPIDLE, TCP_KEEPINTVL, TCP_NODELAY,
-    TCP_NOTSENT_LOWAT, TCP_USER_TIMEOUT, address_text, close, epoll_ctl, epoll_event, setsockopt,
-)
+from paxos.network._sockets cimport address_text, close
 from paxos.network._tls cimport tls_free
 from paxos.protocol._types cimport WIRE_VERSION, bit, xrealloc, xzalloc
 
 cdef enum:
     SECOND = 1000000000
     MILLISECOND = 1000000
-    UNACKNOWLEDGED = 5000           # a connection is closed if sent bytes are not acknowledged within this many ms
+    UNACKNOWLEDGED = 5              # a connection is closed if sent bytes are not acknowledged within this many seconds
     PROBE_EVERY = 1                 # an idle connection is probed after this many seconds, and then as often
     PROBES = 4                      # a connection is closed if this many probes are not answered
     UNSENT = 131072                 # maximum unsent bytes in the kernel's buffer of a socket
@@ -112,14 +110,6 @@ cdef void conn_free(Conn *conn) noexcept nogil:
     free(conn)
 
 
-cdef int watch(Net *net, Conn *conn, int operation, unsigned int events) noexcept nogil:
-    cdef epoll_event e
-    memset(&e, 0, sizeof(e))
-    e.events = events
-    e.data.ptr = conn
-    return epoll_ctl(net.epoll, operation, conn.fd, &e)
-
-
 cdef void back_off(Net *net, Peer *p) noexcept nogil:
     cdef int64_t wait = p.backoff // 2 + <int64_t>(draw(net) % <uint64_t>(p.backoff // 2 + 1))
     p.next_dial = net.now + wait
@@ -137,8 +127,8 @@ cdef void drop(Net *net, Conn *conn) noexcept nogil:
         return
     # close() alone does not remove the socket from epoll while a child process still has a copy of the descriptor. Each
     # child has copies until it runs its own program. epoll would report events of this connection after its memory was
-    # freed. An error means that epoll does not watch the socket.
-    epoll_ctl(net.epoll, EPOLL_CTL_DEL, conn.fd, NULL)
+    # freed.
+    poller_remove(&net.poller, conn.fd)
     # An error of close() changes nothing: all data on the connection may be lost anyway.
     if close(conn.fd) != 0:
         complain(net, "closing a socket failed", errno)
@@ -183,21 +173,9 @@ cdef void drop(Net *net, Conn *conn) noexcept nogil:
 
 
 cdef int options(Net *net, int fd) noexcept nogil:
-    cdef int one = 1
-    cdef unsigned int unacknowledged = UNACKNOWLEDGED
-    cdef int every = PROBE_EVERY
-    cdef int probes = PROBES
-    cdef unsigned int unsent = UNSENT
+    cdef TcpLimits limits = TcpLimits(UNACKNOWLEDGED, PROBE_EVERY, PROBES, UNSENT)
     # A peer that lost its power acknowledges nothing. Without UNACKNOWLEDGED, the connection would hang for 15 minutes.
     # A heartbeat must wait for all data in the kernel's buffer. Without UNSENT, the buffer would hold megabytes.
     # Two followers send each other nothing until the master fails. Without probes, a firewall would forget their
     # connection, and the next election would have to wait until they notice it.
-    if (setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &one, sizeof(one)) != 0
-            or setsockopt(fd, IPPROTO_TCP, TCP_USER_TIMEOUT, &unacknowledged, sizeof(unacknowledged)) != 0
-            or setsockopt(fd, SOL_SOCKET, SO_KEEPALIVE, &one, sizeof(one)) != 0
-            or setsockopt(fd, IPPROTO_TCP, TCP_KEEPIDLE, &every, sizeof(every)) != 0
-            or setsockopt(fd, IPPROTO_TCP, TCP_KEEPINTVL, &every, sizeof(every)) != 0
-            or setsockopt(fd, IPPROTO_TCP, TCP_KEEPCNT, &probes, sizeof(probes)) != 0
-            or setsockopt(fd, IPPROTO_TCP, TCP_NOTSENT_LOWAT, &unsent, sizeof(unsent)) != 0):
-        return errno
-    return 0
+    return errno if tcp_limit(fd, &limits) != 0 else 0

@@ -12,17 +12,17 @@ from libc.errno cimport EINPROGRESS, errno
 from libc.stdint cimport INT64_MAX, int64_t, uint32_t
 from libc.stdio cimport snprintf
 from libc.string cimport memcpy, memset, strcmp, strerror, strlen
+from paxos._kernel cimport READABLE, WRITABLE, poller_add, poller_change, tcp_open
 from paxos.network._conn cimport (
     BACKOFF_LOW, CONN_CONNECTING, CONN_DIALLED, CONN_HANDSHAKE, CONN_OPEN, HELLO_TIMEOUT, PEER_PLACES, PLACE_CLUSTER,
-    PLACE_HELLO, PLACE_MEMBERS, Conn, Net, Peer, Place, back_off, conn_new, drop, options, watch,
+    PLACE_HELLO, PLACE_MEMBERS, Conn, Net, Peer, Place, back_off, conn_new, drop, options,
 )
 from paxos.engine._queues cimport queues_log
 from paxos.log._reserve cimport FOR_LOG, reserve_lend, reserve_refill
 from paxos.network._resolver cimport lookup_answered, lookup_drop, lookup_start
 from paxos.network._sockets cimport (
-    EPOLLIN, EPOLLOUT, EPOLL_CTL_ADD, EPOLL_CTL_MOD, SOCK_CLOEXEC, SOCK_NONBLOCK, SOCK_STREAM, SOL_SOCKET, SO_ERROR,
-    Address, address_equal, address_family, address_pointer, address_set, address_size, address_split, address_text,
-    connect, getsockopt, socket, socklen_t,
+    SOL_SOCKET, SO_ERROR, Address, address_equal, address_family, address_pointer, address_set, address_size,
+    address_split, address_text, connect, getsockopt, socklen_t,
 )
 from paxos.network._tls cimport tls_new
 from paxos.protocol._types cimport bit
@@ -152,10 +152,10 @@ cdef void dial(Net *net, uint32_t index) noexcept nogil:
     cdef int error = 0
     cdef int fd
     choose(p)
-    fd = socket(address_family(&p.address), SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0)
+    fd = tcp_open(address_family(&p.address))
     error = errno if fd < 0 else 0
     if reserve_lend(error, FOR_LOG):
-        fd = socket(address_family(&p.address), SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0)
+        fd = tcp_open(address_family(&p.address))
         error = errno if fd < 0 else 0
         reserve_refill()
     if fd < 0:
@@ -170,7 +170,7 @@ cdef void dial(Net *net, uint32_t index) noexcept nogil:
     error = options(net, fd)
     if error == 0 and connect(fd, address_pointer(&p.address), address_size(&p.address)) != 0 and errno != EINPROGRESS:
         error = errno
-    if error == 0 and watch(net, conn, EPOLL_CTL_ADD, EPOLLIN | EPOLLOUT) != 0:
+    if error == 0 and poller_add(&net.poller, fd, READABLE | WRITABLE, conn) != 0:
         error = errno
     if error:
         dial_failed(net, index, strerror(error))
@@ -181,7 +181,7 @@ cdef bint resolved(Net *net, Peer *p) noexcept nogil:
     """Resolves the name of a peer. Returns whether to dial the peer now."""
     cdef Place *place = &p.places[p.at]
     if place.lookup == NULL:
-        place.lookup = lookup_start(place.host, place.port, net.queues.wake_engine)
+        place.lookup = lookup_start(place.host, place.port, &net.queues.wake_engine)
     if lookup_answered(place.lookup):           # the answer counts even if it came late
         if place.lookup.count:
             memcpy(place.found, place.lookup.found, sizeof(place.found))
@@ -221,7 +221,7 @@ cdef void connected(Net *net, Conn *conn) noexcept nogil:
     cdef socklen_t size = sizeof(error)
     if getsockopt(conn.fd, SOL_SOCKET, SO_ERROR, &error, &size) != 0:
         error = errno
-    if error == 0 and watch(net, conn, EPOLL_CTL_MOD, EPOLLIN) != 0:
+    if error == 0 and poller_change(&net.poller, conn.fd, READABLE, conn) != 0:
         error = errno
     if error:
         dial_failed(net, conn.peer, strerror(error))

@@ -48,7 +48,8 @@ cdef object listen(object node, object where, object option):
     for family, kind, protocol, _, address in where:
         sock = None
         try:
-            sock = socket.socket(family, kind | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC, protocol)
+            sock = socket.socket(family, kind, protocol)
+            sock.setblocking(False)
             # This allows a port with old connections in TIME_WAIT, but not a port with another listener.
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             sock.bind(address)
@@ -97,7 +98,7 @@ cdef class Engine(NodeEngine):
         self.guard = threading.Lock()
         _engines.add(self)
         if queues_init(&self.host.queues, True) != 0:
-            raise OSError("no eventfd or mutex can be made")
+            raise OSError("no descriptor or mutex can be made")
 
     def __init__(self, directory, node_id, addresses, *, bind=None, segment_size=64 << 20, direct=True, quarantine=True,
                  credentials=None, insecure=False, refuse_new=None, joins=False, spin_ns=0, wake_every_ns=2_000_000,
@@ -275,7 +276,7 @@ cdef class Engine(NodeEngine):
             self.release()
 
     def fileno(self):
-        return self.host.queues.wake_python
+        return self.host.queues.wake_python.readable
 
     cdef int poke_group(self, uint32_t id) except -1:
         # Another thread may still call this after stop(). The descriptor is valid as long as this object exists.

@@ -7,32 +7,30 @@ processor time. Strangers must not use up the budget that a member needs after i
 - One is for the IP addresses of members. If this budget is used up, new connections wait in the queue of the listening
   socket.
 - One is for all other addresses. If this budget is used up, a filter in the kernel drops packets from these addresses
-  to the listening socket. So strangers cannot fill the queue of that socket, either.
+  to the listening socket. So strangers cannot fill the queue of that socket, either. The portable calls have no
+  such filter. With them, all new connections wait in the queue.
 
 An address proves nothing. It only decides which budget pays.
 """
 from libc.errno cimport errno
 from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t
-from libc.string cimport memcmp, memcpy, memset
+from libc.string cimport memcmp, memcpy
 from posix.time cimport CLOCK_THREAD_CPUTIME_ID, clock_gettime, timespec
+from paxos._kernel cimport READABLE, FilterStep, poller_change, tcp_filter
 from paxos.engine._queues cimport queues_log
 from paxos.network._conn cimport PEER_PLACES, Conn, Net, Peer, complain
-from paxos.network._sockets cimport (
-    EPOLLIN, EPOLL_CTL_MOD, SOL_SOCKET, Address, address_words, epoll_ctl, epoll_event, setsockopt,
-)
+from paxos.network._sockets cimport Address, address_words
 
-cdef extern from "<linux/filter.h>" nogil:
-    struct sock_filter:
-        uint16_t code
-        uint8_t jt
-        uint8_t jf
-        uint32_t k
-    struct sock_fprog:
-        unsigned short len
-        sock_filter *filter
-    enum:
-        BPF_LD, BPF_W, BPF_B, BPF_ABS, BPF_JMP, BPF_JEQ, BPF_JGE, BPF_RET, SKF_NET_OFF
-        SO_ATTACH_FILTER, SO_DETACH_FILTER
+cdef enum:                          # the codes of classic BPF
+    BPF_LD = 0
+    BPF_JMP = 5
+    BPF_RET = 6
+    BPF_W = 0
+    BPF_B = 0x10
+    BPF_ABS = 0x20
+    BPF_JEQ = 0x10
+    BPF_JGE = 0x30
+    SKF_NET_OFF = -0x100000         # the offset of the IP header
 
 cdef enum:
     SHARE = 100                     # each budget is this part of the time of the thread
@@ -45,6 +43,10 @@ cdef enum:
 cdef struct Hosts:                  # IP addresses, as address_words returns them
     uint32_t count
     uint32_t words[HOSTS][4]
+
+cdef struct Program:
+    unsigned short count
+    FilterStep steps[11 * HOSTS + 1]
 
 
 cdef bint _has(const Hosts *hosts, const uint32_t *words) noexcept nogil:
@@ -75,19 +77,19 @@ cdef void _find_members(const Net *net, Hosts *hosts) noexcept nogil:
                 _add(hosts, &p.places[place].found[k])
 
 
-cdef void _emit(sock_fprog *program, int code, uint32_t number, int skip_if=0, int skip_else=0) noexcept nogil:
-    program.filter[program.len] = sock_filter(<uint16_t>code, <uint8_t>skip_if, <uint8_t>skip_else, number)
-    program.len += 1
+cdef void _emit(Program *program, int code, uint32_t number, int skip_if=0, int skip_else=0) noexcept nogil:
+    program.steps[program.count] = FilterStep(<uint16_t>code, <uint8_t>skip_if, <uint8_t>skip_else, number)
+    program.count += 1
 
 
 cdef bint _only_members(const Net *net) noexcept nogil:
     """Attaches a filter (classic BPF) that lets only packets from members through. Returns False if this fails."""
-    cdef sock_filter code[11 * HOSTS + 1]
-    cdef sock_fprog program = sock_fprog(0, &code[0])
+    cdef Program program
     cdef Hosts hosts
     cdef const uint32_t *words
     cdef uint32_t i
     cdef int k
+    program.count = 0
     _find_members(net, &hosts)
     for i in range(hosts.count):
         words = hosts.words[i]
@@ -103,21 +105,17 @@ cdef bint _only_members(const Net *net) noexcept nogil:
                 _emit(&program, BPF_JMP | BPF_JEQ, words[k], 0, 7 - 2 * k)
         _emit(&program, BPF_RET, <uint32_t>-1)
     _emit(&program, BPF_RET, 0)
-    return setsockopt(net.listening, SOL_SOCKET, SO_ATTACH_FILTER, &program, sizeof(program)) == 0
+    return tcp_filter(net.listening, program.steps, program.count) == 0
 
 
 cdef void _listen_for(Net *net, unsigned int events) noexcept nogil:
-    cdef epoll_event e
-    memset(&e, 0, sizeof(e))
-    e.events = events
-    e.data.ptr = &net.listening
-    if epoll_ctl(net.epoll, EPOLL_CTL_MOD, net.listening, &e) != 0:
-        complain(net, "epoll_ctl failed", errno)
+    if poller_change(&net.poller, net.listening, events, &net.listening) != 0:
+        complain(net, "watching the listening socket failed", errno)
 
 
 cdef void gate_pause(Net *net, int64_t until) noexcept nogil:
     if not net.accept_again:
-        _listen_for(net, 0)         # otherwise epoll would report the waiting connections again and again
+        _listen_for(net, 0)         # otherwise the poller would report the waiting connections again and again
     net.accept_again = max(net.accept_again, until)
 
 
@@ -151,11 +149,10 @@ cdef void gate_charge(Net *net, const Conn *conn, int64_t begun) noexcept nogil:
 
 
 cdef void gate_tick(Net *net) noexcept nogil:
-    cdef int unused = 0
     if net.accept_again and net.now >= net.accept_again:
         net.accept_again = 0
-        _listen_for(net, EPOLLIN)
+        _listen_for(net, READABLE)
     if net.filter_until and net.now >= net.filter_until:
         net.filter_until = 0
-        if setsockopt(net.listening, SOL_SOCKET, SO_DETACH_FILTER, &unused, sizeof(unused)) != 0:
+        if tcp_filter(net.listening, NULL, 0) != 0:
             complain(net, "removing the filter of the listening socket failed", errno)

@@ -7,6 +7,7 @@ from libc.signal cimport SIGALRM, SIG_DFL, signal
 from libc.stdint cimport INT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdio cimport fflush, fprintf, snprintf, stderr
 from libc.string cimport memcpy, memset, strerror, strlen
+from paxos._kernel cimport TcpState, tcp_waits
 from paxos.protocol._codec cimport crc32c
 from paxos.network._conn cimport (
     BACKOFF_LOW, CONN_HANDSHAKE, CONN_OPEN, NO_PEER, REASON_NOT_MEMBER, REASON_DIRECTION, REASON_GROUP, REASON_LENGTH,
@@ -14,7 +15,6 @@ from paxos.network._conn cimport (
 )
 from paxos.network._dial cimport dial_named, dial_proved
 from paxos.network._gate cimport gate_charge, gate_clock
-from paxos.network._sockets cimport IPPROTO_TCP, getsockopt, socklen_t
 from paxos.engine._busy cimport busy_wake
 from paxos.protocol._election cimport election_start
 from paxos.protocol._replica cimport ROLE_ASKING
@@ -52,15 +52,6 @@ cdef extern from "<unistd.h>" nogil:
 
 cdef extern from "<sched.h>" nogil:
     int sched_yield()
-
-cdef extern from "<netinet/tcp.h>" nogil:
-    int TCP_INFO
-    struct tcp_info:
-        uint8_t tcpi_retransmits        # how often the oldest bytes were repeated because their time had run out
-        uint32_t tcpi_unacked           # number of packets without an acknowledgement
-        uint32_t tcpi_last_data_sent    # ms ago
-        uint32_t tcpi_last_ack_recv     # ms ago
-        uint32_t tcpi_rtt               # microseconds
 
 cdef enum:
     MILLISECOND = 1000000
@@ -460,15 +451,14 @@ cdef bint forgotten(Net *net, Conn *conn) noexcept nogil:
     The kernel of the peer acknowledges bytes, however slow its process is. So a busy or paused peer keeps its connection.
     Sets the time of the next look, unless all bytes are acknowledged.
     """
-    cdef tcp_info tcp
-    cdef socklen_t size = sizeof(tcp)
+    cdef TcpState tcp
     conn.deadline = INT64_MAX
-    if getsockopt(conn.fd, IPPROTO_TCP, TCP_INFO, &tcp, &size) != 0 or tcp.tcpi_unacked == 0:
-        return False                # after an error, the usual time limit of the connection remains
+    if not tcp_waits(conn.fd, &tcp):
+        return False                # if the kernel does not tell, the usual time limit of the connection remains
     conn.deadline = net.now + LOOK_EVERY * <int64_t>MILLISECOND
     # A new connection gets its time, so a bad network causes at most one dial in a second.
-    return (conn_held(net, conn) and tcp.tcpi_retransmits != 0 and tcp.tcpi_last_ack_recv > tcp.tcpi_last_data_sent
-            and tcp.tcpi_last_data_sent >= LOOK_EVERY + 2 * (tcp.tcpi_rtt // 1000))
+    return (conn_held(net, conn) and tcp.repeated and tcp.since_acknowledged > tcp.since_sent
+            and tcp.since_sent >= LOOK_EVERY + 2 * tcp.round_trip)
 
 
 cdef void replace_forgotten(Native *n) noexcept nogil:

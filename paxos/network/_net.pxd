@@ -19,7 +19,7 @@ cdef int net_init(Net *net, Queues *queues, uint32_t node, uint32_t max_frame, u
 cdef void net_free(Net *net) noexcept nogil                     # does nothing without net_init
 # Closes the descriptors that a forked child process has inherited.
 cdef void net_abandon(const Net *net) noexcept nogil
-# Waits for events. Handles new, open, closed and writable connections, and empties the eventfd of the engine. Sets
+# Waits for events. Handles new, open, closed and writable connections, and takes the signals for the engine. Sets
 # `more` on the connections with bytes to read.
 # Returns whether anything has happened.
 cdef bint net_poll(Net *net, int timeout_ms) noexcept nogil

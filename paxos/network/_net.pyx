@@ -17,25 +17,25 @@ from libc.stdint cimport INT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdio cimport snprintf
 from libc.stdlib cimport free
 from libc.string cimport memcpy, memmove, memset, strcmp, strerror
+from paxos._kernel cimport (
+    BROKEN, READABLE, WATCHED, WRITABLE, Ready, boottime, poller_add, poller_change, poller_close, poller_open,
+    poller_wait, tcp_accept,
+)
 from paxos.protocol._codec cimport FRAME_BAD_MAGIC, FRAME_OK, FRAME_SHORT, frame_check
 from paxos.network._conn cimport (
     BACKOFF_HIGH, BACKOFF_LOW, CONN_ACCEPTED, CONN_CLOSED, CONN_CONNECTING, CONN_DIALLED, CONN_HANDSHAKE, CONN_LINGER,
     CONN_OPEN, HELLO_TIMEOUT, MAX_ACCEPTED, NO_PEER, PEER_PLACES, PLACE_HELLO, PLACE_MEMBERS, REASON_LENGTH,
     REASON_MAGIC, REASON_NO_HELLO, REASON_PIECE, REASON_TLS, REASON_TOO_MANY, Address, Peer, complain, conn_free,
-    conn_new, drop, note, note_as, options, watch,
+    conn_new, drop, note, note_as, options,
 )
-from paxos.engine._queues cimport Queues, boottime, queues_log
+from paxos.engine._queues cimport Queues, queues_log
 from paxos.log._reserve cimport FOR_LOG, reserve_lend, reserve_refill
 from paxos.network._dial cimport connected, dial_due, dial_failed, dial_named, dial_to
 from paxos.network._gate cimport gate_admits, gate_charge, gate_clock, gate_pause, gate_tick
 from paxos.network._outqueue cimport out_drop, out_holds, out_push
 from paxos.network._pieces cimport TRANSFER_MORE, TRANSFER_WHOLE, transfer_done, transfer_take
 from paxos.network._resolver cimport lookup_drop
-from paxos.network._sockets cimport (
-    EPOLLERR, EPOLLET, EPOLLHUP, EPOLLIN, EPOLLOUT, EPOLL_CLOEXEC, EPOLL_CTL_ADD, EPOLL_CTL_MOD, SHUT_WR, SOCK_CLOEXEC,
-    SOCK_NONBLOCK, accept4, address_pointer, address_room, close, epoll_create1, epoll_ctl, epoll_event, epoll_wait,
-    shutdown,
-)
+from paxos.network._sockets cimport SHUT_WR, address_pointer, address_room, close, shutdown
 from paxos.network._stream cimport stream_flush, stream_read, stream_send, stream_take_renewed, stream_waits
 from paxos.network._tls cimport context_free
 from paxos.protocol._types cimport (
@@ -50,7 +50,6 @@ cdef enum:
     SMALL_BUFFER = 4096             # size of the read buffer before the handshake, and for answers to a HELLO
     BUFFER = 262144                 # size of the read buffer after the handshake
     OUT_RESERVE = 4194304           # part of each peer's queue that is reserved for small frames, in bytes
-    EVENTS = 128
     TYPE_AT = 13                    # offset of Frame.type; the head of a frame to send may not be aligned
 
 # ---- accepting ----
@@ -82,7 +81,7 @@ cdef void admit(Net *net, Conn *conn) noexcept nogil:
     net.accepted[net.accepted_count] = conn
     net.accepted_count += 1
     error = options(net, conn.fd)
-    if error == 0 and watch(net, conn, EPOLL_CTL_ADD, EPOLLIN) != 0:
+    if error == 0 and poller_add(&net.poller, conn.fd, READABLE, conn) != 0:
         error = errno
     if error:
         complain(net, "an accepted connection cannot be used", error)
@@ -98,11 +97,10 @@ cdef void take_connection(Net *net) noexcept nogil:
     cdef int error
     for n in range(16):
         begun = gate_clock()
-        fd = accept4(net.listening, address_pointer(&address), address_room(&address), SOCK_NONBLOCK | SOCK_CLOEXEC)
+        fd = tcp_accept(net.listening, address_pointer(&address), address_room(&address))
         error = errno if fd < 0 else 0
         if reserve_lend(error, FOR_LOG):
-            fd = accept4(net.listening, address_pointer(&address), address_room(&address),
-                         SOCK_NONBLOCK | SOCK_CLOEXEC)
+            fd = tcp_accept(net.listening, address_pointer(&address), address_room(&address))
             error = errno if fd < 0 else 0
             reserve_refill()
         if fd < 0:
@@ -309,7 +307,6 @@ cdef void net_refused(Net *net, Conn *conn, const Refuse *refuse) noexcept nogil
 
 cdef int net_init(Net *net, Queues *queues, uint32_t node, uint32_t max_frame, uint64_t max_out, int listening,
                   uint64_t seed) noexcept nogil:
-    cdef epoll_event e
     memset(net, 0, sizeof(Net))
     net.listening = listening
     net.queues = queues
@@ -317,17 +314,8 @@ cdef int net_init(Net *net, Queues *queues, uint32_t node, uint32_t max_frame, u
     net.max_frame = max_frame
     net.max_out = max_out + OUT_RESERVE
     net.random = seed
-    net.epoll = epoll_create1(EPOLL_CLOEXEC)
-    if net.epoll < 0:
-        return errno
-    memset(&e, 0, sizeof(e))
-    e.events = EPOLLIN
-    e.data.ptr = &net.listening     # net_poll recognizes events of the listening socket by this address
-    if epoll_ctl(net.epoll, EPOLL_CTL_ADD, listening, &e) != 0:
-        return errno
-    e.events = EPOLLIN | EPOLLET    # each write makes an event, so the engine need not read the eventfd
-    e.data.ptr = &net.queues
-    if epoll_ctl(net.epoll, EPOLL_CTL_ADD, queues.wake_engine, &e) != 0:
+    # net_poll recognizes events of the listening socket by their owner.
+    if poller_open(&net.poller, &queues.wake_engine) != 0 or poller_add(&net.poller, listening, READABLE, &net.listening) != 0:
         return errno
     return 0
 
@@ -393,8 +381,8 @@ cdef void net_free(Net *net) noexcept nogil:
     context_free(net.renewed)
     if close(net.listening) != 0:
         complain(net, "closing the listening socket failed", errno)
-    if net.epoll >= 0 and close(net.epoll) != 0:
-        complain(net, "closing the epoll descriptor failed", errno)
+    if poller_close(&net.poller) != 0:
+        complain(net, "closing the poller failed", errno)
     memset(net, 0, sizeof(Net))
 
 
@@ -410,42 +398,42 @@ cdef void net_abandon(const Net *net) noexcept nogil:
         if net.peers[i].dialled != NULL:
             close(net.peers[i].dialled.fd)
     close(net.listening)
-    close(net.epoll)
+    poller_close(&net.poller)
 
 
 cdef bint net_poll(Net *net, int timeout_ms) noexcept nogil:
-    cdef epoll_event events[EVENTS]
+    cdef Ready events[WATCHED]
     cdef int n
     cdef int i
     cdef Conn *conn
-    n = epoll_wait(net.epoll, events, EVENTS, timeout_ms)
+    n = poller_wait(&net.poller, events, timeout_ms)
     if n < 0:
         if errno != EINTR:
-            complain(net, "epoll_wait failed", errno)
+            complain(net, "waiting for the sockets failed", errno)
         n = 0
     net.now = boottime()
     for i in range(n):
-        if events[i].data.ptr == &net.listening:
+        if events[i].owner == &net.listening:
             take_connection(net)
             continue
-        if events[i].data.ptr == &net.queues:
+        if events[i].owner == NULL:     # another thread has woken the engine
             continue
-        conn = <Conn *>events[i].data.ptr
+        conn = <Conn *>events[i].owner
         if conn.state == CONN_CLOSED:
             continue
         if conn.kind == CONN_ACCEPTED:
             conn.more = True
             continue
         if conn.state == CONN_CONNECTING:
-            if events[i].events & (EPOLLOUT | EPOLLERR | EPOLLHUP):
+            if events[i].events & (WRITABLE | BROKEN):
                 connected(net, conn)
             continue
-        if events[i].events & (EPOLLIN | EPOLLERR | EPOLLHUP):
+        if events[i].events & (READABLE | BROKEN):
             conn.more = True
-        if events[i].events & EPOLLOUT and conn.state == CONN_OPEN:
+        if events[i].events & WRITABLE and conn.state == CONN_OPEN:
             conn.blocked = False
-            if watch(net, conn, EPOLL_CTL_MOD, EPOLLIN) != 0:
-                complain(net, "epoll_ctl failed", errno)
+            if poller_change(&net.poller, conn.fd, READABLE, conn) != 0:
+                complain(net, "watching a socket failed", errno)
                 drop(net, conn)
     return n > 0
 

@@ -1,14 +1,11 @@
 # cython: language_level=3
 """Looks up the addresses of a host name in a thread of its own. See _resolver.pxd."""
-from libc.stdint cimport uint64_t
 from libc.stdio cimport snprintf
 from libc.stdlib cimport free
 from libc.string cimport memcpy, memset, strerror
-from paxos.network._sockets cimport SOCK_STREAM, address_pointer, address_room, close, sockaddr, socklen_t
+from paxos._kernel cimport Wake, wake_close, wake_copy, wake_signal
+from paxos.network._sockets cimport SOCK_STREAM, address_pointer, address_room, sockaddr, socklen_t
 from paxos.protocol._types cimport xzalloc
-
-cdef extern from "<sys/eventfd.h>" nogil:
-    int eventfd_write(int fd, uint64_t value)
 
 cdef extern from "<netdb.h>" nogil:
     struct addrinfo:
@@ -21,13 +18,10 @@ cdef extern from "<netdb.h>" nogil:
     const char *gai_strerror(int error)
 
 cdef extern from "<pthread.h>" nogil:
-    ctypedef unsigned long pthread_t
+    ctypedef struct pthread_t:
+        pass
     int pthread_create(pthread_t *thread, const void *attributes, void *(*run)(void *) noexcept nogil, void *argument)
     int pthread_detach(pthread_t thread)
-
-cdef extern from "<fcntl.h>" nogil:
-    int fcntl(int fd, int command, int argument)
-    int F_DUPFD_CLOEXEC
 
 cdef extern from * nogil:
     int atomic_add "__atomic_add_fetch"(int *at, int by, int order)
@@ -64,26 +58,26 @@ cdef void *run(void *argument) noexcept nogil:
     look_up(l)
     atomic_add(&l.answered, 1, ACQUIRE_RELEASE)
     # If this fails, the engine finds the answer when it gives up waiting.
-    eventfd_write(l.wake, 1)
-    close(l.wake)
+    wake_signal(&l.wake)
+    wake_close(&l.wake)
     lookup_drop(l)
     return NULL
 
 
-cdef Lookup *lookup_start(const char *host, unsigned int port, int wake) noexcept nogil:
+cdef Lookup *lookup_start(const char *host, unsigned int port, const Wake *wake) noexcept nogil:
     cdef Lookup *l = <Lookup *>xzalloc(sizeof(Lookup))
     cdef pthread_t thread
     cdef int error
     snprintf(l.host, sizeof(l.host), "%s", host)
     l.port = port
-    l.wake = fcntl(wake, F_DUPFD_CLOEXEC, 0)
+    wake_copy(&l.wake, wake)        # after a failure, the signal does nothing
     l.refs = 2
     error = pthread_create(&thread, NULL, run, l)
     if error == 0:
         pthread_detach(thread)
         return l
     snprintf(l.why, sizeof(l.why), "no thread can be started: %s", strerror(error))
-    close(l.wake)
+    wake_close(&l.wake)
     l.refs = 1
     l.answered = 1
     return l

@@ -7,7 +7,6 @@ cdef extern from *:
     #include <arpa/inet.h>
     #include <netdb.h>
     #include <netinet/in.h>
-    #include <netinet/tcp.h>
     #include <stdint.h>
     #include <stdio.h>
     #include <string.h>
@@ -96,51 +95,17 @@ cdef extern from "<sys/socket.h>" nogil:
     struct msghdr:
         iovec *msg_iov
         size_t msg_iovlen
-    int socket(int domain, int type, int protocol)
     int connect(int fd, const sockaddr *address, socklen_t size)
-    int accept4(int fd, sockaddr *address, socklen_t *size, int flags)
-    int setsockopt(int fd, int level, int name, const void *value, socklen_t size)
     int getsockopt(int fd, int level, int name, void *value, socklen_t *size)
     ssize_t recv(int fd, void *data, size_t size, int flags)
     ssize_t send(int fd, const void *data, size_t size, int flags)
     ssize_t sendmsg(int fd, const msghdr *message, int flags)
     int shutdown(int fd, int how)
     int SOCK_STREAM
-    int SOCK_NONBLOCK
-    int SOCK_CLOEXEC
     int SOL_SOCKET
     int SO_ERROR
-    int SO_KEEPALIVE
     int MSG_NOSIGNAL, MSG_PEEK
     int SHUT_WR
-
-cdef extern from "<netinet/tcp.h>" nogil:
-    int IPPROTO_TCP
-    int TCP_KEEPCNT
-    int TCP_KEEPIDLE
-    int TCP_KEEPINTVL
-    int TCP_NODELAY
-    int TCP_NOTSENT_LOWAT
-    int TCP_USER_TIMEOUT
-
-cdef extern from "<sys/epoll.h>" nogil:
-    ctypedef union epoll_data_t:
-        void *ptr
-    struct epoll_event:
-        unsigned int events
-        epoll_data_t data
-    int epoll_create1(int flags)
-    int epoll_ctl(int epoll, int operation, int fd, epoll_event *event)
-    int epoll_wait(int epoll, epoll_event *events, int size, int timeout)
-    int EPOLL_CLOEXEC
-    int EPOLL_CTL_ADD
-    int EPOLL_CTL_DEL
-    int EPOLL_CTL_MOD
-    unsigned int EPOLLIN
-    unsigned int EPOLLOUT
-    unsigned int EPOLLERR
-    unsigned int EPOLLET
-    unsigned int EPOLLHUP
 
 cdef extern from "<unistd.h>" nogil:
     ssize_t read(int fd, void *data, size_t size)

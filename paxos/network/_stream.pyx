@@ -3,14 +3,13 @@
 from libc.errno cimport EAGAIN, EINTR, errno
 from libc.stdint cimport SIZE_MAX, int64_t, uint8_t, uint32_t
 from libc.string cimport memset
+from paxos._kernel cimport READABLE, WRITABLE, poller_change
 from paxos.network._conn cimport (
-    CONN_DIALLED, CONN_HANDSHAKE, NO_PEER, REASON_NO_HELLO, REASON_TLS, Conn, Net, Peer, complain, drop, note, note_as, watch,
+    CONN_DIALLED, CONN_HANDSHAKE, NO_PEER, REASON_NO_HELLO, REASON_TLS, Conn, Net, Peer, complain, drop, note, note_as,
 )
 from paxos.network._dial cimport dial_failed
 from paxos.network._outqueue cimport out_consume, out_iovecs
-from paxos.network._sockets cimport (
-    EPOLLIN, EPOLLOUT, EPOLL_CTL_MOD, MSG_NOSIGNAL, MSG_PEEK, iovec, msghdr, recv, send, sendmsg,
-)
+from paxos.network._sockets cimport MSG_NOSIGNAL, MSG_PEEK, iovec, msghdr, recv, send, sendmsg
 from paxos.network._tls cimport Tls, TlsContext, context_free, tls_flush, tls_new, tls_read, tls_trusted, tls_write
 from paxos.protocol._types cimport bit
 
@@ -130,8 +129,8 @@ cdef void stream_flush(Net *net, Peer *p) noexcept nogil:
             out_consume(&p.out, n)
         if error == EAGAIN:
             conn.blocked = True
-            if watch(net, conn, EPOLL_CTL_MOD, EPOLLIN | EPOLLOUT) != 0:
-                complain(net, "epoll_ctl failed", errno)
+            if poller_change(&net.poller, conn.fd, READABLE | WRITABLE, conn) != 0:
+                complain(net, "watching a socket failed", errno)
                 drop(net, conn)
         elif error and error != EINTR:
             drop(net, conn)

@@ -562,7 +562,7 @@ cdef ssize_t tls_read(Tls *t, uint8_t *out, size_t room, size_t most) noexcept n
         else:
             _fail(t)
     leave()
-    t.more = t.more or done == room or t.failed     # epoll does not report what waits inside OpenSSL
+    t.more = t.more or done == room or t.failed     # the poller does not report what waits inside OpenSSL
     return -1 if t.failed and done == 0 else <ssize_t>done
 
 

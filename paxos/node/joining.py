@@ -21,6 +21,7 @@ from paxos.alarm import text_of_peer
 from paxos.config import Options, address_text, parse_address, reachable_from
 from paxos.engine.known_members import copy_in, newest, owner_of, signature_of
 from paxos.errors import ConfigError, MembershipRefused, StorageError, WrongDirectory
+from paxos.kernel import sync_all
 from paxos.log._data_dir import DataDir, sync_directory
 from paxos.logs import logger
 from paxos.members.membership import Table, member_address
@@ -256,7 +257,7 @@ def _write(top: Path, joined: _Joined) -> None:
     with open(top / "joined.new", "wb") as file:
         file.write(msgspec.json.encode(joined))
         file.flush()
-        os.fsync(file.fileno())
+        sync_all(file.fileno())
     os.replace(top / "joined.new", top / "joined")
     sync_directory(top)
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import ctypes
 import errno
 import os
 import re
@@ -21,6 +20,7 @@ from typing import Final, Literal, NamedTuple
 from paxos.api.node import Node
 from paxos.config import Options, address_text, doubts, parse_address, parse_cluster, unprotected
 from paxos.errors import ConfigError, PaxosError, StorageError
+from paxos.kernel import clock_is_synchronized
 from paxos.log._segments import LogStore
 from paxos.machine.statemachine import StateMachine
 from paxos.mounts import check_mount, file_system
@@ -38,7 +38,6 @@ _LEAST_ROOM: Final = 256 << 20
 _SEGMENT: Final = 4 << 20
 _RECORD_ACCEPT: Final = 6
 _VALUE: Final = bytes(100)  # as in `paxos bench`
-_TIME_ERROR: Final = 5  # the result of adjtimex() if nothing keeps the clock right
 
 Level = Literal["ok", "warning", "problem"]
 
@@ -146,11 +145,11 @@ class Doctor:
 
     def clock(self) -> Iterator[Finding]:
         """Asks the kernel whether a service keeps the clock right."""
-        state = ctypes.CDLL(None).adjtimex(ctypes.create_string_buffer(512))  # a struct timex of zeros changes nothing
+        right = clock_is_synchronized()
         shown = f"the clock shows {time.strftime('%Y-%m-%d %H:%M:%S UTC', time.gmtime())}"
-        if state < 0:
+        if right is None:
             yield Finding("clock", "warning", f"{shown}, but its state is hidden here: check that NTP runs on the host")
-        elif state == _TIME_ERROR:
+        elif not right:
             yield Finding("clock", "warning", f"{shown}, but nothing keeps it right: run chrony or systemd-timesyncd")
         else:
             yield Finding("clock", "ok", f"{shown}, and is synchronized")

@@ -32,6 +32,7 @@ from paxos.checkpoints.manifest import PIECE, PLAIN, Entry, Manifest
 from paxos.checkpoints.snapshot import TABLE_FILE
 from paxos.config import MAX_ID, MAX_MEMBERS
 from paxos.errors import ConfigError, DirectoryInUse, RecoveryRefused, StorageError
+from paxos.kernel import sync_all
 from paxos.log._data_dir import sync_directory
 from paxos.log._files import Files
 from paxos.log._segments import LogStore
@@ -312,7 +313,7 @@ def _write_report(recovery: Recovery, made: NewCluster, folder: Path, place: Pat
         json.dump(content, file, indent=1)
         file.write("\n")
         file.flush()
-        os.fsync(file.fileno())
+        sync_all(file.fileno())
 
 
 def renewed_groups(

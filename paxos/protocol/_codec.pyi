@@ -2,5 +2,7 @@
 
 from typing_extensions import Buffer
 
+CRC_BY: str
+
 def checksum(data: Buffer, crc: int = 0) -> int:
     """Returns the crc32c of ``data``, continued from ``crc``."""

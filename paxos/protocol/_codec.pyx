@@ -3,13 +3,11 @@
 
 The core uses a received frame only after the length and the crc of the frame were checked (rule 22).
 """
-import ctypes
-import glob
 import os
+from importlib.machinery import PathFinder
+from importlib.util import find_spec
 
-import google_crc32c
-
-from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t, uintptr_t
+from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free
 from libc.string cimport memcpy, memset
 
@@ -28,44 +26,76 @@ from paxos.protocol._types cimport (
     VALUE_MASTER, VALUE_NOOP, VERSION_MAX, Value, ValueHead, value_new, value_unref, xrealloc,
 )
 
+from paxos.kernel import PORTABLE
+
+cdef extern from "<dlfcn.h>":
+    int RTLD_LAZY
+    void *dlopen(const char *path, int flags)
+    void *dlsym(void *library, const char *name)
+
 cdef enum:
     ARENA_KEPT = 4194304            # out_clear frees an arena that has more bytes than this
     REFUSE_TEXT = 1024              # longest text in a REFUSE, in bytes
 
 ctypedef uint32_t (*crc_function)(uint32_t crc, const uint8_t *data, size_t size) noexcept nogil
 
-cdef crc_function _extend = NULL
+cdef uint32_t _tables[8][256]       # _tables[k][n] is the remainder of the byte n with k zero bytes after it
 
 
-cdef object _load_crc32c():
-    """Finds the function crc32c_extend in the C library of google-crc32c. C code can call this function without the
-    GIL."""
-    if google_crc32c.implementation != "c":
-        raise ImportError(
-            "paxos needs the C implementation of google-crc32c, and this installation has only the slow Python one; "
-            "install a wheel of google-crc32c for this platform "
-            "(pip install --force-reinstall --only-binary :all: google-crc32c)"
-        )
-    package = os.path.dirname(google_crc32c.__file__)
-    candidates = sorted(glob.glob(os.path.join(os.path.dirname(package), "google_crc32c.libs", "libcrc32c*")))
-    # In some installations the C library is not a separate file here: the Python module _crc32c contains it, or loads
-    # it from the system.
-    candidates += sorted(glob.glob(os.path.join(package, "_crc32c*.so")))
-    for path in candidates:
-        library = ctypes.CDLL(path)
-        try:
-            return library, ctypes.cast(library.crc32c_extend, ctypes.c_void_p).value
-        except AttributeError:
-            continue
-    raise ImportError(
-        f"paxos found no crc32c_extend in {candidates or package}; reinstall google-crc32c from its wheel"
-    )
+cdef uint32_t _extend_by_tables(uint32_t crc, const uint8_t *data, size_t size) noexcept nogil:
+    """Computes crc32c on any processor, eight bytes in a step. Like the formats, it needs a little-endian machine."""
+    cdef uint64_t word
+    crc = ~crc
+    while size >= 8:
+        memcpy(&word, data, 8)
+        word ^= crc
+        crc = (_tables[7][word & 255] ^ _tables[6][word >> 8 & 255] ^ _tables[5][word >> 16 & 255]
+               ^ _tables[4][word >> 24 & 255] ^ _tables[3][word >> 32 & 255] ^ _tables[2][word >> 40 & 255]
+               ^ _tables[1][word >> 48 & 255] ^ _tables[0][word >> 56])
+        data += 8
+        size -= 8
+    while size:
+        crc = _tables[0][(crc ^ data[0]) & 255] ^ crc >> 8
+        data += 1
+        size -= 1
+    return ~crc
 
 
-_library, _address = _load_crc32c()     # the reference _library keeps the library loaded
-_extend = <crc_function><uintptr_t>_address
-if _extend(0, b"123456789", 9) != 0xE3069283:
-    raise ImportError("paxos: crc32c_extend of google-crc32c gives a wrong checksum; reinstall google-crc32c")
+cdef void _make_tables() noexcept nogil:
+    cdef uint32_t crc
+    cdef int n, k, i
+    for n in range(256):
+        crc = <uint32_t>n
+        for k in range(8):
+            for i in range(8):
+                crc = crc >> 1 ^ 0x82F63B78u * (crc & 1u)
+            _tables[k][n] = crc
+
+
+cdef bint _works(crc_function function) noexcept:
+    return function != NULL and function(0, b"123456789", 9) == 0xE3069283u
+
+
+cdef crc_function _of_google_crc32c() except? NULL:
+    """Returns the function in the C library of google-crc32c, or NULL. It uses the processor's instructions for crc32c.
+
+    The package does not promise this function, and some of its installations have no C library. It is not imported,
+    because it warns in that case.
+    """
+    package = find_spec("google_crc32c")
+    module = package and PathFinder.find_spec("_crc32c", package.submodule_search_locations or [])
+    cdef void *library = dlopen(os.fsencode(module.origin), RTLD_LAZY) if module and module.origin else NULL
+    return <crc_function>dlsym(library, b"crc32c_extend") if library != NULL else NULL
+
+
+cdef crc_function _extend = NULL if PORTABLE else _of_google_crc32c()
+#: What computes the checksums.
+CRC_BY = "google-crc32c"
+if not _works(_extend):
+    _make_tables()
+    _extend, CRC_BY = _extend_by_tables, "tables"
+    if not _works(_extend):
+        raise ImportError("paxos needs a little-endian machine")
 
 _SIZES = {
     "Ballot": (sizeof(Ballot), 32), "Frame": (sizeof(Frame), 64), "ValueHead": (sizeof(ValueHead), 16),

@@ -30,6 +30,7 @@ from paxos.errors import (
     UnknownGroup,
 )
 from paxos.group.numbers import Numbers
+from paxos.kernel import keep_alive
 from paxos.logs import logger
 from paxos.remote.addresses import parse_endpoint
 from paxos.remote.home import Home, Identity
@@ -48,7 +49,7 @@ _CHECK_PERIOD: Final = 0.05  # seconds between two checks for late calls
 _DIAL: Final = 1.0  # seconds for a connection to one node
 _PAUSE: Final = 0.02, 0.5  # shortest and longest time between two attempts to reach any node
 #: A call may have no time limit, so TCP must notice a machine that has died. This takes 10 + 3 * 5 seconds.
-_KEEPALIVE: Final = {socket.TCP_KEEPIDLE: 10, socket.TCP_KEEPINTVL: 5, socket.TCP_KEEPCNT: 3}
+_KEEPALIVE: Final = 10, 5, 3
 _NO_TLS: Final = "this port needs TLS: give connect() tls_ca="
 
 #: An argument of a call.
@@ -477,9 +478,7 @@ class Link:
 
 def _keep_alive(sock: socket.socket | None) -> None:
     if sock is not None:  # a simulated connection has no socket
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        for option, value in _KEEPALIVE.items():
-            sock.setsockopt(socket.IPPROTO_TCP, option, value)
+        keep_alive(sock, *_KEEPALIVE)
 
 
 class _Wire(asyncio.BufferedProtocol):

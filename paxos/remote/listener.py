@@ -15,6 +15,7 @@ from typing import Final
 
 from paxos.config import address_text
 from paxos.errors import ConfigError
+from paxos.kernel import keep_alive
 from paxos.logs import logger
 
 __all__ = ["Listener", "listen"]
@@ -116,12 +117,14 @@ class Listener:
             client.close()
             return
         if client.family != socket.AF_UNIX:
-            # asyncio sets this option only on sockets that it has made. Without it, a second reply may wait for 40 ms.
-            client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            client.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-            client.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, _SILENT)
-            client.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, _ASK_EVERY)
-            client.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, _ASK_TIMES)
+            try:
+                # asyncio sets this option only on sockets that it has made. Without it, a second reply may wait for 40 ms.
+                client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                keep_alive(client, _SILENT, _ASK_EVERY, _ASK_TIMES)
+            except OSError as error:  # macOS refuses options if the client has reset the connection already
+                logger.debug("the connection of a client did not start: %r", error)
+                client.close()
+                return
         task: asyncio.Task[object] = self._loop.create_task(self._connect(client))
         self._starting[task] = client
         task.add_done_callback(self._started)

@@ -53,6 +53,9 @@ class Pages:
 def xor(old: bytes, other: bytes) -> bytes:
     """Returns the difference of two pages, or the new page for a difference."""
 
+def crc(data: bytes, before: int = 0) -> int:
+    """Returns the crc32c of ``data``, continued from ``before``."""
+
 def hold(descriptor: int, index: bool) -> bool:
     """Takes the lock by which a reader keeps the WAL of a store, or the index of the WAL, in place."""
 

@@ -4,12 +4,10 @@ A connection sees one state of the node's store, and its own changes above it. T
 below the connections of the program. ``paxos-store`` is below the connections with which the first one reads stores.
 """
 
-import os
 import sqlite3
 import threading
 
-import google_crc32c._crc32c
-
+from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_GetBuffer
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from cpython.exc cimport PyErr_Fetch, PyErr_Restore
 from cpython.object cimport PyObject, PyTypeObject
@@ -22,13 +20,15 @@ from libc.stdio cimport snprintf, sscanf
 from libc.stdlib cimport calloc, free, realloc
 from libc.string cimport memcmp, memcpy, memset, strcmp, strlen, strncmp
 from posix.dlfcn cimport RTLD_LAZY, dlopen, dlsym
-from posix.fcntl cimport F_RDLCK, F_UNLCK, F_WRLCK, fcntl, flock
-from posix.mman cimport MADV_DONTFORK, MAP_FAILED, MAP_SHARED, PROT_READ, PROT_WRITE, madvise, mmap, munmap
+from posix.fcntl cimport F_RDLCK, F_UNLCK, F_WRLCK
+from posix.mman cimport MAP_FAILED, MAP_SHARED, PROT_READ, PROT_WRITE, mmap, munmap
 from posix.stat cimport fstat, struct_stat
 from posix.strings cimport strcasecmp
 from posix.time cimport CLOCK_MONOTONIC, clock_gettime, timespec
 from posix.unistd cimport pread, usleep
 
+from paxos._kernel cimport hide_from_forks, lock_range
+from paxos.protocol._codec cimport crc32c
 from paxos.sql._sqlite cimport (
     BUSY, CANTOPEN, CORRUPT, DONE, FCNTL_COMMIT_PHASETWO, FCNTL_PDB, FCNTL_PRAGMA, FCNTL_SYNC,
     IOCAP_POWERSAFE_OVERWRITE, IOERR, IOERR_SHORT_READ, LOCK_NONE, LOCK_RESERVED, LOCK_SHARED, MUTEX_STATIC_MAIN,
@@ -56,7 +56,6 @@ cdef extern from *:
     int pthread_atfork(void (*before)() noexcept nogil, void (*parent)() noexcept nogil, void (*child)() noexcept nogil)
     int Py_AddPendingCall(int (*function)(void *) except -1, void *argument)
     void __sync_synchronize() nogil
-    enum: F_OFD_SETLK
 
 cdef extern from "<dlfcn.h>":
     enum: RTLD_NOLOAD
@@ -87,13 +86,20 @@ ROUTINES = {
 cdef Api api
 cdef Vfs layer, store_layer
 cdef Vfs *usual = NULL
-cdef uint32_t (*crc32c)(uint32_t crc, const void *data, size_t size) noexcept nogil
 cdef int forks = 0          # rises in each forked child
 cdef object hooks = None    # see `register`
 # The name of a replicated database is "paxos:GROUP". No file has its full name. But if a transaction also covers an
 # attached file, SQLite makes a real "super-journal" of a similar name, which a recovery of that file must find.
 cdef const char *FOLDER = b"/var/tmp/"
 cdef const char *SCHEME = b"paxos:"
+
+
+def crc(data, uint32_t before=0):
+    cdef Py_buffer view
+    PyObject_GetBuffer(data, &view, PyBUF_SIMPLE)
+    before = crc32c(before, view.buf, <size_t>view.len)
+    PyBuffer_Release(&view)
+    return before
 
 
 # -- methods with nothing to do
@@ -243,10 +249,7 @@ cdef struct StoreFile:
 
 
 cdef int lock_bytes(int descriptor, short kind, int64_t first, int64_t count) noexcept nogil:
-    cdef flock lock
-    memset(&lock, 0, sizeof(lock))
-    lock.l_type, lock.l_start, lock.l_len = kind, first, count
-    if fcntl(descriptor, F_OFD_SETLK, &lock) == 0:
+    if lock_range(descriptor, kind, first, count) == 0:
         return OK
     return BUSY if errno == EAGAIN or errno == EACCES else IOERR
 
@@ -306,7 +309,7 @@ cdef int store_map(void *file, int region, int size, int extend, void **address)
         piece = mmap(NULL, MAPPED, PROT_READ | PROT_WRITE, MAP_SHARED, store.index, <int64_t>store.mapped * MAPPED)
         if piece == MAP_FAILED:
             return IOERR
-        madvise(piece, MAPPED, MADV_DONTFORK)   # a map in a child would keep the locks of a dead parent
+        hide_from_forks(piece, MAPPED)      # a map in a child would keep the locks of a dead parent
         maps[store.mapped] = piece
         store.mapped += 1
     address[0] = <char *>store.maps[start // MAPPED] + start % MAPPED
@@ -1071,15 +1074,10 @@ cdef void find_as_extension():
 
 
 def register(file_class):
-    global crc32c, hooks, layer, store_layer, usual
+    global hooks, layer, store_layer, usual
     cdef int place
-    cdef uint32_t one = 1
     if hooks is not None:
         return True
-    cdef void *library = dlopen(os.fsencode(google_crc32c._crc32c.__file__), RTLD_LAZY)
-    (<void **>&crc32c)[0] = dlsym(library, b"crc32c_extend")
-    if crc32c == NULL or crc32c(0, b"123456789", 9) != 0xE3069283 or not (<char *>&one)[0]:
-        raise ImportError("paxos.sql needs a little-endian machine, and google-crc32c from its wheel")
     find_by_symbols()
     if routines == NULL:
         find_as_extension()

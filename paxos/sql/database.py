@@ -15,6 +15,7 @@ import msgspec
 
 import paxos
 from paxos.errors import DamagedState, StorageError
+from paxos.kernel import boot_name
 from paxos.sql.protocol import (
     LEASES,
     MOST_PAGES,
@@ -25,7 +26,6 @@ from paxos.sql.protocol import (
     Turn,
     checksum,
     following,
-    this_machine,
     topic,
     unpack,
     xor,
@@ -344,7 +344,7 @@ class Database(paxos.Replicated):
     @paxos.query
     def machine(self) -> str:
         """Names the machine of this node."""
-        return this_machine()
+        return boot_name()
 
     @paxos.query
     def verify(self, number: int) -> None:

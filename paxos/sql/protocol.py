@@ -8,13 +8,11 @@ import struct
 import threading
 from collections.abc import Sequence
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Final
 
-import google_crc32c
 import zstandard
 
-from paxos.sql._vfs import xor
+from paxos.sql._vfs import crc, xor
 
 __all__ = [
     "LEASES",
@@ -28,7 +26,6 @@ __all__ = [
     "checksum",
     "following",
     "pack",
-    "this_machine",
     "topic",
     "unpack",
     "xor",
@@ -99,8 +96,7 @@ def topic(owner: int) -> str:
 
 def checksum(number: int, data: bytes) -> int:
     """Returns the checksum of a page. It covers the number, so a page in a wrong place is damaged, too."""
-    result: int = google_crc32c.extend(google_crc32c.value(_COUNT.pack(number)), data)
-    return result
+    return crc(data, crc(_COUNT.pack(number)))
 
 
 def pack(changes: Sequence[Change]) -> bytes:
@@ -137,9 +133,3 @@ def following(onto: bytes, packed: bytes, size: int | None) -> bytes:
     history = hashlib.sha256(onto + struct.pack("<q", -1 if size is None else size))
     history.update(packed)
     return onto[:8] + history.digest()[:16]
-
-
-def this_machine() -> str:
-    """Returns a name that only the processes under one running kernel share. Empty if the kernel hides it."""
-    path = Path("/proc/sys/kernel/random/boot_id")
-    return path.read_text().strip() if path.exists() else ""

@@ -25,6 +25,7 @@ import msgspec
 
 import paxos
 from paxos.errors import ConfigError, EventsLost, NotAvailable, PaxosError, Refused, UnknownGroup, ValueTooLarge
+from paxos.kernel import boot_name
 from paxos.sql.database import Database
 from paxos.sql.errors import MayBeCommitted, NotCommitted
 from paxos.sql.protocol import (
@@ -38,7 +39,6 @@ from paxos.sql.protocol import (
     Turn,
     following,
     pack,
-    this_machine,
     topic,
 )
 
@@ -107,7 +107,7 @@ class _Shared:
         except (TypeError, NotImplementedError, ConfigError) as error:
             kind = next((f" of the kind {each.kind!r}" for each in client.groups() if each.name == name), "")
             raise ConfigError(f"the group {name!r}{kind} at {address} is no paxos.sql.Database: {error}") from error
-        if len({machine, this_machine()} - {""}) > 1:
+        if len({machine, boot_name()} - {""}) > 1:
             raise ConfigError(f"{self.title} is on another machine. Run a node on this one, for example a follower")
         self.locate(True)
 

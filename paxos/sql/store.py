@@ -17,9 +17,9 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-import google_crc32c
-
 from paxos.errors import DamagedState
+from paxos.kernel import sync_all, sync_data
+from paxos.sql._vfs import crc
 from paxos.sql.protocol import MOST_PAGES, PAGE, checksum
 
 __all__ = ["Head", "Reader", "Row", "Store", "copied_state", "create"]
@@ -35,6 +35,7 @@ create table head (serving integer, position integer, size integer, base blob, c
 """
 #: A file that SQLite cannot make sense of gives one of these errors. The statements of this module are right.
 _DAMAGE: Final = {sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR, sqlite3.SQLITE_CONSTRAINT}
+_FULL_SYNC: Final = "pragma fullfsync = on"  # on macOS, SQLite then syncs with F_FULLFSYNC
 _WAIT: Final = 10_000  # ms for a lock; readers hold the lock for writing only while they repair the index of the WAL
 _AT_ONCE: Final = 256  # pages in one statement of a snapshot
 # These three count pages in the WAL, roughly.
@@ -60,9 +61,9 @@ class Head(NamedTuple):
     state: bytes
 
     def row(self, serving: bool, last_mark: int = -1) -> tuple[object, ...]:
-        seen = google_crc32c.value(struct.pack("<QQ", self.position, self.size) + self.base)
+        seen = crc(struct.pack("<QQ", self.position, self.size) + self.base)
         state = struct.pack("<q", last_mark) + self.state
-        state = struct.pack("<I", google_crc32c.value(state)) + state
+        state = struct.pack("<I", crc(state)) + state
         return serving * (1 + self.merging), self.position, self.size, self.base, seen, state
 
 
@@ -70,6 +71,7 @@ def create(directory: Path, head: Head, pages: Iterable[Row] = (), parts: Iterab
     """Makes a durable store in a folder that has none. Its name is new, so no reader pairs it with the WAL of another one."""
     path = directory / f"{secrets.token_hex(8)}.new"
     with contextlib.closing(sqlite3.connect(path, isolation_level=None)) as db:
+        db.execute(_FULL_SYNC)
         # The file counts only after its renaming, so it needs no journal.
         db.executescript(
             f"pragma page_size = {PAGE}; pragma journal_mode = off; pragma synchronous = full; begin; {_TABLES}"
@@ -86,7 +88,7 @@ def create(directory: Path, head: Head, pages: Iterable[Row] = (), parts: Iterab
     path.rename(path.with_suffix(".db"))
     descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
     try:
-        os.fsync(descriptor)
+        sync_all(descriptor)
     finally:
         os.close(descriptor)
 
@@ -99,6 +101,7 @@ class Reader:
         self._db = sqlite3.connect(
             f"{path.as_uri()}?{mode}", timeout=_WAIT / 1000, isolation_level=None, check_same_thread=False, uri=True
         )
+        self._db.execute(_FULL_SYNC)
         self._db.text_factory = bytes  # damage may turn a blob into a text
         self._last_mark = -1  # its instance, as the head names it
 
@@ -334,12 +337,12 @@ class Store(Reader):
         """Copies what no reader holds back, while writes go on. Returns whether that has left little."""
         # A long reader, such as a snapshot, keeps SQLite from syncing the WAL. One sync at its end would hold up the log.
         with contextlib.suppress(FileNotFoundError), open(f"{self.path}-wal", "rb") as wal:
-            os.fdatasync(wal.fileno())
+            sync_data(wal.fileno())
         ((busy, pages, copied),) = other.run("pragma wal_checkpoint(passive)")
         # SQLite syncs the file only if the WAL has not grown meanwhile. The applying thread would have to sync all of it.
         if self._descriptor is None:
             self._descriptor = os.open(self.path, os.O_RDONLY)
-        os.fdatasync(self._descriptor)
+        sync_data(self._descriptor)
         if busy or pages - copied > _NEAR:
             self.held += 1
             return False

@@ -17,6 +17,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
+from paxos.kernel import sync_all
 from paxos.log.freeing import remove_tree
 
 __all__ = ["DISCARDED", "SET_ASIDE", "STATE", "Folders", "is_full_disk"]
@@ -152,7 +153,7 @@ class Folders:
         """Makes a file durable, or the names in a directory."""
         descriptor = os.open(path, os.O_RDONLY)
         try:
-            os.fsync(descriptor)
+            sync_all(descriptor)
         finally:
             os.close(descriptor)
 

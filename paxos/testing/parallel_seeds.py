@@ -9,7 +9,6 @@ from __future__ import annotations
 import contextlib
 import logging
 import multiprocessing
-import os
 import signal
 import socket
 import threading
@@ -20,6 +19,7 @@ from typing import Any, Final
 
 from paxos.children import FOLDER
 from paxos.errors import ConfigError
+from paxos.kernel import cores
 from paxos.testing.campaign import Outcome, Plan, run
 
 __all__ = ["Lot", "cores", "local", "lots", "on_ray"]
@@ -35,11 +35,6 @@ class Lot:
     total: Outcome
     findings: list[Outcome]
     """The runs that found a violation."""
-
-
-def cores() -> int:
-    """The number of processors that this process may use."""
-    return len(os.sched_getaffinity(0))
 
 
 def lots(first: int, end: int) -> list[range]:

@@ -98,7 +98,7 @@ def test_the_store_reports_its_write_mode(tmp_path: Path) -> None:
     with open_store(tmp_path, direct=False) as store:
         assert store.mode.startswith("pwrite + fdatasync")
     with open_store(tmp_path) as store:
-        assert store.mode == "O_DIRECT|O_DSYNC" or "refuses" in store.mode
+        assert store.mode == "O_DIRECT|O_DSYNC" or store.mode.endswith(" O_DIRECT)")
 
 
 def test_two_new_directories_have_different_incarnations(tmp_path: Path) -> None:

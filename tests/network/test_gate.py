@@ -23,12 +23,11 @@ NEAR = ["1::1", "0:0:1::1", "::1:0:0:1", "::2"]
 @contextlib.contextmanager
 def gated(host: str, members: list[str]) -> Iterator[tuple[BareGate, socket.socket]]:
     """The filter reads only IP headers. So the socket can use UDP, which never sends a dropped packet again."""
-    with socket.socket(socket.AF_INET6, socket.SOCK_DGRAM) as listening, select.epoll() as epoll:
+    with socket.socket(socket.AF_INET6, socket.SOCK_DGRAM) as listening:
         listening.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
         listening.bind((host, 0))
         listening.settimeout(PATIENCE)
-        epoll.register(listening)
-        yield BareGate(epoll.fileno(), listening.fileno(), members), listening
+        yield BareGate(listening.fileno(), members), listening
 
 
 def arrives(listening: socket.socket) -> bool:

@@ -3,22 +3,31 @@
 from libc.stdint cimport int64_t
 from libc.string cimport memset
 
+from paxos._kernel cimport READABLE, Wake, poller_add, poller_close, poller_open, wake_close, wake_open
 from paxos.network._conn cimport Conn, Net
 from paxos.network._gate cimport gate_charge, gate_clock, gate_tick
 from paxos.network._sockets cimport address_set
 
 
 cdef class BareGate:
-    """``epoll`` must watch the socket ``listening``. ``members`` are IP addresses."""
+    """``listening`` is a socket. ``members`` are IP addresses."""
     cdef Net net
+    cdef Wake wake
 
-    def __cinit__(self, int epoll, int listening, members):
-        self.net.epoll, self.net.listening = epoll, listening
+    def __cinit__(self, int listening, members):
+        self.net.listening, self.net.poller.epoll = listening, -1
+        if (wake_open(&self.wake) or poller_open(&self.net.poller, &self.wake)
+                or poller_add(&self.net.poller, listening, READABLE, &self.net.listening)):
+            raise OSError("the socket cannot be watched")
         self.net.now = self.net.limited_at = 1      # no log message is due, so the gate needs no queues
         for host in members:
             if address_set(&self.net.peers[self.net.peer_count].source, host.encode(), 1) != 0:
                 raise ValueError(f"{host!r} is no IP address")
             self.net.peer_count += 1
+
+    def __dealloc__(self):
+        poller_close(&self.net.poller)
+        wake_close(&self.wake)
 
     def charge(self, int64_t work, bint familiar):
         """A connection has taken this much processor time."""

@@ -6,7 +6,7 @@ that ThreadSanitizer sees every lock. The threads do the same work as the thread
 
 - engine: runs rounds, like ``round_steps`` and ``round_end``. It treats every submitted chunk as chosen at once.
 - submitter (several threads): submits chunks, like ``proposals_submit``.
-- drainer: takes events whenever the eventfd is readable, like ``proposals_drain``.
+- drainer: takes events whenever it is signalled, like ``proposals_drain``.
 - reader: makes the calls that need only the mutex of the queues, and not the GIL. It also makes and drops groups, like
   ``make_group`` and ``drop_group``.
 
@@ -16,6 +16,7 @@ from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdio cimport fprintf, printf, stderr
 from libc.stdlib cimport exit, free
 from libc.string cimport memset
+from paxos._kernel cimport wake_clear
 from paxos.engine._admission cimport admission_done, admission_refuses
 from paxos.engine._pending_proposals cimport pend, settle
 from paxos.engine._queues cimport (
@@ -45,7 +46,6 @@ cdef extern from "<poll.h>" nogil:
     int poll(pollfd *descriptors, unsigned long count, int timeout)
 
 cdef extern from "<unistd.h>" nogil:
-    ssize_t read(int fd, void *data, size_t size)
     int usleep(unsigned int microseconds)
 
 cdef enum:
@@ -86,7 +86,7 @@ cdef void *engine(void *context) noexcept nogil:
     cdef Order *orders = NULL
     cdef Value *waiting[SUBMITTERS * PENDING]       # chosen chunks that wait for room in the queue to Python
     cdef uint32_t groups[SUBMITTERS * PENDING]      # their groups
-    cdef uint64_t first = 0, last = 0, seq, calls = 0, wakes
+    cdef uint64_t first = 0, last = 0, seq, calls = 0
     cdef uint64_t at
     cdef size_t i
     cdef bint stop = False
@@ -96,8 +96,8 @@ cdef void *engine(void *context) noexcept nogil:
     memset(&group, 0, sizeof(GroupStatus))
     while not stop:
         if (first == last or not queues_room(&queues)) and queues_sleep(q(&calls)):
-            await_readable(queues.wake_engine, "engine")
-            read(queues.wake_engine, &wakes, 8)
+            await_readable(queues.wake_engine.readable, "engine")
+            wake_clear(&queues.wake_engine)
         for i in range(queues_take(q(&calls), &taken, &stop)):
             seq = (<ChunkHead *>taken[i].chunk.data).seq
             if seq % 100 == 0:      # refuse every hundredth chunk, as after its deadline
@@ -166,7 +166,7 @@ cdef void *drainer(void *context) noexcept nogil:
     cdef GroupQueue *g
     cdef uint64_t calls = 0, settled = 0, refused = 0
     while settled + refused < SUBMITTERS * CHUNKS:
-        await_readable(queues.wake_python, "drainer")
+        await_readable(queues.wake_python.readable, "drainer")
         pthread_mutex_lock(&gil)
         count = queues_pop(q(&calls), clock_now(&queues.clock), 100, &events)
         for i in range(count):

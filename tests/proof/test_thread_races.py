@@ -17,7 +17,8 @@ POOL = ["paxos/log/_segment_pool.pyx", "paxos/log/_reserve.pyx", "paxos/log/_dis
 
 def compiled(modules: list[str], folder: Path) -> list[Path]:
     """The compiled modules, each beside its C file."""
-    return [tsan.compile_c(source) for source in tsan.translate([tsan.TOP / module for module in modules], folder)]
+    sources = [tsan.TOP / module for module in (*modules, "paxos/_kernel.pyx")]
+    return [tsan.compile_c(source) for source in tsan.translate(sources, folder)]
 
 
 @pytest.fixture(scope="module")

@@ -320,7 +320,7 @@ def test_wrong_addresses_and_groups_are_named(site: Site, monkeypatch: pytest.Mo
     with pytest.raises(paxos.ConfigError, match=r"is no paxos\.sql\.Database"):
         site.session(group="")
     with monkeypatch.context() as patch:
-        patch.setattr(session, "this_machine", lambda: "another")
+        patch.setattr(session, "boot_name", lambda: "another")
         with pytest.raises(paxos.ConfigError, match="on another machine"):
             site.session()
     with monkeypatch.context() as patch:
