@@ -25,6 +25,7 @@
 #   make instructions instructions per value against the baseline; needs valgrind     ARGS=--record
 #   make peers        the library beside dragonboat, etcd, PySyncObj and Redis        ARGS=--help
 #   make django-suite Django's own tests, on a plain file and on three nodes          ARGS="schema migrations"
+#   make cross        compiles all modules for macOS and for musl, and runs nothing   ARGS=x86_64-macos
 #   make wheel        a wheel, repaired, in wheelhouse/
 # PYTHON names the interpreter of the virtual environment (3.11 or later). Another one makes the environment anew.
 
@@ -51,7 +52,7 @@ unexport PYTHONDONTWRITEBYTECODE
 STUBS   := $(subst /,.,$(patsubst %.pyi,%,$(wildcard paxos/_*.pyi paxos/*/_*.pyi)))
 SOURCES := $(wildcard paxos/*.pyx paxos/*.pxd paxos/*/*.pyx paxos/*/*.pxd tests/proof/*.pyx tests/proof/*.pxd) setup.py
 
-.PHONY: build demo quick test check nightly programs proofs mutants explore log-lives idle-leases corruption-rounds kill-rounds fault-rounds sql-campaign lint site format hints \
+.PHONY: build demo quick test check nightly programs proofs mutants explore log-lives idle-leases corruption-rounds kill-rounds fault-rounds sql-campaign lint site format hints cross \
         debug-test newest sim-coverage bench bench-once peers wheel failover fuzz instructions django-suite clean
 
 # -- set-up: a stamp each, so that nothing is done twice
@@ -181,6 +182,9 @@ format: $(VENV)/.dev
 hints: build $(VENV)/.dev
 	$(PY) .ci/performance_hints.py
 	$(PY) .ci/narrowed_numbers.py
+
+cross: build $(VENV)/.dev
+	$(PY) .ci/cross.py $(ARGS)
 
 debug-test: $(VENV)/.test
 	bash .ci/debug_test.sh $(abspath $(PY)) $(ARGS)

@@ -6,6 +6,8 @@ from __future__ import annotations
 import faulthandler
 import importlib
 import os
+import re
+import sys
 from collections.abc import Generator
 from pathlib import Path
 
@@ -19,6 +21,11 @@ LIMIT = pytest.StashKey[float]()
 
 LONG_LIMIT = 3600  # seconds for a proof, a mutant or a benchmark; pyproject.toml has the limit of all other tests
 GRACE = 30  # seconds between the time limit of a test and the end of its process
+#: A file of tests with such a word observes or disturbs its nodes with tools of Linux.
+LINUX_TOOLS = re.compile(
+    r"/proc\b|/dev/(shm|full)|shim|descriptors import|epoll|sched_|TCP_KEEPIDLE"
+    r"|os\.(O_DIRECT\b|f(data)?sync)|127\.0\.0\.[2-9]|objdump"
+)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -71,16 +78,20 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     """Leaves out the benchmarks in a run of the tests, and the tests in a run of the benchmarks, whatever the paths."""
     other = "tests" if config.getoption("--benchmark") else "benchmarks"
     unwanted = TOP / other
+    is_test = collection_path.match("test_*.py")
+    if sys.platform != "linux" and is_test and LINUX_TOOLS.search(collection_path.read_text()):
+        return True
     return True if collection_path == unwanted or unwanted in collection_path.parents else None
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Leaves out, with a message, tests that need network namespaces or mounts which this machine does not provide."""
-    words = config.stash[LEFT_OUT] = []
+    words = config.stash[LEFT_OUT] = [] if sys.platform == "linux" else ["left out: the files that use tools of Linux"]
     kind = "benchmarks" if config.getoption("--benchmark") else "tests"
     for marker, module, what in (
         ("namespaces", "netns", "network partitions"),
         ("mounts", "mounts", "small file systems"),
+        ("linux_calls", "linux_calls", "calls that only Linux has"),
         ("tsan", "tsan", "ThreadSanitizer"),
     ):
         wanting = [item for item in items if item.get_closest_marker(marker)]

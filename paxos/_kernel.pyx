@@ -49,7 +49,7 @@ cdef extern from * nogil:
     #define px_hide_from_forks(memory, size) madvise(memory, size, MADV_DONTFORK)
     #define px_no_sigpipe(fd) 0     /* each send has MSG_NOSIGNAL */
     #define px_cond_clock(attributes) pthread_condattr_setclock(attributes, CLOCK_MONOTONIC)
-    #define px_cond_wait(cond, mutex, until, left) pthread_cond_timedwait(cond, mutex, until)
+    #define px_cond_wait(cond, mutex, until, left) ((void)(left), pthread_cond_timedwait(cond, mutex, until))
     #define LINUX_ONLY(call) (call)
 
     #elif defined(__APPLE__)
@@ -66,7 +66,7 @@ cdef extern from * nogil:
     #define px_hide_from_forks(memory, size) minherit(memory, size, VM_INHERIT_NONE)
     #define px_no_sigpipe(fd) setsockopt(fd, SOL_SOCKET, SO_NOSIGPIPE, &(int){1}, sizeof(int))
     #define px_cond_clock(attributes) 0
-    #define px_cond_wait(cond, mutex, until, left) pthread_cond_timedwait_relative_np(cond, mutex, left)
+    #define px_cond_wait(cond, mutex, until, left) ((void)(until), pthread_cond_timedwait_relative_np(cond, mutex, left))
     #ifndef F_OFD_SETLK
     #define F_OFD_SETLK 90                      /* the kernel has had it for longer than the headers */
     #endif

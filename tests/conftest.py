@@ -30,6 +30,7 @@ if TYPE_CHECKING:
 
 LARGE = 300 << 20  # bytes; the tests alone, without what they do, take 180 MiB
 ENDING = 20.0  # seconds for the threads and processes of a test to end after it
+_LIBC = ctypes.CDLL(None)
 SMALL_LOGS = Path(__file__).resolve().parent / "support" / "small_logs"
 
 # An example may take any time. The checked build is several times slower, so it runs fewer examples of the same kinds.
@@ -109,7 +110,13 @@ def same_signals() -> Iterator[None]:
 def _children() -> dict[int, str]:
     """The command lines of the child processes, without the servers that ``multiprocessing`` keeps until the end."""
     found = {}
-    for thread in os.listdir("/proc/self/task"):
+    if sys.platform != "linux":
+        import psutil
+
+        for child in psutil.Process().children():
+            with contextlib.suppress(psutil.Error):
+                found[child.pid] = " ".join(child.cmdline())
+    for thread in os.listdir("/proc/self/task") if sys.platform == "linux" else ():
         with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # the thread or the child has just ended
             for pid in Path(f"/proc/self/task/{thread}/children").read_text().split():
                 found[int(pid)] = Path(f"/proc/{pid}/cmdline").read_text(errors="replace").replace("\0", " ")
@@ -151,10 +158,12 @@ def no_scripted_tasks() -> Iterator[None]:
 def free_memory() -> Iterator[None]:
     """Gives memory that a test has freed back to the system. The C library keeps it, and the next tests add to that."""
     yield
+    if not hasattr(_LIBC, "malloc_trim"):  # only glibc has it
+        return
     with open("/proc/self/statm") as statm:
         pages = int(statm.read().split()[1])
     if pages * resource.getpagesize() > LARGE:
-        ctypes.CDLL(None).malloc_trim(0)
+        _LIBC.malloc_trim(0)
 
 
 @pytest.fixture(scope="session")

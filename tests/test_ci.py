@@ -80,6 +80,7 @@ def test_mutants_are_only_where_make_looks_for_them() -> None:
         ("check", "ruff check"),
         ("check", "mypy$"),
         ("check", "performance_hints"),
+        ("check", "cross.py$"),
         ("check", "-m sphinx .*--fail-on-warning"),
         ("check", "-m instructions$"),
         ("check", "-m fuzz --runs 0$"),

@@ -32,6 +32,7 @@ from paxos.checkpoints.checkpoint import CheckpointStore, Manifest
 from paxos.checkpoints.mirror import Mirror, MirrorJob, obstacle
 from paxos.checkpoints.snapshot import Cut, Writing, has_checkpoints, restore_machines
 from paxos.errors import CheckpointFailed, ConfigError, StorageError
+from paxos.kernel import PORTABLE
 from paxos.log._data_dir import DataDir, segment_number
 from paxos.log._logreader import LogReader
 from paxos.machine.statemachine import make_machines
@@ -511,7 +512,7 @@ def test_cancelling_ends_the_child_process_and_leaves_nothing(
                 pid, nice = await appeared(file)
                 assert nice == min(19, os.nice(0) + 10)
                 adjusted = Path(f"/proc/{pid}/oom_score_adj").read_text()
-                assert adjusted == "1000\n", "if memory runs out, the kernel ends the child and not the node"
+                assert PORTABLE or adjusted == "1000\n", "without memory, the kernel ends the child, not the node"
                 assert pid in children()
                 if where == "snapshot":
                     assert (tmp_path / "1" / "snapshot").exists()

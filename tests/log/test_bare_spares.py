@@ -30,6 +30,7 @@ def write(store: LogStore, body: bytes, count: int) -> None:
     wait_for_spares(store)
 
 
+@pytest.mark.linux_calls
 def test_long_writes_are_not_written_twice(tmp_path: Path) -> None:
     with LogStore(tmp_path, 1, segment_size=SIZE) as store:
         write(store, LONG, 20)
@@ -42,6 +43,7 @@ def test_long_writes_are_not_written_twice(tmp_path: Path) -> None:
         assert [record[4] for record in store.replay if record[1] == ACCEPT] == [LONG] * 70
 
 
+@pytest.mark.linux_calls
 def test_short_writes_get_filled_spares_again(tmp_path: Path) -> None:
     with LogStore(tmp_path, 1, segment_size=SIZE) as store:
         write(store, LONG, 41)

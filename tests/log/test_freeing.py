@@ -31,6 +31,7 @@ def old(tmp_path: Path) -> Iterator[Old]:
         assert not path.exists()
 
 
+@pytest.mark.linux_calls
 def test_a_large_file_is_shortened_in_steps(old: Old) -> None:
     with mock.patch("os.ftruncate", wraps=os.ftruncate) as truncate:
         old[1]()
@@ -51,6 +52,7 @@ def test_a_hard_link_keeps_all_bytes(old: Old, tmp_path: Path) -> None:
     assert (tmp_path / "copy").stat().st_size == len(DATA)
 
 
+@pytest.mark.linux_calls
 def test_a_closing_node_frees_the_rest_at_once(tmp_path: Path) -> None:
     """A master hands over only after its background work has ended."""
 

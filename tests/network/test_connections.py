@@ -405,6 +405,7 @@ def _mode(fd: int) -> int:
     return 0
 
 
+@pytest.mark.linux_calls
 def test_a_closed_socket_gets_no_events_even_if_a_child_holds_it(tmp_path: Path) -> None:
     """A process that starts holds copies of all sockets for a moment. Events would then name a freed connection."""
     c = Engines(tmp_path, 2)

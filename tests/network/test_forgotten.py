@@ -43,6 +43,7 @@ def formed(c: Engines) -> int:
 
 
 @pytest.mark.parametrize("priority", [1, pytest.param(0, marks=pytest.mark.proof)])
+@pytest.mark.linux_calls
 def test_an_election_replaces_forgotten_connections(make_engines: MakeEngines, priority: int) -> None:
     """A node with priority 0 never asks. It must notice that its answers do not arrive."""
     c = make_engines()

@@ -69,6 +69,7 @@ def over_ipv6(members: list[str], passes: bool) -> object:
         (IPV4, ["::1", "127.0.0.2"], False),
     ],
 )
+@pytest.mark.linux_calls
 def test_the_filter_compares_the_whole_address(source: str, members: list[str], passes: bool) -> None:
     with gated(source, members) as (gate, listening):
         gate.charge(1000 * MS, False)

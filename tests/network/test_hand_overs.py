@@ -209,6 +209,7 @@ def test_the_kept_crc_of_a_value_gives_the_checksums_of_the_format(make_engines:
 
 
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+@pytest.mark.linux_calls
 def test_a_child_that_was_forked_in_a_burst_leaves_the_queues_alone(make_engines: MakeEngines) -> None:
     """The engine may have held their mutex at the fork. A test cannot arrange that, but it can see the child's signal."""
 

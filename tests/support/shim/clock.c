@@ -1,7 +1,9 @@
 /* The clock of a node, and its waits for events. See shim.h. */
+#undef _FORTIFY_SOURCE
 #include "shim.h"
 
 #include <dlfcn.h>
+#include <poll.h>
 #include <sys/epoll.h>
 #include <sys/syscall.h>
 #include <time.h>
@@ -22,11 +24,20 @@ int clock_gettime(clockid_t clock, struct timespec *out) {
     return result;
 }
 
-int epoll_wait(int epoll, struct epoll_event *events, int count, int timeout) {
+static int counted(int n, int timeout) {
     static __thread int in_vain; /* waits in a row that did not sleep and brought nothing */
-    int n = (int)syscall(SYS_epoll_pwait, epoll, events, count, timeout, NULL, 8);
     __atomic_add_fetch(&shim_waits, 1, __ATOMIC_SEQ_CST);
     in_vain = timeout == 0 && n == 0 ? in_vain + 1 : 0;
     if (in_vain > 2) __atomic_add_fetch(&shim_spins, 1, __ATOMIC_SEQ_CST);
     return n;
+}
+
+int epoll_wait(int epoll, struct epoll_event *events, int count, int timeout) {
+    return counted((int)syscall(SYS_epoll_pwait, epoll, events, count, timeout, NULL, 8), timeout);
+}
+
+/* With the portable calls, the engine waits here. The name is that of poll() under _FORTIFY_SOURCE. */
+int __poll_chk(struct pollfd *fds, nfds_t count, int timeout, size_t room) {
+    (void)room;
+    return counted(poll(fds, count, timeout), timeout);
 }

@@ -1,0 +1,9 @@
+"""Tells conftest.py whether the tests with the marker ``linux_calls`` can run."""
+
+from __future__ import annotations
+
+from paxos.kernel import PORTABLE
+
+
+def missing() -> str | None:
+    return "this run uses the portable calls" if PORTABLE else None
