@@ -131,7 +131,8 @@ def process_start() -> int:
         ticks = round((begun - psutil.boot_time()) * os.sysconf("SC_CLK_TCK"))  # its boot time has only whole seconds
     else:
         ticks = int(_stat("self")[19])
-    return time.time_ns() - time.clock_gettime_ns(time.CLOCK_BOOTTIME) + (ticks + 1) * 10**9 // os.sysconf("SC_CLK_TCK")
+    since_boot: int = (ticks + 1) * 10**9 // os.sysconf("SC_CLK_TCK")
+    return time.time_ns() - time.clock_gettime_ns(time.CLOCK_BOOTTIME) + since_boot
 
 
 def process_work(pid: int) -> tuple[int, int]:

@@ -75,7 +75,7 @@ def test_only_the_owner_may_read_the_files(tmp_path: Path) -> None:
     assert {path: mode for path, mode in modes.items() if mode not in (0o600, 0o700)} == {}
 
 
-@pytest.mark.parametrize("name", ["LOCK", "log/probe.tmp"])
+@pytest.mark.parametrize("name", ["LOCK", pytest.param("log/probe.tmp", marks=pytest.mark.linux_calls)])
 def test_symbolic_links_are_not_followed(tmp_path: Path, name: str) -> None:
     other = tmp_path / "other"
     other.write_text("keep this")

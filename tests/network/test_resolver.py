@@ -309,6 +309,7 @@ def test_only_a_hello_is_sent_before_the_right_answer(c: Engines, stranger: str)
     signature = int(c.running[1].group(0).status().signature, 16)
     c.stop(2)
     c.wait_master([1, 3])
+    c.until(lambda: not c.running[1].group(0).status().peers[2])  # the connection below may be that of node 3
     with socket.create_server(c.addresses[2]) as listening:
         listening.settimeout(PATIENCE)
         s, _ = listening.accept()
