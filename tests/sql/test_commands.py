@@ -23,6 +23,7 @@ from commands import DEADLINE, one_line
 from marks import proofs
 from paxos.cli import main, sql_files
 from paxos.cli.sql import command
+from paxos.kernel import sync_data
 from paxos.sql import session
 from ports import free_port
 from process_cluster import wait_until
@@ -180,7 +181,7 @@ def test_a_file_that_needs_its_own_program_is_imported_with_a_warning(site: Site
 def test_an_export_has_one_state_and_overwrites_nothing(site: Site, sql: Sql, tmp_path: Path) -> None:
     db = site.connect()
     site.closing(plain(tmp_path / "file", rows=10)).backup(db)
-    before, sync = content(db), os.fdatasync
+    before, sync = content(db), sync_data
     writes = iter(["delete from t where rowid < 5"])
 
     def write_meanwhile(descriptor: int) -> None:
@@ -189,7 +190,7 @@ def test_an_export_has_one_state_and_overwrites_nothing(site: Site, sql: Sql, tm
             db.execute(next(writes, ""))
 
     site.patch.setattr(sql_files, "_STEP", 1)
-    site.patch.setattr(os, "fdatasync", write_meanwhile)
+    site.patch.setattr(sql_files, "sync_data", write_meanwhile)
     assert sql("export", "shop", tmp_path / "copy")[0] == 0
     assert content(site.closing(sqlite3.connect(tmp_path / "copy"))) == before != content(db)
     (tmp_path / "old-wal").touch()
