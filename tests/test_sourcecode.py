@@ -130,7 +130,9 @@ def messages(path: Path) -> Iterator[str]:
         depth += (kind == "FSTRING_START") - (kind == "FSTRING_END")
         if kind in ("STRING", "FSTRING_MIDDLE"):
             parts.append(token.string.strip("frb").strip('"') if kind == "STRING" else token.string)
-        elif kind == "NEWLINE" or (token.string == "," and not depth):
+        elif depth and kind != "FSTRING_START":
+            parts.append(token.string)  # such as {new}
+        elif kind == "NEWLINE" or token.string == ",":
             if parts and (not only or "cli" in path.parts):
                 yield re.sub(r"\s+", " ", "".join(parts))
             parts, only = [], kind == "NEWLINE"

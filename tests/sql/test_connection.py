@@ -46,7 +46,7 @@ def table(site: Site, *values: object, **options: Any) -> paxos.sql.Connection:
 
 
 def plain(site: Site, **options: Any) -> sqlite3.Connection:
-    return site.closing(sqlite3.connect(site.uri(), DEADLINE, uri=True, isolation_level=None, **options))
+    return site.closing(sqlite3.connect(site.uri(), timeout=DEADLINE, uri=True, isolation_level=None, **options))
 
 
 def values(db: sqlite3.Connection) -> list[object]:
@@ -58,7 +58,7 @@ def store(site: Site) -> str:
 
 
 def change_store(site: Site, statement: str) -> None:
-    with contextlib.closing(sqlite3.connect(store(site), DEADLINE)) as db, db:
+    with contextlib.closing(sqlite3.connect(store(site), timeout=DEADLINE)) as db, db:
         db.execute(statement)
 
 
@@ -607,7 +607,7 @@ def test_threads_lose_no_update(site: Site) -> None:
 @pytest.mark.parametrize("ours", [False, True])
 def test_ctrl_c_ends_a_wait(site: Site, ours: bool) -> None:
     holder = table(site)
-    waiter = site.connect(timeout=1e4) if ours else site.closing(sqlite3.connect(site.uri(), 1e4, uri=True))
+    waiter = site.connect(timeout=1e4) if ours else site.closing(sqlite3.connect(site.uri(), timeout=1e4, uri=True))
     holder.execute("begin immediate")
     site.patch.setattr(Session, "wait_for_turn", lambda *_: signal.raise_signal(signal.SIGINT))
 
