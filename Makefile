@@ -58,7 +58,7 @@ SOURCES := $(wildcard paxos/*.pyx paxos/*.pxd paxos/*/*.pyx paxos/*/*.pxd tests/
 # -- set-up: a stamp each, so that nothing is done twice
 
 # Without PYTHON, the environment keeps its interpreter.
-WHICH := -c 'import sys; print(sys.base_prefix, sys.version)' 2>&1
+WHICH := -c 'import sys; print(sys.base_prefix, sys.version)' 2>&1 || true
 ifneq ($(origin PYTHON),file)
 ifneq ($(shell $(PYTHON) $(WHICH)),$(shell $(PY) $(WHICH)))
 .PHONY: $(VENV)/.made

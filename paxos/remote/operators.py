@@ -243,10 +243,12 @@ async def _status(operator: Operator, words: Words) -> bytes:
         # The event loop may be the applying thread, which must receive the answers of the other members meanwhile. Callers
         # share a thread, because it waits for a silent member, and the application needs the same few threads.
         loop, every, under_way = asyncio.get_running_loop(), bool(words), _overviews.setdefault(runtime, {})
-        if (loop, every) not in under_way:
-            under_way[loop, every] = loop.run_in_executor(None, partial(take_overview, runtime, every_group=every))
-            under_way[loop, every].add_done_callback(lambda _: under_way.pop((loop, every)))
-        overview = await asyncio.shield(under_way[loop, every])
+        if (making := under_way.get((loop, every))) is None:
+            making = loop.run_in_executor(None, partial(take_overview, runtime, every_group=every))
+            if not making.done():  # on Python 3.15 it may be done at once, and the next caller needs a new one
+                under_way[loop, every] = making
+                making.add_done_callback(lambda _: under_way.pop((loop, every)))
+        overview = await asyncio.shield(making)
     if overview is None:
         raise NodeClosed("the node has been closed")
     return msgspec.json.encode(overview)

@@ -191,6 +191,7 @@ def test_each_request_ends_the_idle_time_of_a_backup() -> None:
     async def body() -> None:
         with closing(BackupSender(lambda partial, timeout: io.BytesIO())) as sender:
             await sender.run([b"BEGIN"])
+            await asyncio.sleep(0)  # a future that is done at once has not run its callbacks yet
             first = sender._idle
             await sender.run([b"NEXT"])
             assert first.cancelled()

@@ -53,12 +53,16 @@ def test_a_cluster_that_has_not_formed_is_down(capsys: pytest.CaptureFixture[str
 
 
 def test_callers_share_one_thread_of_the_application(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(overview, "take_overview", take := Mock(return_value=7))
+    all_ask = threading.Event()
+    monkeypatch.setattr(
+        overview, "take_overview", take := Mock(side_effect=lambda *_, **__: all_ask.wait(DEADLINE) and 7)
+    )
     operator, run = Operator(Mock(), dict, Mock()), COMMANDS[b"PAXOS.STATUS"].run
 
     async def story() -> None:
         calls = [asyncio.ensure_future(run(operator, [])) for _ in range(50)]
         await asyncio.sleep(0)
+        all_ask.set()
         calls[0].cancel()
         assert (await asyncio.gather(*calls[1:]), take.call_count) == ([b"7"] * 49, 1)
         assert (await run(operator, []), take.call_count) == (b"7", 2)

@@ -78,6 +78,10 @@ def test_a_name_that_a_recipe_needs_is_refused() -> None:
         type("Mine", (Queue,), {"__init__": lambda self: setattr(self, "_jobs", [])})().check()
 
 
+class Quiet(Counter):
+    """Other tests derive classes with timers from Counter. These would count until the garbage collector has freed them."""
+
+
 class Talker(paxos.Replicated):
     emits = str
 
@@ -89,7 +93,7 @@ def test_a_state_machine_with_events_or_a_timer_cannot_be_in_the_state(inner: st
 
     with pytest.raises(paxos.ConfigError, match="events or a timer"):
         holder(inner).check()
-    holder("list[Counter]").check()
+    holder("list[Quiet]").check()
 
 
 @dataclass
