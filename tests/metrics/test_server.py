@@ -22,6 +22,7 @@ import paxos
 import shim
 from nodes import DEADLINE, Journal, book, until
 from paxos.config import parse_address
+from paxos.kernel import PORTABLE
 from paxos.metrics.server import MAX_REQUEST, MetricsServer
 from process_cluster import wait_until
 from scraping import figure, get
@@ -116,7 +117,9 @@ def test_a_slow_health_check_outlasts_many_strangers(
     for _ in range(100):
         connect(first)
     assert get(at, "/healthz") == OK
-    wait_until(lambda: len(server.strangers) == (101 if first else 1), "only connections that have spoken count")
+    wait_until(
+        lambda: len(server.strangers) == (101 if first or PORTABLE else 1), "only connections that have spoken count"
+    )
     check.sendall(b" HTTP/1.1\r\n\r\n")
     assert check.recv(1000).split()[1] == b"200"
 

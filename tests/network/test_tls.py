@@ -223,6 +223,7 @@ def test_a_handshake_byte_by_byte_is_ended(c: Engines) -> None:
     assert refused(c, "tls") == 0, "the node has read the whole record"
 
 
+@pytest.mark.linux_calls
 def test_strangers_use_up_only_their_own_budget(c: Engines, authority: Authority) -> None:
     form(c, authority)
     costly = client_hello()
