@@ -24,5 +24,6 @@ class Outcome:
 def required_key(key: object) -> bytes:
     """Returns the key of a caller as bytes. Raises ConfigError if it is not valid."""
     if not isinstance(key, (str, bytes)) or not 0 < len(key) <= 1024:
-        raise ConfigError(f"key={key!r:.80} must be a str or bytes with a length of 1 to 1024")
+        shown = f"{key[:20]!r}... (length {len(key)})" if isinstance(key, (str, bytes)) and key else f"{key!r:.80}"
+        raise ConfigError(f"key={shown} must be a str or bytes with a length of 1 to 1024")
     return key_bytes(key)
