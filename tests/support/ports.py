@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import atexit
 import random
 import socket
 from collections import deque
@@ -13,6 +14,12 @@ KEPT = 128
 
 _taken: set[int] = set()
 _held: deque[socket.socket] = deque()
+
+
+@atexit.register
+def _release() -> None:
+    while _held:
+        _held.pop().close()
 
 
 def free_port() -> int:
