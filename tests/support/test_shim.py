@@ -99,7 +99,9 @@ def test_vectored_writes_are_kept_only_if_synchronous(box: Box) -> None:
     (box.data / "a").write_bytes(b"." * 12)
     box.lose(
         "fd = put('a', b'')\n"
-        "os.pwritev(fd, [b'AA', b'BB'], 0, os.RWF_DSYNC)\n"
+        # The module os of conda's Pythons has no flags for pwritev. RWF_DSYNC is 2.
+        "from ctypes import CDLL, c_char_p, c_long\n"
+        "assert CDLL(None).pwritev2(fd, (c_char_p * 4)(b'AA', 2, b'BB', 2), 2, c_long(0), 2) == 4\n"
         "os.pwritev(fd, [b'xx', b'yy'], 4)\n"
         "os.lseek(fd, 8, 0); os.writev(fd, [b'z', b'z'])"
     )
