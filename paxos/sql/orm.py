@@ -12,6 +12,14 @@ if TYPE_CHECKING:
 __all__ = ["django_settings", "sqlalchemy_url"]
 
 
+def _checked_uri(address: str, group: str, **options: Any) -> str:
+    from paxos.remote.addresses import parse_endpoint  # it loads TLS, which `import paxos.sql` does not need
+
+    name = uri(address, group, **options)
+    parse_endpoint(address)  # an ORM connects late: a wrong address would pass all tests, and fail the first request
+    return name
+
+
 def django_settings(
     address: str, group: str, *, timeout: float = 5.0, password: str | None = None, **options: Any
 ) -> dict[str, Any]:
@@ -24,7 +32,7 @@ def django_settings(
     """
     return {
         "ENGINE": "paxos.sql.django_backend",
-        "NAME": uri(address, group, **options),
+        "NAME": _checked_uri(address, group, **options),
         "PASSWORD": password or "",  # Django's error pages show NAME, but hide this
         "OPTIONS": {"transaction_mode": "IMMEDIATE", "timeout": timeout},
     }
@@ -45,7 +53,7 @@ def sqlalchemy_url(
     from sqlalchemy import URL
     from sqlalchemy.dialects import registry
 
-    uri(address, group, **options)  # it refuses wrong options
+    _checked_uri(address, group, **options)  # it refuses wrong options
     registry.register("sqlite.paxos", "paxos.sql.dialect", "Dialect")
     given = {"address": address, "timeout": timeout, **options}
     query = {name: str(value) for name, value in given.items() if value is not None}

@@ -7,6 +7,7 @@ import json
 import subprocess
 import sys
 import threading
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from http.client import HTTPConnection
@@ -261,3 +262,9 @@ def test_the_shop_under_gunicorn_sells_each_seat_once_although_a_node_is_killed(
         assert sorted(seats.values()) == list(range(1, len(seats) + 1))
         for me in ports:
             assert wait_until(lambda me=me: ask(me, "GET", "/orders"), f"machine {me} reads") == seats
+
+
+@pytest.mark.parametrize("settings", [paxos.sql.django_settings, paxos.sql.sqlalchemy_url])
+def test_a_wrong_address_is_refused_before_the_first_query(settings: Callable[[str, str], object]) -> None:
+    with pytest.raises(paxos.ConfigError, match="write unix: before the path"):
+        settings("/run/shop/paxos.sock", "shop")
