@@ -14,7 +14,7 @@ import socket
 import sys
 import time
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 __all__ = [
     "DATA_SYNC",
@@ -38,6 +38,16 @@ PORTABLE: Final = sys.platform != "linux" or os.environ.get("PAXOS_PORTABLE", ""
 DATA_SYNC: Final = "F_FULLFSYNC" if sys.platform == "darwin" else "fdatasync"
 
 _TIME_ERROR: Final = 5  # the result of adjtimex() if nothing keeps the clock right
+
+
+def _psutil() -> Any:
+    """Returns the package psutil, which pip installs by itself only on other systems than Linux."""
+    try:
+        import psutil
+    except ModuleNotFoundError as error:
+        message = "the portable system calls (PAXOS_PORTABLE) need psutil: pip install psutil"
+        raise ModuleNotFoundError(message, name="psutil") from error
+    return psutil
 
 
 # -- files
@@ -75,8 +85,7 @@ def is_open_only_here(fd: int) -> bool:
 def mounted() -> list[tuple[str, str]]:
     """Returns the mount point and the kind of each file system. A later entry hides an earlier one at the same point."""
     if PORTABLE:
-        import psutil
-
+        psutil = _psutil()
         return [(each.mountpoint, each.fstype) for each in psutil.disk_partitions(all=True)]
     found = []
     for line in Path("/proc/self/mountinfo").read_text(encoding="utf-8", errors="surrogateescape").splitlines():
@@ -123,8 +132,7 @@ def _stat(process: int | str) -> list[bytes]:
 def process_start() -> int:
     """Returns the time in ns since the epoch at which this process has begun. Raises OSError if that is hidden."""
     if PORTABLE:
-        import psutil
-
+        psutil = _psutil()
         begun = psutil.Process().create_time()
         if sys.platform == "darwin":
             return int(begun * 1e9)
@@ -141,8 +149,7 @@ def process_work(pid: int) -> tuple[int, int]:
     If the bytes are unknown, both numbers are the CPU time. Raises OSError if the process has ended.
     """
     if PORTABLE:
-        import psutil
-
+        psutil = _psutil()
         try:
             cpu = round(100 * sum(psutil.Process(pid).cpu_times()[:2]))
         except psutil.Error as error:

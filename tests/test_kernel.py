@@ -75,6 +75,20 @@ def test_the_switch_selects_the_portable_calls(tmp_path: Path) -> None:
     assert python(CLUSTER, tmp_path, PAXOS_PORTABLE="1") == "[b'value'] []"
 
 
+WITHOUT_PSUTIL = """
+import sys
+sys.modules["psutil"], sys.stderr = None, sys.stdout
+from paxos.cli import main
+print(main(["serve", "--id", "1", "--cluster", "1=127.0.0.1:1", "--data", sys.argv[1], "--resp", "127.0.0.1:2"]))
+"""
+
+
+@pytest.mark.processes
+def test_the_switch_without_psutil_names_the_way_out(tmp_path: Path) -> None:
+    told = python(WITHOUT_PSUTIL, tmp_path, PAXOS_PORTABLE="1")
+    assert told == "paxos: the portable system calls (PAXOS_PORTABLE) need psutil: pip install psutil\n1"
+
+
 CHECKSUMS = """
 import random, sys
 sys.path.insert(0, sys.argv[1])

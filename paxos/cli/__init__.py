@@ -28,6 +28,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
         print("paxos: interrupted", file=sys.stderr)
         return 130
     except ModuleNotFoundError as error:
+        if error.name == "psutil":  # it is in no extra, and kernel.py has named the way out
+            print(f"paxos: {error}", file=sys.stderr)
+            return 1
         if (error.name or "").partition(".")[0] not in ("click", "cryptography", "prometheus_client", "rich"):
             raise
         print(f"paxos: the command line needs {error.name}: pip install 'cypaxos[cli]'", file=sys.stderr)
