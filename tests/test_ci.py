@@ -84,6 +84,7 @@ def test_mutants_are_only_where_make_looks_for_them() -> None:
         ("check", "-m sphinx .*--fail-on-warning"),
         ("check", "-m instructions$"),
         ("check", "-m fuzz --runs 0$"),
+        ("check", r"\.ci/newest"),
         ("check", "wheels/build"),
         ("nightly", "-m fuzz$"),
         ("nightly", r"debug_test.sh .*python$"),
