@@ -192,12 +192,13 @@ def test_a_plain_connection_has_its_reason_in_last_error(site: Site) -> None:
             cursor.execute(INSERT)
         return weakref.ref(cursor)
 
+    other_thread = site.stack.enter_context(ThreadPoolExecutor(1))
+    other_thread.submit(int).result()  # on free-threaded Python, a thread begins with the context of its parent
     for cursor in (fail(site.connect(), "the test says so"), fail(db, "disk I/O error")):
         gc.collect()
         assert cursor() is None
         assert isinstance(paxos.sql.last_error(), NotCommitted)
-    with ThreadPoolExecutor(1) as pool:
-        assert pool.submit(paxos.sql.last_error).result() is None
+    assert other_thread.submit(paxos.sql.last_error).result() is None
 
 
 @pytest.mark.proof
