@@ -54,7 +54,7 @@ Kind = Literal[
     "values-differ",
 ]
 
-#: What to do about each kind, in short. ``paxos status`` shows this below the text of an alarm.
+#: The short advice for each kind. ``paxos status`` shows this below the text of an alarm.
 ADVICE: Final = {
     "apply-failed": "Correct the state machine, and restart the node; see docs/how-to/repair.md",
     "bug": "Report the bug, with the log of the node",

@@ -164,7 +164,7 @@ def process_work(pid: int) -> tuple[int, int]:
 
 
 def offer_to_oom_killer() -> None:
-    """Asks the kernel to end this process first if memory runs out, if it takes such wishes."""
+    """Asks the kernel to end this process first if memory runs out. The portable calls do nothing."""
     if not PORTABLE:
         Path("/proc/self/oom_score_adj").write_text("1000", encoding="ascii")
 

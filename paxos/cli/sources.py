@@ -1,4 +1,4 @@
-"""What ``paxos state`` and ``paxos history`` share: the options that name a group and its place, and safe output."""
+"""``paxos state`` and ``paxos history`` share these options for a group and its place, and this escaping of output."""
 
 from __future__ import annotations
 

@@ -74,7 +74,7 @@ class SlowCall(Struct, frozen=True):
 
 
 class Slowness(Struct, frozen=True):
-    """What was slow at one node in the last five minutes."""
+    """The slow calls and commands of one node in the last five minutes."""
 
     #: The calls that got a line in the log, the newest first.
     calls: tuple[SlowCall, ...] = ()

@@ -65,7 +65,7 @@ class Unsure:
     reply: Reply
 
 
-#: What a command returns. None is the null reply.
+#: The result of a command. None is the null reply.
 Reply: TypeAlias = "int | bytes | list[Reply] | Status | ErrorReply | Map | Part | NullArray | None"
 
 #: The reply of a command that has succeeded, and has no other result.

@@ -18,7 +18,7 @@ IN_TURN: Final = 100
 
 
 class Point(NamedTuple):
-    """What a node has done since the point before."""
+    """The figures of a node since the previous point."""
 
     at: float
     """The time in seconds, by ``time.monotonic``."""

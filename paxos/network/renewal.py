@@ -29,7 +29,7 @@ class Renewal(ABC):
         self._node = node
         self._who = who
         self.expiry: Expiry | None = used.judge(node)
-        #: What an operator must know now, as the texts of alarms. Any thread may read this, and ``expiry``.
+        #: The texts of the alarms that are due now. Any thread may read this, and ``expiry``.
         self.troubles: list[str] = []
         self._refusal: str | None = None  # why the last step has not taken the files
 

@@ -47,7 +47,7 @@ class Upgrade:
 
 @dataclass(slots=True)
 class Rehearsal:
-    """What the new code has done in one group."""
+    """The result of the rehearsal of one group."""
 
     group: str
     replayed: int = 0

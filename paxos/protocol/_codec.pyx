@@ -89,7 +89,7 @@ cdef crc_function _of_google_crc32c() except? NULL:
 
 
 cdef crc_function _extend = NULL if PORTABLE else _of_google_crc32c()
-#: What computes the checksums.
+#: The name of the implementation of crc32c that is in use.
 CRC_BY = "google-crc32c"
 if not _works(_extend):
     _make_tables()

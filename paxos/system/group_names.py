@@ -1,4 +1,4 @@
-"""What a caller needs of :mod:`paxos.system.group_table`. Clients load this module, but not the table and its files."""
+"""Clients load this part of :mod:`paxos.system.group_table`, but not the table and its files."""
 
 from __future__ import annotations
 

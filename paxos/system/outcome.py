@@ -1,4 +1,4 @@
-"""What a caller needs of :mod:`paxos.system.keys`. Clients load this module, but not the table of keys."""
+"""Clients load this part of :mod:`paxos.system.keys`, but not the table of keys."""
 
 from __future__ import annotations
 

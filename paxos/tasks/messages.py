@@ -240,7 +240,7 @@ class AskFacts(Message, frozen=True):
 
 
 class Facts(Message, frozen=True):
-    """What only the sender knows about itself."""
+    """The facts that only the sender knows about itself."""
 
     asked: Time  # as in the question
     wall: Time  # the wall clock of the sender
