@@ -219,21 +219,31 @@ def test_a_node_without_its_log_votes_again_in_all_groups(make_engines: MakeEngi
         assert c.values(3, group)[0] == b"before"
 
 
-def test_idle_groups_do_not_hold_the_log_back(make_engines: MakeEngines) -> None:
+@pytest.mark.parametrize("late", [(), (2,)], ids=["in step", "one node applies late"])
+def test_idle_groups_do_not_hold_the_log_back(make_engines: MakeEngines, late: tuple[int, ...]) -> None:
     c = started(make_engines, *range(1, 9), log_budget=1 << 20, log_hold=1000)
     for group in range(1, 9):
         c.propose(1, b"%d" % group, group=group)
+        c.wait_level(group=group)
     made: set[int] = set()
-    for i in range(40):
-        c.propose(1, b"%d" % i + b"x" * 100_000, group=1)
+
+    def make_checkpoints() -> int:
+        """As the Python side does, for the group that holds the log back. Returns the size of the largest log."""
         for node, engine in c.running.items():
-            # As the Python side does: the group that holds the log back makes a checkpoint.
             oldest = engine.oldest_log_user()
             if oldest is not None:
                 made.add(oldest)
                 engine.group(oldest).trim_log_below(c.last(node, oldest) + 1)
+        return max(engine.group(0).status().log_size for engine in c.running.values())
+
+    for i in range(40):
+        c.propose(1, b"%d" % i + b"x" * 100_000, group=1, silent=late)
+        # These engines cannot fetch a checkpoint, so each must have the value before another one trims it.
+        c.until(lambda: all(engine.group(1).status().chosen > c.last(1, 1) for engine in c.running.values()), late)
+        make_checkpoints()
+    c.wait_level(group=1)
+    c.until(lambda: make_checkpoints() <= 5 << 18)
     assert made >= {0, 1, 2, 8}
-    c.until(lambda: all(engine.group(0).status().log_size <= 5 << 18 for engine in c.running.values()))
     last = {(node, group): c.last(node, group) for node in c.running for group in range(9)}
     c.stop()
     for node in c.addresses:
