@@ -65,11 +65,12 @@ UNUSED = {
 }
 
 
-def test_a_client_loads_no_engine_and_no_log() -> None:
+def test_a_client_loads_no_engine_and_no_server() -> None:
     loaded = loaded_by("import paxos; paxos.Replicated, paxos.connect, paxos.connect_sync")
     assert below("paxos.engine", loaded) == {"_wakeups"}  # it only wakes tasks
     assert not {"keys", "group_table", "system_machine"} & below("paxos.system", loaded)
-    assert not {"paxos.protocol", "paxos.log", "paxos.checkpoints", "paxos.node", "paxos.remote.server"} & loaded
+    assert not {"paxos.protocol", "paxos.log", "paxos.checkpoints", "paxos.node", "paxos.network"} & loaded
+    assert not {"server", "endpoint", "access", "users", "operators", "tls"} & below("paxos.remote", loaded)
     assert not {"zstandard", "google_crc32c", "multiprocessing", *UNUSED} & loaded
 
 

@@ -15,7 +15,7 @@ from paxos.node.stopping import STOPS, Stop
 
 if TYPE_CHECKING:
     from paxos.metrics.server import MetricsServer
-    from paxos.remote.addresses import Endpoint
+    from paxos.remote.endpoint import Endpoint
     from paxos.remote.server import Server
 
 __all__ = ["AnyNode", "Process", "metrics_server", "open_endpoint"]
@@ -42,8 +42,7 @@ def open_endpoint(options: Options) -> Endpoint | None:
     if options.serve is None:
         return None
     import paxos.remote.server  # noqa: F401  (an import may fail, so it comes before the node takes anything)
-    from paxos.remote.addresses import Endpoint
-    from paxos.remote.rights import ServeGate
+    from paxos.remote.endpoint import Endpoint, ServeGate
 
     return Endpoint(options.serve, ServeGate(options), options.insecure)
 

@@ -27,7 +27,7 @@ from paxos.node.stopping import LOOK_EVERY
 from paxos.remote.greenlets import refuse_greenlets
 
 if TYPE_CHECKING:
-    from paxos.remote.addresses import Endpoint
+    from paxos.remote.endpoint import Endpoint
     from paxos.remote.server import Server
 
 __all__ = ["Node", "end_killed", "server_of"]

@@ -9,7 +9,7 @@ import click
 from paxos.cli.resp_client import request
 from paxos.cli.target import Target, at_option
 from paxos.errors import group_title
-from paxos.remote.operators import LIMIT
+from paxos.remote.replies import OPERATOR_TIMEOUT
 
 
 @click.command(
@@ -30,5 +30,5 @@ def command(group: str, at: Target) -> None:
     docs/how-to/time.md.
     """
     late = ". You may repeat the command"
-    asyncio.run(request(at, "PAXOS.RESETTIME", "GROUP", group, timeout=LIMIT + 10, late=late))
+    asyncio.run(request(at, "PAXOS.RESETTIME", "GROUP", group, timeout=OPERATOR_TIMEOUT + 10, late=late))
     click.echo(f"{group_title(group)}: the agreed time is set to the wall clocks of a majority")

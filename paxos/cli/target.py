@@ -19,7 +19,7 @@ from paxos.cli.params import parsed
 from paxos.config import address_text
 from paxos.remote.acl_file import read_password
 from paxos.remote.addresses import parse_endpoint
-from paxos.remote.tls import client_context
+from paxos.remote.tls_contexts import client_context
 
 _Command: TypeAlias = Callable[..., Any]
 

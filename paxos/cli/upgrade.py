@@ -9,7 +9,7 @@ import click
 from paxos.cli.resp_client import as_dict, request
 from paxos.cli.target import Target, at_option
 from paxos.errors import kind_title
-from paxos.remote.operators import LIMIT
+from paxos.remote.replies import OPERATOR_TIMEOUT
 
 
 @click.command(
@@ -30,7 +30,7 @@ def command(group: str | None, at: Target) -> None:
     to the old code. If some members still have it, the command names them. See docs/how-to/change-your-code.md.
     """
     words = () if group is None else ("GROUP", group)
-    timeout = 2 * LIMIT + 10  # the node first catches up, and then upgrades
+    timeout = 2 * OPERATOR_TIMEOUT + 10  # the node first catches up, and then upgrades
     _, reply = asyncio.run(request(at, "PAXOS.UPGRADE", *words, timeout=timeout, late=". You may repeat the command"))
     told = as_dict(reply)
     kinds = [as_dict(row) for row in told["kinds"]]

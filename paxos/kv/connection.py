@@ -28,7 +28,8 @@ from paxos.kv.transactions import Transaction
 from paxos.kv.values import OP_SCAN
 from paxos.remote._requests import ProtocolError, RequestReader
 from paxos.remote.strangers import Stranger
-from paxos.remote.tls import Certificates, Handshakes, Tunnel, reason_of
+from paxos.remote.tls import Certificates, Handshakes, Tunnel
+from paxos.remote.tls_contexts import reason_of
 from paxos.remote.users import NOBODY
 
 logger = logging.getLogger("paxos")

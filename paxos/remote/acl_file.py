@@ -11,11 +11,11 @@ from pathlib import Path
 from typing import Final
 
 from paxos.errors import ConfigError
+from paxos.remote.login import MAX_PASSWORD
 from paxos.remote.users import CATEGORIES, DEFAULT, Port, User, digest_of
 
 #: Largest sizes in bytes. A password must fit into the bytes that a client may send before it has authenticated.
 _MAX_FILE: Final = 1 << 20
-MAX_PASSWORD: Final = 4096
 #: These rules of Redis concern things that no port has, as patterns of channels do.
 _NO_EFFECT: Final = (b"allchannels", b"resetchannels", b"sanitize-payload", b"skip-sanitize-payload", b"clearselectors")
 

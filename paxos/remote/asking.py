@@ -10,7 +10,7 @@ from paxos.errors import ConfigError, NodeClosed, NotAvailable, Overloaded, Unkn
 from paxos.logs import logger
 from paxos.members.membership import Members
 from paxos.remote.link import Call, Link, Target
-from paxos.remote.rights import FOR_OPERATORS
+from paxos.remote.rights import FOR_PROGRAMS
 from paxos.remote.verbs import VERBS, Effect
 from paxos.status import Master
 from paxos.tasks.completion import NOBODY, Completion, Then, complete, complete_with
@@ -36,7 +36,7 @@ def ask(link: Link, done: Completion, group: Target, name: str, timeout: float, 
             "another client with only the address of the node that you mean"
         )
     # An operator has decided by what was true in the old cluster, so even a first attempt must not follow a move (rule 47).
-    moves = link.home.moves if verb.right in FOR_OPERATORS else None
+    moves = link.home.moves if verb.right not in FOR_PROGRAMS else None
     changes = verb.effect is not Effect.NONE
     link.begin(Call(Then(done, verb.decode), group, name, timeout, (arguments,), changes, moves=moves, hold=verb.hold))
 

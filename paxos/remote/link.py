@@ -36,7 +36,7 @@ from paxos.remote.addresses import parse_endpoint
 from paxos.remote.home import Home, Identity
 from paxos.remote.login import Login
 from paxos.remote.replies import VERSION, Raised, Terms, decode_error
-from paxos.remote.tls import NEEDS_TLS, reason_of
+from paxos.remote.tls_contexts import NEEDS_TLS, reason_of
 from paxos.tasks._pending import is_foreign
 from paxos.tasks.completion import Completion, complete, complete_raised, complete_with
 

@@ -5,14 +5,14 @@ from __future__ import annotations
 import os
 import ssl
 from dataclasses import dataclass, field
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 from paxos.errors import ConfigError
-from paxos.remote.acl_file import MAX_PASSWORD
-from paxos.remote.tls import client_context
+from paxos.remote.tls_contexts import client_context
 
-__all__ = ["File", "Login"]
+__all__ = ["MAX_PASSWORD", "File", "Login"]
 
+MAX_PASSWORD: Final = 4096
 File: TypeAlias = str | os.PathLike[str] | None
 
 

@@ -32,7 +32,7 @@ import itertools
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeAlias
+from typing import Any, Final, NamedTuple, Protocol, TypeAlias
 from weakref import WeakKeyDictionary
 
 import msgspec
@@ -53,18 +53,16 @@ from paxos.errors import (
 from paxos.logs import logger
 from paxos.members.membership import Members
 from paxos.members.waiting import waits_for
+from paxos.node.overview import take_overview
+from paxos.node.runtime import RUNTIMES, NodeRuntime
 from paxos.remote.backups import BackupSender
+from paxos.remote.replies import OPERATOR_TIMEOUT
 from paxos.remote.users import User
 from paxos.status import GroupInfo, NodeStatus
 from paxos.tasks._pending import Pending
 
-if TYPE_CHECKING:  # clients use this module, too, and must not load the engine
-    from paxos.node.runtime import NodeRuntime
+__all__ = ["COMMANDS", "Operator", "PublicNode", "log_command", "status_fields"]
 
-__all__ = ["COMMANDS", "LIMIT", "Operator", "PublicNode", "log_command", "status_fields"]
-
-#: Time limit for ``PAXOS.SKIP``, ``PAXOS.UPGRADE`` and ``PAXOS.RESETTIME``, in seconds.
-LIMIT: Final = 30.0
 #: The default and the largest value of ``TIMEOUT``, in seconds.
 _TIMEOUT: Final = 10.0
 _LONGEST: Final = 86400.0
@@ -105,8 +103,6 @@ class Operator:
     def __init__(
         self, node: PublicNode, make_map: Callable[[list[tuple[Any, Any]]], object], runtime: NodeRuntime | None = None
     ) -> None:
-        from paxos.node.runtime import RUNTIMES
-
         self.node = node
         self.runtime = runtime or RUNTIMES.get(node)
         self.backup = BackupSender(lambda partial, timeout: node.admin.open_backup(partial=partial, timeout=timeout))
@@ -234,8 +230,6 @@ _overviews: Final[WeakKeyDictionary[NodeRuntime, dict[tuple[object, bool], async
 
 async def _status(operator: Operator, words: Words) -> bytes:
     """Returns the overview of the cluster as JSON."""
-    from paxos.node.overview import take_overview
-
     if words and words[0].upper() != b"ALL":
         raise _wrong_arguments("paxos.status")
     overview = None
@@ -355,11 +349,11 @@ async def _skip(operator: Operator, words: Words) -> dict[str, object]:
     name = _group_option("paxos.skip", rest)
     node, numbers = operator.node, (int(instance), int(place), _text(checksum))
     try:
-        await _group(node, name or "").admin.skip(*numbers, timeout=LIMIT)
+        await _group(node, name or "").admin.skip(*numbers, timeout=OPERATOR_TIMEOUT)
     except ConfigError:  # the group has neither failed at this value nor skipped it
         if name is not None or not (name := _failed_group(node)):
             raise
-        await _group(node, name).admin.skip(*numbers, timeout=LIMIT)
+        await _group(node, name).admin.skip(*numbers, timeout=OPERATOR_TIMEOUT)
     return {"group": name or ""}
 
 
@@ -399,14 +393,14 @@ async def _upgrade(operator: Operator, words: Words) -> dict[str, object]:
     node, name = operator.node, _group_option("paxos.upgrade", words)
     # After this read, the node knows the present groups and versions, even if it has just started.
     with contextlib.suppress(ConfigError):  # the first group has no state machine with the id 0
-        await node.read_many((), timeout=LIMIT)
+        await node.read_many((), timeout=OPERATOR_TIMEOUT)
     kinds = {"": ""} | {info.name: info.kind for info in node.groups().result()}
     if name is not None and name not in kinds:
         node.group(name).status().result()  # raises UnknownGroup, with the possible reasons
     kind = None if name is None else kinds[name]
     before = node.status().result()
     try:
-        await node.admin.upgrade(kind=kind, timeout=LIMIT)
+        await node.admin.upgrade(kind=kind, timeout=OPERATOR_TIMEOUT)
     except VersionRefused as error:
         raised = [
             f"{kind_title(each)} from version {_version(before, each)} to {version}"
@@ -438,7 +432,7 @@ def _version(status: NodeStatus, kind: str) -> int:
 async def _reset_time(operator: Operator, words: Words) -> dict[str, object]:
     """Sets the agreed time of one group back. The reply names this group."""
     name = _group_option("paxos.resettime", words) or ""
-    await _group(operator.node, name).admin.reset_time(timeout=LIMIT)
+    await _group(operator.node, name).admin.reset_time(timeout=OPERATOR_TIMEOUT)
     return {"group": name}
 
 

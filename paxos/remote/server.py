@@ -50,17 +50,19 @@ from paxos.node.local import LocalNode
 from paxos.node.lookups import Reference
 from paxos.node.runtime import NodeRuntime
 from paxos.remote._requests import ProtocolError, RequestReader
-from paxos.remote.addresses import Endpoint, give_up
+from paxos.remote.addresses import give_up
 from paxos.remote.answering import Answering
 from paxos.remote.backups import BackupSender
+from paxos.remote.endpoint import Endpoint
 from paxos.remote.home import Identity
 from paxos.remote.listener import Listener
 from paxos.remote.operators import COMMANDS, Operator, PublicNode, log_command
 from paxos.remote.publishing import Channels
 from paxos.remote.replies import LARGEST, VERSION, Outcomes, Raised, encode, final, size_of, unsent
-from paxos.remote.rights import ANY_USER, EVERYBODY, FOR_OPERATORS, READ, WRITE
+from paxos.remote.rights import ANY_USER, EVERYBODY, FOR_PROGRAMS, READ, WRITE
 from paxos.remote.strangers import Stranger, takes_too_many_files
-from paxos.remote.tls import Handshakes, Tunnel, reason_of
+from paxos.remote.tls import Handshakes, Tunnel
+from paxos.remote.tls_contexts import reason_of
 from paxos.remote.users import DEFAULT, NOBODY, digest_of
 from paxos.remote.verbs import VERBS, Scope, Verb
 from paxos.tasks.completion import Completion, Then, complete_raised
@@ -362,7 +364,7 @@ class _Connection(asyncio.BufferedProtocol):
         try:
             if call.right not in self.user.unchecked and (why := self._denial(call.right)) is not None:
                 raise AccessDenied(why + (": give connect() user= and password=" if self.user is NOBODY else ""))
-            if call.right in FOR_OPERATORS and (words[3], words[6:]) != (b"BACKUP", [b"NEXT"]):
+            if call.right not in FOR_PROGRAMS and (words[3], words[6:]) != (b"BACKUP", [b"NEXT"]):
                 group = [b"GROUP", words[2].partition(b"\0")[0]] if words[2] else []
                 log_command([words[3], *group, *words[5:]], self.user, self.address)
             if words[2] and call.right != EVERYBODY:  # a stranger must not learn which groups exist

@@ -1,4 +1,4 @@
-"""TLS for clients, with the module ``ssl``.
+"""TLS at the ports for clients, with the module ``ssl``.
 
 The TLS transport of asyncio does not suit this server. It takes a buffer of 256 KiB for each connection, even for that of
 a stranger, and it hides a connection from the server's limits until the handshake has ended. So :class:`Tunnel` passes the
@@ -8,7 +8,6 @@ bytes of a plain transport through ``ssl``.
 from __future__ import annotations
 
 import asyncio
-import os
 import ssl
 import threading
 from collections.abc import Callable
@@ -22,6 +21,8 @@ from paxos.errors import ConfigError
 from paxos.logs import logger
 from paxos.network import renewal
 from paxos.network.credentials import CLIENTS, Credentials, read_for_clients
+from paxos.node.runtime import RUNTIMES, NodeRuntime
+from paxos.remote.tls_contexts import NEEDS_TLS, load_authority, load_identity, reason_of
 
 #: The most bytes in a TLS record. The buffers of ``ssl`` never shrink, so they get only this many bytes at a time.
 _RECORD: Final = 16384
@@ -29,51 +30,6 @@ _RECORD: Final = 16384
 _HANDSHAKE_BYTES: Final = 8 * 1024
 #: The first byte that a TLS client sends.
 _HANDSHAKE: Final = 0x16
-#: The error reply for a client without TLS.
-NEEDS_TLS: Final = "ERR this port needs TLS"
-
-
-def reason_of(error: OSError) -> str:
-    """Returns the text of an error of ``ssl`` or of the system, without places in the source code."""
-    reason = (getattr(error, "reason", None) or "").lower().replace("_", " ")
-    return getattr(error, "verify_message", None) or reason or (error.strerror or str(error)).partition(" (_ssl")[0]
-
-
-def load_identity(context: ssl.SSLContext, certificate: Path, key: Path) -> None:
-    """Gives a context its own certificate. Raises ConfigError."""
-
-    def passphrase() -> bytes:  # without this function, OpenSSL would wait for input from the terminal
-        raise ConfigError(f"the key {key} has a passphrase. Make a copy without one: openssl pkey -in {key} -out NEW")
-
-    try:
-        context.load_cert_chain(certificate, key, passphrase)
-    except OSError as error:
-        raise ConfigError(
-            f"{certificate} and {key} must be a certificate and its key in PEM format: {reason_of(error)}"
-        ) from None
-
-
-def load_authority(context: ssl.SSLContext, authority: Path) -> None:
-    """Makes a context demand a certificate of this authority from the other side. Raises ConfigError."""
-    context.verify_mode = ssl.CERT_REQUIRED
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # as between nodes, an authority need not be a root
-    try:
-        context.load_verify_locations(authority)
-    except OSError as error:
-        raise ConfigError(
-            f"{authority} must be the certificate of an authority in PEM format: {reason_of(error)}"
-        ) from None
-
-
-def client_context(
-    authority: str | os.PathLike[str], certificate: str | os.PathLike[str] | None, key: str | os.PathLike[str] | None
-) -> ssl.SSLContext:
-    """Returns the context of a client. Without ``key``, the file of the certificate has it. Raises ConfigError."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    load_authority(context, Path(authority))
-    if certificate is not None:
-        load_identity(context, Path(certificate), Path(key or certificate))
-    return context
 
 
 class Certificates(renewal.Renewal):
@@ -99,8 +55,6 @@ class Certificates(renewal.Renewal):
 
     async def watch(self, node: object) -> None:
         """Reads the files regularly, until the task is cancelled. ``node``, or its runtime, raises the alarms."""
-        from paxos.node.runtime import RUNTIMES, NodeRuntime  # a client loads this module, but no node
-
         runtime = node if isinstance(node, NodeRuntime) else RUNTIMES.get(node)
         ports = [] if runtime is None else runtime.cluster.certificates.ports
         ports.append(self)

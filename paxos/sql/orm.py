@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from paxos.remote.addresses import parse_endpoint
 from paxos.sql.connection import uri
 
 if TYPE_CHECKING:
@@ -13,8 +14,6 @@ __all__ = ["django_settings", "sqlalchemy_url"]
 
 
 def _checked_uri(address: str, group: str, **options: Any) -> str:
-    from paxos.remote.addresses import parse_endpoint  # it loads TLS, which `import paxos.sql` does not need
-
     name = uri(address, group, **options)
     parse_endpoint(address)  # an ORM connects late: a wrong address would pass all tests, and fail the first request
     return name

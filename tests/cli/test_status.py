@@ -19,6 +19,7 @@ import paxos
 from nodes import DEADLINE, book
 from paxos.cli import main, status
 from paxos.node import overview
+from paxos.remote import operators
 from paxos.remote.operators import COMMANDS, Operator
 from process_cluster import wait_until
 
@@ -55,7 +56,7 @@ def test_a_cluster_that_has_not_formed_is_down(capsys: pytest.CaptureFixture[str
 def test_callers_share_one_thread_of_the_application(monkeypatch: pytest.MonkeyPatch) -> None:
     all_ask = threading.Event()
     monkeypatch.setattr(
-        overview, "take_overview", take := Mock(side_effect=lambda *_, **__: all_ask.wait(DEADLINE) and 7)
+        operators, "take_overview", take := Mock(side_effect=lambda *_, **__: all_ask.wait(DEADLINE) and 7)
     )
     operator, run = Operator(Mock(), dict, Mock()), COMMANDS[b"PAXOS.STATUS"].run
 

@@ -28,6 +28,7 @@ from paxos.network.credentials import Credentials, Sources, read_for_clients
 from paxos.node.certificates import CertificateAlarms, NodeCertificates
 from paxos.node.overview import take_overview
 from paxos.remote import tls
+from paxos.remote.tls_contexts import client_context
 
 DAY = 86_400
 
@@ -207,7 +208,7 @@ def test_an_intermediate_may_be_the_only_authority(tmp_path: Path) -> None:
     Port("nodes", put(tmp_path, [make("node", middle), middle], [middle]))
     up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
     server = tls.Certificates(tmp_path, tmp_path / "ca.crt", "clients").context.wrap_bio(up, down, server_side=True)
-    context = tls.client_context(tmp_path / "ca.crt", tmp_path / "tls.crt", tmp_path / "tls.key")
+    context = client_context(tmp_path / "ca.crt", tmp_path / "tls.crt", tmp_path / "tls.key")
     client = context.wrap_bio(down, up, server_hostname="localhost")
     for side in (client, server) * 3:
         with suppress(ssl.SSLWantReadError):

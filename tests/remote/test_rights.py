@@ -21,7 +21,7 @@ from kv_certificates import certificate
 from nodes import DEADLINE, book
 from paxos.cli import main
 from paxos.recipes import Dict
-from paxos.remote import operators, rights, server, strangers, tls
+from paxos.remote import endpoint, operators, rights, server, strangers, tls
 from ports import free_port
 
 USERS = """
@@ -81,8 +81,10 @@ def until_closed(sock: socket.socket) -> bytes:
 
 def test_each_call_and_command_needs_its_right() -> None:
     """Tries all rows of the tables, so also those that are added later."""
-    known = {*rights.ServeGate.port.rights, rights.ANY_USER, rights.EVERYBODY}
+    known = {*endpoint.ServeGate.port.rights, rights.ANY_USER, rights.EVERYBODY}
     assert {call.right for call in server._CALLS.values()} <= known
+    admin = {name for name, right in endpoint.ServeGate.port.rights.items() if "admin" in right.categories.split()}
+    assert {call.right for call in server._CALLS.values()} - admin == rights.FOR_PROGRAMS
     harmless = {
         b"HELLO",
         b"READY",
