@@ -13,12 +13,12 @@ import os
 import struct
 from collections.abc import Callable, Container, Iterable, Iterator
 from contextlib import closing, contextmanager
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Final
 
 import zstandard
+from msgspec.structs import replace
 from typing_extensions import Buffer
 
 from paxos.checkpoints.files import (

@@ -7,8 +7,9 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass
 from pathlib import Path
+
+from msgspec import Struct
 
 from paxos.checkpoints.checkpoint import CheckpointStore, Manifest
 from paxos.checkpoints.unapplied import reach, unapplied_in, values_in
@@ -25,8 +26,7 @@ __all__ = ["ChosenLog", "usable_checkpoints"]
 LOG_LIMIT = 30.0
 
 
-@dataclass(frozen=True, slots=True)
-class ChosenLog:
+class ChosenLog(Struct, frozen=True):
     """The instances below ``end``. For the fields, see :class:`LogReader`. The methods raise StorageError."""
 
     directory: str

@@ -6,8 +6,9 @@ docs/reference/checkpoint-format.md describes the format. This module does not a
 from __future__ import annotations
 
 import struct
-from dataclasses import dataclass
 from typing import Any, Final
+
+from msgspec import Struct
 
 from paxos.errors import DamagedCheckpoint, StorageError
 from paxos.log.disk_formats import MANIFEST_MAGIC, MANIFEST_VERSION, MAX_MANIFEST, unknown_version
@@ -55,8 +56,7 @@ def pieces_of(stored: int) -> int:
     return (stored + PIECE - 1) // PIECE
 
 
-@dataclass(frozen=True, slots=True)
-class Entry:
+class Entry(Struct, frozen=True):
     """One data file of a checkpoint. The data file contains the stream of a state machine, or one of the state
     machine's files."""
 
@@ -99,8 +99,7 @@ def check_path(path: str) -> str | None:
     return None
 
 
-@dataclass(frozen=True, slots=True)
-class Manifest:
+class Manifest(Struct, frozen=True):
     """Describes one checkpoint: the state of all state machines of a group after the instances 0 … ``instance`` - 1."""
 
     instance: int

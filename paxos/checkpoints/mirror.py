@@ -28,7 +28,6 @@ import threading
 import traceback
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import partial
 from multiprocessing.connection import Connection, Pipe
 from multiprocessing.reduction import ForkingPickler
@@ -36,6 +35,8 @@ from multiprocessing.spawn import get_executable
 from pathlib import Path
 from types import ModuleType
 from typing import Any, Final
+
+from msgspec import Struct
 
 from paxos._kernel import end_with_parent
 from paxos.checkpoints.checkpoint import CheckpointStore, Manifest
@@ -87,8 +88,7 @@ class MirrorDiffers(CheckpointFailed):
     """The child has computed other checksums than the node. The argument says which ones."""
 
 
-@dataclass(frozen=True, slots=True)
-class MirrorJob:
+class MirrorJob(Struct, frozen=True):
     """Describes one checkpoint to make."""
 
     directory: str

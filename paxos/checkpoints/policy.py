@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Self
+
+from msgspec import Struct
 
 from paxos.checkpoints.manifest import Manifest
 from paxos.config import DEFAULTS, Options
@@ -17,8 +18,7 @@ __all__ = ["CheckpointPolicy", "Schedule", "StoredSizes"]
 OVERDUE: Final = 2_000_000_000
 
 
-@dataclass(frozen=True, slots=True)
-class CheckpointPolicy:
+class CheckpointPolicy(Struct, frozen=True):
     """Rules for making checkpoints automatically, and for deleting old checkpoints."""
 
     budget: int

@@ -10,8 +10,9 @@ import os
 import sys
 import time
 from collections.abc import Iterator
-from dataclasses import dataclass
 from typing import Final
+
+from msgspec import Struct
 
 from paxos.kernel import process_start
 
@@ -46,8 +47,7 @@ def _identity(file: str) -> tuple[int, int]:
     return found.st_ino, found.st_ctime_ns
 
 
-@dataclass(frozen=True, slots=True)
-class Code:
+class Code(Struct, frozen=True):
     """The files from which the process of a node has imported its modules."""
 
     begun: int

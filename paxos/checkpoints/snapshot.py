@@ -11,10 +11,10 @@ import time
 from collections import deque
 from collections.abc import Callable, Container, Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Self
 
+from msgspec import Struct
 from typing_extensions import Buffer
 
 from paxos.checkpoints.checkpoint import CheckpointStore, Manifest, StreamWriter
@@ -46,8 +46,7 @@ __all__ = [
 TABLE_FILE: Final = "groups"
 
 
-@dataclass(frozen=True, slots=True)
-class Cut:
+class Cut(Struct, frozen=True):
     """Identifies the state that a checkpoint must contain. The fields are stored in the manifest."""
 
     instance: int

@@ -13,7 +13,6 @@ import sys
 import types
 import typing
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from typing import Annotated, Any, ClassVar, Final, TypeAlias, TypeVar
 
 import msgspec
@@ -69,8 +68,7 @@ OLD_MEMBER_NAMES: Final = {
 }
 
 
-@dataclass(frozen=True, slots=True)
-class Description:
+class Description(msgspec.Struct, frozen=True):
     """The fields of a class, and the places in which its objects keep their content."""
 
     kind: type

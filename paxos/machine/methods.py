@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from enum import Enum
 from types import GenericAlias
 from typing import Any, ClassVar, Final, NamedTuple, get_args, get_origin
+
+from msgspec import Struct
 
 from paxos.codec._shapes import Misfit, Shape, first_misfit
 from paxos.codec.annotations import Annotations, Place
@@ -39,8 +40,7 @@ class Declaration:
         self.__doc__ = function.__doc__
 
 
-@dataclass(frozen=True, slots=True)
-class Parameter:
+class Parameter(Struct, frozen=True):
     name: str
     shape: Shape
     default: object

@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
 from typing import Final
+
+from msgspec import Struct
 
 from paxos.alarm import Alarms
 from paxos.errors import NotAvailable, OutcomeUnknown, PaxosError
@@ -22,8 +23,7 @@ __all__ = ["LEASE_MAX", "Master", "Mastership", "ask", "lease_not_chosen", "no_m
 LEASE_MAX: Final = 60.0  # maximum length of a lease in seconds; the core refuses longer leases
 
 
-@dataclass(frozen=True, slots=True)
-class _Wait:
+class _Wait(Struct, frozen=True):
     """A caller of ``Mastership.wait``."""
 
     completion: Completion

@@ -7,12 +7,14 @@ which ``protocol/_membership.pyx`` reads and writes, too.
 
 from __future__ import annotations
 
-import dataclasses
 import enum
 import struct
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final, Literal
+
+from msgspec import Struct
+from msgspec.structs import replace
 
 from paxos.config import MAX_MEMBERS, address_text, member_id, parse_address, reachable_from
 from paxos.errors import WAS_REMOVED, ConfigError, MembershipRefused
@@ -125,8 +127,7 @@ class Members:
         return self._of("leaving")
 
 
-@dataclass(frozen=True, slots=True)
-class Row:
+class Row(Struct, frozen=True):
     """A place in the table, and the member at this place. If ``node`` is 0, the place is free."""
 
     node: int = 0
@@ -151,8 +152,7 @@ class Row:
 NOBODY: Final = Row()
 
 
-@dataclass(frozen=True, slots=True)
-class Table:
+class Table(Struct, frozen=True):
     """The chosen table of members, ordered by place. The newest change is in force from instance ``in_force`` on."""
 
     version: int = 0
@@ -249,7 +249,7 @@ class Table:
         if at is None:
             at = next((i for i, old in enumerate(rows) if old.node == 0), len(rows))
         rows[at : at + 1] = [row]
-        return dataclasses.replace(self, rows=tuple(rows))
+        return replace(self, rows=tuple(rows))
 
     def without(self, node: int) -> Table:
         """Returns the table that results from a request to remove ``node``.
@@ -260,18 +260,18 @@ class Table:
         rows = []
         for row in self.rows:
             if row.node == node:
-                row = dataclasses.replace(row, role=LEAVING, instead=0) if row.role == VOTER else NOBODY
+                row = replace(row, role=LEAVING, instead=0) if row.role == VOTER else NOBODY
             elif row.instead == node:
-                row = dataclasses.replace(row, instead=0)
+                row = replace(row, instead=0)
             rows.append(row)
-        return dataclasses.replace(self, rows=tuple(rows))
+        return replace(self, rows=tuple(rows))
 
     def with_departing(self, row: Row) -> Table:
         """Returns the table in which a member has no vote, but stays connected, because other groups still need it.
 
         For the engine, the member is a follower. Its own id in ``instead`` marks that it is to be removed.
         """
-        return self.put(dataclasses.replace(row, role=FOLLOWER, instead=row.node))
+        return self.put(replace(row, role=FOLLOWER, instead=row.node))
 
 
 def true_from(data: bytes) -> int:
@@ -299,8 +299,7 @@ class ChangeKind(enum.IntEnum):
     JOIN = 8
 
 
-@dataclass(frozen=True, slots=True)
-class MembershipChange:
+class MembershipChange(Struct, frozen=True):
     """A requested change. ``other`` is the node that ``node_id`` replaces, or 0.
 
     A removal does not wait for the groups with the names ``given_up``.
@@ -376,8 +375,7 @@ def member_address(address: str) -> str:
 # ---- the effect of a change ----
 
 
-@dataclass(frozen=True, slots=True)
-class ClusterView:
+class ClusterView(Struct, frozen=True):
     """The facts that the master needs to judge a change, in addition to the table."""
 
     addresses: Mapping[int, str]
@@ -557,7 +555,7 @@ def _replace(table: Table, change: MembershipChange, situation: ClusterView) -> 
         raise MembershipRefused(f"node {new.node} is a voter already: remove node {old.node}")
     if new.instead:
         raise MembershipRefused(f"node {new.node} is already replacing node {new.instead}")
-    return table.put(dataclasses.replace(new, role=LEARNER, instead=old.node))
+    return table.put(replace(new, role=LEARNER, instead=old.node))
 
 
 def _promote(table: Table, change: MembershipChange) -> Table | None:
@@ -569,7 +567,7 @@ def _promote(table: Table, change: MembershipChange) -> Table | None:
             f"node {row.node} is being removed: after it has left, add it again with a new directory, and keep the old "
             "one until the node votes"
         )
-    return table.put(dataclasses.replace(row, role=LEARNER, instead=0)) if row.role == FOLLOWER else None
+    return table.put(replace(row, role=LEARNER, instead=0)) if row.role == FOLLOWER else None
 
 
 def _move(table: Table, change: MembershipChange, situation: ClusterView) -> Table | None:
@@ -578,4 +576,4 @@ def _move(table: Table, change: MembershipChange, situation: ClusterView) -> Tab
         raise _unknown(table, change.node_id)
     if row.address == change.address:
         return None
-    return table.put(dataclasses.replace(row, address=change.address))
+    return table.put(replace(row, address=change.address))

@@ -8,6 +8,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
+from msgspec import Struct
+
 DEFAULT: Final = b"default"
 #: The categories of Redis. Some are empty, so that a rule such as ``-@scripting`` is valid.
 CATEGORIES: Final = (
@@ -25,8 +27,7 @@ class Right(NamedTuple):
     subcommands: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class Port:
+class Port(Struct, frozen=True):
     """The differences between the port for Redis clients and the port ``serve=``. The texts are for messages."""
 
     rights: Mapping[bytes, Right]

@@ -12,10 +12,10 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, replace
 from typing import Final, Protocol
 
 import msgspec
+from msgspec.structs import replace
 
 from paxos.errors import ConfigError
 from paxos.log._files import Files
@@ -39,8 +39,7 @@ VERSION: Final = 3
 MAX_GROUPS: Final = 65_536
 
 
-@dataclass(frozen=True, slots=True)
-class GroupRow:
+class GroupRow(msgspec.Struct, frozen=True):
     """One group of the table."""
 
     id: int
@@ -75,8 +74,7 @@ class GroupRow:
         return Table(1, 0, tuple(rows)).first()
 
 
-@dataclass(frozen=True, slots=True)
-class GroupAnswer:
+class GroupAnswer(msgspec.Struct, frozen=True):
     """The result of a record: the group, or the reason why nothing was changed."""
 
     group: GroupRow | None = None

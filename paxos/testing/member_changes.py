@@ -15,8 +15,9 @@ import random
 from collections import Counter
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import replace
 from typing import Final
+
+from msgspec.structs import replace
 
 from paxos.errors import PaxosError
 from paxos.members.membership import (

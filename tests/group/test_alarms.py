@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 
 import paxos
@@ -431,7 +432,7 @@ def test_a_checkpoint_of_another_cluster_raises_an_alarm(tmp_path: Path, quiet: 
         manager = c.nodes[1]._calls.group.checkpoints
         newest = manager._kept.newest
         assert newest is not None
-        manager._install(dataclasses.replace(newest, signature=bytes(len(newest.signature))))
+        manager._install(msgspec.structs.replace(newest, signature=bytes(len(newest.signature))))
         await until(lambda: bool(heard), "the callback has been called")
         assert [(alarm.kind, alarm.instance) for alarm in heard] == [("checkpoint-foreign", newest.instance)]
         assert lines(quiet) == [heard[0].text]

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import dataclasses
 import shutil
 import time
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from engines import HOUR, Engines, MakeEngines
 from nodes import flip
@@ -334,8 +334,8 @@ def remove(c: Engines, node: int, group: int) -> None:
     """Removes a voter from one group."""
     master = c.running[c.wait_master(group=group)].group(group)
     table = Table.decode(master.membership())
-    rows = tuple(dataclasses.replace(row, role=LEAVING) if row.node == node else row for row in table.rows)
-    master.change_members(dataclasses.replace(table, rows=rows).change())
+    rows = tuple(replace(row, role=LEAVING) if row.node == node else row for row in table.rows)
+    master.change_members(replace(table, rows=rows).change())
     c.until(lambda: Table.decode(master.membership()).find(node) is None)
 
 

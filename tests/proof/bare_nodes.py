@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable
-from dataclasses import replace
+
+from msgspec.structs import replace
 
 from paxos.engine.events import Chosen
 from paxos.members.membership import HEAD, ROW, VOTER, Row, Table

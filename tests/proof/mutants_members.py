@@ -545,8 +545,8 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "29: the first change writes the master's own cluster= to the membership",
         "members/membership.py:_add",
         "        return table.put(",
-        "        rows = [dataclasses.replace(row, address=situation.address(row)) for row in table.rows]\n"
-        "        return dataclasses.replace(table, rows=tuple(rows))._put(",
+        "        rows = [replace(row, address=situation.address(row)) for row in table.rows]\n"
+        "        return replace(table, rows=tuple(rows))._put(",
         hunt="test members/test_membership.py::test_a_change_stores_only_the_address_that_it_names",
     ),
     Mutant(

@@ -6,12 +6,13 @@ checkpoints, and fetches checkpoints from other nodes. The judge of the simulato
 
 from __future__ import annotations
 
-import dataclasses
 import random
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
+
+from msgspec.structs import replace
 
 from paxos.engine.events import Chosen, ChunkFailed, FellBehind, ReadAnswer
 from paxos.errors import PaxosError, StorageError
@@ -280,8 +281,8 @@ class ManyGroups:
         self.count["changes of voters"] += 1
         table = Table.decode(master.membership())
         node = self.dice.choice(sorted(table.voters))
-        rows = tuple(dataclasses.replace(row, role=LEARNER) if row.node == node else row for row in table.rows)
-        master.change_members(dataclasses.replace(table, rows=rows).change())
+        rows = tuple(replace(row, role=LEARNER) if row.node == node else row for row in table.rows)
+        master.change_members(replace(table, rows=rows).change())
 
     def _wipe(self, node: Node) -> None:
         if self._healthy():
