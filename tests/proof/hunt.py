@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import faulthandler
 import os
+import re
 import subprocess
 import sys
 from collections.abc import Sequence
@@ -22,6 +23,21 @@ from pathlib import Path
 __all__ = ["CAUGHT", "main"]
 
 CAUGHT = 10  # Python itself never ends with this status
+
+#: The errors of a mutant whose replacement no longer fits the code around it. Any test fails then, so this is no catch.
+_OUTDATED = re.compile(
+    r"name '\w+' is not defined|(?<!'NoneType') object has no attribute '\w+'|cannot import name '\w+'"
+    r"|\(\) (got an unexpected keyword|missing \d+ required|takes .{1,20} positional argument)"
+)
+
+
+def _caught(line: str, details: str) -> int:
+    """Reports that a hunt has found something, and returns the exit status."""
+    if found := _OUTDATED.search(details):
+        print(f"{line}, but only because the mutant is outdated: {found[0].strip()}", flush=True)
+        return 1
+    print(line, flush=True)
+    return CAUGHT
 
 
 def _cluster(seed: int) -> str | None:
@@ -103,8 +119,10 @@ def _test(name: str) -> int:
     if run.returncode not in (0, 1):  # the test has neither passed nor failed
         print(run.stdout, file=sys.stderr)
         return 1
-    print(f"{name}: {'fails' if run.returncode else 'nothing found'}", flush=True)
-    return CAUGHT if run.returncode else 0
+    if run.returncode:
+        return _caught(f"{name}: fails", run.stdout)
+    print(f"{name}: nothing found", flush=True)
+    return 0
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -131,8 +149,7 @@ def main(arguments: Sequence[str]) -> int:
     for number, seed in enumerate(seeds, 1):
         violation = play(seed)
         if violation is not None:
-            print(f"{number} seeds: {violation.splitlines()[0]} (seed {seed})", flush=True)
-            return CAUGHT
+            return _caught(f"{number} seeds: {violation.splitlines()[0]} (seed {seed})", violation)
     print(f"{int(end) - int(first)} seeds: nothing found", flush=True)
     return 0
 

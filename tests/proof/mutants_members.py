@@ -546,7 +546,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "members/membership.py:_add",
         "        return table.put(",
         "        rows = [replace(row, address=situation.address(row)) for row in table.rows]\n"
-        "        return replace(table, rows=tuple(rows))._put(",
+        "        return replace(table, rows=tuple(rows)).put(",
         hunt="test members/test_membership.py::test_a_change_stores_only_the_address_that_it_names",
     ),
     Mutant(

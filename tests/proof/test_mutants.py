@@ -171,6 +171,18 @@ def test_a_likely_seed_changes_only_the_order(likely: str, order: list[int], mon
     assert played == order
 
 
+@pytest.mark.parametrize(
+    ("code", "status"),
+    [("renamed", 1), ("[].renamed", 1), ("(lambda: 0)(1)", 1), ("None.x", CAUGHT), ("[][0]", CAUGHT)],
+)
+def test_a_mutant_with_an_outdated_name_is_not_caught(code: str, status: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    with pytest.raises((NameError, AttributeError, TypeError, IndexError)) as raised:
+        eval(code)
+    monkeypatch.setattr("proof.hunt._log", lambda seed: str(raised.value))
+    monkeypatch.setattr("faulthandler.enable", lambda: None)
+    assert main(["log", "0", "1"]) == status
+
+
 @pytest.mark.mutants
 def test_without_the_bug_the_hunters_find_nothing(tmp_path: Path) -> None:
     """Hunts in an unchanged copy of the package. This shows that a hunt finds the bug, and not an effect of copying."""
