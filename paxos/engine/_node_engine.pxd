@@ -20,7 +20,6 @@ cdef class NodeEngine:
     cdef str quarantined            # path to which recover() has moved a damaged log, or None
     cdef str damage                 # reason why recover() has moved the log there, or None
     cdef readonly set poked         # ids of the groups that have called poke() since drain()
-    cdef readonly tuple validity
 
     cdef int ensure_open(self) except -1        # raises NodeClosed if the node was closed
     cpdef ensure_process(self)

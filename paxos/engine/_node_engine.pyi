@@ -139,9 +139,6 @@ class NodeEngine:
     @property
     def restart_count(self) -> int:
         """The number of starts with this log, including the present start."""
-    @property
-    def validity(self) -> tuple[int, int]:
-        """From when and until when the certificate is valid, in seconds since the epoch. Zeros: there is no certificate."""
     def formed(self) -> bool:
         """Returns whether the cluster is formed."""
     def signature(self) -> str:

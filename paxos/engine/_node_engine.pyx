@@ -89,7 +89,6 @@ cdef class NodeEngine:
 
     def __cinit__(self):
         self.poked = set()
-        self.validity = (0, 0)
 
     def _configure(self, node_id, nodes, *, window=8, batch_bytes=1 << 20, batch_values=4096, heartbeat_ns=50_000_000,
                    election_min_ns=300_000_000, election_max_ns=600_000_000, stuck_limit_ns=10_000_000_000,

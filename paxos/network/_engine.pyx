@@ -144,9 +144,7 @@ cdef class Engine(NodeEngine):
             raise
 
     cdef TlsContext *context(self, object credentials) except NULL:
-        cdef TlsContext *context = context_new(credentials, self.host.options.node)
-        self.validity = (context.issued, context.expires)
-        return context
+        return context_new(credentials, self.host.options.node)
 
     def renew(self, credentials):
         cdef TlsContext *context = self.context(credentials)
