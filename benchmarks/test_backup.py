@@ -89,7 +89,7 @@ def test_backup_beside_writes(report: Report, service: Service, tmp_path: Path, 
             await service.call(master, "SET", f"data {number}", os.urandom(VALUE))
         if not tiny:
             for port in [*service.ports.values()] * 2:  # the first call may only wait for a checkpoint of the filling
-                await paxos("checkpoint", f"127.0.0.1:{port}")
+                await paxos("checkpoint", "--at", f"127.0.0.1:{port}")
 
     async def one_round(number: int) -> tuple[float, float]:
         """Returns the p99 without and with a backup."""

@@ -32,7 +32,7 @@ Examples:
   paxos verify /var/lib/paxos        # stop the node first
   paxos log /var/lib/paxos
   paxos rehearse copy-of-node1 --app shop:Shop
-  paxos checkpoint 10.0.0.1:6379
+  paxos checkpoint --at 10.0.0.1:6379
   paxos backup --at 10.0.0.1:6379 monday.paxos
   paxos status --at 10.0.0.1:6379
   paxos member add 4 10.0.0.4:7101 --at 10.0.0.1:6379

@@ -8,11 +8,10 @@ from typing import Any, Final
 
 import click
 
-from paxos.cli.params import json_option, parsed
+from paxos.cli.params import json_option
 from paxos.cli.resp_client import as_dict, request
-from paxos.cli.target import Target, login_options
+from paxos.cli.target import Target, at_option
 from paxos.errors import group_title
-from paxos.remote.addresses import parse_endpoint
 
 #: Without ``--json``, the command names at most this number of groups.
 SHOWN: Final = 20
@@ -22,20 +21,19 @@ SHOWN: Final = 20
     "checkpoint",
     epilog="""\b
 Examples:
-  paxos checkpoint 10.0.0.1:6379
-  paxos checkpoint unix:/run/app/paxos.sock --group shop --timeout 600 --json
+  paxos checkpoint --at 10.0.0.1:6379
+  paxos checkpoint --at unix:/run/app/paxos.sock --group shop --timeout 600 --json
 """,
 )
-@click.argument("address", callback=parsed(parse_endpoint))
 @click.option(
     "--group", metavar="NAME", help="Only this group. '' is the first group.  [default: all groups on the node]"
 )
 @click.option("--timeout", type=click.FloatRange(min=0.1), default=3600.0, show_default=True,
               help="Seconds after which the command gives up.")  # fmt: skip
-@login_options("address")
+@at_option
 @json_option
-def command(address: Target, group: str | None, timeout: float, as_json: bool) -> None:
-    """Make a checkpoint of each group on a running node. ADDRESS is that of its --resp or serve=.
+def command(at: Target, group: str | None, timeout: float, as_json: bool) -> None:
+    """Make a checkpoint of each group on a running node.
 
     When the command ends, the checkpoints are on disk and were verified. The node then no longer needs the part of the log
     that they cover. If a group fails or its state machine hangs, the other groups still get their checkpoints, and the exit
@@ -43,7 +41,7 @@ def command(address: Target, group: str | None, timeout: float, as_json: bool) -
     """
     late = ". The node may still be making checkpoints. You may repeat the command"
     words = () if group is None else ("GROUP", group)
-    fields, reply = asyncio.run(request(address, "PAXOS.CHECKPOINT", *words, timeout=timeout, late=late))
+    fields, reply = asyncio.run(request(at, "PAXOS.CHECKPOINT", *words, timeout=timeout, late=late))
     node, told = int(fields["paxos_node_id"]), as_dict(reply)
     groups, elsewhere = [as_dict(row) for row in told["groups"]], [name.decode() for name in told["elsewhere"]]
     if as_json:

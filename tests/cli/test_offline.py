@@ -441,7 +441,7 @@ def test_offline_commands_have_examples_in_their_help(command: str, capsys: pyte
 
 
 async def _called(port: int, *options: str) -> int:
-    return await asyncio.to_thread(main, ["checkpoint", f"127.0.0.1:{port}", *options])
+    return await asyncio.to_thread(main, ["checkpoint", "--at", f"127.0.0.1:{port}", *options])
 
 
 def test_checkpoint_asks_a_running_node_for_a_checkpoint(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -529,7 +529,7 @@ def test_checkpoint_refuses_an_address_that_is_no_node(
 ) -> None:
     port, says = stranger
     says.append(answer)
-    assert main(["checkpoint", f"127.0.0.1:{port}"]) == 1
+    assert main(["checkpoint", "--at", f"127.0.0.1:{port}"]) == 1
     err = capsys.readouterr().err
     assert "no port of a node for clients" in err
     assert err.count("\n") == 1
@@ -538,7 +538,7 @@ def test_checkpoint_refuses_an_address_that_is_no_node(
 def test_checkpoint_says_which_address_to_give_if_nothing_listens(capsys: pytest.CaptureFixture[str]) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         port = server.getsockname()[1]
-    assert main(["checkpoint", f"127.0.0.1:{port}"]) == 1
+    assert main(["checkpoint", "--at", f"127.0.0.1:{port}"]) == 1
     assert "Name the address that a running node was given with --resp" in capsys.readouterr().err
-    assert main(["checkpoint", "nowhere"]) == 2
+    assert main(["checkpoint", "--at", "nowhere"]) == 2
     assert "is not HOST:PORT" in capsys.readouterr().err

@@ -96,9 +96,8 @@ class Site:
 
     async def paxos(self, *words: object, status: int = 0) -> str:
         """Runs a command at node 1, checks its exit status, and returns what it has printed."""
-        where = [self.at] if words[0] == "checkpoint" else ["--at", self.at]
         self._capsys.readouterr()
-        found = await asyncio.to_thread(main, [*map(str, words), *where])
+        found = await asyncio.to_thread(main, [*map(str, words), "--at", self.at])
         out, err = self._capsys.readouterr()
         assert found == status, out + err
         return err if status in (1, 2) else out
@@ -445,7 +444,10 @@ def test_commands_that_hang_at_a_sync_node_delay_neither_other_commands_nor_clos
         ]
         await until(lambda: len(node._server.commands) == len(clients), "the node has all commands")
         assert (
-            await asyncio.to_thread(main, ["checkpoint", f"127.0.0.1:{port}", "--group", "a", "--timeout", "30"]) == 0
+            await asyncio.to_thread(
+                main, ["checkpoint", "--at", f"127.0.0.1:{port}", "--group", "a", "--timeout", "30"]
+            )
+            == 0
         )
         assert node.group("a").status().checkpoint
         assert await asyncio.to_thread(main, ["upgrade", "--at", f"127.0.0.1:{port}", "--group", "a"]) == 0

@@ -146,7 +146,7 @@ def test_the_command_line_reaches_an_embedded_node(tmp_path: Path, capsys: pytes
     with opened(tmp_path, address) as node:
         node.wait_ready(DEADLINE)
         node.propose(b"a")
-        assert run("checkpoint", address) == {
+        assert run("checkpoint", *at) == {
             "node": 1,
             "groups": [{"name": "", "checkpoint": node.status().chosen, "before": 0}],
             "elsewhere": [],
