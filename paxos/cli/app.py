@@ -11,6 +11,7 @@ import click
 
 from paxos import PaxosError
 from paxos.cli.output import complain
+from paxos.release import __version__
 
 #: Each subcommand is the object ``command`` in the module with its name, which has ``_`` in place of ``-``.
 SUBCOMMANDS: Final = (
@@ -59,6 +60,7 @@ class _Subcommands(click.Group):
     epilog=EXAMPLES,
     invoke_without_command=True,
 )
+@click.version_option(__version__, message="%(prog)s %(version)s", help="Show the installed release and exit.")
 @click.pass_context
 def cli(ctx: click.Context) -> None:
     """Run a replicated key-value service for Redis clients, or replicated SQLite databases, and look after the nodes."""

@@ -116,3 +116,8 @@ def test_demo_refuses_a_directory_that_is_not_empty(tmp_path: Path, capsys: pyte
     err = capsys.readouterr().err
     assert "the directory is not empty" in err
     assert err.count("\n") == 1
+
+
+def test_the_command_tells_its_release(capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["--version"]) == 0
+    assert capsys.readouterr().out == f"paxos {paxos.__version__}\n"
