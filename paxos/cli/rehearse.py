@@ -164,6 +164,8 @@ def command(directory: Path, app: Any, kind: str, names: tuple[str, ...], result
             if verdict == "not compared"
             else verdict.upper()
         )
+        if verdict == "failed" and others and not (kind or names or reports[0].replayed):
+            click.echo("Only the first group was rehearsed. If --app is the class of named groups, add --kind KIND.")
         findings = _findings(reports, directory, click.get_current_context().meta["app"])
         for line in (*findings, *_summary(reports, others), last):
             click.echo(printable(line))

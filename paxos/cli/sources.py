@@ -86,7 +86,8 @@ def opened(
     except DamagedCheckpoint as error:
         raise ConfigError(f"a checkpoint is damaged, so use another node or a backup: {error}") from error
     except SchemaDiffers as error:  # the advice after the first sentence is for a node that does not start
-        raise ConfigError(f"{str(error).partition('. ')[0]}. Give --app the code that the nodes run") from error
+        hint = "" if group else ". If --app is the class of a named group, add --group NAME"
+        raise ConfigError(f"{str(error).partition('. ')[0]}. Give --app the code that the nodes run{hint}") from error
 
 
 def json_text(data: object, indent: int | None = None) -> str:

@@ -288,3 +288,17 @@ def test_bad_input_is_no_verdict_on_the_code(
         assert main(["rehearse", str(directory), "--app", f"{__name__}:Bank", *options.split()]) == 2
         (line,) = capsys.readouterr().err.splitlines()
         assert words in line
+
+
+@pytest.mark.parametrize(
+    ("command", "option"),
+    [("rehearse", "--kind KIND"), ("state --data", "--group NAME"), ("history --data", "--group NAME")],
+)
+def test_the_class_of_a_kind_at_the_first_group_gets_the_missing_option(
+    original: Path, command: str, option: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    words = [*command.split(), str(original), "--app", f"{__name__}:NewField"]
+    assert main(words) == 1
+    assert f"add {option}" in "".join(capsys.readouterr())
+    assert main([*words, "--group", "one"]) == 1
+    assert f"add {option}" not in "".join(capsys.readouterr())
