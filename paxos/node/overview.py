@@ -237,7 +237,8 @@ def _problems(
             also = [other for other, its in facts.items() if node in its.unreached]
             yield Problem(
                 f"node {node} is down or cut off: {node_names(also or [own])} cannot reach it",
-                "Start it. If it runs, check the network and the firewall, and read its log",
+                "Start it. If it runs, check the network and the firewall, and read its log. "
+                "If its machine is lost, use `paxos member replace`",
             )
         elif told is None and not (native or python):
             yield Problem(

@@ -76,6 +76,7 @@ async def test_one_node_knows_the_facts_of_all_and_names_those_that_are_gone(sim
     seen = await look(sim, 1)
     assert (seen.health, [member.answers for member in seen.members]) == ("degraded", [True, True, False])
     assert problems(seen) == ["node 3 is down or cut off: nodes 1, 2 cannot reach it"]
+    assert "`paxos member replace`" in seen.problems[0].advice
     assert [(group.name, group.problems[-1]) for group in seen.groups] == [("pair", "has no majority without node 3")]
     await sim.crash(1)
     await sim.sleep(10)
