@@ -34,9 +34,8 @@ def command(instance: int, place: int, checksum: str, group: str | None, at: Tar
     """
     late = ". The value may still be skipped: repeat the command"
     words = str(instance), str(place), checksum, *(() if group is None else ("GROUP", group))
-    _, reply = asyncio.run(
-        request(at, "PAXOS.SKIP", *words, timeout=OPERATOR_TIMEOUT + 10, late=late)
-    )  # the node gives up first
+    timeout = OPERATOR_TIMEOUT + 10  # the node gives up first
+    _, reply = asyncio.run(request(at, "PAXOS.SKIP", *words, timeout=timeout, late=late))
     click.echo(
         f"{group_title(as_dict(reply)['group'])}: the value at place {place} of instance {instance} is skipped\n"
         "Now restart each node that has raised the alarm value-skipped. `paxos serve` and `paxos sql node` do this by "

@@ -6,9 +6,9 @@ The judge of the simulation checks each group by itself. So a test also fails if
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import replace
 
 import pytest
+from msgspec.structs import replace
 
 from paxos.members.membership import LEAVING, Table
 from proof.bare_nodes import Nodes
