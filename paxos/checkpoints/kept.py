@@ -206,11 +206,13 @@ class KeptCheckpoints:
             logger.warning("the checkpoint of instance %d was read again and verifies, so it is kept", instance)
             self._offer(manifest)
 
-    async def clear_away(self, instance: int) -> None:
-        """Like ``read_again``, for a checkpoint in ``damaged``. The state must be able to replace it."""
+    def doubt_again(self, instance: int) -> bool:
+        """Prepares ``read_again`` for a checkpoint in ``damaged``. Returns False if it is not there."""
+        if instance not in self.damaged:
+            return False
         self.damaged.remove(instance)
         self.doubted.append(instance)
-        await self.read_again(instance)
+        return True
 
     def _verify_or_remove(self, instance: int) -> Manifest | None:
         """Runs on a background thread. Returns the manifest if the checkpoint verifies."""

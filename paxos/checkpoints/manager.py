@@ -482,6 +482,12 @@ class CheckpointManager:
             # send these instances.
             self._postponed = here
             return
+        # A damaged checkpoint of the same instance has the name that the new one needs. The state can replace it.
+        if self._kept.doubt_again(applied + 1):
+            self._tasks.start(self._replace_if_damaged(applied + 1, after=0))
+        if applied + 1 in self._kept.doubted:
+            self._postponed = here
+            return
         mirror = not here and self._maker.needs_mirror(self._kept.newest)
         if not self._may_begin(mirror):
             self._postponed = here
@@ -611,24 +617,23 @@ class CheckpointManager:
         """
         if self._closed or not self._kept.doubt(instance, why):
             return False
-        self._tasks.start(self._replace_if_damaged(instance))
+        self._tasks.start(self._replace_if_damaged(instance, after=READ_AGAIN))
         return True
 
-    async def _replace_if_damaged(self, instance: int) -> None:
+    async def _replace_if_damaged(self, instance: int, after: float) -> None:
         # The checkpoint is not removed at once, because the disk may have failed only for a moment. The checkpoint may
         # also be the last copy of values that were deleted from the log.
-        await self._tasks.sleep(READ_AGAIN)
+        await self._tasks.sleep(after)
         await self._kept.read_again(instance)
         if self.newest < instance and not self._state.stopped:
             self.make(lambda manifest, error: None, here=True)
+        else:
+            self.start_postponed()
 
     async def _replace_lost(self, instance: int) -> None:
         """Makes a checkpoint in place of one that the start has missed. A stored state runs without it, but has no repair."""
         while self.able and self.newest < instance and not self._state.stopped:
-            if (present := self._state.applied + 1) >= instance and self.may_make():
-                if present in self._kept.damaged:  # the new checkpoint needs its name
-                    await self._kept.clear_away(present)
-                    continue
+            if self._state.applied + 1 >= instance and self.may_make():
                 self.make(lambda manifest, error: None)
             await self._tasks.sleep(READ_AGAIN)
 

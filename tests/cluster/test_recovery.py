@@ -193,6 +193,36 @@ def test_a_damaged_checkpoint_is_not_used(tmp_path: Path, how: str, caplog: pyte
     run(tmp_path, story)
 
 
+@pytest.mark.parametrize("found", ["at the start", "later"])
+@pytest.mark.parametrize("suffix", ["-0.data", ".manifest"])
+def test_a_new_checkpoint_replaces_a_damaged_one_of_the_same_instance(
+    tmp_path: Path, suffix: str, found: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("paxos.checkpoints.manager.READ_AGAIN", 0.1)
+
+    async def story(c: Cluster) -> None:
+        await c.write(10)
+        await c.level()
+        hurt = await c.other_than_master()
+        with monkeypatch.context() as patch:  # as after a crash at that moment, the log still has all instances
+            patch.setattr("paxos.checkpoints.kept.KeptCheckpoints.trim_log", lambda *_: None)
+            made = await c.nodes[hurt].admin.checkpoint()
+        (file,) = (tmp_path / str(hurt) / "checkpoints").glob("*" + suffix)
+        flip(file, file.stat().st_size // 2)
+        if found == "later":
+            c.nodes[hurt]._calls.group.checkpoints.on_damage(made, "the scrub has found it")
+        else:
+            await c.stop(hurt)
+            await c.start(hurt)
+            await c.level()
+        assert await c.nodes[hurt].admin.checkpoint() >= made
+        assert (await c.nodes[hurt].status()).alarms == {"checkpoint-damaged": 1}
+        store = c.nodes[hurt]._calls.group.checkpoints.store
+        store.verify(store.list()[0])
+
+    run(tmp_path, story)
+
+
 @pytest.mark.parametrize("suffix", ["-0.data", ".manifest"])
 def test_a_fetched_checkpoint_replaces_a_damaged_one_of_the_same_instance(tmp_path: Path, suffix: str) -> None:
     async def story(c: Cluster) -> None:
