@@ -34,7 +34,7 @@ LAYERS = (
     "kv",
     "cli",
 )
-WORDS = {"_kernel", "alarm", "children", "config", "errors", "kernel", "logs", "mounts", "release", "status"}
+WORDS = {"_kernel", "alarm", "children", "config", "errors", "hints", "kernel", "logs", "mounts", "release", "status"}
 #: Modules for the operating system, time and random numbers, which pure functions do not use.
 IMPURE = {"posix", "os", "time", "socket", "random", "threading"}
 PURE = ("protocol/*", "_core", "log/_log", "log/_recovery")
@@ -128,6 +128,7 @@ def test_recipes_service_and_command_line_use_the_public_api(package: str) -> No
     """Like other users, they may import ``paxos`` and its public modules only."""
     public = {"errors", "config", "children", "remote", "metrics", "kv", "cli", "testing", "offline", "recipes", "sql"}
     public.add("kernel")  # not for users, but no other module may make these system calls
+    public.add("hints")  # not for users; it only hides the differences between Pythons
     modules = {path.stem for path in (TOP / "paxos").glob("*")}
     wrong = [
         f"{path.relative_to(TOP)}:{line}: {module}"

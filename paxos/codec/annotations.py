@@ -207,7 +207,7 @@ class Annotations:
             hints = annotations_of(kind, kind)
             items = {key: self.shape(hint, place.within(f"{kind.__name__}.{key}")) for key, hint in hints.items()}
             # With `from __future__ import annotations`, the class itself cannot see Required and NotRequired.
-            marks = {key: typing.get_origin(hint) for key, hint in hints.items()}
+            marks = {key: _need(hint) for key, hint in hints.items()}
             required = [key for key in hints if marks[key] is typing.Required or key in kind.__required_keys__]
             required = [key for key in required if marks[key] is not typing.NotRequired]
             shape.keys(items, tuple(required))
@@ -252,6 +252,14 @@ class Annotations:
         if name in description.defaults and description.defaults[name]() is None:  # `note: str = None`
             return self.or_none(shape)
         return shape
+
+
+def _need(hint: Any) -> object:
+    """Returns Required or NotRequired if the annotation of a key has this mark, also below other marks."""
+    origin = typing.get_origin(hint)
+    if origin in (typing.Required, typing.NotRequired):
+        return origin
+    return _need(typing.get_args(hint)[0]) if origin in (Annotated, *_WRAPPERS) else None
 
 
 def _is_leaf(kind: type) -> bool:

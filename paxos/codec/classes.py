@@ -21,6 +21,7 @@ from paxos.codec.caching import cached
 from paxos.codec.containers import CONTAINERS, Container
 from paxos.codec.errors import Unstorable
 from paxos.codec.leaves import leaf_of
+from paxos.hints import written_annotations
 
 __all__ = [
     "FIELDS_SET",
@@ -134,6 +135,8 @@ def name_of_member(member: enum.Enum) -> str:
 
 def resolved(hint: Any, module: str, names: Mapping[str, Any], what: str) -> Any:
     """Returns an annotation without texts in it. Raises TypeError if it names something that does not exist."""
+    if isinstance(hint, typing.ForwardRef):  # of a TypedDict; Python 3.14 would look for its inner texts in no module
+        hint, module = hint.__forward_arg__, hint.__forward_module__ or module
     holder = type("Holder", (), {"__annotations__": {"hint": hint}})
     try:
         space = getattr(sys.modules.get(module), "__dict__", {})
@@ -156,7 +159,7 @@ def annotations_of(annotated: Any, owner: type) -> dict[str, Any]:
         names[each.__name__] = each
     what = annotated.__qualname__
     try:
-        written = inspect.get_annotations(annotated)
+        written = written_annotations(annotated, owner)
     except NameError as error:  # from Python 3.14 on, this call evaluates the annotations
         raise TypeError(_unreadable(what, error)) from None
     return {name: resolved(hint, annotated.__module__, names, what) for name, hint in written.items()}

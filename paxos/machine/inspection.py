@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import functools
 import itertools
-import sys
 from collections.abc import Mapping
 from typing import Final
 
@@ -14,7 +13,6 @@ __all__ = [
     "NEWEST",
     "UNVERSIONED",
     "Span",
-    "annotated_names",
     "known_versions",
     "of_library",
     "span_text",
@@ -54,17 +52,6 @@ def known_versions(factory: object) -> Span:
             f"{name}.versions = {versions!r}: list all versions that the code knows, in order, as in (1, 2)"
         )
     return versions[0], versions[-1]
-
-
-@functools.lru_cache(maxsize=1024)
-def annotated_names(kind: type) -> frozenset[str]:
-    """Returns the names that the body of one class annotates, even if their types cannot be evaluated."""
-    if sys.version_info >= (3, 14):  # annotations are no longer in the dict of the class
-        import annotationlib
-
-        return frozenset(annotationlib.get_annotations(kind, format=annotationlib.Format.FORWARDREF))
-    found = vars(kind).get("__annotations__")
-    return frozenset(found if isinstance(found, dict) else ())
 
 
 def of_library(kind: type) -> bool:

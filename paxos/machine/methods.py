@@ -21,6 +21,7 @@ from paxos.codec.errors import Malformed, Undeclared, Unknown, Unstorable
 from paxos.codec.table import Table
 from paxos.codec.texts import brief, path_text, path_to
 from paxos.errors import Applied, InvalidValue
+from paxos.hints import signature_of
 from paxos.machine import outcomes
 from paxos.machine._calls import Decoder, Plan, Query, usual_maker, usual_reader
 
@@ -65,7 +66,7 @@ class Signature:
         if inspect.isgeneratorfunction(declaration.function) and not declaration.is_query:
             raise TypeError(f"{what} must be a plain method, not a generator. Return a list")
         hints = annotations_of(function, owner)
-        everything = list(inspect.signature(function).parameters.values())
+        everything = list(signature_of(function).parameters.values())
         written = everything[1:]
         self.binding = inspect.Signature(written)
         self.parameters: dict[str, Parameter] = {}

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 import io
 import struct
 import sys
@@ -19,6 +18,7 @@ from paxos.codec.classes import describe
 from paxos.codec.errors import Malformed, Unavailable, Unknown
 from paxos.codec.texts import brief
 from paxos.errors import ConfigError, EventRefused, InvalidValue, VersionRefused
+from paxos.hints import signature_of
 from paxos.logs import logger
 from paxos.machine import outcomes
 from paxos.machine._calls import ANSWERING, Answerer, Emitting
@@ -315,7 +315,7 @@ def _check_transients(machine: Replicated) -> None:
 @cached
 def _needs_no_arguments(kind: type) -> bool:
     try:
-        inspect.signature(kind).bind()
+        signature_of(kind).bind()
     except TypeError:
         return False
     return True

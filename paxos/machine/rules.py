@@ -16,6 +16,7 @@ from paxos.codec.caching import cached
 from paxos.codec.classes import annotations_of, describe, is_foreign, is_immutable, plain_name
 from paxos.codec.errors import Unstorable
 from paxos.codec.table import Table
+from paxos.hints import signature_of
 from paxos.machine.inspection import UNVERSIONED, known_versions
 from paxos.machine.methods import Calls, Declaration, Method, Signature
 from paxos.machine.statemachine import StateMachine
@@ -142,7 +143,7 @@ def _older_rules(owner: type) -> Rules | None:
     if convert is None:
         return None
     name, (lowest, highest) = owner.__name__, known_versions(owner)
-    parameters = list(inspect.signature(convert).parameters) if inspect.isfunction(convert) else []
+    parameters = list(signature_of(convert).parameters) if inspect.isfunction(convert) else []
     old = annotations_of(inspect.unwrap(convert), owner).get(parameters[1], object) if len(parameters) == 2 else object
     is_typed = isinstance(old, type) and issubclass(old, StateMachine) and old.commands_of is not None
     if not is_typed or inspect.iscoroutinefunction(convert):

@@ -9,8 +9,9 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, Literal, Never, Protocol
 from weakref import WeakSet
 
 from paxos.errors import ConfigError
+from paxos.hints import annotated_names, signature_of
 from paxos.machine.context import Context, context_of, read_without_node
-from paxos.machine.inspection import NEWEST, Span, annotated_names, known_versions, of_library
+from paxos.machine.inspection import NEWEST, Span, known_versions, of_library
 
 __all__ = [
     "CONSISTENCIES",
@@ -182,9 +183,9 @@ class StateMachine:
                     f"{name}.{method} must not be `async def`, because the node does not await its result"
                 )
             try:
-                inspect.signature(getattr(self, method)).bind(*arguments)
+                signature_of(getattr(self, method)).bind(*arguments)
             except TypeError as error:
-                expected = ", ".join(list(inspect.signature(getattr(StateMachine, method)).parameters)[1:])
+                expected = ", ".join(list(signature_of(getattr(StateMachine, method)).parameters)[1:])
                 raise ConfigError(f"{name}.{method} must take ({expected}): {error}") from None
             except ValueError:
                 continue  # a compiled method may have no signature

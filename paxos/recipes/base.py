@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from typing import Any, Final, Self
 
 from paxos import ConfigError, InvalidValue, Replicated, query
+from paxos.hints import annotated_names
 
 __all__ = ["Recipe", "named_classes"]
 
@@ -94,7 +95,7 @@ def _own(kind: type, method: str) -> Any:
 
 
 def _private_names(kind: type) -> set[str]:
-    names = {*vars(kind), *inspect.get_annotations(kind)}
+    names = {*vars(kind), *annotated_names(kind)}
     return {name for name in names if name.startswith("_") and not name.startswith("__")} - _SHARED
 
 

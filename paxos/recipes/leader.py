@@ -9,6 +9,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar, overload
 
 from paxos import ConfigError, Context, Group, Master, NodeClosed, PaxosError, Refused, SyncGroup
+from paxos.hints import signature_of
 from paxos.recipes.handle import AnyGroup
 from paxos.recipes.waiting import finish, runner_for
 
@@ -60,7 +61,7 @@ def _check_job(job: object, threads: bool) -> None:
             job.close()
         raise TypeError(f"run_on_master() calls `{wanted}` itself, so give it the function, not {job!r:.80}")
     try:
-        inspect.signature(job).bind(*range(2 if threads else 1))
+        signature_of(job).bind(*range(2 if threads else 1))
     except TypeError:
         fits = False
     except ValueError:  # a compiled function may have no signature

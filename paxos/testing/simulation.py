@@ -24,6 +24,7 @@ from typing import Any, Concatenate, ParamSpec, Protocol, Unpack, cast
 
 from paxos.config import NodeOptions
 from paxos.errors import ConfigError, error_parts
+from paxos.hints import signature_of
 from paxos.machine.statemachine import StateMachineFactory
 from paxos.testing.cluster import SECOND
 from paxos.testing.faults import Fault, fewest
@@ -311,7 +312,7 @@ def simulate(
     def decorate(body: Body[P]) -> Simulated[P]:
         if not inspect.iscoroutinefunction(body):
             raise TypeError(f"@simulate needs an `async def` that takes the cluster, not {body!r}")
-        signature = inspect.signature(body)
+        signature = signature_of(body)
         parameters = list(signature.parameters.values())
         at = 1 if parameters and parameters[0].name == "self" else 0
         if len(parameters) <= at:

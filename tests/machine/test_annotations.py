@@ -1,0 +1,115 @@
+"""Each Python evaluates annotations in its own way. A class must have one schema on all of them, or be refused at once."""
+
+from __future__ import annotations
+
+import sys
+import types
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from paxos.machine.schema import Schema, schemas_of
+from paxos.recipes.leader import _check_job
+
+Load = Callable[[str], Any]
+FUTURE = "from __future__ import annotations\n"
+#: With this first line, annotations are evaluated late. From Python 3.14 on they always are.
+LATE = FUTURE * (sys.version_info < (3, 14))
+TOP = """
+from dataclasses import dataclass, field
+from datetime import date
+from typing import *
+from typing_extensions import ReadOnly, TypeAliasType
+import msgspec, paxos, paxos.recipes, paxos.testing
+"""
+SHOP = """
+class Shop(paxos.Replicated):
+    @paxos.command
+    def put(self, item: Item) -> None: ...
+"""
+
+
+@pytest.fixture
+def load(monkeypatch: pytest.MonkeyPatch) -> Load:
+    def load(source: str) -> Any:
+        module = types.ModuleType("annotated")
+        monkeypatch.setitem(sys.modules, module.__name__, module)
+        for part in (TOP, source):
+            exec(compile(part, "annotated", "exec", dont_inherit=True), vars(module))
+        return module
+
+    return load
+
+
+def schema(module: Any) -> Schema:
+    machine = module.Shop()
+    machine.check()
+    return schemas_of(machine)[1]
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "class Item(msgspec.Struct):\n date: date" + SHOP,
+        "@dataclass\nclass Item:\n day: date\n @property\n def date(self): ..." + SHOP,
+        "@dataclass\nclass Item:\n day: date | None\n date: str = 'soon'" + SHOP,
+        "@dataclass\nclass Item:\n data: bytes\n bytes: int = 0" + SHOP,
+        "@dataclass\nclass Item:\n data: dict\n def dict(self): ..." + SHOP,
+        "Item = int" + SHOP + "    @paxos.command\n    def set(self, tags: set[str]) -> None: ...",
+        "Item = int"
+        + SHOP
+        + "    ids: list[int] | None = None\n    @paxos.query\n    def list(self) -> list[int]: ...",
+        "class Item(TypedDict):\n days: list['date']" + SHOP,
+        "Days = list['date']\nclass Item(TypedDict):\n days: Days" + SHOP,
+    ],
+)
+def test_it_does_not_count_when_annotations_are_evaluated(load: Load, source: str) -> None:
+    assert schema(load(source)) == schema(load(FUTURE + source))
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "@dataclass\nclass Item:\n date: Optional[date] = None" + SHOP,
+        "@dataclass\nclass Item:\n date: date = field(compare=False)" + SHOP,
+        "Item = int" + SHOP + "    def list(self): ...\n    @paxos.command\n    def clear(self) -> list: ...",
+    ],
+)
+def test_a_class_that_python_has_lost_is_not_guessed(load: Load, source: str) -> None:
+    right = schema(load(FUTURE + source))
+    if LATE:
+        with pytest.raises(Exception, match=f"hides the class.*{FUTURE.strip()}"):
+            schema(load(source))
+    else:
+        assert schema(load(source)) == right
+
+
+def test_an_annotation_may_use_the_names_of_its_class(load: Load) -> None:
+    item = "Ids = MOST = 1\n@dataclass\nclass Item:\n Ids = list[int]\n date = int | None\n MOST = 5\n"
+    found = schema(load(item + " a: Ids\n b: date\n c: Annotated[int, msgspec.Meta(le=MOST)]" + SHOP))
+    assert [found[f"class Item/field {name}"] for name in "abc"] == ["list[int]", "int | None", "int with le=5"]
+
+
+@pytest.mark.parametrize("first", ["", FUTURE])
+@pytest.mark.parametrize("hint", ["ReadOnly[NotRequired[int]]", "Annotated[NotRequired[int], 1]"])
+def test_a_key_is_optional_below_other_marks(load: Load, first: str, hint: str) -> None:
+    assert schema(load(f"{first}class Item(TypedDict):\n a: {hint}{SHOP}"))["class Item/field a"] == "NotRequired[int]"
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "class Raw(paxos.StateMachine):\n def apply(self, instance: int, value: Absent) -> None: ...\nRaw().check()",
+        "Item = int" + SHOP + "    def __init__(self, a: Absent = None): ...\nShop().digest()",
+        "class Shop(paxos.recipes.Counter):\n last: Later | None = None\nclass Later: ...\nShop().check()",
+        "@paxos.testing.simulate(paxos.recipes.Counter)\nasync def test(cluster: Absent): ...",
+    ],
+)
+def test_annotations_are_not_evaluated_without_need(load: Load, source: str) -> None:
+    """Such names come later, or are imported only for type checkers."""
+    load(LATE + source)
+
+
+def test_the_annotations_of_a_job_are_not_evaluated(load: Load) -> None:
+    _check_job(load(LATE + "async def job(token: Absent): ...").job, False)
