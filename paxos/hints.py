@@ -12,10 +12,10 @@ import inspect
 import sys
 import types
 import typing
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-__all__ = ["annotated_names", "signature_of", "written_annotations"]
+__all__ = ["alias_value", "annotated_names", "annotations_of", "choices_of", "is_alias", "resolved", "signature_of"]
 
 _BODY: Final = "__classdict__"  # through this cell, late annotations see the body of their class
 
@@ -40,7 +40,63 @@ def annotated_names(kind: type) -> frozenset[str]:
     return frozenset(found if isinstance(found, dict) else ())
 
 
-def written_annotations(annotated: Any, owner: type) -> dict[str, Any]:
+def resolved(hint: Any, module: str, names: Mapping[str, Any], what: str) -> Any:
+    """Returns an annotation without texts in it. Raises TypeError if it names something that does not exist."""
+    if isinstance(hint, typing.ForwardRef):  # of a TypedDict; Python 3.14 would look for its inner texts in no module
+        hint, module = hint.__forward_arg__, hint.__forward_module__ or module
+    holder = type("Holder", (), {"__annotations__": {"hint": hint}})
+    try:
+        space = getattr(sys.modules.get(module), "__dict__", {})
+        return typing.get_type_hints(holder, space, dict(names), include_extras=True)["hint"]
+    except (NameError, AttributeError) as error:
+        raise TypeError(_unreadable(what, error)) from None
+
+
+def _unreadable(what: str, error: Exception) -> str:
+    return (
+        f"an annotation of {what} cannot be read: {error}. Define or import it at the top of the module, also outside "
+        "`if TYPE_CHECKING:`"
+    )
+
+
+def annotations_of(annotated: Any, owner: type) -> dict[str, Any]:
+    """Returns the own annotations of a class or a function that is in the body of ``owner``. Raises TypeError."""
+    names = {name: each for kind in owner.__mro__[::-1] for name, each in vars(kind).items() if isinstance(each, type)}
+    what = annotated.__qualname__
+    home = next((kind for kind in owner.__mro__ if kind.__qualname__ == what.rpartition(".")[0]), owner)
+    for each in (owner, *getattr(home, "__type_params__", ()), *getattr(annotated, "__type_params__", ())):
+        names[each.__name__] = each
+    try:
+        written = _written(annotated, owner)
+    except NameError as error:  # from Python 3.14 on, this call evaluates the annotations
+        raise TypeError(_unreadable(what, error)) from None
+    return {name: resolved(hint, annotated.__module__, names, what) for name, hint in written.items()}
+
+
+def is_alias(hint: Any) -> bool:
+    """Whether an annotation is the name from a ``type`` statement, with or without arguments."""
+    return type(typing.get_origin(hint) or hint).__name__ == "TypeAliasType"
+
+
+def alias_value(hint: Any) -> Any:
+    """Returns the annotation for which such a name stands. Raises TypeError."""
+    alias = typing.get_origin(hint) or hint
+    try:
+        return resolved(alias.__value__, alias.__module__, {}, alias.__name__)
+    except NameError as error:
+        raise TypeError(_unreadable(alias.__name__, error)) from None
+
+
+def choices_of(hint: Any) -> tuple[Any, ...]:
+    """Returns the members of a union or of a tuple, also behind aliases. Any other annotation is its only choice."""
+    if is_alias(hint):
+        return choices_of(alias_value(hint))
+    if typing.get_origin(hint) in (typing.Union, types.UnionType):
+        hint = typing.get_args(hint)
+    return tuple(choice for each in hint for choice in choices_of(each)) if isinstance(hint, tuple) else (hint,)
+
+
+def _written(annotated: Any, owner: type) -> dict[str, Any]:
     """Returns the own annotations of a class, or of a method of ``owner``. No method or default hides a class in them.
 
     Raises NameError, or TypeError if Python has lost the class already.

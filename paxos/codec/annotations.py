@@ -17,11 +17,12 @@ from typing import Annotated, Any, Final, Literal, NamedTuple, TypeVar
 import typing_extensions
 
 from paxos.codec._shapes import Shape
-from paxos.codec.classes import Description, annotations_of, describe, is_foreign, plain_name, resolved
+from paxos.codec.classes import Description, describe, is_foreign, plain_name
 from paxos.codec.errors import OR_TRANSIENT, Unstorable
 from paxos.codec.leaves import leaf_of
 from paxos.codec.ordered_set import FrozenOrderedSet, OrderedSet
 from paxos.codec.texts import exact
+from paxos.hints import alias_value, annotations_of, is_alias
 
 __all__ = ["Annotations", "Place"]
 
@@ -142,7 +143,7 @@ class Annotations:
         if isinstance(hint, TypeVar):
             return self._union([self.shape(each, place) for each in hint.__constraints__ or [hint.__bound__ or Any]])
         kind = origin or hint
-        if type(kind).__name__ == "TypeAliasType":
+        if is_alias(kind):
             return self._alias(kind, arguments, place)
         if not isinstance(kind, type) or kind in (Any, object):  # also Self, and the inner name of a recursive alias
             return Shape("Any")
@@ -164,7 +165,7 @@ class Annotations:
         texts = [self.shape(each, place).text for each in arguments]
         if (alias, *place.use) not in self._named:
             shape = self._named[alias, *place.use] = Shape(alias.__name__)
-            inner = self.shape(resolved(alias.__value__, alias.__module__, {}, str(place)), place)
+            inner = self.shape(alias_value(alias), place)
             shape.union((inner,))
             self.aliases[alias.__name__] = inner.text
         named = self._named[alias, *place.use]

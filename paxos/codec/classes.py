@@ -21,14 +21,13 @@ from paxos.codec.caching import cached
 from paxos.codec.containers import CONTAINERS, Container
 from paxos.codec.errors import Unstorable
 from paxos.codec.leaves import leaf_of
-from paxos.hints import written_annotations
+from paxos.hints import alias_value, annotations_of, is_alias, resolved
 
 __all__ = [
     "FIELDS_SET",
     "OLD_MEMBER_NAMES",
     "Description",
     "Transient",
-    "annotations_of",
     "class_constants",
     "describe",
     "is_foreign",
@@ -36,7 +35,6 @@ __all__ = [
     "name_of_member",
     "own_classes",
     "plain_name",
-    "resolved",
     "slots_in",
     "without_version",
 ]
@@ -133,39 +131,9 @@ def name_of_member(member: enum.Enum) -> str:
 # -- annotations
 
 
-def resolved(hint: Any, module: str, names: Mapping[str, Any], what: str) -> Any:
-    """Returns an annotation without texts in it. Raises TypeError if it names something that does not exist."""
-    if isinstance(hint, typing.ForwardRef):  # of a TypedDict; Python 3.14 would look for its inner texts in no module
-        hint, module = hint.__forward_arg__, hint.__forward_module__ or module
-    holder = type("Holder", (), {"__annotations__": {"hint": hint}})
-    try:
-        space = getattr(sys.modules.get(module), "__dict__", {})
-        return typing.get_type_hints(holder, space, dict(names), include_extras=True)["hint"]
-    except (NameError, AttributeError) as error:
-        raise TypeError(_unreadable(what, error)) from None
-
-
-def _unreadable(what: str, error: Exception) -> str:
-    return (
-        f"an annotation of {what} cannot be read: {error}. Define or import it at the top of the module, also outside "
-        "`if TYPE_CHECKING:`"
-    )
-
-
-def annotations_of(annotated: Any, owner: type) -> dict[str, Any]:
-    """Returns the own annotations of a class or a function that is in the body of ``owner``. Raises TypeError."""
-    names = {name: each for kind in owner.__mro__[::-1] for name, each in vars(kind).items() if isinstance(each, type)}
-    for each in (owner, *getattr(owner, "__type_params__", ()), *getattr(annotated, "__type_params__", ())):
-        names[each.__name__] = each
-    what = annotated.__qualname__
-    try:
-        written = written_annotations(annotated, owner)
-    except NameError as error:  # from Python 3.14 on, this call evaluates the annotations
-        raise TypeError(_unreadable(what, error)) from None
-    return {name: resolved(hint, annotated.__module__, names, what) for name, hint in written.items()}
-
-
 def _is_transient(hint: Any) -> bool:
+    if is_alias(hint):
+        return _is_transient(alias_value(hint))
     if typing.get_origin(hint) in (typing.Union, types.UnionType, Final):
         return any(map(_is_transient, typing.get_args(hint)))
     return any(mark is _TRANSIENT for mark in getattr(hint, "__metadata__", ()))

@@ -16,12 +16,12 @@ from msgspec import Struct
 
 from paxos.codec._shapes import Misfit, Shape, first_misfit
 from paxos.codec.annotations import Annotations, Place
-from paxos.codec.classes import annotations_of, is_immutable
+from paxos.codec.classes import is_immutable
 from paxos.codec.errors import Malformed, Undeclared, Unknown, Unstorable
 from paxos.codec.table import Table
 from paxos.codec.texts import brief, path_text, path_to
 from paxos.errors import Applied, InvalidValue
-from paxos.hints import signature_of
+from paxos.hints import annotations_of, signature_of
 from paxos.machine import outcomes
 from paxos.machine._calls import Decoder, Plan, Query, usual_maker, usual_reader
 

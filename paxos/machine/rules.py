@@ -4,19 +4,18 @@ from __future__ import annotations
 
 import contextlib
 import inspect
-import types
 from collections.abc import Collection, Iterator
-from typing import Any, Final, Union, get_args, get_origin
+from typing import Any, Final, get_args
 
 import typing_extensions
 
 from paxos.codec._shapes import Shape
 from paxos.codec.annotations import Annotations, Place
 from paxos.codec.caching import cached
-from paxos.codec.classes import annotations_of, describe, is_foreign, is_immutable, plain_name
+from paxos.codec.classes import describe, is_foreign, is_immutable, plain_name
 from paxos.codec.errors import Unstorable
 from paxos.codec.table import Table
-from paxos.hints import signature_of
+from paxos.hints import annotations_of, choices_of, signature_of
 from paxos.machine.inspection import UNVERSIONED, known_versions
 from paxos.machine.methods import Calls, Declaration, Method, Signature
 from paxos.machine.statemachine import StateMachine
@@ -126,10 +125,7 @@ def _all(lowest: int, highest: int) -> tuple[object, ...]:
 
 def own_events(owner: type) -> Iterator[type]:
     """Yields the classes of the events that a class declares, without those of its bases."""
-    declared = vars(owner).get("emits", ())
-    if get_origin(declared) in (types.UnionType, Union):
-        declared = get_args(declared)
-    for kind in declared if isinstance(declared, tuple) else (declared,):
+    for kind in choices_of(vars(owner).get("emits", ())):
         if not isinstance(kind, type) or kind in (object, Any) or typing_extensions.is_typeddict(kind):
             raise TypeError(
                 f"{owner.__name__}.emits must name the classes of the events, as in `emits = Booked | Cancelled`, but it "

@@ -13,11 +13,12 @@ from typing import Any, Final
 from paxos.codec._objects import attributes
 from paxos.codec.annotations import Annotations, Place
 from paxos.codec.caching import cached
-from paxos.codec.classes import FIELDS_SET, class_constants, describe, is_foreign, is_immutable, own_classes, resolved
+from paxos.codec.classes import FIELDS_SET, class_constants, describe, is_foreign, is_immutable, own_classes
 from paxos.codec.errors import IN_THE_BODY, OR_TRANSIENT, Malformed, Undeclared, Unstorable
 from paxos.codec.leaves import LEAVES
 from paxos.codec.table import Table
 from paxos.codec.texts import holder_of, path_to
+from paxos.hints import resolved
 from paxos.machine.rules import Rules, rules_of, subclasses, unnamed_subclasses
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine, read_exactly
 

@@ -5,13 +5,12 @@ from __future__ import annotations
 import functools
 import inspect
 import math
-import types
 import typing
 from collections.abc import Iterator
 from typing import Any, Final, Self
 
 from paxos import ConfigError, InvalidValue, Replicated, query
-from paxos.hints import annotated_names
+from paxos.hints import annotated_names, choices_of
 
 __all__ = ["Recipe", "named_classes"]
 
@@ -76,8 +75,7 @@ def named_classes(owner: type, recipe: type = Recipe) -> Iterator[type]:
         for base in vars(each).get("__orig_bases__", ()):
             if isinstance(origin := typing.get_origin(base), type) and issubclass(origin, recipe):
                 for hint in typing.get_args(base):
-                    is_union = typing.get_origin(hint) in (typing.Union, types.UnionType)
-                    for choice in typing.get_args(hint) if is_union else (hint,):
+                    for choice in choices_of(hint):
                         kind = dict if typing.is_typeddict(choice) else typing.get_origin(choice) or choice
                         if isinstance(kind, type) and kind not in (Any, object):
                             yield kind

@@ -9,8 +9,6 @@ import heapq
 import inspect
 import itertools
 import math
-import types
-import typing
 import uuid
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
@@ -36,6 +34,7 @@ from paxos import (
     VersionRefused,
     command,
 )
+from paxos.hints import choices_of
 from paxos.recipes.base import named_classes
 from paxos.recipes.handle import TEMPORARY_ERRORS, AnyGroup, AnySubscription
 from paxos.recipes.jobs import Counts, Job, JobMachine, JobReady
@@ -81,7 +80,7 @@ class Outbox(JobMachine[T]):
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
         # As classes of events they are in the schema, so all nodes agree on what `add_effect` takes.
-        cls.emits = (*_listed(vars(cls).get("emits", ())), *named_classes(cls, JobMachine))
+        cls.emits = (*choices_of(vars(cls).get("emits", ())), *named_classes(cls, JobMachine))
         super().__init_subclass__(**kwargs)
 
     def add_effect(self, item: T, *, delay: float = 0.0) -> None:
@@ -95,7 +94,7 @@ class Outbox(JobMachine[T]):
     @command
     def _add_effect(self, item: Any, delay: float) -> None:
         """Is a command, so that a query cannot call it. The effect would exist on one node only."""
-        if any(type(item) in _listed(vars(base).get("emits", ())) for base in type(self).__mro__):
+        if any(type(item) in choices_of(vars(base).get("emits", ())) for base in type(self).__mro__):
             self._add_job(_NAME, copy.deepcopy(item), delay)
         else:
             self.emit(_TOPIC, item)  # an exception would stop all nodes, and the item would break each checkpoint
@@ -118,12 +117,6 @@ class Outbox(JobMachine[T]):
 def effect_id(group: str, job: Job[Any]) -> str:
     """Returns the id of an effect. Two clusters count alike, so the time belongs to it. A restore keeps all three parts."""
     return str(uuid.uuid5(_IDS, f"{job.id} {round(job.added * 1e6)} {group}"))
-
-
-def _listed(classes: Any) -> tuple[Any, ...]:
-    if typing.get_origin(classes) in (types.UnionType, typing.Union):
-        return typing.get_args(classes)
-    return classes if isinstance(classes, tuple) else (classes,)
 
 
 @overload

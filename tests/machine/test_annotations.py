@@ -113,3 +113,46 @@ def test_annotations_are_not_evaluated_without_need(load: Load, source: str) -> 
 
 def test_the_annotations_of_a_job_are_not_evaluated(load: Load) -> None:
     _check_job(load(LATE + "async def job(token: Absent): ...").job, False)
+
+
+# -- the syntax of Python 3.12
+
+
+def alias(name: str, value: str) -> str:
+    return (
+        f"type {name} = {value}\n" if sys.version_info >= (3, 12) else f"{name} = TypeAliasType({name!r}, {value!r})\n"
+    )
+
+
+MESSAGES = "class Mail: ...\nclass Sms: ...\n" + alias("Message", "Mail | Sms")
+
+
+@pytest.mark.parametrize(
+    "head",
+    [
+        "(paxos.recipes.Outbox[Message]):",
+        "(paxos.Replicated):\n    emits = Message",
+        "(paxos.recipes.Outbox[Mail]):\n    emits = Message",
+    ],
+)
+def test_an_alias_names_events_and_effects(load: Load, head: str) -> None:
+    found = schema(load(MESSAGES + "Item = int" + SHOP.replace("(paxos.Replicated):", head)))
+    assert {"event Mail", "event Sms"} <= found.keys()
+
+
+def test_an_alias_may_be_transient(load: Load) -> None:
+    source = alias("Local", "paxos.Transient[int]") + "Item = int" + SHOP + "    hits: Local = 0"
+    assert "attribute hits" not in schema(load(source))
+
+
+def test_an_alias_of_an_absent_class_names_the_way_out(load: Load) -> None:
+    with pytest.raises(Exception, match=r"'Absent' is not defined.*TYPE_CHECKING"):
+        schema(load(alias("Item", "list[Absent]") + SHOP))
+
+
+def test_an_inherited_command_knows_the_type_parameters_of_its_class(load: Load) -> None:
+    if sys.version_info >= (3, 12):
+        base = SHOP.replace("Shop", "Base[Item: int]")
+    else:
+        base = SHOP.replace("Shop", "Base") + "    __type_params__ = (TypeVar('Item', bound=int),)\n"
+    assert schema(load(FUTURE + base + "class Shop(Base): ..."))["command put/parameter item"] == "int"
