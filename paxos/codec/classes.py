@@ -7,6 +7,7 @@ import enum
 import functools
 import inspect
 import logging
+import pathlib
 import re
 import struct
 import sys
@@ -177,6 +178,12 @@ def class_constants(kind: type) -> frozenset[str]:
 
 def _container_of(kind: type) -> Container | None:
     """Returns the built-in base that has the content. Raises Unstorable if a base keeps content that Python cannot see."""
+    if issubclass(kind, pathlib.PurePath) and not is_foreign(kind):
+        raise Unstorable(
+            kind,
+            f"is of the class {kind.__name__}, which is derived from a class of pathlib. Its inner parts differ between "
+            "the nodes. Use the class of pathlib itself",
+        )
     for each in kind.__mro__[:-1]:
         if each in CONTAINERS:
             return CONTAINERS[each]
@@ -212,10 +219,27 @@ def slots_in(classes: Sequence[type]) -> dict[str, Any]:
     }
 
 
+class _UnlessFalse:
+    """A slot that counts as empty while it is False."""
+
+    def __init__(self, slot: Any) -> None:
+        self._slot = slot
+
+    def __get__(self, target: object, kind: type | None = None) -> object:
+        if (value := self._slot.__get__(target)) is False:
+            raise AttributeError(self._slot.__name__)
+        return value
+
+    def __set__(self, target: object, value: object) -> None:
+        self._slot.__set__(target, value)
+
+
 def _slots(kind: type, container: Container | None) -> dict[str, Any]:
     found = slots_in([base for base in kind.__mro__ if "__slots__" in vars(base) and base not in CONTAINERS])
     if container is not None and "default_factory" in vars(container.kind):
         found["default_factory"] = vars(container.kind)["default_factory"]
+    if "_keep_empty" in found and is_foreign(found["_keep_empty"].__objclass__):
+        found["_keep_empty"] = _UnlessFalse(found["_keep_empty"])  # only since Python 3.15, a parsed URL has this slot
     return found
 
 

@@ -6,9 +6,11 @@ import sys
 import types
 from collections.abc import Callable
 from typing import Any
+from urllib.parse import urldefrag, urlparse, urlsplit
 
 import pytest
 
+from paxos.codec._objects import attributes
 from paxos.machine.schema import Schema, schemas_of
 from paxos.recipes.leader import _check_job
 
@@ -156,3 +158,17 @@ def test_an_inherited_command_knows_the_type_parameters_of_its_class(load: Load)
     else:
         base = SHOP.replace("Shop", "Base") + "    __type_params__ = (TypeVar('Item', bound=int),)\n"
     assert schema(load(FUTURE + base + "class Shop(Base): ..."))["command put/parameter item"] == "int"
+
+
+# -- classes whose inner parts depend on the Python
+
+
+def test_a_subclass_of_a_path_is_refused(load: Load) -> None:
+    with pytest.raises(Exception, match="derived from a class of pathlib"):
+        schema(load("import pathlib\nclass Item(pathlib.PurePosixPath): ..." + SHOP))
+
+
+@pytest.mark.parametrize("parse", [urlparse, urlsplit, urldefrag])
+def test_a_parsed_url_has_only_its_items(parse: Callable[[str], object]) -> None:
+    """Python 3.15 adds an attribute, which older Pythons could not read."""
+    assert attributes(parse("https://example.org/a?b#c")) == {}
