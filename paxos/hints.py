@@ -17,6 +17,7 @@ from typing import Any, Final
 
 __all__ = ["alias_value", "annotated_names", "annotations_of", "choices_of", "is_alias", "resolved", "signature_of"]
 
+_TYPING: Final = ("typing", "typing_extensions", "annotationlib")
 _BODY: Final = "__classdict__"  # through this cell, late annotations see the body of their class
 
 
@@ -89,6 +90,8 @@ def alias_value(hint: Any) -> Any:
 
 def choices_of(hint: Any) -> tuple[Any, ...]:
     """Returns the members of a union or of a tuple, also behind aliases. Any other annotation is its only choice."""
+    if isinstance(hint, type):
+        return (hint,)
     if is_alias(hint):
         return choices_of(alias_value(hint))
     if typing.get_origin(hint) in (typing.Union, types.UnionType):
@@ -120,7 +123,7 @@ def _written(annotated: Any, owner: type) -> dict[str, Any]:
 
 def _is_type(value: object) -> bool:
     """Whether a value is a class, or something like ``list[int]`` or a type variable."""
-    special = type(value).__module__ in ("typing", "typing_extensions") or type(value).__name__ == "InitVar"
+    special = type(value).__module__ in _TYPING or type(value).__name__ == "InitVar"
     return special or isinstance(value, type) or typing.get_origin(value) is not None
 
 

@@ -53,6 +53,8 @@ def schema(module: Any) -> Schema:
 @pytest.mark.parametrize(
     "source",
     [
+        "class Item(NamedTuple):\n date: date" + SHOP,
+        "class Item(TypedDict):\n date: date" + SHOP,
         "class Item(msgspec.Struct):\n date: date" + SHOP,
         "@dataclass\nclass Item:\n day: date\n @property\n def date(self): ..." + SHOP,
         "@dataclass\nclass Item:\n day: date | None\n date: str = 'soon'" + SHOP,
