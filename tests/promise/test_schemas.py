@@ -1,0 +1,88 @@
+"""A directory has the schema of its classes as text. A release that words a schema differently would refuse unchanged code.
+
+So change neither these classes nor ``schema.json``. They have the forms that ``service.py`` lacks.
+"""
+
+from __future__ import annotations
+
+import enum
+import json
+from collections import Counter, defaultdict, deque
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from decimal import Decimal
+from pathlib import Path
+from typing import Annotated, Any, Literal, NamedTuple, NewType, NotRequired, TypedDict, TypeVar
+from uuid import UUID
+
+import attrs
+import msgspec
+import pydantic
+from typing_extensions import TypeAliasType
+
+import paxos
+from paxos.machine.schema import schemas_of
+
+T = TypeVar("T", int, str)
+Id = NewType("Id", UUID)
+Pair = TypeAliasType("Pair", tuple[T, T], type_params=(T,))
+
+
+class Right(enum.Flag):
+    READ = 1
+    WRITE = 2
+
+
+class Point(NamedTuple):
+    x: float
+    y: float = 0.5
+
+
+class Note(TypedDict):
+    text: str
+    file: NotRequired[Path]
+
+
+class Customer(pydantic.BaseModel):
+    id: Id
+    seen: pydantic.AwareDatetime | None = None
+
+
+@attrs.define
+class Line:
+    price: Decimal = Decimal("1.50")
+
+
+class Stock(msgspec.Struct):
+    count: Annotated[int, msgspec.Meta(ge=0, lt=100)]
+
+
+@dataclass(slots=True)
+class Order:
+    lines: list[Line] = field(default_factory=list)
+    rights: Right = Right.READ | Right.WRITE
+
+
+class Gift(Order):
+    mode: Literal["fast", 2] = "fast"
+
+
+class Shelf(dict[str, Stock]):
+    pass
+
+
+class Shop(paxos.Replicated):
+    orders: deque[Order]
+    visits: defaultdict[str, Counter[str]]
+    shelf: Shelf | None = None
+
+    def __init__(self) -> None:
+        self.orders, self.visits, self.unannotated = deque(), defaultdict(Counter), 0
+
+    @paxos.command
+    def visit(self, who: Customer, pair: Pair[int] = (1, 2), *way: Point, **notes: Note) -> Mapping[str, Sequence[Any]]:
+        return {}
+
+
+def test_the_texts_of_a_schema_stay() -> None:
+    assert schemas_of(Shop())[1] == json.loads(Path(__file__).with_name("schema.json").read_text())
