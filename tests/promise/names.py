@@ -10,6 +10,7 @@ import enum
 import functools
 import importlib
 import inspect
+import re
 import types
 import typing
 from collections.abc import Iterator
@@ -108,6 +109,14 @@ def member(found: typing.Any) -> str:
     return f" = {shown(found)}"
 
 
+def assigned(kind: type) -> list[str]:
+    """The attributes that only ``__init__`` names: all of an exception, and otherwise those with a comment for the reference."""
+    if not inspect.isfunction(init := vars(kind).get("__init__")) or not Path(init.__code__.co_filename).is_file():
+        return []
+    comment = "" if issubclass(kind, BaseException) else r"#:.*\s+"
+    return re.findall(comment + r"self\.([a-z]\w*)(?::| =|,)", inspect.getsource(init))
+
+
 def of_class(path: str, kind: type) -> Iterator[str]:
     """The class with its bases, and its members. It leaves out what a public base lists, or what Python defines."""
     ours = [each for each in kind.__mro__ if is_ours(each)]
@@ -125,12 +134,13 @@ def of_class(path: str, kind: type) -> Iterator[str]:
             is_public = not name.startswith("_") or name in SPECIAL
             if written_init if name == "__init__" else is_public and not any(hasattr(base, name) for base in foreign):
                 lines[name] = member(found)
+        lines = dict.fromkeys(assigned(own), "") | lines
         for name, annotation in inspect.get_annotations(own).items():
             if not name.startswith("_"):
                 lines[name] = f": {written(annotation)}{lines.get(name, '')}"
     if dataclasses.is_dataclass(kind):
         fields = [field for field in dataclasses.fields(kind) if not field.name.startswith("_")]
-        lines["__init__"] = f"({', '.join(field.name for field in fields if field.init)})"
+        lines["__init__"] = f"({', '.join(field.name + '=' * field.kw_only for field in fields if field.init)})"
         for field in fields:
             if field.default is not dataclasses.MISSING:
                 lines[field.name] = f": {written(field.type)} = {shown(field.default)}"
@@ -147,12 +157,18 @@ def public() -> dict[str, object]:
     }
 
 
+def usage(parameter: click.Parameter) -> str:
+    """Such as ``FILE`` or ``[--rate=]``: the name, whether it is needed, and which values it takes."""
+    word = parameter.human_readable_name
+    if isinstance(parameter, click.Option):
+        word = "/".join([*parameter.opts, *parameter.secondary_opts]) + "=" * (not parameter.is_flag)
+        word += "|".join(map(str, getattr(parameter.type, "choices", ())))
+    word += "..." * (parameter.multiple or parameter.nargs < 0)
+    return word if parameter.required else f"[{word}]"
+
+
 def of_command(path: str, command: click.Command) -> Iterator[str]:
-    words = [
-        each.human_readable_name if isinstance(each, click.Argument) else "/".join([*each.opts, *each.secondary_opts])
-        for each in command.params
-    ]
-    yield " ".join(["$", path, *words])
+    yield " ".join(["$", path, *map(usage, command.params)])
     if isinstance(command, click.Group):
         context = click.Context(command)
         for name in command.list_commands(context):

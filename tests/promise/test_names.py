@@ -5,15 +5,21 @@ from __future__ import annotations
 import difflib
 from collections.abc import Callable
 
+import click
 import pytest
 
 import paxos
+from paxos.cli.app import cli
 from promise import names
 
 
 def changes() -> list[str]:
     listed = names.FILE.read_text().splitlines()
     return [line for line in difflib.unified_diff(listed, list(names.lines()), n=0) if line[1] not in "+-@"]
+
+
+def option(command: str, name: str) -> click.Parameter:
+    return next(each for each in cli.get_command(click.Context(cli), command).params if name in each.opts)
 
 
 def test_the_public_names_are_the_listed_ones() -> None:
@@ -31,8 +37,15 @@ def test_the_public_names_are_the_listed_ones() -> None:
         (lambda patch: patch.delattr(paxos.Admin, "resign"), "-paxos.Admin.resign("),
         (lambda patch: patch.setattr(paxos.Event, "color", 1, raising=False), "+paxos.Event.color = 1"),
         (lambda patch: patch.setitem(paxos.Group.abandon.__kwdefaults__, "timeout", 1.0), "+paxos.Group.abandon("),
+        (lambda patch: patch.delattr(paxos.Overloaded, "__init__"), "-paxos.Overloaded.expected_wait"),
+        (
+            lambda patch: patch.setattr(paxos.Member.__dataclass_fields__["role"], "kw_only", True),
+            "+paxos.Member.__init__(",
+        ),
+        (lambda patch: patch.setattr(option("backup", "--rate"), "required", True), "+$ paxos backup "),
+        (lambda patch: patch.setattr(option("backup", "--partial"), "is_flag", False), "+$ paxos backup "),
     ],
-    ids=["removed", "added", "default"],
+    ids=["removed", "added", "default", "attribute", "keyword", "required", "flag"],
 )
 def test_a_change_is_noticed(monkeypatch: pytest.MonkeyPatch, change: Callable[[object], None], line: str) -> None:
     change(monkeypatch)
