@@ -15,7 +15,16 @@ import typing
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-__all__ = ["alias_value", "annotated_names", "annotations_of", "choices_of", "is_alias", "resolved", "signature_of"]
+__all__ = [
+    "alias_value",
+    "annotated_names",
+    "annotations_of",
+    "choices_of",
+    "is_alias",
+    "is_unpacked",
+    "resolved",
+    "signature_of",
+]
 
 _TYPING: Final = ("typing", "typing_extensions", "annotationlib")
 _BODY: Final = "__classdict__"  # through this cell, late annotations see the body of their class
@@ -72,6 +81,11 @@ def annotations_of(annotated: Any, owner: type) -> dict[str, Any]:
     except NameError as error:  # from Python 3.14 on, this call evaluates the annotations
         raise TypeError(_unreadable(what, error)) from None
     return {name: resolved(hint, annotated.__module__, names, what) for name, hint in written.items()}
+
+
+def is_unpacked(hint: object) -> bool:
+    """Whether an annotation has a star, or ``Unpack``."""
+    return getattr(typing.get_origin(hint), "_name", None) == "Unpack" or getattr(hint, "__unpacked__", False) is True
 
 
 def is_alias(hint: Any) -> bool:

@@ -22,7 +22,7 @@ from paxos.codec.errors import OR_TRANSIENT, Unstorable
 from paxos.codec.leaves import leaf_of
 from paxos.codec.ordered_set import FrozenOrderedSet, OrderedSet
 from paxos.codec.texts import exact
-from paxos.hints import alias_value, annotations_of, is_alias
+from paxos.hints import alias_value, annotations_of, is_alias, is_unpacked
 
 __all__ = ["Annotations", "Place"]
 
@@ -180,6 +180,12 @@ class Annotations:
             raise TypeError(
                 f"{place} has a built-in {kind.__name__}, whose order differs between the nodes. Use paxos.{ordered} instead"
             )
+        if any(map(is_unpacked, arguments)):  # the items have no fixed positions, so only their classes are declared
+            for each in arguments:
+                self.shape(
+                    each if isinstance(each, types.GenericAlias) or not is_unpacked(each) else each.__args__[0], place
+                )
+            arguments = ()
         inner = [self.shape(each, place) for each in arguments if each is not ... and not isinstance(each, list)]
         texts = [each.text for each in inner] + ["..."] * (... in arguments)
         name = "None" if kind is type(None) else plain_name(kind)

@@ -21,7 +21,7 @@ from paxos.codec.errors import Malformed, Undeclared, Unknown, Unstorable
 from paxos.codec.table import Table
 from paxos.codec.texts import brief, path_text, path_to
 from paxos.errors import Applied, InvalidValue
-from paxos.hints import annotations_of, signature_of
+from paxos.hints import annotations_of, is_unpacked, signature_of
 from paxos.machine import outcomes
 from paxos.machine._calls import Decoder, Plan, Query, usual_maker, usual_reader
 
@@ -78,7 +78,7 @@ class Signature:
                 raise TypeError(f"{what}: annotate the parameter {each.name!r}, for example {each.name}: int")
             hint, default = hints[each.name], each.default
             place = Place(f"the parameter {each.name} of {what}", False, in_command=not declaration.is_query)
-            if each.kind in (each.VAR_POSITIONAL, each.VAR_KEYWORD) and _is_unpacked(hint):
+            if each.kind in (each.VAR_POSITIONAL, each.VAR_KEYWORD) and is_unpacked(hint):
                 raise TypeError(f"{what}: {each} is not possible here: name each parameter, and annotate it")
             if each.kind is each.VAR_POSITIONAL:
                 self.more_values, default = each.name, ()
@@ -97,10 +97,6 @@ class Signature:
         if declaration.is_query and (get_origin(result) or result) in (Iterator, Generator):
             result = GenericAlias(list, get_args(result)[:1] or Any)  # the node sends the items
         self.result = annotations.shape(result, Place(f"the result of {what}", False))
-
-
-def _is_unpacked(hint: object) -> bool:
-    return getattr(get_origin(hint), "_name", None) == "Unpack" or getattr(hint, "__unpacked__", False) is True
 
 
 def _without_names(shape: Shape, parameters: Sequence[inspect.Parameter]) -> Shape:

@@ -174,3 +174,11 @@ def test_a_subclass_of_a_path_is_refused(load: Load) -> None:
 def test_a_parsed_url_has_only_its_items(parse: Callable[[str], object]) -> None:
     """Python 3.15 adds an attribute, which older Pythons could not read."""
     assert attributes(parse("https://example.org/a?b#c")) == {}
+
+
+def test_a_tuple_with_a_star_has_any_length(load: Load) -> None:
+    """Only Python 3.15 keeps the star. The others turn it into ``Unpack``."""
+    module = load("Item = tuple[int, *tuple[str, ...]]" + SHOP)
+    assert schema(module)["command put/parameter item"] == "tuple"
+    for item in (1,), (1, "a"), (1, "a", "b"):
+        module.Shop.put(item)
