@@ -251,7 +251,10 @@ def _written_defaults(kind: Any, fields: Mapping[str, Any]) -> Iterator[tuple[st
     """Yields the name, the default and the factory of each field, and the object that stands for no default."""
     if dataclasses.is_dataclass(kind):
         for field in dataclasses.fields(kind):
-            yield field.name, field.default, field.default_factory, dataclasses.MISSING
+            if type(field.default).__name__ == "FieldInfo" and hasattr(kind, "__pydantic_fields__"):
+                yield _pydantic_default(field.name, field.default)
+            else:
+                yield field.name, field.default, field.default_factory, dataclasses.MISSING
     elif hasattr(kind, "__attrs_attrs__"):
         for each in kind.__attrs_attrs__:
             factory, nothing = getattr(each.default, "factory", None), sys.modules["attr"].NOTHING
@@ -262,11 +265,15 @@ def _written_defaults(kind: Any, fields: Mapping[str, Any]) -> Iterator[tuple[st
             yield name, msgspec.NODEFAULT if factory else default, factory, msgspec.NODEFAULT
     elif _is_model(kind):
         for name, info in kind.model_fields.items():
-            yield name, info.default, info.default_factory, sys.modules["pydantic_core"].PydanticUndefined
+            yield _pydantic_default(name, info)
     else:
         for name in fields:
             default = inspect.getattr_static(kind, name, dataclasses.MISSING)
             yield name, dataclasses.MISSING if hasattr(default, "__get__") else default, None, dataclasses.MISSING
+
+
+def _pydantic_default(name: str, info: Any) -> tuple[str, Any, Any, object]:
+    return name, info.default, info.default_factory, sys.modules["pydantic_core"].PydanticUndefined
 
 
 def _defaults(kind: type, fields: Mapping[str, Any]) -> dict[str, Callable[[], object]]:

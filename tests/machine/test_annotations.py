@@ -182,3 +182,13 @@ def test_a_tuple_with_a_star_has_any_length(load: Load) -> None:
     assert schema(module)["command put/parameter item"] == "tuple"
     for item in (1,), (1, "a"), (1, "a", "b"):
         module.Shop.put(item)
+
+
+def test_a_default_of_a_pydantic_dataclass_is_its_value(load: Load) -> None:
+    """The result of ``Field()`` must not get into a schema, or into an object that lacks a new field."""
+
+    def with_fields(fields: str) -> Schema:
+        return schema(load(f"import pydantic\n@pydantic.dataclasses.dataclass\nclass Item: {fields}{SHOP}"))
+
+    marked = "a: int = F(gt=0); b: int = F(3, gt=0); c: list = F(default_factory=list)".replace("F", "pydantic.Field")
+    assert with_fields(marked) == with_fields("a: int; b: int = 3; c: list = field(default_factory=list)")
