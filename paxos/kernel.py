@@ -18,6 +18,7 @@ from typing import Any, Final
 
 __all__ = [
     "DATA_SYNC",
+    "LONGEST_SOCKET_PATH",
     "PORTABLE",
     "boot_name",
     "clock_is_synchronized",
@@ -36,6 +37,8 @@ __all__ = [
 PORTABLE: Final = sys.platform != "linux" or os.environ.get("PAXOS_PORTABLE", "") not in ("", "0")
 #: The name of the call that makes written bytes durable.
 DATA_SYNC: Final = "F_FULLFSYNC" if sys.platform == "darwin" else "fdatasync"
+#: The most bytes in the path of a socket.
+LONGEST_SOCKET_PATH: Final = 107 if sys.platform == "linux" else 103
 
 _TIME_ERROR: Final = 5  # the result of adjtimex() if nothing keeps the clock right
 

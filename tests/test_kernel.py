@@ -5,6 +5,7 @@ from __future__ import annotations
 import fcntl
 import os
 import re
+import resource
 import subprocess
 import sys
 from pathlib import Path
@@ -14,6 +15,7 @@ from unittest.mock import Mock
 import pytest
 
 from paxos import kernel
+from paxos.cli.running import raise_file_limit
 from proof.mutating import without_comments
 from sources import TOP
 
@@ -170,3 +172,20 @@ def test_macos_gets_no_flags_of_linux() -> None:
 @pytest.mark.proof
 def test_windows_is_told_of_wsl() -> None:
     assert re.fullmatch(r"[^.]*install it in WSL \S*\.", setup("win32"))
+
+
+@pytest.mark.parametrize(("soft", "most", "expected"), [(256, 10_240, 8192), (256, 256, 256), (10**6, 10**6, 10**6)])
+def test_the_file_limit_rises_as_far_as_macos_allows(
+    monkeypatch: pytest.MonkeyPatch, soft: int, most: int, expected: int
+) -> None:
+    """macOS reports no hard limit, but it has one."""
+    limits = [(soft, resource.RLIM_INFINITY)]
+
+    def set_limit(_: int, wanted: tuple[int, int]) -> None:
+        if wanted[0] > most:
+            raise ValueError("current limit exceeds maximum limit")
+        limits.append(wanted)
+
+    monkeypatch.setattr(resource, "getrlimit", lambda _: limits[-1])
+    monkeypatch.setattr(resource, "setrlimit", set_limit)
+    assert raise_file_limit(65_536) == limits[-1][0] == expected

@@ -58,9 +58,14 @@ class NodeArguments:
 def raise_file_limit(wanted: int) -> int:
     """Lets this process open as many files as the system allows, or ``wanted`` if it has no limit. Returns the new limit."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if soft != hard:
-        soft = wanted if hard == resource.RLIM_INFINITY else hard
-        resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
+    limit = wanted if hard == resource.RLIM_INFINITY else hard
+    while soft != hard and soft < limit:
+        try:
+            resource.setrlimit(resource.RLIMIT_NOFILE, (limit, hard))
+        except ValueError:  # macOS has a further limit, which getrlimit() does not report
+            limit //= 2
+        else:
+            return limit
     return soft
 
 

@@ -8,11 +8,11 @@ from typing import Any, Final
 
 from paxos.config import parse_address
 from paxos.errors import ConfigError
+from paxos.kernel import LONGEST_SOCKET_PATH
 
 __all__ = ["give_up", "parse_endpoint"]
 
 _UNIX: Final = "unix:"
-_LONGEST: Final = 107  # bytes in the path of a socket
 
 
 def parse_endpoint(text: str) -> str | tuple[str, int]:
@@ -32,8 +32,10 @@ def parse_endpoint(text: str) -> str | tuple[str, int]:
     path = text.removeprefix(_UNIX)
     if not path or "\0" in path:
         raise ConfigError(f"address {text!r} has no path: write, for example, unix:/run/app/paxos.sock")
-    if len(os.fsencode(path)) > _LONGEST:
-        raise ConfigError(f"address {text!r}: the path of a socket has at most {_LONGEST} bytes: choose a shorter one")
+    if len(os.fsencode(path)) > LONGEST_SOCKET_PATH:
+        raise ConfigError(
+            f"address {text!r}: the path of a socket has at most {LONGEST_SOCKET_PATH} bytes: choose a shorter one"
+        )
     return path
 
 
