@@ -32,6 +32,7 @@ cdef extern from "Python.h":
     bint PyUnicode_IS_ASCII(object text)
     Py_ssize_t references "Py_REFCNT"(PyObject *value)
     object PyObject_GenericGetDict(object value, void *context)
+    int PyObject_GenericSetDict(object target, object value, void *context) except -1
 
 cdef enum:
     # The bytes below NONE are the numbers from 0 to 127.
@@ -918,6 +919,9 @@ cdef class Reader:
     cdef int attributes(self, object target, Layout layout, int depth) except -1:
         cdef Py_ssize_t index
         cdef dict values
+        if layout.fields_set >= 0 and layout.kind.__dictoffset__:
+            # pydantic gives each model a plain dict. The one that Python 3.13 would make has room for 30 attributes.
+            PyObject_GenericSetDict(target, dict(PyObject_GenericGetDict(target, NULL).items()), NULL)
         if layout.adapt is None:
             for index in range(len(layout.names)):
                 _set(target, layout.names[index], layout.setters[index], self.attribute(layout, index, depth))
