@@ -98,6 +98,12 @@ def large_states(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("paxos.checkpoints.maker.SMALL_IN_MEMORY", 0)
 
 
+@pytest.fixture
+def patient_clients(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A client waits long for a connection. Otherwise a pause of the process would send it to its next address."""
+    monkeypatch.setattr("paxos.remote.link._DIAL", ENDING)
+
+
 @pytest.fixture(autouse=True)
 def same_signals() -> Iterator[None]:
     """Fails the test that leaves a signal handler behind. Otherwise some later test of the same worker would fail."""

@@ -53,7 +53,8 @@ def last_error() -> BaseException | None:
 
     A connection of :func:`connect` raises this exception itself. Other connections get only a code from SQLite, so call
     this function in the ``except`` clause. Each thread, task and greenlet has its own last error. A success does not clear
-    it. None means that there was no such error yet.
+    it. A new task begins with that of its parent, and so does a thread of free-threaded Python. None means that there was
+    no such error yet.
     """
     failure = _failure.get()
     return None if failure is None else failure.error

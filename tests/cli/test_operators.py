@@ -94,10 +94,12 @@ class Site:
         await group.wait_ready(DEADLINE)
         return group
 
-    async def paxos(self, *words: object, status: int = 0) -> str:
+    async def paxos(self, *words: object, status: int = 0, repeat_on: int | None = None) -> str:
         """Runs a command at node 1, checks its exit status, and returns what it has printed."""
-        self._capsys.readouterr()
-        found = await asyncio.to_thread(main, [*map(str, words), "--at", self.at])
+        found, end = repeat_on, time.monotonic() + DEADLINE
+        while found == repeat_on and time.monotonic() < end:
+            self._capsys.readouterr()
+            found = await asyncio.to_thread(main, [*map(str, words), "--at", self.at])
         out, err = self._capsys.readouterr()
         assert found == status, out + err
         return err if status in (1, 2) else out
@@ -206,7 +208,9 @@ async def test_groups_that_hang_are_named_and_keep_no_other_group_from_its_check
             said = await site.paxos("checkpoint", "--timeout", DEADLINE, status=1)
             assert (await good.status()).checkpoint
             assert re.findall(r"group '(\S+)': a method of its state machine has not returned", said) == names
-            assert re.findall(r"(?m)^(\S+) .*hangs on node 1", await site.paxos("status", status=3)) == names
+            # With this stuck_limit, a pause of the whole process takes the cluster down for a moment.
+            said = await site.paxos("status", status=3, repeat_on=4)
+            assert re.findall(r"(?m)^(\S+) .*hangs on node 1", said) == names
         finally:
             release.set()
         await asyncio.gather(call, return_exceptions=True)

@@ -27,6 +27,8 @@ from paxos.remote.replies import encode
 from paxos.remote.rights import ANY_USER
 from sources import TOP
 
+pytestmark = pytest.mark.usefixtures("patient_clients")
+
 MEMBERS = paxos.Members(3, (), False)
 CHANGES: list[Callable[[paxos.Client], Any]] = [
     lambda client: client.drop_group("a"),

@@ -25,6 +25,8 @@ from paxos.remote.replies import NAME, encode
 from paxos.tasks.completion import ThreadFuture
 from paxos.testing import SimCluster
 
+pytestmark = pytest.mark.usefixtures("patient_clients")
+
 HOUR = 3600 * 10**9
 KEYS = pytest.mark.parametrize("keys", [False, True], ids=["no keys", "keys"])
 

@@ -20,6 +20,8 @@ from paxos.offline import Recovery, make_cluster, restore
 from paxos.recipes import Counter
 from paxos.remote.home import Identity
 
+pytestmark = pytest.mark.usefixtures("patient_clients")
+
 ADD, TOTAL = Counter.add("paid", 1), Counter.total("paid")
 FOREIGN = "not known to be restored or recovered from the cluster"
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import contextvars
 import fcntl
 import gc
 import itertools
@@ -193,7 +194,8 @@ def test_a_plain_connection_has_its_reason_in_last_error(site: Site) -> None:
         return weakref.ref(cursor)
 
     other_thread = site.stack.enter_context(ThreadPoolExecutor(1))
-    other_thread.submit(int).result()  # on free-threaded Python, a thread begins with the context of its parent
+    # On free-threaded Python, a thread begins with the context of its parent, which may have the error of another test.
+    contextvars.Context().run(other_thread.submit, int).result()
     for cursor in (fail(site.connect(), "the test says so"), fail(db, "disk I/O error")):
         gc.collect()
         assert cursor() is None

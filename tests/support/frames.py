@@ -7,6 +7,8 @@ from dataclasses import dataclass, field
 
 import google_crc32c
 
+from paxos.protocol._codec import checksum
+
 HELLO, REFUSE, FORM, FORM_OK, FORMED, PIECE, JOIN, WELCOME, MEMBERS, STARTS, ALIVE = range(1, 12)
 PREVOTE, PREVOTE_REPLY, PREPARE, PROMISE_VALUE, PROMISE, REJECT, ACCEPT, ACCEPTED = range(16, 24)
 HEARTBEAT, HEARTBEAT_REPLY, LEARN, LEARNED, FORWARD, FORWARD_REFUSED = range(24, 30)
@@ -122,6 +124,10 @@ def ballot(round_: int, node: int) -> Ballot:
 
 
 def crc(data: bytes, before: int = 0) -> int:
+    if google_crc32c.implementation == "python" and len(data) >= 1 << 16:
+        return checksum(
+            data, before
+        )  # pure Python takes seconds for a large value, and the peer would give up meanwhile
     found: int = google_crc32c.extend(before, data)
     return found
 

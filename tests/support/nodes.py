@@ -21,7 +21,8 @@ T = TypeVar("T")
 
 DEADLINE = 30.0
 #: With the default timeout, a disk that stands still for 0.3 s causes an election, and proposals end with OutcomeUnknown.
-PATIENT: dict[str, Any] = {"election_timeout": 1.5}
+#: With the default max_wait, a process that stands still for a second causes Overloaded.
+PATIENT: dict[str, Any] = {"election_timeout": 1.5, "max_wait": DEADLINE}
 #: Limits with which a node soon makes checkpoints and deletes log.
 SMALL: dict[str, Any] = {
     "segment_bytes": 1 << 18, "max_value": 1 << 16, "batch_bytes": 1 << 16, "log_budget": 1 << 20, "log_hold": 0,

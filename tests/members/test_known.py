@@ -1,0 +1,36 @@
+"""The log lines of a node that reads each table of the members."""
+
+from __future__ import annotations
+
+from unittest.mock import Mock
+
+from paxos.members.known import KnownMembers
+from paxos.members.membership import LEARNER, LEAVING, VOTER, Row, Table
+
+
+def test_each_step_of_a_member_is_logged() -> None:
+    lines: list[str] = []
+    table = Table()
+
+    class Scripted(KnownMembers):
+        def read(self) -> tuple[Table, int]:
+            return table, 0
+
+    known = Scripted(Mock(), Mock(), Mock(log=lambda _, text, *values: lines.append(text % values)), (1, ""))
+    steps = [
+        [],
+        [Row(4, LEARNER, address="h:4")],
+        *([Row(4, role, 7, address="h:4")] for role in (LEARNER, VOTER, LEAVING)),
+        [],
+    ]
+    for version, rows in enumerate(steps):
+        table = Table(version=version, rows=(Row(1, VOTER, 1), *rows))
+        known.mark_changed()
+        known.refresh()
+    assert lines == [
+        "node 4 is a member now, as a learner, at h:4 (change 1)",
+        "node 4 has joined (change 2)",
+        "node 4 is a voter now, and was a learner (change 3)",
+        "node 4 is leaving now, and was a voter (change 4)",
+        "node 4 is no member any more (change 5)",
+    ]
