@@ -9,9 +9,8 @@ from typing import Final
 
 import click
 
-from paxos import PaxosError
+from paxos import PaxosError, __version__
 from paxos.cli.output import complain
-from paxos.release import __version__
 
 #: Each subcommand is the object ``command`` in the module with its name, which has ``_`` in place of ``-``.
 SUBCOMMANDS: Final = (
