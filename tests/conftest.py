@@ -67,6 +67,13 @@ def pytest_collection_finish() -> None:
     gc.enable()
 
 
+@pytest.fixture(scope="module", autouse=True)
+def short_collections() -> None:
+    """Collects the garbage of earlier files, and hides the rest. A pass over both could stop a test's nodes for seconds."""
+    gc.collect()
+    gc.freeze()
+
+
 @pytest.fixture(scope="session", autouse=True)
 def small_logs() -> None:
     """Small log segments, in this process and in all that tests start: see small_logs/sitecustomize.py."""

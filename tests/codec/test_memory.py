@@ -87,9 +87,6 @@ def kept_by(work: Callable[[], Any]) -> int:
 def test_a_restored_state_is_not_much_larger(name: str) -> None:
     store, copy = Store(), Store()
     copy.check()
-    # Later collections take no time for the objects of other tests. gc.unfreeze() would also undo the freeze of conftest.py.
-    gc.collect()
-    gc.freeze()
     original = kept_by(lambda: setattr(store, "value", [ITEMS[name](n) for n in range(COUNT)]))
     snapshot = snapshot_of(store)
     again = kept_by(lambda: copy.restore(io.BytesIO(snapshot)))
