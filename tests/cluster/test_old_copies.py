@@ -175,6 +175,7 @@ def test_a_copied_directory_is_found_among_real_nodes(tmp_path: Path) -> None:
         assert status.quarantined is not None
         assert "is an old copy" in status.damage
         c.until(lambda: bool(c.running[old].group(0).status().votes))
+        c.wait_level()
         assert c.values(old) == [b"v", b"w"]
     finally:
         c.stop()

@@ -103,6 +103,7 @@ def test_a_dropped_group_never_returns(make_engines: MakeEngines) -> None:
         seq = c.running[1].group(1).submit(0, [b"nobody takes it"], c.running[1].now() + HOUR)
         c.until(lambda seq=seq: seq in c.settled(1, 1))  # type: ignore[misc]
         assert c.settled(1, 1)[seq] == 1
+    c.wait_level(group=2)
     assert c.values(1, 2) == [b"2", b"more", b"still", b"still"]
 
 
@@ -216,6 +217,7 @@ def test_a_node_without_its_log_votes_again_in_all_groups(make_engines: MakeEngi
     c.stop(1)  # from now on, the new incarnation is needed for each majority
     for group in groups:
         c.propose(2, b"after", group=group)
+        c.wait_level(group=group)
         assert c.values(3, group)[0] == b"before"
 
 
