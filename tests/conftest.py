@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
-from hypothesis import settings
+from hypothesis import HealthCheck, settings
 
 import shim
 from process_cluster import Cluster, MakeCluster
@@ -34,7 +34,9 @@ _LIBC = ctypes.CDLL(None)
 SMALL_LOGS = Path(__file__).resolve().parent / "support" / "small_logs"
 
 # An example may take any time. The checked build is several times slower, so it runs fewer examples of the same kinds.
-settings.register_profile("paxos", deadline=None)
+# A change must not fail by chance, so only `make nightly` draws new examples.
+settings.register_profile("paxos", deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow])
+settings.register_profile("paxos-random", settings.get_profile("paxos"), derandomize=False)
 settings.register_profile("paxos-debug", deadline=None, max_examples=8)
 settings.load_profile("paxos-debug" if os.environ.get("PAXOS_DEBUG") else "paxos")
 

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 
 import google_crc32c
 import pytest
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from log_layout import Layout
@@ -570,6 +570,7 @@ def test_random_bytes_never_crash_the_recovery(segments: list[tuple[int, bytes]]
     ),
     st.sampled_from([None, None, None, 1, 2]),
 )
+@example([], [(2, 0, 14), (2, 0, 15)], 2)
 def test_no_damage_ever_yields_a_changed_record(
     patches: list[tuple[int, int, bytes]], moves: list[tuple[int, int, int]], missing: int | None
 ) -> None:
@@ -585,7 +586,13 @@ def test_no_damage_ever_yields_a_changed_record(
     got = entries(found)
     if found.outcome in ("good", "torn"):
         assert got == TRUE[: len(got)]
-        assert len(got) >= len(TRUE) - 1  # only the last write, which nothing seals, may be cut
+        sealed = len(TRUE) - 1  # only the last write, which nothing seals, may be cut
+        if missing == 2:
+            # If the end of segment 1 is destroyed, too, no byte tells of the later writes. The log then looks like an old
+            # copy, which only other nodes can notice (rule 31). Block n of this segment seals n - 1 entries.
+            sound = [at for at in range(0, SIZE, BLOCK) if files[1][at : at + BLOCK] == GOOD[1][at : at + BLOCK]]
+            sealed = sound[-1] // BLOCK - 1
+        assert len(got) >= sealed
     else:
         assert (found.outcome, got) == ("damaged", [])
         assert found.why
