@@ -6,7 +6,7 @@
 
 KIND is cluster, groups, leases, moves, service, files, sql, clients, "events SCENE", idle or log; see ``Mutant.hunt``. One line
 on stdout has the result. The exit status is CAUGHT if something was found. The variable PAXOS_LIKELY_SEED names a seed of the
-range that is played first.
+range that is played first. PAXOS_MUTANT_CODE has the code that the mutant has put in.
 """
 
 from __future__ import annotations
@@ -26,16 +26,18 @@ CAUGHT = 10  # Python itself never ends with this status
 
 #: The errors of a mutant whose replacement no longer fits the code around it. Any test fails then, so this is no catch.
 _OUTDATED = re.compile(
-    r"name '\w+' is not defined|(?<!'NoneType') object has no attribute '\w+'|cannot import name '\w+'"
-    r"|\(\) (got an unexpected keyword|missing \d+ required|takes .{1,20} positional argument)"
+    r"name '(\w+)' is not defined|(?<!'NoneType') object has no attribute '(\w+)'|cannot import name '(\w+)'"
+    r"|\b(\w+)\(\) (?:got an unexpected keyword|missing \d+ required|takes .{1,20} positional argument)"
 )
 
 
 def _caught(line: str, details: str) -> int:
     """Reports that a hunt has found something, and returns the exit status."""
-    if found := _OUTDATED.search(details):
-        print(f"{line}, but only because the mutant is outdated: {found[0].strip()}", flush=True)
-        return 1
+    names = set(re.findall(r"\w+", os.environ.get("PAXOS_MUTANT_CODE", "")))
+    for found in _OUTDATED.finditer(details):
+        if names.intersection(found.groups()):  # an error about another name may be the effect of the bug
+            print(f"{line}, but only because the mutant is outdated: {found[0].strip()}", flush=True)
+            return 1
     print(line, flush=True)
     return CAUGHT
 

@@ -153,7 +153,8 @@ def hunt(mutant: Mutant, folder: Path) -> tuple[int, str]:
     with LIKELY_SEEDS.open() as file:
         fcntl.flock(file, fcntl.LOCK_SH)
         likely = json.load(file).get(mutant.name, 0)
-    environment = {**os.environ, "PYTHONPATH": path, "PAXOS_LIKELY_SEED": str(likely)}
+    code = "\n".join([mutant.imports, mutant.new, *(new for _, _, new in mutant.more)])
+    environment = {**os.environ, "PYTHONPATH": path, "PAXOS_LIKELY_SEED": str(likely), "PAXOS_MUTANT_CODE": code}
     run = subprocess.run(words, env=environment, cwd=folder, capture_output=True, text=True, check=False)
     return run.returncode, run.stdout.strip() or run.stderr
 

@@ -173,11 +173,12 @@ def test_a_likely_seed_changes_only_the_order(likely: str, order: list[int], mon
 
 @pytest.mark.parametrize(
     ("code", "status"),
-    [("renamed", 1), ("[].renamed", 1), ("(lambda: 0)(1)", 1), ("None.x", CAUGHT), ("[][0]", CAUGHT)],
+    [("renamed", 1), ("[].renamed", 1), ("find()", 1), ("None.renamed", CAUGHT), ("[].other", CAUGHT)],
 )
 def test_a_mutant_with_an_outdated_name_is_not_caught(code: str, status: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    with pytest.raises((NameError, AttributeError, TypeError, IndexError)) as raised:
+    with pytest.raises((NameError, AttributeError, TypeError)) as raised:
         eval(code)
+    monkeypatch.setenv("PAXOS_MUTANT_CODE", "find().renamed")
     monkeypatch.setattr("proof.hunt._log", lambda seed: str(raised.value))
     monkeypatch.setattr("faulthandler.enable", lambda: None)
     assert main(["log", "0", "1"]) == status
