@@ -52,12 +52,18 @@ def read(node: paxos.SyncNode) -> None:
 
 
 def checkpoint(node: paxos.SyncNode) -> None:
-    with pytest.raises(paxos.StorageError, match="nothing has been applied"):
-        node.admin.checkpoint()
     node.propose(b"x", timeout=DEADLINE)
     for _ in range(2):  # the first one must not count as still being made
         with pytest.raises(SystemExit):
             node.admin.checkpoint()
+
+
+def test_a_node_that_has_applied_nothing_does_not_call_snapshot(tmp_path: Path) -> None:
+    with (  # the other node never starts, so no election can put an instance into the log
+        paxos.SyncNode.open(tmp_path, node_id=1, cluster=book(2), state_machine=Leaving, mirror=False, **SMALL) as node,
+        pytest.raises(paxos.StorageError, match="nothing has been applied"),
+    ):
+        node.admin.checkpoint()
 
 
 @pytest.mark.parametrize(
