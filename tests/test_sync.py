@@ -11,6 +11,7 @@ import pytest
 import paxos
 from handles import leads, submit
 from nodes import DEADLINE, PATIENT, Journal, book
+from paxos.tasks.completion import NOBODY
 
 
 def test_concurrent_proposals_of_threads_are_applied_once(tmp_path: Path) -> None:
@@ -37,6 +38,28 @@ def test_concurrent_proposals_of_threads_are_applied_once(tmp_path: Path) -> Non
         for node in nodes:
             node.close()
     assert sorted(made[0].values) == sorted([*(b"%d" % i for i in range(300)), b"a", b"b"])
+
+
+def test_a_result_waits_for_a_caller_that_has_lost_the_gil(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """On free-threaded Python, any access to a dict may give up the GIL. A key with a slow comparison does the same here."""
+    monkeypatch.setattr("paxos.group.proposals.FREE_THREADED", True)
+    caller, sought = threading.current_thread(), threading.Event()
+
+    class Slow(int):
+        __hash__ = int.__hash__
+
+        def __eq__(self, other: object) -> bool:
+            if threading.current_thread() is caller:
+                sought.wait(DEADLINE)
+            else:
+                sought.set()
+            return False
+
+    with paxos.SyncNode.open(tmp_path, node_id=1, cluster=book(1), state_machine=Journal, **PATIENT) as node:
+        node.propose(b"first", timeout=DEADLINE)
+        node._calls.group.proposals.waiting.update({Slow(seq): (NOBODY, 1 << 62, None) for seq in range(100)})
+        assert node.propose(b"second", timeout=DEADLINE) == 1
+        assert sought.is_set()
 
 
 class Register(Journal):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import itertools
+import sys
 import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -50,6 +51,8 @@ SETTLED: Final[dict[int, tuple[type[PaxosError], str]]] = {
 }
 #: If the engine has not ended a proposal this many ns after its deadline, the group ends it.
 LATE: Final = 10**9
+#: On free-threaded Python, a thread gives up the GIL while it waits for the lock of a dict. So `submit_one` is not atomic there.
+FREE_THREADED: Final = "t" in sys.abiflags
 
 
 class _Proposal(NamedTuple):
@@ -145,7 +148,7 @@ class Proposals(Callers):
         """Opens or closes the fast path, which does not ask for the state of the group."""
         fast = self._state.serves and self._no_room is None and self._held is None and self._rider is None
         limit = min(self.max_value, self.large.above) if fast else -1
-        self.batch_limit, self.fast_limit = limit, -1 if self.machine in self._validating else limit
+        self.batch_limit, self.fast_limit = limit, -1 if FREE_THREADED or self.machine in self._validating else limit
 
     def refuse_values(self, why: str | None) -> None:
         """Makes new values fail with DiskFull, but not the records of the library. None: takes values again."""
@@ -408,8 +411,9 @@ class Proposals(Callers):
 
     def end_late(self, now: int) -> None:
         """Ends proposals whose time limit has passed long ago. The engine does this in time, unless its disk hangs."""
-        # The copy is needed because `submit_one` adds callers without the lock.
-        late = [seq for seq, entry in self.waiting.copy().items() if entry[1] + LATE <= now]
+        # The copy is needed because `submit_one` adds callers without the lock. On free-threaded Python 3.14, the method
+        # `copy` of a dict with many deleted keys waits for its own lock, and all callers would queue behind it.
+        late = [seq for seq, entry in dict(self.waiting).items() if entry[1] + LATE <= now]
         for seq in late:
             self.settle(seq, UNKNOWN)
 
