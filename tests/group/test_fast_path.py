@@ -208,7 +208,10 @@ def test_an_interrupt_in_one_group_loses_no_event_of_others(make_engines: MakeEn
     assert behind.result(0) == [1]
 
 
-def test_another_thread_may_propose_during_the_search_for_late_proposals(make_engines: MakeEngines) -> None:
+def test_another_thread_may_propose_during_the_search_for_late_proposals(
+    make_engines: MakeEngines, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("paxos.group.proposals.FREE_THREADED", False)  # opens the path without the lock on each Python
     side = Sides(make_engines).groups[1]
 
     class Now(int):
