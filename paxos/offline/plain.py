@@ -46,7 +46,7 @@ def _level(value: object) -> object:
         return hex(value)
     if value is None or isinstance(value, int | float | str):
         return value
-    if leaf_of(type(value)) is not None:
+    if leaf_of(type(value)) is not None or type(value).__module__ == "pydantic.networks":  # such as a URL
         return str(value)
     if isinstance(value, Mapping):
         named = {_key(key): each for key, each in value.items()}

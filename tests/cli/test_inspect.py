@@ -470,6 +470,7 @@ def test_each_kind_of_value_becomes_json() -> None:
         (collections.deque([paxos.OrderedSet("a")]), [["a"]]),
         (ring, ["<same as .>"]),
         (Model(a=1, more=2), {"a": 1, "more": 2, "_private": 3}),
+        (pydantic.HttpUrl("https://example.org/a"), "https://example.org/a"),
         (len, "<len>"),
     ]
     assert [plain(value) for value, _ in pairs] == [shown for _, shown in pairs]
