@@ -19,8 +19,10 @@ __all__ = [
     "alias_value",
     "annotated_names",
     "annotations_of",
+    "bounds_of",
     "choices_of",
     "is_alias",
+    "is_type",
     "is_unpacked",
     "resolved",
     "signature_of",
@@ -54,6 +56,8 @@ def resolved(hint: Any, module: str, names: Mapping[str, Any], what: str) -> Any
     """Returns an annotation without texts in it. Raises TypeError if it names something that does not exist."""
     if isinstance(hint, typing.ForwardRef):  # of a TypedDict; Python 3.14 would look for its inner texts in no module
         hint, module = hint.__forward_arg__, hint.__forward_module__ or module
+    if isinstance(hint, str) and hint.isidentifier():
+        hint = f"({hint})"  # typing stops at a text that it has seen, so a recursive alias would lose one level
     holder = type("Holder", (), {"__annotations__": {"hint": hint}})
     try:
         space = getattr(sys.modules.get(module), "__dict__", {})
@@ -71,16 +75,34 @@ def _unreadable(what: str, error: Exception) -> str:
 
 def annotations_of(annotated: Any, owner: type) -> dict[str, Any]:
     """Returns the own annotations of a class or a function that is in the body of ``owner``. Raises TypeError."""
-    names = {name: each for kind in owner.__mro__[::-1] for name, each in vars(kind).items() if isinstance(each, type)}
+    names = {name: each for kind in owner.__mro__[::-1] for name, each in vars(kind).items() if is_type(each)}
     what = annotated.__qualname__
     home = next((kind for kind in owner.__mro__ if kind.__qualname__ == what.rpartition(".")[0]), owner)
-    for each in (owner, *getattr(home, "__type_params__", ()), *getattr(annotated, "__type_params__", ())):
+    for each in (owner, *_type_parameters(home), *getattr(annotated, "__type_params__", ())):
         names[each.__name__] = each
     try:
         written = _written(annotated, owner)
     except NameError as error:  # from Python 3.14 on, this call evaluates the annotations
         raise TypeError(_unreadable(what, error)) from None
     return {name: resolved(hint, annotated.__module__, names, what) for name, hint in written.items()}
+
+
+def _type_parameters(kind: Any) -> list[Any]:
+    """A TypedDict copies the annotations of its bases, so it also needs their parameters."""
+    bases = vars(kind).get("__orig_bases__", ()) if hasattr(kind, "__required_keys__") else ()
+    inherited = [each for base in bases for each in _type_parameters(typing.get_origin(base) or base)]
+    return [*inherited, *getattr(kind, "__type_params__", ())]
+
+
+def bounds_of(variable: typing.TypeVar) -> list[Any]:
+    """Returns the annotations for which a type variable may stand. Raises TypeError."""
+    try:
+        bounds = variable.__constraints__ or [variable.__bound__ or Any]
+    except NameError as error:
+        raise TypeError(_unreadable(variable.__name__, error)) from None
+    if variable.__module__ in _TYPING:  # a parameter in brackets does not know its module
+        return list(bounds)
+    return [resolved(each, variable.__module__, {}, variable.__name__) for each in bounds]
 
 
 def is_unpacked(hint: object) -> bool:
@@ -122,7 +144,7 @@ def _written(annotated: Any, owner: type) -> dict[str, Any]:
         return annotate(1)  # the format VALUE
     written = inspect.get_annotations(annotated)
     for name, hint in written.items():
-        if isinstance(hint, str) or (_is_type(hint) and hint is not type(None)):
+        if isinstance(hint, str) or (is_type(hint) and hint is not type(None)):
             continue
         suspects = [name] if isinstance(annotated, type) else []
         if hint is not None:
@@ -135,7 +157,7 @@ def _written(annotated: Any, owner: type) -> dict[str, Any]:
     return written
 
 
-def _is_type(value: object) -> bool:
+def is_type(value: object) -> bool:
     """Whether a value is a class, or something like ``list[int]`` or a type variable."""
     special = type(value).__module__ in _TYPING or type(value).__name__ == "InitVar"
     return special or isinstance(value, type) or typing.get_origin(value) is not None
@@ -145,7 +167,7 @@ def _names_type(name: str, annotated: Any) -> bool:
     """Whether a name stands for a type, or for a module with types, outside the class."""
     space = getattr(sys.modules.get(getattr(annotated, "__module__", "")), "__dict__", {})
     found = space.get(name, vars(builtins).get(name))
-    return _is_type(found) or isinstance(found, types.ModuleType)
+    return is_type(found) or isinstance(found, types.ModuleType)
 
 
 def _without_hiding(annotated: Any) -> Callable[[int], dict[str, Any]] | None:
@@ -158,7 +180,7 @@ def _without_hiding(annotated: Any) -> Callable[[int], dict[str, Any]] | None:
     body = cells[_BODY].cell_contents
     # A dataclass removes `field()` from the body, but only after Python has cached the annotations.
     members = {*body, *getattr(annotated, "__dataclass_fields__", ())}.intersection(code.co_names)
-    hiding = {name for name in members if not _is_type(body.get(name)) and _names_type(name, annotated)}
+    hiding = {name for name in members if not is_type(body.get(name)) and _names_type(name, annotated)}
     if not hiding:
         return None
     cells[_BODY] = types.CellType({name: each for name, each in body.items() if name not in hiding})

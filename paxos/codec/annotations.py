@@ -22,9 +22,9 @@ from paxos.codec.errors import OR_TRANSIENT, Unstorable
 from paxos.codec.leaves import leaf_of
 from paxos.codec.ordered_set import FrozenOrderedSet, OrderedSet
 from paxos.codec.texts import exact
-from paxos.hints import alias_value, annotations_of, is_alias, is_unpacked
+from paxos.hints import alias_value, annotations_of, bounds_of, is_alias, is_unpacked
 
-__all__ = ["Annotations", "Place"]
+__all__ = ["MODEL_BASES", "Annotations", "Place"]
 
 _SETS: Final = (set, frozenset, OrderedSet, FrozenOrderedSet)
 #: Classes whose objects the codec writes without a layout.
@@ -39,6 +39,8 @@ _STANDS_FOR: Final = {
     "pydantic.EmailStr": str, "pydantic.PastDate": datetime.date, "pydantic.FutureDate": datetime.date,
     **dict.fromkeys([f"pydantic.{each}Datetime" for each in ("Aware", "Naive", "Past", "Future")], datetime.datetime),
 }  # fmt: skip
+#: Libraries derive all models from these classes. Each process has other subclasses.
+MODEL_BASES: Final = ("pydantic.BaseModel", "pydantic.RootModel", "msgspec.Struct")
 _WRAPPERS: Final = (Final, typing.Required, typing.NotRequired, getattr(typing_extensions, "ReadOnly", Final))
 #: The limits in ``Annotated``, by the attribute that msgspec, pydantic and annotated-types use for them.
 _LIMITS: Final[dict[str, Callable[[Any, Any], object]]] = {
@@ -106,7 +108,7 @@ class Annotations:
         self.fields: dict[type, dict[str, Shape]] = {}
         #: The type behind each alias from a ``type`` statement, by the name of the alias.
         self.aliases: dict[str, str] = {}
-        #: The user's protocols and abstract classes, with their places. The values there have other classes.
+        #: The user's protocols and abstract classes, and the bases of all models, with their places. Values have other classes.
         self.abstract: list[tuple[type, Place]] = []
         #: The classes that the arguments of commands may contain, each with the first such place.
         self.in_commands: dict[type, Place] = {}
@@ -141,7 +143,7 @@ class Annotations:
         if isinstance(hint, typing.NewType):
             return self.shape(hint.__supertype__, place)
         if isinstance(hint, TypeVar):
-            return self._union([self.shape(each, place) for each in hint.__constraints__ or [hint.__bound__ or Any]])
+            return self._union([self.shape(each, place) for each in bounds_of(hint)])
         kind = origin or hint
         if is_alias(kind):
             return self._alias(kind, arguments, place)
@@ -192,6 +194,9 @@ class Annotations:
         shape = Shape(f"{name}[{', '.join(texts)}]" if texts else name)
         if (getattr(kind, "_is_protocol", False) or inspect.isabstract(kind)) and not is_foreign(kind):
             self.abstract.append((kind, place))
+        if name in MODEL_BASES:
+            self.abstract.append((kind, place))
+            return shape.instance((kind,), self._checked)
         if getattr(kind, "_is_protocol", False) or kind is type:
             return shape
         if typing_extensions.is_typeddict(kind):

@@ -11,14 +11,14 @@ from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
 from paxos.codec._objects import attributes
-from paxos.codec.annotations import Annotations, Place
+from paxos.codec.annotations import MODEL_BASES, Annotations, Place
 from paxos.codec.caching import cached
-from paxos.codec.classes import FIELDS_SET, class_constants, describe, is_foreign, is_immutable, own_classes
+from paxos.codec.classes import FIELDS_SET, class_constants, describe, is_foreign, is_immutable, own_classes, plain_name
 from paxos.codec.errors import IN_THE_BODY, OR_TRANSIENT, Malformed, Undeclared, Unstorable
 from paxos.codec.leaves import LEAVES
 from paxos.codec.table import Table
 from paxos.codec.texts import holder_of, path_to
-from paxos.hints import resolved
+from paxos.hints import is_type, resolved
 from paxos.machine.rules import Rules, rules_of, subclasses, unnamed_subclasses
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine, read_exactly
 
@@ -90,7 +90,7 @@ class State:
         own = attributes(machine)
         for base, name in self._in_classes:
             value = vars(base).get(name)
-            if is_immutable(value) or (name in own and base in type(machine).__mro__):
+            if is_type(value) or is_immutable(value) or (name in own and base in type(machine).__mro__):
                 continue
             raise TypeError(
                 f"{base.__name__}.{name} is a {type(value).__name__} in the class body, so all objects share it, and a "
@@ -192,6 +192,11 @@ def _check_abstract(state: State) -> None:
         known = state.rules.logged if place.in_command else state.stored if place.in_state else state.rules.known
         if _implementing(kind, [*_PLAIN, *known.classes]):
             continue
+        if plain_name(kind) in MODEL_BASES:
+            raise TypeError(
+                f"{place} could not hold any {plain_name(kind)}: a node makes only classes that annotations name. Write your "
+                "own classes there, as in `Mail | Sms`"
+            )
         near = [*subclasses(kind), *_classes_beside(kind), *_classes_beside(state.rules.owner)]
         if names := list(dict.fromkeys(each.__name__ for each in _implementing(kind, filter(_is_data, near)))):
             raise TypeError(

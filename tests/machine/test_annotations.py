@@ -66,6 +66,11 @@ def schema(module: Any) -> Schema:
         + "    ids: list[int] | None = None\n    @paxos.query\n    def list(self) -> list[int]: ...",
         "class Item(TypedDict):\n days: list['date']" + SHOP,
         "Days = list['date']\nclass Item(TypedDict):\n days: Days" + SHOP,
+        "Item = Union[int, list['Item']]" + SHOP,
+        "Json = Union[int, list['Json']]\nclass Item(TypedDict):\n a: Json" + SHOP,
+        SHOP.replace("):", "):\n    Item = list[int]"),
+        SHOP.replace("):", "):\n    Item = int | None"),
+        SHOP.replace("):", "):\n    Item = TypeAliasType('Item', int)"),
     ],
 )
 def test_it_does_not_count_when_annotations_are_evaluated(load: Load, source: str) -> None:
@@ -162,6 +167,32 @@ def test_an_inherited_command_knows_the_type_parameters_of_its_class(load: Load)
     assert schema(load(FUTURE + base + "class Shop(Base): ..."))["command put/parameter item"] == "int"
 
 
+def test_a_typed_dict_knows_the_type_parameters_of_its_base(load: Load) -> None:
+    if sys.version_info >= (3, 12):
+        base = "class Base[T: int](TypedDict):\n a: T\n"
+    else:
+        base = "class Base(TypedDict, Generic[TypeVar('T', bound=int)]):\n a: T\nBase.__type_params__ = Base.__parameters__\n"
+    assert schema(load(FUTURE + base + "class Item(Base[int]): ..." + SHOP))["class Item/field a"] == "int"
+
+
+@pytest.mark.parametrize("limit", ["Later", "(Later, int)"])
+def test_the_bound_of_a_type_variable_may_come_later(load: Load, limit: str) -> None:
+    old = "bound='Later'" if limit == "Later" else "'Later', int"
+    sources = [f"Item = TypeVar('Item', {old})" + SHOP]
+    if sys.version_info >= (3, 12):
+        sources.append(SHOP.replace("Shop", f"Shop[Item: {limit}]"))
+    for source in sources:
+        assert "class Later" in schema(load(source + "class Later: ..."))
+        with pytest.raises(Exception, match=r"'Later' is not defined.*TYPE_CHECKING"):
+            schema(load(source))
+
+
+def test_the_bound_of_a_type_variable_may_be_recursive(load: Load) -> None:
+    new = sys.version_info >= (3, 12)
+    source = SHOP.replace("Shop", "Shop[Item: Json]") if new else "Item = TypeVar('Item', bound=Json)" + SHOP
+    load("Json = Union[int, list['Json']]\n" + source).Shop.put([[1]])
+
+
 # -- classes whose inner parts depend on the Python
 
 
@@ -192,3 +223,17 @@ def test_a_default_of_a_pydantic_dataclass_is_its_value(load: Load) -> None:
 
     marked = "a: int = F(gt=0); b: int = F(3, gt=0); c: list = F(default_factory=list)".replace("F", "pydantic.Field")
     assert with_fields(marked) == with_fields("a: int; b: int = 3; c: list = field(default_factory=list)")
+
+
+@pytest.mark.parametrize("base", ["pydantic.BaseModel", "pydantic.RootModel", "msgspec.Struct"])
+def test_the_base_of_all_models_is_refused(load: Load, base: str) -> None:
+    """A command could put any model there, and the next checkpoint would fail."""
+    with pytest.raises(Exception, match=rf"Shop.last could not hold any {base}.*Write your own classes"):
+        schema(load(f"import pydantic\nItem = int{SHOP}    last: {base} | None = None"))
+
+
+def test_a_generic_model_may_be_bound_to_the_base_of_all_models(load: Load) -> None:
+    source = "from pydantic import BaseModel\nT = TypeVar('T', bound=BaseModel)\nclass Mail(BaseModel): ...\n"
+    module = load(source + "@dataclass\nclass Box(Generic[T]):\n a: T\nItem = Box[Mail]" + SHOP)
+    assert "class Mail" in schema(module)
+    module.Shop.put(module.Box(module.Mail()))
