@@ -169,7 +169,7 @@ def command(at: Target, every: bool, watch: bool, as_json: bool) -> int:
 
     One address is enough, because this node asks the others. The command needs no majority, and changes nothing. "lag" counts
     chosen instances that are not applied, and "leads" counts named groups. Lines that begin with "waiting" say what a change
-    of the members waits for.
+    of the members, or a new version of your code, waits for.
 
     \b
     Roles:

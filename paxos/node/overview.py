@@ -96,7 +96,7 @@ class Overview(Struct, frozen=True):
     members: list[MemberView]
     problems: list[Problem]
     alarms: list[AlarmView]  #: the active ones come first
-    waiting: list[str]  #: what the changes of the members wait for
+    waiting: list[str]  #: what changes of the members and new versions of the rules wait for
     group_count: int  #: the number of named groups
     attention: int  #: at least this number of them has problems or changes
     groups: list[GroupView]  #: up to 100 of these, the worst first
@@ -142,9 +142,12 @@ def _take(runtime: NodeRuntime, wait: float, every_group: bool) -> Overview:
     alarms = sorted(_alarms(facts), key=lambda alarm: (not alarm.active, alarm.age))
     # Only an option can cause the alarm `insecure`, so the operator has chosen it.
     degraded = problems or any(g.problems for g in groups) or any(a.active and a.kind != "insecure" for a in alarms)
+    kinds = {row.kind for row in runtime.groups.table.rows.copy().values()}  # a kind without groups needs no upgrade
+    waiting = list(waits_for(members, infos, reached)) if members.members else []
+    waiting += runtime.cluster.versions.waits_for(kinds)
     return Overview(
         "down" if outages else "degraded" if degraded else "healthy", own, master, members.version, members.pending,
-        views, problems, alarms, [*map(printable, waits_for(members, infos, reached))] if members.members else [],
+        views, problems, alarms, [*map(printable, waiting)],
         len(runtime.groups.table.rows), attention, groups if every_group else groups[:MOST_FACTS], _slow(facts),
     )  # fmt: skip
 

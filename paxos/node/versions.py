@@ -8,7 +8,7 @@ the format is raised only after each member has just said that it knows the new 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Final
 
 from msgspec.structs import replace
@@ -26,6 +26,7 @@ from paxos.errors import (
 from paxos.group.group import Group
 from paxos.logs import logger
 from paxos.machine.inspection import UNVERSIONED
+from paxos.members.membership import node_names
 from paxos.node.kinds import Kinds
 from paxos.node.schemas import SchemaChecks
 from paxos.node.stamps import Stamps
@@ -115,6 +116,20 @@ class Versions:
                 highs = {node: high for node, (_, high) in self._first.agreed.spans(kind, self.members()).items()}
                 found |= {node for node, high in highs.items() if high < max(wanted, *highs.values())}
         return sorted(found)
+
+    def waits_for(self, kinds: Iterable[str]) -> Iterator[str]:
+        """Yields a sentence for the first group and for each of these kinds, if its newest version is not in force yet."""
+        agreed, members = self._first.agreed, self.members()
+        for kind in sorted({FIRST, *kinds}):
+            newest = max((high for _, high in agreed.spans(kind, members).values()), default=0)
+            if newest <= agreed.version_of(kind):
+                continue
+            if nodes := self.held_back([kind]):
+                yield f"a new version of {kind_title(kind)} needs the new code on {node_names(nodes)}"
+            elif agreed.conflicts(members, kind):  # its text may quote defaults, and the status page has no login
+                yield f"the nodes have different schemas for a new version of {kind_title(kind)}: give all the same code"
+            else:
+                yield f"all members know version {newest} of {kind_title(kind)}: `paxos upgrade` puts it in force for good"
 
     # -- the start
 

@@ -6,17 +6,19 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from typing import get_args
+from unittest.mock import patch
 
 import msgspec
 import pytest
 
 import paxos
+from banks import Bank, FeeBank
 from paxos.alarm import ADVICE, Kind
 from paxos.node import survey
 from paxos.node.overview import Overview, take_overview
 from paxos.node.runtime import NodeRuntime
 from paxos.tasks.messages import MOST_FACTS, AlarmFact, AskFacts, encode
-from paxos.testing import SimCluster
+from paxos.testing import SimCluster, simulate
 
 
 class Quiet(paxos.StateMachine):
@@ -244,3 +246,56 @@ async def test_the_alarms_of_many_groups_hide_no_alarm_of_the_node_and_fit_into_
 
 def test_advice_is_only_for_kinds_that_exist() -> None:
     assert ADVICE.keys() <= set(get_args(Kind))
+
+
+class OtherFeeBank(FeeBank):
+    @paxos.command
+    def close(self) -> None: ...
+
+
+@simulate(Bank, seeds=1, faults="none")
+async def test_each_node_says_what_a_new_version_waits_for(sim: SimCluster) -> None:
+    async def waiting() -> list[str]:
+        await sim.sleep(3)
+        views = [await look(sim, node) for node in (1, 2, 3)]
+        assert all((view.health, view.waiting) == ("healthy", views[0].waiting) for view in views)
+        return views[0].waiting
+
+    await sim.node(1).execute(Bank.deposit(10))
+    assert await waiting() == []
+    await sim.deploy(1, FeeBank)
+    assert await waiting() == ["a new version of the first group needs the new code on nodes 2, 3"]
+    await sim.deploy(2, FeeBank)
+    await sim.deploy(3, OtherFeeBank)
+    assert await waiting() == [
+        "the nodes have different schemas for a new version of the first group: give all the same code"
+    ]
+    await sim.deploy(3, FeeBank)
+    assert await waiting() == [
+        "all members know version 2 of the first group: `paxos upgrade` puts it in force for good"
+    ]
+    await sim.node(1).admin.upgrade()
+    assert await waiting() == []
+
+
+def test_a_member_that_has_not_reported_its_code_is_no_upgrade() -> None:
+    async def run() -> None:
+        await sim.node(1).execute(Bank.deposit(10))
+        await sim.sleep(3)
+        agreed = runtime(sim, 2).first.agreed
+        assert agreed.in_force == 2
+        with patch.dict(agreed.rows):
+            del agreed.rows[3]  # as for a new member
+            assert list(runtime(sim, 2).cluster.versions.waits_for([])) == []
+
+    with SimCluster(FeeBank, seed=1) as sim:
+        sim.run(run())
+
+
+@simulate(Quiet, seeds=1, faults="none", kinds={"used": Bank, "unused": FeeBank})
+async def test_only_a_kind_with_groups_waits_for_an_upgrade(sim: SimCluster) -> None:
+    await sim.propose(b"one")
+    await sim.node(1).create_group("a", kind="used")
+    await sim.deploy(1, Quiet, kinds={"used": FeeBank, "unused": FeeBank})
+    await sim.sleep(3)
+    assert (await look(sim)).waiting == ["a new version of kind 'used' needs the new code on nodes 2, 3"]
