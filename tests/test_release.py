@@ -117,3 +117,18 @@ def test_cibuildwheel_builds_a_wheel_for_each_python(platform: str, machines: li
     assert set(found) == {
         f"cp{python}-{system}_{each}" for python in pythons for system in systems for each in machines
     }
+
+
+# -- what `make test` meets on a Mac
+
+
+@pytest.mark.parametrize(("system", "status"), [("Darwin", 0), ("Linux", 1)])
+def test_make_accepts_the_openssl_of_homebrew(tmp_path: Path, system: str, status: int) -> None:
+    """The compiler of a Mac finds these headers only if it is told where they are."""
+    compiler = 'case "$*" in *-I/opt/homebrew/opt/openssl@3/include*) ;; *) exit 1 ;; esac'
+    for name, text in {"cc": compiler, "uname": f"echo {system}", "python": ""}.items():
+        (tmp_path / name).write_text(f"#!/bin/sh\n{text}\n")
+        (tmp_path / name).chmod(0o755)
+    command = ["/bin/sh", TOP / ".ci" / "prerequisites", "python"]
+    run = subprocess.run(command, env={"PATH": str(tmp_path)}, capture_output=True, text=True, check=False)
+    assert (run.returncode, "OpenSSL" in run.stderr) == (status, bool(status)), run.stderr
