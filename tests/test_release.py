@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import socket
 import subprocess
 import sys
 import tomllib
@@ -132,3 +133,16 @@ def test_make_accepts_the_openssl_of_homebrew(tmp_path: Path, system: str, statu
     command = ["/bin/sh", TOP / ".ci" / "prerequisites", "python"]
     run = subprocess.run(command, env={"PATH": str(tmp_path)}, capture_output=True, text=True, check=False)
     assert (run.returncode, "OpenSSL" in run.stderr) == (status, bool(status)), run.stderr
+
+
+def test_a_reserved_port_needs_no_sharing_on_macos(monkeypatch: pytest.MonkeyPatch) -> None:
+    """There, SO_REUSEADDR does not let a server bind the address of another bound socket. So this one does without."""
+    with monkeypatch.context() as patch:
+        patch.setattr(sys, "platform", "darwin")
+        port = free_port()
+        patch.setattr("ports.PORTS", [port])
+        patch.setattr("ports._taken", set())  # as in another process
+        with pytest.raises(AssertionError, match="no free port"):
+            free_port()
+    with socket.socket() as server:
+        server.bind(("127.0.0.1", port))

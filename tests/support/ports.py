@@ -5,6 +5,7 @@ from __future__ import annotations
 import atexit
 import random
 import socket
+import sys
 from collections import deque
 
 # These are below the range from which the kernel takes ports for outgoing connections, and below the fixed ports
@@ -26,16 +27,19 @@ def free_port() -> int:
     """A free loopback port that this process has not used before.
 
     The last ``KEPT`` ports stay bound here, so a test run beside this one finds them in use. A server can still listen
-    on them, because it sets SO_REUSEADDR.
+    on them, because it sets SO_REUSEADDR. Only Linux allows that. Other systems hold the UDP port of the same number.
     """
     for _ in range(1000):
         port = random.choice(PORTS)
         if port in _taken:
             continue
         _taken.add(port)
-        held = socket.socket()
+        held = socket.socket(type=socket.SOCK_STREAM if sys.platform == "linux" else socket.SOCK_DGRAM)
         try:
             held.bind(("127.0.0.1", port))
+            if sys.platform != "linux":
+                with socket.socket() as probe:
+                    probe.bind(("127.0.0.1", port))
         except OSError:
             held.close()
             continue
