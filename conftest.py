@@ -8,6 +8,7 @@ import importlib
 import os
 import re
 import sys
+import tempfile
 from collections.abc import Generator
 from pathlib import Path
 
@@ -40,6 +41,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     config.stash[STDERR] = os.dup(2)  # while a test runs, pytest captures descriptor 2
     config.add_cleanup(lambda: os.close(config.stash[STDERR]))
+    # The usual temporary folder of macOS is so deep that the path of a socket in ``tmp_path`` would be too long.
+    if "/var/folders/" in tempfile.gettempdir():
+        tempfile.tempdir = os.environ["TMPDIR"] = "/tmp"
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
