@@ -70,7 +70,8 @@ def ask(sock, credentials, uint32_t node, str address not None, bytes signature 
         while True:
             code = frame_check(<const uint8_t *><const char *>data, len(data), WIRE_VERSION, FRAME_WHOLE, &need)
             if code == FRAME_SHORT:
-                if (left := deadline - time.monotonic()) <= 0:
+                left = deadline - time.monotonic()
+                if left <= 0:
                     raise TimeoutError("timed out")
                 sock.settimeout(left)       # this also keeps the descriptor from blocking inside OpenSSL
                 more = sock.recv(4096) if t == NULL else _decrypt(t, sock, hello)
