@@ -96,6 +96,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         ("namespaces", "netns", "network partitions"),
         ("mounts", "mounts", "small file systems"),
         ("linux_calls", "linux_calls", "calls that only Linux has"),
+        ("tcp_filters", "tcp_filters", "packet filters on TCP sockets"),
         ("tsan", "tsan", "ThreadSanitizer"),
     ):
         wanting = [item for item in items if item.get_closest_marker(marker)]

@@ -3,19 +3,15 @@
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import os
 import socket
 import stat
-import struct
 from collections.abc import Iterator
 
 import pytest
 
 from engines import Engines, MakeEngines
-
-SO_ATTACH_FILTER = 26
-DROP_ALL = ctypes.create_string_buffer(struct.pack("HBBI", 0x06, 0, 0, 0))  # the BPF program "return 0"
+from tcp_filters import forget
 
 
 def ends(c: Engines, *nodes: int) -> Iterator[socket.socket]:
@@ -29,11 +25,6 @@ def ends(c: Engines, *nodes: int) -> Iterator[socket.socket]:
                         yield end
 
 
-def forget(end: socket.socket) -> None:
-    """From now on no packet reaches this end."""
-    end.setsockopt(socket.SOL_SOCKET, SO_ATTACH_FILTER, struct.pack("HP", 1, ctypes.addressof(DROP_ALL)))
-
-
 def formed(c: Engines) -> int:
     """Waits until all nodes are connected, and have chosen a value. Returns the master."""
     c.until(lambda: all(all(engine.group(0).status().peers.values()) for engine in c.running.values()))
@@ -44,6 +35,7 @@ def formed(c: Engines) -> int:
 
 @pytest.mark.parametrize("priority", [1, pytest.param(0, marks=pytest.mark.proof)])
 @pytest.mark.linux_calls
+@pytest.mark.tcp_filters
 def test_an_election_replaces_forgotten_connections(make_engines: MakeEngines, priority: int) -> None:
     """A node with priority 0 never asks. It must notice that its answers do not arrive."""
     c = make_engines()

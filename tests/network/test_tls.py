@@ -224,6 +224,7 @@ def test_a_handshake_byte_by_byte_is_ended(c: Engines) -> None:
 
 
 @pytest.mark.linux_calls
+@pytest.mark.tcp_filters
 def test_strangers_use_up_only_their_own_budget(c: Engines, authority: Authority) -> None:
     form(c, authority)
     costly = client_hello()
