@@ -23,12 +23,12 @@ __all__ = ["Hangs"]
 
 #: The regular work of a healthy node may pause for this many seconds.
 USUAL_PAUSE: Final = 1.5
-#: Seconds between two checks while the regular work is late, but the engine does not find Python stuck.
+#: Seconds between two checks while the regular work is late.
 AGAIN: Final = 0.5
 
 
 class Hangs:
-    """Raises the alarm ``stuck`` from another thread, once for each time that the applying thread stands still."""
+    """Raises the alarm ``stuck`` from another thread, once for each group that keeps the applying thread from its work."""
 
     def __init__(self, engine: NodeEngine, groups: Groups, background: Background, stuck_limit: float) -> None:
         self._engine = engine
@@ -42,17 +42,21 @@ class Hangs:
         """Call this once in a second, on the applying thread."""
         self._round += 1
         self._end_watch()
-        check = partial(self._check, self._round, threading.get_ident())
+        check = partial(self._check, self._round, threading.get_ident(), [])
         self._end_watch = self._background.watch(self._limit + USUAL_PAUSE, check)
 
-    def _check(self, round_: int, thread: int) -> None:
+    def _check(self, round_: int, thread: int, named: list[Group | None]) -> None:
         frame = sys._current_frames().get(thread)
         if round_ != self._round or frame is None or self._groups.first.closed:
             return
-        if not self._engine.stuck()[1]:  # the whole process may have been paused, or the thread is only very busy
-            self._background.watch(AGAIN, partial(self._check, round_, thread))
-            return
-        group = self._group_in(frame)
+        if self._engine.stuck()[1]:  # otherwise the whole process may have been paused, or the thread is only very busy
+            group = self._group_in(frame)
+            if not named or group not in (None, *named):
+                named.append(group)
+                self._sound(group, frame)
+        self._background.watch(AGAIN, partial(self._check, round_, thread, named))
+
+    def _sound(self, group: Group | None, frame: FrameType) -> None:
         (self._groups.first if group is None else group).alarms.sound(
             "stuck",
             "%s has blocked the thread that applies values for more than %g s (stuck_limit), in %s, line %d. This node has "

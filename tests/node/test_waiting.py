@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 import paxos
+from paxos.node.hangs import Hangs
 from support.failing import Sum
 from support.nodes import DEADLINE, book, until
 
@@ -78,3 +81,20 @@ def test_an_alarm_names_the_group_that_blocks_the_applying_thread(
         node.create_group("other", kind="sum", timeout=DEADLINE)
         group = node.create_group("slow", kind="hanging", timeout=DEADLINE)
         assert (group.propose if method == "apply" else group.read)(b"1", timeout=DEADLINE) is True
+
+
+def test_a_second_group_that_blocks_right_after_the_first_is_named_too() -> None:
+    """The regular work does not run between the two."""
+    groups = {id_: Mock(closed=False) for id_ in range(3)}
+    for group in groups.values():
+        group.applier.by_id = {}
+    due: list[Callable[[], None]] = []
+    background = Mock(watch=lambda _, check: due.append(check))
+    hangs = Hangs(Mock(stuck=lambda: (False, True)), Mock(first=groups[0], snapshot=groups.copy), background, 1)
+    hangs.note_progress()
+    for blocking in 1, 1, None, 2, 1, 2:
+        for id_, group in groups.items():
+            group.applier.applying = id_ == blocking
+        if due:
+            due.pop()()
+    assert [group.alarms.sound.call_count for group in groups.values()] == [0, 1, 1]
