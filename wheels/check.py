@@ -1,4 +1,4 @@
-"""Tries the installed wheel: its files, a cluster over TLS, and ``paxos demo``. It runs for each wheel of a release.
+"""Tries the installed wheel: its files, a database, a cluster over TLS, and ``paxos demo``. It runs for each wheel of a release.
 
 With ``--without-extras``, it tries only the library.
 """
@@ -17,6 +17,7 @@ import tempfile
 from pathlib import Path
 
 import paxos
+import paxos.sql
 from paxos.network._tls import openssl_version
 from paxos.recipes import Counter
 
@@ -51,9 +52,22 @@ def check_cluster(folder: str, options: dict[int, dict[str, object]]) -> None:
     print("a cluster has formed over", openssl_version(), "beside", ssl.OPENSSL_VERSION)
 
 
+def check_database(folder: str) -> None:
+    """The wheel must find the SQLite of this Python."""
+    with contextlib.ExitStack() as held:
+        cluster = {1: free_address(held)}
+    address, kinds = f"unix:{folder}/sql.sock", {"sql": paxos.sql.Database}
+    with paxos.SyncNode.open(f"{folder}/sql", node_id=1, cluster=cluster, kinds=kinds, serve=address) as node:
+        node.create_group("shop", kind="sql", timeout=60)
+        with contextlib.closing(paxos.sql.connect(address, "shop", timeout=60)) as db:
+            db.execute("create table tried as select sqlite_version()")
+            print("a database works with SQLite", *db.execute("select * from tried").fetchone())
+        paxos.sql.disconnect()
+
+
 def main(folder: str) -> None:
     check_files()
-    importlib.import_module("paxos.sql")
+    check_database(folder)
     if sys.argv[1:] == ["--without-extras"]:
         secret = os.urandom(32)
         check_cluster(folder, {node_id: {"secret": secret} for node_id in (1, 2)})
