@@ -132,6 +132,7 @@ cdef struct Net:
     uint32_t accepted_count
     int64_t accept_again            # time when this node accepts connections again; 0: the node accepts connections
     int64_t filter_until            # until this time, only the addresses of members reach the listening socket; or 0
+    bint filter_refused             # the log has said that the kernel refuses the filter
     int64_t limited_at              # time of the last log message about a budget that is used up
     int64_t paid_at[2]              # time when a budget has paid for all work so far, by Conn.familiar
     TlsContext *tls                 # NULL: this node uses no TLS

@@ -8,13 +8,14 @@ processor time. Strangers must not use up the budget that a member needs after i
   socket.
 - One is for all other addresses. If this budget is used up, a filter in the kernel drops packets from these addresses
   to the listening socket. So strangers cannot fill the queue of that socket, either. The portable calls have no
-  such filter. With them, all new connections wait in the queue.
+  such filter, and some kernels allow it only with CAP_NET_ADMIN. Without it, all new connections wait in the queue.
 
 An address proves nothing. It only decides which budget pays.
 """
 from libc.errno cimport errno
 from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t
-from libc.string cimport memcmp, memcpy
+from libc.stdio cimport snprintf
+from libc.string cimport memcmp, memcpy, strerror
 from posix.time cimport CLOCK_THREAD_CPUTIME_ID, clock_gettime, timespec
 from paxos._kernel cimport READABLE, FilterStep, poller_change, tcp_filter
 from paxos.engine._queues cimport queues_log
@@ -82,9 +83,10 @@ cdef void _emit(Program *program, int code, uint32_t number, int skip_if=0, int 
     program.count += 1
 
 
-cdef bint _only_members(const Net *net) noexcept nogil:
+cdef bint _only_members(Net *net) noexcept nogil:
     """Attaches a filter (classic BPF) that lets only packets from members through. Returns False if this fails."""
     cdef Program program
+    cdef char text[320]
     cdef Hosts hosts
     cdef const uint32_t *words
     cdef uint32_t i
@@ -105,7 +107,14 @@ cdef bint _only_members(const Net *net) noexcept nogil:
                 _emit(&program, BPF_JMP | BPF_JEQ, words[k], 0, 7 - 2 * k)
         _emit(&program, BPF_RET, <uint32_t>-1)
     _emit(&program, BPF_RET, 0)
-    return tcp_filter(net.listening, program.steps, program.count) == 0
+    if tcp_filter(net.listening, program.steps, program.count) == 0:
+        return True
+    if not net.filter_refused:
+        net.filter_refused = True
+        snprintf(text, sizeof(text), "the system refuses a packet filter (%s), so a member that connects must wait among the "
+                 "strangers. Let a firewall keep them from the port of this node; see docs/how-to/security.md", strerror(errno))
+        queues_log(net.queues, 30, text)
+    return False
 
 
 cdef void _listen_for(Net *net, unsigned int events) noexcept nogil:

@@ -3,26 +3,22 @@
 from __future__ import annotations
 
 import contextlib
-import os
 import socket
-import stat
 from collections.abc import Iterator
 
 import pytest
 
 from engines import Engines, MakeEngines
-from tcp_filters import forget
+from tcp_filters import forget, sockets
 
 
 def ends(c: Engines, *nodes: int) -> Iterator[socket.socket]:
     """Yields both ends of each connection to the ports of these nodes."""
     ports = {c.addresses[node][1] for node in nodes}
-    for fd in map(int, os.listdir("/proc/self/fd")):
-        with contextlib.suppress(OSError):  # not a connection, or closed meanwhile
-            if stat.S_ISSOCK(os.fstat(fd).st_mode):
-                with socket.socket(fileno=os.dup(fd)) as end:
-                    if end.family == socket.AF_INET and {end.getsockname()[1], end.getpeername()[1]} & ports:
-                        yield end
+    for end in sockets():
+        with contextlib.suppress(OSError):  # not a connection
+            if {end.getsockname()[1], end.getpeername()[1]} & ports:
+                yield end
 
 
 def formed(c: Engines) -> int:

@@ -22,6 +22,7 @@ from paxos.members.membership import HEAD, ROW, VOTER
 from paxos.network.credentials import Credentials, Sources
 from raw_peer import HELLO, REFUSE, connect, frame, hello, incarnation, refused, signature, still_works, until_closed
 from stranger import client_context, client_hello
+from tcp_filters import forbid_filters
 
 OLD, NEW = b"o" * 32, b"n" * 32
 
@@ -246,6 +247,24 @@ def test_strangers_use_up_only_their_own_budget(c: Engines, authority: Authority
         assert served("127.0.0.1", PATIENCE)
     c.until(lambda: bool(served("127.0.0.2", 0.5)))
     still_works(c)
+
+
+@pytest.mark.linux_calls
+def test_a_node_says_that_the_kernel_refuses_its_filter(c: Engines, authority: Authority) -> None:
+    form(c, authority)
+    forbid_filters(c.addresses[1][1])
+    costly = client_hello()
+
+    def said() -> bool:
+        for _ in range(10):
+            with contextlib.suppress(OSError), socket.create_connection(c.addresses[1], 0.05, ("127.0.0.2", 0)) as s:
+                s.sendall(costly)
+                s.recv(1)
+        return "refuses a packet filter (Operation not permitted)" in c.logs(1)
+
+    c.until(said)
+    still_works(c)
+    assert c.logs(1).count("refuses a packet filter") == 1
 
 
 @pytest.mark.parametrize("kind", ["many", "curve"])

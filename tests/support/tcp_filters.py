@@ -2,12 +2,33 @@
 
 from __future__ import annotations
 
+import contextlib
 import ctypes
+import os
 import socket
+import stat
 import struct
+from collections.abc import Iterator
 
-SO_ATTACH_FILTER = 26
+SO_ATTACH_FILTER, SO_LOCK_FILTER = 26, 44
 DROP_ALL = ctypes.create_string_buffer(struct.pack("HBBI", 0x06, 0, 0, 0))  # the BPF program "return 0"
+
+
+def sockets() -> Iterator[socket.socket]:
+    """Yields a copy of each IPv4 socket of this process."""
+    for fd in map(int, os.listdir("/proc/self/fd")):
+        with contextlib.suppress(OSError):  # closed meanwhile
+            if stat.S_ISSOCK(os.fstat(fd).st_mode):
+                with socket.socket(fileno=os.dup(fd)) as each:
+                    if each.family == socket.AF_INET:
+                        yield each
+
+
+def forbid_filters(port: int) -> None:
+    """From now on the kernel refuses a filter at this port, as it does without CAP_NET_ADMIN."""
+    for each in sockets():
+        if each.getsockname()[1] == port:
+            each.setsockopt(socket.SOL_SOCKET, SO_LOCK_FILTER, 1)
 
 
 def forget(end: socket.socket) -> None:
