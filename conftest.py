@@ -11,6 +11,7 @@ import sys
 import tempfile
 from collections.abc import Generator
 from pathlib import Path
+from typing import Any
 
 import pytest
 from pytest_timeout import Settings
@@ -104,7 +105,16 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             items[:] = [item for item in items if item not in wanting]
             config.hook.pytest_deselected(items=wanting)
             words.append(f"left out: {len(wanting)} {kind} with {what}: {reason}")
+    getattr(config, "workeroutput", {})["left_out"] = words
 
 
-def pytest_report_collectionfinish(config: pytest.Config) -> list[str]:
-    return config.stash.get(LEFT_OUT, [])
+@pytest.hookimpl(optionalhook=True)
+def pytest_testnodedown(node: Any) -> None:
+    """With pytest-xdist, only the workers collect the tests, and they have no terminal."""
+    if words := getattr(node, "workeroutput", {}).get("left_out"):
+        node.config.stash[LEFT_OUT] = words
+
+
+def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
+    for line in config.stash.get(LEFT_OUT, []):
+        terminalreporter.write_line(line)
