@@ -20,6 +20,7 @@ cdef class BareGate:
                 or poller_add(&self.net.poller, listening, READABLE, &self.net.listening)):
             raise OSError("the socket cannot be watched")
         self.net.now = self.net.limited_at = 1      # no log message is due, so the gate needs no queues
+        self.net.filter_refused = True              # the same for the message about the filter
         for host in members:
             if address_set(&self.net.peers[self.net.peer_count].source, host.encode(), 1) != 0:
                 raise ValueError(f"{host!r} is no IP address")
