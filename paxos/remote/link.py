@@ -46,7 +46,7 @@ __all__ = ["GRACE", "Call", "Heard", "Link", "Target", "Word"]
 GRACE: Final = 0.5
 _RECEIVED: Final = 1 << 16  # bytes that are received at once
 _CHECK_PERIOD: Final = 0.05  # seconds between two checks for late calls
-_DIAL: Final = 1.0  # seconds for a connection to one node
+_DIAL: Final = 1.0  # seconds for each step of a connection to one node
 _PAUSE: Final = 0.02, 0.5  # shortest and longest time between two attempts to reach any node
 #: A call may have no time limit, so TCP must notice a machine that has died. This takes 10 + 3 * 5 seconds.
 _KEEPALIVE: Final = 10, 5, 3
@@ -395,7 +395,6 @@ class Link:
         """Returns a connection to a node, or None."""
         place, address = self._places[index], self.addresses[index]
         wire = _Wire(self, address)
-        hello: asyncio.Future[object] = self.loop.create_future()
         self._denied.discard(address)
         try:
             async with asyncio.timeout(_DIAL):
@@ -404,9 +403,11 @@ class Link:
                 else:
                     await self.loop.create_connection(lambda: wire, *place, ssl=self._login.context())
                     _keep_alive(wire.transport.get_extra_info("socket"))
-                    await self._log_in(wire)
-                wire.send(Call(hello, Target(), "HELLO", _DIAL, (VERSION,), True), _DIAL)
-                self.named(wire, Identity.of(await hello))
+            if not isinstance(place, str) and (words := self._login.words()):
+                # PING comes first, so that a forgotten tls_ca= does not send the password unencrypted.
+                await self._greet(wire, "PING")
+                await self._greet(wire, "AUTH", *words)
+            self.named(wire, Identity.of(await self._greet(wire, "HELLO", VERSION)))
         except TimeoutError:
             self._reasons[address] = "no answer"
         except ssl.SSLError as error:
@@ -427,13 +428,13 @@ class Link:
                 wire.end()
         return None
 
-    async def _log_in(self, wire: _Wire) -> None:
-        if words := self._login.words():
-            # PING comes first, so that a forgotten tls_ca= does not send the password unencrypted.
-            for name, arguments in (("PING", ()), ("AUTH", words)):
-                reply: asyncio.Future[object] = self.loop.create_future()
-                wire.send(Call(reply, Target(), name, _DIAL, arguments, True), _DIAL)
-                await reply
+    async def _greet(self, wire: _Wire, name: str, *words: Word) -> object:
+        """Makes a call on a new connection. Each call has its own time limit, because the node may be far away."""
+        reply: asyncio.Future[object] = self.loop.create_future()
+        # Without `until`, the call goes to no other node. With `hold`, the check for late calls leaves it alone.
+        wire.send(Call(reply, Target(), name, _DIAL, words, True, hold=math.inf), _DIAL)
+        async with asyncio.timeout(_DIAL):
+            return await reply
 
     def sockets(self) -> list[object]:
         """Returns the sockets of all connections."""

@@ -8,10 +8,11 @@ import subprocess
 import sys
 import threading
 from collections.abc import Awaitable, Callable
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, closing, suppress
 from pathlib import Path
 from typing import Any
 
+import hiredis
 import pytest
 
 import paxos
@@ -446,6 +447,48 @@ def test_a_wrong_address_is_named_in_the_error(address: Any, error: type[Excepti
     asyncio.run(main())
     with pytest.raises(error, match=words):
         paxos.connect_sync(address, timeout=0.1)
+
+
+def test_a_client_reaches_a_node_that_is_far_away(monkeypatch: pytest.MonkeyPatch) -> None:
+    """On the clock of the loop, each answer of the login takes more than half of the time that one step may take."""
+    monkeypatch.setattr("paxos.remote.link._DIAL", 100)
+    asked: list[bytes] = []
+
+    async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        parser = hiredis.Reader()
+        with closing(writer), suppress(ConnectionError):
+            while data := await reader.read(4096):
+                parser.feed(data)
+                if isinstance(words := parser.gets(), list):
+                    asked.append(words[3])
+                    await asyncio.sleep(0.001)  # the timers that are due by now run first
+                    writer.write(encode([int(words[1]), b'{"signature":"a"}']))
+
+    async def main() -> None:
+        loop = asyncio.get_running_loop()
+        real = loop.time
+        monkeypatch.setattr(loop, "time", lambda: real() + 60 * len(asked))
+        async with await asyncio.start_server(answer, "127.0.0.1") as server:
+            address = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
+            async with paxos.connect(address, password="secret", timeout=1000):
+                assert asked == [b"PING", b"AUTH", b"HELLO"]
+
+    asyncio.run(main())
+
+
+def test_a_refused_greeting_is_not_kept_for_another_connection(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("paxos.remote.link._DIAL", 2 * DEADLINE)
+
+    async def main() -> None:
+        refusal = encode([1, paxos.NodeClosed("this node stops")])
+        async with (
+            Fake(tmp_path / "1", done, refusal) as closed,
+            Fake(tmp_path / "2", done) as running,
+            paxos.connect([closed.address, running.address], timeout=DEADLINE),
+        ):
+            assert closed.calls == running.calls == [b"HELLO"]
+
+    asyncio.run(main())
 
 
 def test_a_server_that_is_no_node_is_named_in_the_error(tmp_path: Path) -> None:
