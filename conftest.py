@@ -42,6 +42,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     config.stash[STDERR] = os.dup(2)  # while a test runs, pytest captures descriptor 2
     config.add_cleanup(lambda: os.close(config.stash[STDERR]))
+    # Child processes import the classes of a test from this folder. It comes last, so that it hides no mutant's package.
+    sys.path.append(str(TOP))
     # The usual temporary folder of macOS is so deep that the path of a socket in ``tmp_path`` would be too long.
     if "/var/folders/" in tempfile.gettempdir():
         tempfile.tempdir = os.environ["TMPDIR"] = "/tmp"
