@@ -77,7 +77,7 @@ def test_the_level_may_change_while_the_node_runs(tmp_path: Path, caplog: pytest
         second = next(node for node in c.running if node != first)
         c.running[first].group(0).transfer(second)
         c.until(lambda: c.master() == second)
-        assert any(f"hands the mastership over to node {second}" in line for line in told(c, first))
+        c.until(lambda: any(f"hands the mastership over to node {second}" in line for line in told(c, first)))
         caplog.set_level(logging.INFO, "paxos")
         c.propose(first, b"switches it off, as it drains the queue")
         c.propose(first, b"comes after the last line")

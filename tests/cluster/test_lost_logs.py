@@ -80,6 +80,15 @@ class Changed:
             await self.open(new, [1, new])
             await self.votes(new)
         await one.propose(b"v", timeout=DEADLINE)
+        await self.copied(1, 2, 3)
+
+    async def copied(self, *voters: int) -> None:
+        """Node 1 writes its copy of the members shortly after a change."""
+        folder = DataDir(self.path / "1")
+        await until(
+            lambda: (voters_in(copy_in(folder.files()) or b"") or (0, []))[1] == list(voters),
+            f"the copy names the voters {voters}",
+        )
 
     async def close(self) -> None:
         for node in self.nodes.values():
@@ -157,11 +166,7 @@ def test_the_last_voter_of_a_shrunk_cluster_changes_nothing(tmp_path: Path, loss
         for node in (2, 3):
             await c.nodes[1].admin.remove(node, timeout=DEADLINE)
         await until(lambda: c.nodes[1].members().result().ids == (1,), "node 1 is the only member")
-        folder = DataDir(c.path / "1")
-        await until(
-            lambda: (voters_in(copy_in(folder.files()) or b"") or (0, []))[1] == [1],
-            "the copy names node 1 as the only voter",
-        )
+        await c.copied(1)
         await c.close()
         c.nodes.clear()
         if loss == "gone":
