@@ -1,0 +1,38 @@
+"""Limits for the size of the package, and for how much its users must learn. The limits only fall.
+
+A feature may raise a limit by what it needs, in a commit that says why. Never meet a limit by denser code, or by a name that
+escapes the count. ``python tests/support/counts.py -v`` shows what is counted.
+"""
+
+from __future__ import annotations
+
+from counts import counts
+
+LIMITS = {
+    "lines in the package": 106_557,
+    "lines in testing/": 14_307,
+    "lines in cli/": 5_920,
+    "tokens of code": 715_406,
+    "options": 43,
+    "options, with those for tuning": 43,
+    "public errors": 37,
+    "public names": 72,
+    "methods of StateMachine": 21,
+    "top-level commands": 23,
+    "future-like classes": 26,
+    "duplicate file names": 49,
+    "private words in identifiers": 1_261,
+    "words in docs": 136_771,
+    "pages in docs": 70,
+}
+#: The share by which a count may lie below its limit. More room would let the package grow back unnoticed.
+SLACK = 0.01
+
+
+def test_each_count_is_at_its_limit_or_just_below() -> None:
+    found = {row: things.total() for row, things in counts().items()}
+    assert found.keys() == LIMITS.keys()
+    above = {row: count for row, count in found.items() if count > LIMITS[row]}
+    assert not above, f"these counts are above their limits, so take something out: {above}"
+    below = {row: count for row, count in found.items() if count < LIMITS[row] * (1 - SLACK)}
+    assert not below, f"lower these limits, or correct counts.py if a thing only has another name now: {below}"
