@@ -160,14 +160,14 @@ def read(module: Module, gcov: str) -> None:
 
 def play(kind: str, first: int, end: int) -> int:
     """Plays the seeds from ``first`` to ``end`` - 1, in its own process: gcov writes the counts when that exits."""
-    from paxos.testing import campaign
+    from campaign import runner
     from proof import logs
 
     found = 0
     for seed in range(first, end):
         # A tenth of the seeds play a cluster of one node, which is its own quorum.
-        plan = campaign.Plan(nodes=0 if seed % 10 else 1)
-        violation = (campaign.run(plan, seed) if kind == "cluster" else logs.run(seed)).violation
+        plan = runner.Plan(nodes=0 if seed % 10 else 1)
+        violation = (runner.run(plan, seed) if kind == "cluster" else logs.run(seed)).violation
         if violation is not None:
             print(f"{kind} seed {seed}: {violation}", file=sys.stderr)
             found += 1

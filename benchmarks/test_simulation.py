@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from campaign.runner import Outcome, Plan, run
 from harness.report import Report
-from paxos.testing.campaign import Outcome, Plan, run
 
 
 @pytest.mark.parametrize("faults", ["all", "none"])

@@ -177,7 +177,7 @@ class _Plan:
                 error = found
             run = _Run(error, cluster.now, list(keep), cluster)
             if trace is not None:
-                importlib.import_module("paxos.testing.timeline").write(trace, cluster.cluster, cluster.faults)
+                importlib.import_module("campaign.timeline").write(trace, cluster.cluster, cluster.faults)
         return run
 
     def shrink(self, run: _Run, args: Any, kwargs: Any) -> _Run:

@@ -7,11 +7,11 @@ from typing import Any
 from msgspec.structs import replace
 
 from calls import Call, master_of
+from campaign.workload import Registers
 from paxos.checkpoints.manifest import Manifest
 from paxos.checkpoints.policy import CheckpointPolicy
 from paxos.members.membership import Table, true_from
 from paxos.testing.cluster import Cluster
-from paxos.testing.workload import Registers
 
 
 def machine(node: int, before: Any) -> Registers:

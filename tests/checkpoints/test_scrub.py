@@ -13,6 +13,7 @@ from proof._memory_disk import MemoryDisk
 
 import paxos
 from calls import Call, master_of
+from campaign.workload import Registers, Workload
 from nodes import DEADLINE, flip, run, until
 from nodes import Cluster as RealCluster
 from paxos.alarm import Alarms
@@ -24,7 +25,6 @@ from paxos.log._scrub import SegmentScrub
 from paxos.log._segments import LogStore
 from paxos.testing._simdisk import SimDataDir
 from paxos.testing.cluster import Cluster, Replica
-from paxos.testing.workload import Registers, Workload
 from recycled import SIZE, Recycled
 from virtual_time import VirtualTime
 

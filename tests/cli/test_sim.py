@@ -16,11 +16,11 @@ from typing import Any
 
 import pytest
 
+from campaign import parallel_seeds, runner
+from campaign.command_line import parse_faults, parse_seeds
+from campaign.runner import Outcome, Plan
 from marks import nightly
 from paxos.cli.app import run
-from paxos.cli.sim import parse_faults, parse_seeds
-from paxos.testing import campaign, parallel_seeds
-from paxos.testing.campaign import Outcome, Plan
 from paxos.testing.faults import GROUPS, KINDS, Fault
 from paxos.testing.settings import parse_keep
 
@@ -82,12 +82,12 @@ def test_a_violation_is_reported_with_faults_and_a_command_to_repeat_it(
     """The simulation of this test reports a violation whenever seed 3 has its faults 1 and 4."""
 
     def judge(plan: Plan, seed: int, schedule: Sequence[Fault] | None = None, inspect: object = None) -> Outcome:
-        full = campaign.schedule_of(plan, seed)
+        full = runner.schedule_of(plan, seed)
         faults = full if schedule is None else list(schedule)
         bad = seed == 3 and full[1] in faults and full[4] in faults
         return Outcome(seed, seconds=1, wall=0.001, chosen=1, violation="it is so" if bad else None, schedule=faults)
 
-    monkeypatch.setattr(campaign, "run", judge)
+    monkeypatch.setattr(runner, "run", judge)
     monkeypatch.setattr(parallel_seeds, "run", judge)
     status, out, _ = sim(capsys, "--seeds", "0:8", "--jobs", "1")
     assert status == 1

@@ -10,11 +10,11 @@ from proof._memory_disk import MemoryDisk
 from proof._waiting_records import GroupWriter
 
 from calls import Call, master_of
+from campaign.workload import Registers
 from paxos.errors import DiskFull, OutcomeUnknown, StorageError
 from paxos.log._segments import LogStore
 from paxos.tasks.completion import Completion
 from paxos.testing.cluster import SECOND, Cluster, Replica
-from paxos.testing.workload import Registers
 from simulated_disk import ACCEPT, fill, work
 
 SIZE = 65536

@@ -8,9 +8,9 @@ from collections.abc import Iterator
 import pytest
 
 from calls import ask, finish, master_of
+from campaign.workload import Registers
 from paxos.members.membership import ChangeKind, Members
 from paxos.testing.cluster import Callback, Cluster
-from paxos.testing.workload import Registers
 
 
 @pytest.fixture

@@ -11,15 +11,15 @@ from unittest.mock import Mock
 import pytest
 
 from calls import Call, master_of
+from campaign.runner import Outcome, Plan, run
+from campaign.workload import Registers
 from marks import nightly
 from paxos.alarm import Alarm
 from paxos.checkpoints.maker import Maker
 from paxos.errors import NotAvailable, PaxosError
 from paxos.members.membership import ChangeKind, MembershipChange
-from paxos.testing.campaign import Outcome, Plan, run
 from paxos.testing.cluster import MS, Callback, Cluster
 from paxos.testing.faults import Fault, Faults
-from paxos.testing.workload import Registers
 
 
 @pytest.mark.parametrize(("first", "seeds"), [(0, 4), *nightly((100, 150))])

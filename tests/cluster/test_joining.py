@@ -17,6 +17,7 @@ import pytest
 
 import paxos
 from calls import ask, finish, master_of
+from campaign.workload import Registers
 from nodes import DEADLINE, Journal, book
 from paxos.children import environment
 from paxos.cli.certs import Authority
@@ -29,7 +30,6 @@ from paxos.node.real import may_open
 from paxos.system.group_table import GroupTable
 from paxos.system.records import NodeRemoved
 from paxos.testing.cluster import Cluster
-from paxos.testing.workload import Registers
 from process_cluster import wait_until
 
 SECRET: dict[str, Any] = {"secret": bytes(32)}

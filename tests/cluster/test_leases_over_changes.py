@@ -13,12 +13,12 @@ import pytest
 from msgspec.structs import replace
 
 from calls import master_of
+from campaign.leases import DRIFT
+from campaign.workload import Registers
 from paxos.errors import PaxosError
 from paxos.group.master_calls import hand_over, set_lease
 from paxos.members.membership import FOLLOWER, LEARNER, LEAVING, VOTER, Row, Table
 from paxos.testing.cluster import MS, SECOND, Callback, Cluster, Replica
-from paxos.testing.leases import DRIFT
-from paxos.testing.workload import Registers
 
 LEASE = 2.0
 HEARTBEAT = 24  # the master asks for a lease with this frame

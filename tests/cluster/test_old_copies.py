@@ -12,13 +12,13 @@ from proof._known_starts import KnownStarts
 
 import frames
 from calls import ask, change, finish, master_of
+from campaign.runner import Plan, run
+from campaign.workload import Registers
 from engines import Engines
 from paxos.alarm import Alarm
 from paxos.log._segments import LogStore
 from paxos.members.membership import ChangeKind, MembershipChange
-from paxos.testing.campaign import Plan, run
 from paxos.testing.cluster import MS, Cluster, Replica
-from paxos.testing.workload import Registers
 
 
 class Done:

@@ -10,8 +10,8 @@ from collections.abc import Iterator
 import pytest
 
 import paxos
+from campaign.workload import Registers
 from paxos.testing.cluster import MS, SECOND, Cluster, Replica
-from paxos.testing.workload import Registers
 
 MAX_WAIT = 200 * MS
 

@@ -13,10 +13,10 @@ from itertools import pairwise
 
 import pytest
 
+from campaign.workload import Registers
 from marks import proofs
 from paxos.errors import PaxosError
 from paxos.testing.cluster import MS, SECOND, Cluster, Replica
-from paxos.testing.workload import Registers
 
 ELECTION_TIMEOUT = 300 * MS  # the default
 Cut = Callable[[Cluster, Replica, list[Replica]], None]

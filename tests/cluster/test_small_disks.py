@@ -7,9 +7,9 @@ from collections.abc import Iterator
 import pytest
 
 from calls import Call, master_of
+from campaign.workload import Registers
 from paxos.errors import DiskFull
 from paxos.testing.cluster import Cluster
-from paxos.testing.workload import Registers
 from simulated_disk import work
 
 

@@ -9,8 +9,8 @@ from collections.abc import Iterable
 from typing import Any
 
 from calls import master_of
+from campaign.workload import Registers
 from paxos.testing.cluster import Callback, Cluster
-from paxos.testing.workload import Registers
 
 
 def cluster_of(**options: Any) -> contextlib.closing[Cluster]:

@@ -18,6 +18,7 @@ import pytest
 
 import paxos
 from calls import master_of
+from campaign.workload import Registers
 from diverging import RIGHT, Net, wrong_from
 from handles import leads, submit
 from nodes import DEADLINE, Cluster, Journal, book, cluster, flip, run, table, until
@@ -28,7 +29,6 @@ from paxos.group.divergence import MARK_AGAIN
 from paxos.protocol._codec import checksum
 from paxos.testing.cluster import Cluster as SimulatedNodes
 from paxos.testing.simcluster import SimCluster
-from paxos.testing.workload import Registers
 from recycled import Recycled
 from scripted_engine import AGAIN, MEMBERS, OutsiderEngine, Script, chosen, drain, group
 from simulated_disk import fill, work

@@ -9,6 +9,7 @@ import pytest
 from proof._memory_disk import MemoryDisk
 
 import paxos
+from campaign.workload import Registers
 from diverging import RIGHT, Net, wrong_from
 from nodes import Cluster as RealCluster
 from nodes import other_than, run, until
@@ -16,7 +17,6 @@ from paxos.errors import Diverged
 from paxos.group.divergence import Verdict, decide
 from paxos.log.quarantine_mark import NONE_WRONG, distrusted, mark, set_aside
 from paxos.testing.cluster import Cluster
-from paxos.testing.workload import Registers
 from proof.wrongwriter import substitute
 
 

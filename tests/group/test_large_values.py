@@ -16,6 +16,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 import paxos
+from campaign.runner import Plan, run
 from nodes import DEADLINE, Journal, cluster
 from paxos.engine.events import UNKNOWN, Chosen, ChunkFailed
 from paxos.group.group import Group
@@ -25,7 +26,6 @@ from paxos.system.parts import LIFETIME, PartTable
 from paxos.system.records import SYSTEM, JoinParts, KeyedCalls, ValuePart
 from paxos.system.skip_list import SkipList, ValueId
 from paxos.system.system_machine import SystemMachine
-from paxos.testing.campaign import Plan, run
 from scripted_engine import Script, drain, group
 
 LONG = bytes(range(65, 91)) * 4

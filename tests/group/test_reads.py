@@ -12,6 +12,7 @@ from unittest.mock import Mock
 import pytest
 
 import paxos
+from campaign.workload import Registers
 from paxos.checkpoints.manifest import Manifest
 from paxos.engine._node_engine import GroupEngine
 from paxos.engine._receiver import Callers
@@ -22,7 +23,6 @@ from paxos.group.group import Group
 from paxos.group.reads import Reads
 from paxos.testing.cluster import MS
 from paxos.testing.cluster import Cluster as SimulatedCluster
-from paxos.testing.workload import Registers
 from scripted_engine import Script
 from scripted_engine import group as scripted_group
 

@@ -27,6 +27,7 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
+from campaign.workload import Registers
 from paxos.checkpoints.policy import CheckpointPolicy
 from paxos.engine.known_members import COPY
 from paxos.errors import DamagedLog, StorageError
@@ -34,7 +35,6 @@ from paxos.log._recovery import recover
 from paxos.offline import StoppedNode, verify
 from paxos.testing._simdisk import SimDataDir
 from paxos.testing.cluster import SECOND, Cluster, Replica
-from paxos.testing.workload import Registers
 
 __all__ = ["ALONE", "TOGETHER", "Damage", "Outcome", "Scene", "campaign", "scan"]
 

@@ -43,52 +43,52 @@ def _caught(line: str, details: str) -> int:
 
 
 def _cluster(seed: int) -> str | None:
-    from paxos.testing.campaign import Plan, run
+    from campaign.runner import Plan, run
 
     return run(Plan(nodes=0, seconds=15), seed).violation
 
 
 def _leases(seed: int) -> str | None:
     """Plays a seed only if it has leases."""
-    from paxos.testing.leases import lease_of
+    from campaign.leases import lease_of
 
     return None if lease_of(seed) is None else _cluster(seed)
 
 
 def _moves(seed: int) -> str | None:
-    from paxos.testing.campaign import Plan, run
+    from campaign.runner import Plan, run
 
     return run(Plan(nodes=0, seconds=15, spares=3), seed).violation
 
 
 def _groups(seed: int) -> str | None:
-    from paxos.testing.campaign import Plan, run
+    from campaign.runner import Plan, run
 
     return run(Plan(nodes=0, seconds=10, groups=3), seed).violation
 
 
 def _service(seed: int) -> str | None:
-    from paxos.testing.campaign import Plan, run
+    from campaign.runner import Plan, run
 
     return run(Plan(nodes=0, seconds=6, groups=None, workload="service"), seed).violation
 
 
 def _clients(seed: int) -> str | None:
-    from paxos.testing.campaign import Plan, run
+    from campaign.runner import Plan, run
 
     return run(Plan(seconds=3, groups=None, workload="clients"), seed).violation
 
 
 def _on_disk(workload: str, seed: int) -> str | None:
-    from paxos.testing.campaign import Plan, run
+    from campaign.runner import Plan, run
 
     return run(Plan(seconds=3, groups=1, workload=workload), seed).violation
 
 
 def _events(scene: str, seed: int) -> str | None:
     """Plays a seed only if it has this scene, and no other one."""
-    from paxos.testing.campaign import Plan, run
-    from paxos.testing.events import scenes_of
+    from campaign.events import scenes_of
+    from campaign.runner import Plan, run
 
     if [each.__name__ for each in scenes_of(seed)] != [scene]:
         return None

@@ -10,11 +10,11 @@ import sys
 import time
 from functools import partial
 
+from campaign.leases import DRIFT
+from campaign.workload import Registers
 from paxos.errors import PaxosError
 from paxos.group.master_calls import hand_over, set_lease
 from paxos.testing.cluster import MS, SECOND, Callback, Cluster, Replica
-from paxos.testing.leases import DRIFT
-from paxos.testing.workload import Registers
 
 __all__ = ["idle", "main"]
 

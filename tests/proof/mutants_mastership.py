@@ -48,7 +48,7 @@ MASTERSHIP: Final[tuple[Mutant, ...]] = (
     Mutant(
         "clocks-outside-the-bound",
         "21: clocks are five percent fast or slow (not a bug: leases cannot hold under this)",
-        "testing/leases.py",
+        "tests/campaign/leases.py",
         "DRIFT: Final = 5_000",
         "DRIFT: Final = 50_000",
         hunt="idle",

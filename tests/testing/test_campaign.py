@@ -12,14 +12,14 @@ import pytest
 from proof._memory_disk import MemoryDisk
 
 from calls import Call, master_of
+from campaign.runner import Outcome, Plan, run, schedule_of, shrink
+from campaign.workload import Probe, Registers, Workload
 from marks import nightly, proofs
 from paxos.checkpoints.manifest import Manifest
 from paxos.errors import ConfigError, StorageError
 from paxos.testing._sim import World
-from paxos.testing.campaign import Outcome, Plan, run, schedule_of, shrink
 from paxos.testing.cluster import MS, SECOND, Cluster, Diverged, Replica, Violation
 from paxos.testing.faults import ENDS, GROUPS, KINDS, Fault, Faults
-from paxos.testing.workload import Probe, Registers, Workload
 from proof import logs
 
 # The checked build is many times slower.
@@ -97,7 +97,7 @@ def test_simulated_logs_survive_crashes_and_damage(first: int, seeds: int) -> No
 
 PRINT_HASHES = """
 import sys
-from paxos.testing.campaign import Plan, run
+from campaign.runner import Plan, run
 for seed in (3, 4):
     outcome = run(Plan(nodes=0, seconds=8), seed)
     print(f"{outcome.hash:016x}", outcome.events, outcome.chosen, sorted(outcome.faults.items()))
@@ -119,7 +119,7 @@ def test_a_seed_gives_the_same_run_under_any_hash_seed() -> None:
 
 
 def test_a_seed_gives_the_same_timeline_twice() -> None:
-    from paxos.testing.timeline import events
+    from campaign.timeline import events
 
     def trace() -> list[object]:
         kept: list[object] = []
@@ -411,14 +411,14 @@ def test_a_value_acknowledged_without_a_majority_is_found(make_registers) -> Non
 
 
 def test_a_schedule_is_shrunk_to_the_faults_that_matter(monkeypatch: pytest.MonkeyPatch) -> None:
-    from paxos.testing import campaign
+    from campaign import runner
 
     def judge(plan: Plan, seed: int, schedule: object = None, inspect: object = None) -> Outcome:
         faults = list(schedule or [])  # type: ignore[call-overload]
         wrong = {f.number for f in faults} >= {3, 11}
         return Outcome(seed, violation="both are in it" if wrong else None, schedule=faults)
 
-    monkeypatch.setattr(campaign, "run", judge)
+    monkeypatch.setattr(runner, "run", judge)
     full = [Fault(n * SECOND, "kill", 1, MS, n) for n in range(20)]
     best = shrink(Plan(), Outcome(1, violation="both are in it", schedule=full))
     assert [fault.number for fault in best.schedule] == [3, 11]

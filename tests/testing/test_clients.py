@@ -8,11 +8,11 @@ from dataclasses import replace
 import pytest
 
 import paxos
+from campaign.client_calls import Notes, Request, judge
+from campaign.runner import Outcome, Plan, run
 from paxos.errors import ConfigError, Fenced, NotAvailable, OutcomeUnknown, ResultNotKept
 from paxos.recipes import Counter
 from paxos.testing import NotSimulated, SimCluster, Violation
-from paxos.testing.campaign import Outcome, Plan, run
-from paxos.testing.client_calls import Notes, Request, judge
 
 #: A campaign in which one of these never happens has not tested it.
 FEATURES = (

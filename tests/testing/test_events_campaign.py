@@ -7,13 +7,13 @@ import contextlib
 
 import pytest
 
+from campaign.events import SCENES, scenes_of
+from campaign.runner import Outcome, Plan, run
+from campaign.subscribers import REFUSED, Item, Reading, judge_reading
 from paxos.errors import DiskFull
 from paxos.recipes import Counter, Lock, Queue
 from paxos.testing import SimCluster
-from paxos.testing.campaign import Outcome, Plan, run
 from paxos.testing.cluster import Violation
-from paxos.testing.events import SCENES, scenes_of
-from paxos.testing.subscribers import REFUSED, Item, Reading, judge_reading
 
 FEATURES = (
     "events at clients", "events at nodes", "events lost", "events refused", "read, then subscribed",

@@ -8,12 +8,12 @@ from collections import Counter
 import pytest
 
 from calls import Call, master_of
+from campaign.leases import DRIFT, Leases, lease_of
+from campaign.runner import Plan, run, schedule_of
+from campaign.workload import Registers
 from paxos.group.master_calls import set_lease
-from paxos.testing.campaign import Plan, run, schedule_of
 from paxos.testing.cluster import MS, SECOND, Callback, Cluster, Replica
 from paxos.testing.faults import KINDS, draw
-from paxos.testing.leases import DRIFT, Leases, lease_of
-from paxos.testing.workload import Registers
 
 
 def leased(cluster: Cluster, seconds: float = 2.0) -> None:

@@ -1,11 +1,11 @@
-"""Simulated clusters whose members change all the time (``paxos.testing.member_changes``)."""
+"""Simulated clusters whose members change all the time (``campaign.member_changes``)."""
 
 from __future__ import annotations
 
 import pytest
 
+from campaign.runner import Outcome, Plan, run
 from marks import proofs
-from paxos.testing.campaign import Outcome, Plan, run
 from paxos.testing.faults import GROUPS
 
 

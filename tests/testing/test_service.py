@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
+from campaign.ledgers import Entry
+from campaign.runner import Outcome, Plan, run, workload_of
+from campaign.service import Answers, judge
 from marks import nightly, proofs
-from paxos.testing.campaign import Outcome, Plan, run, workload_of
 from paxos.testing.cluster import EPOCH, SECOND, Violation
-from paxos.testing.ledgers import Entry
-from paxos.testing.service import Answers, judge
 
 NOW = EPOCH / SECOND
 #: A campaign in which one of these never happens has not tested it.

@@ -240,11 +240,11 @@ def test_a_test_that_chooses_no_value_fails() -> None:
 
 def test_a_failed_run_writes_a_timeline(monkeypatch: pytest.MonkeyPatch) -> None:
     written: list[tuple[str, int, int]] = []
-    fake = ModuleType("paxos.testing.timeline")
+    fake = ModuleType("campaign.timeline")
     fake.write = lambda path, cluster, faults: written.append(  # type: ignore[attr-defined]
         (path, len(cluster.world.timeline()), faults.hits.total())
     )
-    monkeypatch.setitem(sys.modules, "paxos.testing.timeline", fake)
+    monkeypatch.setitem(sys.modules, "campaign.timeline", fake)
     pays_twice = planted()
     token = current.set(Settings(trace="trace.json"))
     try:

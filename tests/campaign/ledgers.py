@@ -7,11 +7,11 @@ from collections.abc import MutableSequence
 from typing import Final, NamedTuple
 from zlib import crc32
 
+from campaign.ledger_readers import EMITS, TOPIC
+from campaign.poisoned_values import Poisoned
 from paxos.codec.classes import Transient
 from paxos.machine.commands import command, query
 from paxos.machine.replicated import Replicated
-from paxos.testing.followers import EMITS, TOPIC
-from paxos.testing.poisoned_values import Poisoned
 
 __all__ = ["IN_MEMORY", "POISON", "AnyLedger", "AnyNewLedger", "Code", "Entry", "LastLedger", "Ledger", "NewLedger"]
 

@@ -17,15 +17,15 @@ from typing import Any, Final
 
 import msgspec
 
+from campaign.callers import FIRST, MAX_VALUE, PART, Caller, Callers, CallersCluster
+from campaign.member_changes import ASKED_FOR
 from paxos.errors import Applied, Fenced, KeyReused, OutcomeUnknown, PartialOutcome, PaxosError, Refused
 from paxos.machine.commands import command, query
 from paxos.machine.replicated import Replicated
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine
 from paxos.system.answers import MAX_RESULT
-from paxos.testing.callers import FIRST, MAX_VALUE, PART, Caller, Callers, CallersCluster
 from paxos.testing.cluster import Violation
 from paxos.testing.faults import Fault
-from paxos.testing.member_changes import ASKED_FOR
 
 __all__ = ["ClientCalls", "ClientsCluster", "Notes", "Request", "judge"]
 

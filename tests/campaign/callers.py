@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeVar
 
+from campaign.many_groups import Majorities
 from paxos.alarm import Alarm
 from paxos.api.client import Client
 from paxos.api.group import Group
@@ -18,7 +19,6 @@ from paxos.api.node import Node
 from paxos.config import NodeOptions
 from paxos.errors import NotAvailable, OutcomeUnknown, PaxosError, Refused
 from paxos.testing.cluster import Replica, Violation
-from paxos.testing.many_groups import Majorities
 from paxos.testing.simcluster import SimCluster
 
 __all__ = ["FIRST", "MAX_VALUE", "PART", "SERVED_WITHIN", "Caller", "Callers", "CallersCluster"]

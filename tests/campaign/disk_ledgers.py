@@ -12,10 +12,10 @@ from zlib import crc32
 
 from msgspec import msgpack
 
+from campaign.ledgers import AnyLedger, AnyNewLedger, Code, Entry, LastLedger, Ledger, NewLedger
 from paxos.errors import DamagedState
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine
 from paxos.testing.cluster import Violation
-from paxos.testing.ledgers import AnyLedger, AnyNewLedger, Code, Entry, LastLedger, Ledger, NewLedger
 
 __all__ = ["ON_DISK", "damage_ledger", "with_companion"]
 

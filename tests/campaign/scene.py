@@ -6,10 +6,10 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import ClassVar, Final, TypeVar
 
+from campaign.callers import SERVED_WITHIN, Caller, Callers
 from paxos.api.group import Group
 from paxos.errors import DiskFull, EventsLost, NodeClosed, NotAvailable, OutcomeUnknown, Overloaded, UnknownGroup
 from paxos.tasks.cursors import parse_cursor
-from paxos.testing.callers import SERVED_WITHIN, Caller, Callers
 from paxos.testing.cluster import Violation
 
 __all__ = ["KIND", "NEVER", "NOTICED_WITHIN", "PASSING", "PROMPT", "Scene"]

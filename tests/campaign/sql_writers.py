@@ -19,17 +19,17 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from campaign.callers import Caller, Callers, CallersCluster
+from campaign.member_changes import ASKED_FOR
+from campaign.scene import PASSING
+from campaign.state_faults import StateFaults
 from paxos.api.group import Group
 from paxos.errors import DamagedState, NotAvailable, OutcomeUnknown, Refused
 from paxos.sql.database import Database
 from paxos.sql.protocol import MOST_PAGES, PAGE, ZEROS, Change, Outcome, Turn, following, pack
 from paxos.sql.store import Reader
-from paxos.testing.callers import Caller, Callers, CallersCluster
 from paxos.testing.cluster import Violation
 from paxos.testing.faults import Fault
-from paxos.testing.member_changes import ASKED_FOR
-from paxos.testing.scene import PASSING
-from paxos.testing.state_faults import StateFaults
 
 __all__ = ["History", "SqlCluster", "SqlWriters", "State"]
 

@@ -8,11 +8,11 @@ import math
 from functools import partial
 from typing import Final
 
+from campaign.callers import Caller, Callers
+from campaign.scene import NEVER, NOTICED_WITHIN, PASSING, Scene
 from paxos.api.group import Group
 from paxos.errors import NotAvailable
 from paxos.recipes import Lock, LockBusy, LockLost
-from paxos.testing.callers import Caller, Callers
-from paxos.testing.scene import NEVER, NOTICED_WITHIN, PASSING, Scene
 
 __all__ = ["LockUsers"]
 

@@ -7,13 +7,13 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final
 
+from campaign.callers import Caller, Callers
+from campaign.scene import Scene
 from paxos.api.group import Group
 from paxos.errors import EventsLost
 from paxos.machine.commands import command
 from paxos.recipes import Change, Dict
 from paxos.recipes.dictionary import LARGEST_IN_EVENT, PAGE_KEYS
-from paxos.testing.callers import Caller, Callers
-from paxos.testing.scene import Scene
 
 __all__ = ["Board", "Watchers"]
 

@@ -12,6 +12,8 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final, NamedTuple
 
+from campaign.callers import SERVED_WITHIN, Caller, Callers
+from campaign.scene import NOTICED_WITHIN, PROMPT, Scene
 from paxos.api.group import Group
 from paxos.api.subscription import Event, Subscription
 from paxos.errors import EventRefused, EventsLost, NotAvailable
@@ -19,9 +21,7 @@ from paxos.machine.commands import command, query
 from paxos.machine.replicated import Replicated
 from paxos.remote.channels import HOLD
 from paxos.tasks.cursors import parse_cursor
-from paxos.testing.callers import SERVED_WITHIN, Caller, Callers
 from paxos.testing.cluster import Violation
-from paxos.testing.scene import NOTICED_WITHIN, PROMPT, Scene
 
 __all__ = ["REFUSED", "Herald", "Item", "Reading", "Subscribers", "judge_reading"]
 

@@ -9,12 +9,12 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
+from campaign.callers import FIRST, SERVED_WITHIN, Caller, Callers
+from campaign.scene import KIND, NEVER, NOTICED_WITHIN, PASSING, Scene
 from paxos.api.group import Group
 from paxos.errors import GroupRefused, NodeClosed, NotAvailable, Refused
 from paxos.machine.commands import command, query
 from paxos.recipes import AsyncQueue, Counts, Effect, Job, Outbox, Queue, run_outbox
-from paxos.testing.callers import FIRST, SERVED_WITHIN, Caller, Callers
-from paxos.testing.scene import KIND, NEVER, NOTICED_WITHIN, PASSING, Scene
 
 __all__ = ["Handlers", "Shop", "Workers"]
 

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any
 
+from campaign.workload import Client, Workload
 from paxos.errors import Fenced, KeyReused, PaxosError, ResultNotKept
 from paxos.group.group import Group
 from paxos.node.keyed import Abandoning, execute
@@ -19,7 +20,6 @@ from paxos.system.outcome import Outcome, required_key
 from paxos.system.records import SYSTEM
 from paxos.system.system_machine import SystemMachine
 from paxos.testing.cluster import MS, Callback, Replica, Violation
-from paxos.testing.workload import Client, Workload
 
 __all__ = ["KeyClient", "judge_tables"]
 

@@ -15,10 +15,10 @@ from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeRemainingColumn
 from rich.table import Table
 
+from campaign import parallel_seeds, runner, timeline
+from campaign.runner import Outcome, Plan
 from paxos import ConfigError
 from paxos.cli.params import json_option, parsed
-from paxos.testing import campaign, parallel_seeds, timeline
-from paxos.testing.campaign import Outcome, Plan
 from paxos.testing.faults import GROUPS, KINDS
 from paxos.testing.settings import parse_keep
 
@@ -173,10 +173,10 @@ def _explain(options: SimOptions, seed: int) -> dict[str, Any]:
     """Repeats the run of a failed seed. Returns the violation, the faults that cause it, and a command that repeats the
     run."""
     plan = options.plan
-    outcome = campaign.run(plan, seed)
+    outcome = runner.run(plan, seed)
     if outcome.violation is None:
         return {"seed": seed, "violation": "it did not happen again", "schedule": [], "replay": None}
-    best = campaign.shrink(plan, outcome) if not options.no_shrink else outcome
+    best = runner.shrink(plan, outcome) if not options.no_shrink else outcome
     return _violation(options, outcome.schedule, best)
 
 
@@ -224,7 +224,7 @@ def _tell(found: dict[str, Any]) -> None:
 
 def _replay(options: SimOptions) -> bool:
     seed = options.seeds.start
-    full = campaign.schedule_of(options.plan, seed)
+    full = runner.schedule_of(options.plan, seed)
     schedule = full
     if options.keep is not None:
         if options.keep and options.keep[-1] >= len(full):
@@ -238,11 +238,11 @@ def _replay(options: SimOptions) -> bool:
         assert options.trace is not None
         entries = timeline.write(options.trace, cluster, faults)
 
-    outcome = campaign.run(options.plan, seed, schedule, write_trace if options.trace is not None else None)
+    outcome = runner.run(options.plan, seed, schedule, write_trace if options.trace is not None else None)
     wall = time.monotonic() - begun
     found = None
     if outcome.violation is not None:
-        best = campaign.shrink(options.plan, outcome) if not options.no_shrink and options.keep is None else outcome
+        best = runner.shrink(options.plan, outcome) if not options.no_shrink and options.keep is None else outcome
         found = _violation(options, full, best)
     if options.as_json:
         report = _report(options, outcome, 1, wall)

@@ -6,7 +6,7 @@ reaches one node after the other, and then an upgrade puts its rules in force an
 
 Each state machine lists all that it has applied. At the end, ``judge`` compares this list with the answers to clients.
 
-The workload ``files`` is the same service with its state on disk: see :mod:`paxos.testing.disk_ledgers`.
+The workload ``files`` is the same service with its state on disk: see :mod:`campaign.disk_ledgers`.
 """
 
 from __future__ import annotations
@@ -23,6 +23,16 @@ from functools import partial
 from typing import Any, Final, TypeVar, cast
 from zlib import crc32
 
+from campaign.disk_ledgers import ON_DISK, damage_ledger, with_companion
+from campaign.ledger_readers import EMITS, Follower
+from campaign.ledgers import IN_MEMORY, POISON, AnyLedger, AnyNewLedger, Entry, LastLedger, Ledger, NewLedger
+from campaign.long_logs import TALLY, THREAD_TALLY, Tally, ThreadTally, TroubledTenant, Troubles, judge_logs
+from campaign.many_groups import Majorities
+from campaign.member_changes import ASKED_FOR
+from campaign.poisoned_values import Poisoned, SkippingOperator
+from campaign.procedures import SlowOperator
+from campaign.reused_names import WITNESS, ReusedNames, Witness
+from campaign.state_faults import StateFaults
 from paxos.alarm import Alarm
 from paxos.api.client import Client
 from paxos.api.group import Group
@@ -43,18 +53,8 @@ from paxos.machine.commands import Query
 from paxos.machine.statemachine import StateMachineFactory
 from paxos.system.outcome import Outcome
 from paxos.testing.cluster import EPOCH, SECOND, Disk, Violation
-from paxos.testing.disk_ledgers import ON_DISK, damage_ledger, with_companion
 from paxos.testing.faults import Fault
-from paxos.testing.followers import EMITS, Follower
-from paxos.testing.ledgers import IN_MEMORY, POISON, AnyLedger, AnyNewLedger, Entry, LastLedger, Ledger, NewLedger
-from paxos.testing.long_logs import TALLY, THREAD_TALLY, Tally, ThreadTally, TroubledTenant, Troubles, judge_logs
-from paxos.testing.many_groups import Majorities
-from paxos.testing.member_changes import ASKED_FOR
-from paxos.testing.poisoned_values import Poisoned, SkippingOperator
-from paxos.testing.procedures import SlowOperator
-from paxos.testing.reused_names import WITNESS, ReusedNames, Witness
 from paxos.testing.simcluster import SimCluster
-from paxos.testing.state_faults import StateFaults
 
 __all__ = ["FIRST", "Answers", "Service", "ServiceCluster", "judge"]
 

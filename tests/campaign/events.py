@@ -14,18 +14,18 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
+from campaign.callers import SERVED_WITHIN, Caller, Callers, CallersCluster
+from campaign.dict_users import Board, Watchers
+from campaign.job_users import Handlers, Shop, Workers
+from campaign.lock_users import LockUsers
+from campaign.member_changes import ASKED_FOR
+from campaign.scene import KIND, NOTICED_WITHIN, PASSING, PROMPT, Scene
+from campaign.subscribers import Herald, Subscribers
 from paxos.api.group import Group
 from paxos.errors import OutcomeUnknown, PaxosError, Refused
 from paxos.machine.replicated import Replicated
 from paxos.recipes import Lock, Queue
-from paxos.testing.callers import SERVED_WITHIN, Caller, Callers, CallersCluster
-from paxos.testing.dict_users import Board, Watchers
 from paxos.testing.faults import Fault
-from paxos.testing.job_users import Handlers, Shop, Workers
-from paxos.testing.lock_users import LockUsers
-from paxos.testing.member_changes import ASKED_FOR
-from paxos.testing.scene import KIND, NOTICED_WITHIN, PASSING, PROMPT, Scene
-from paxos.testing.subscribers import Herald, Subscribers
 
 __all__ = ["Events", "EventsCluster", "scenes_of"]
 

@@ -8,11 +8,11 @@ last fault, each node must get a value chosen and all nodes must catch up, both 
 ``Workload.judge`` checks all answers to clients.
 
 There are six workloads. ``registers`` proposes bytes below the public API, and checks the protocol and its time limits.
-``service`` uses the features above the protocol together, through the public API: see :mod:`paxos.testing.service`.
-``clients`` makes every call that writes over connections that break: see :mod:`paxos.testing.client_calls`.
-``events`` runs subscriptions and the recipes over such connections: see :mod:`paxos.testing.events`.
-``files`` is the service with its state on disk: see :mod:`paxos.testing.disk_ledgers`.
-``sql`` has writers of a replicated database: see :mod:`paxos.testing.sql_writers`.
+``service`` uses the features above the protocol together, through the public API: see :mod:`campaign.service`.
+``clients`` makes every call that writes over connections that break: see :mod:`campaign.client_calls`.
+``events`` runs subscriptions and the recipes over such connections: see :mod:`campaign.events`.
+``files`` is the service with its state on disk: see :mod:`campaign.disk_ledgers`.
+``sql`` has writers of a replicated database: see :mod:`campaign.sql_writers`.
 
 A run in which nothing happens proves nothing, so an outcome also reports what happened.
 """
@@ -29,6 +29,17 @@ from dataclasses import dataclass, field, replace
 from time import perf_counter
 from typing import Any, Final, TypeAlias
 
+from campaign.client_calls import ClientCalls, ClientsCluster
+from campaign.events import Events, EventsCluster
+from campaign.key_clients import KeyClient, judge_tables
+from campaign.leases import Leases, lease_of
+from campaign.long_logs import TRIMMED_WITHIN, logs_over_budget
+from campaign.many_groups import KIND, ManyGroups, groups_of
+from campaign.member_changes import Moves, Operator
+from campaign.restores import run_with_restore
+from campaign.service import Service, ServiceCluster
+from campaign.sql_writers import SqlCluster, SqlWriters
+from campaign.workload import Probe, Registers, Workload, machine_for
 from paxos.alarm import Alarm
 from paxos.checkpoints.manager import MAKE_AGAIN
 from paxos.checkpoints.policy import CheckpointPolicy
@@ -37,19 +48,8 @@ from paxos.config import Options
 from paxos.errors import OutcomeUnknown, PaxosError, Refused
 from paxos.group.master_calls import hand_over
 from paxos.log._recovery import recover
-from paxos.testing.client_calls import ClientCalls, ClientsCluster
 from paxos.testing.cluster import MS, SECOND, Callback, Cluster, Replica, Violation, quiet
-from paxos.testing.events import Events, EventsCluster
 from paxos.testing.faults import KINDS, Fault, Faults, draw, draw_for_formation, fewest
-from paxos.testing.key_clients import KeyClient, judge_tables
-from paxos.testing.leases import Leases, lease_of
-from paxos.testing.long_logs import TRIMMED_WITHIN, logs_over_budget
-from paxos.testing.many_groups import KIND, ManyGroups, groups_of
-from paxos.testing.member_changes import Moves, Operator
-from paxos.testing.restores import run_with_restore
-from paxos.testing.service import Service, ServiceCluster
-from paxos.testing.sql_writers import SqlCluster, SqlWriters
-from paxos.testing.workload import Probe, Registers, Workload, machine_for
 
 __all__ = ["Outcome", "Plan", "run", "schedule_of", "shrink", "workload_of"]
 

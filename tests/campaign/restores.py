@@ -20,14 +20,14 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
+from campaign.ledgers import AnyLedger, Entry
+from campaign.procedures import SlowOperator
+from campaign.service import FIRST, Answers, Service, ServiceCluster
 from paxos.errors import PaxosError
 from paxos.node.backup import BackupStream
 from paxos.offline.restore import restore
 from paxos.testing.cluster import SECOND, Disk, Replica, Violation
 from paxos.testing.faults import GROUPS
-from paxos.testing.ledgers import AnyLedger, Entry
-from paxos.testing.procedures import SlowOperator
-from paxos.testing.service import FIRST, Answers, Service, ServiceCluster
 
 __all__ = ["run_with_restore"]
 

@@ -10,11 +10,11 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
+from campaign.subscribers import Item, Reading, judge_reading
 from paxos.api.group import Group
 from paxos.errors import EventsLost, OutcomeUnknown, Refused
 from paxos.machine.commands import Query
 from paxos.testing.cluster import Violation
-from paxos.testing.subscribers import Item, Reading, judge_reading
 
 __all__ = ["EMITS", "TOPIC", "Follower"]
 

@@ -17,10 +17,10 @@ from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, wai
 from dataclasses import dataclass
 from typing import Any, Final
 
+from campaign.runner import Outcome, Plan, run
 from paxos.children import FOLDER
 from paxos.errors import ConfigError
 from paxos.kernel import cores
-from paxos.testing.campaign import Outcome, Plan, run
 
 __all__ = ["Lot", "cores", "local", "lots", "on_ray"]
 
