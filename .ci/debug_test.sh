@@ -6,7 +6,7 @@ set -euo pipefail
 python=$1
 shift
 tests=(tests/protocol tests/log tests/network tests/group tests/members tests/node tests/system
-    tests/checkpoints tests/codec tests/testing tests/remote/test_requests.py tests/sql/test_like_a_file.py
+    tests/checkpoints tests/codec tests/testing tests/server/test_requests.py tests/sql/test_like_a_file.py
     tests/sql/test_connection.py)
 top=$(pwd)
 tree=$top/build/debug

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from paxos.machine.context import Context
     from paxos.machine.replicated import Replicated
     from paxos.machine.statemachine import Consistency, SnapshotReader, SnapshotWriter, StateMachine
-    from paxos.members.membership import Member, Members
+    from paxos.members.member_table import Member, Members
     from paxos.release import __version__ as __version__
     from paxos.status import BackupInfo, GroupInfo, Master, NodeStatus
     from paxos.system.outcome import Outcome

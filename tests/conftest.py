@@ -110,7 +110,7 @@ def large_states(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.fixture
 def patient_clients(monkeypatch: pytest.MonkeyPatch) -> None:
     """A client waits long for a connection. Otherwise a pause of the process would send it to its next address."""
-    monkeypatch.setattr("paxos.remote.link._DIAL", ENDING)
+    monkeypatch.setattr("paxos.client.link._DIAL", ENDING)
 
 
 @pytest.fixture(autouse=True)

@@ -20,7 +20,7 @@ import paxos.testing
 from nodes import DEADLINE, book
 from paxos.codec.table import Table
 from paxos.machine import outcomes
-from paxos.remote.replies import Raised, decode_error
+from paxos.rpc.replies import Raised, decode_error
 
 PUBLIC = {
     kind

@@ -107,7 +107,7 @@ def test_checksums_need_no_compiled_google_crc32c(tmp_path: Path, files: tuple[s
     (tmp_path / "google_crc32c").mkdir()
     for name in ("__init__.py", *files):
         (tmp_path / "google_crc32c" / name).write_text("raise RuntimeWarning")
-    assert python(CHECKSUMS + "import paxos.sql.store", tmp_path, PAXOS_PORTABLE="0") == f"tables {expected}"
+    assert python(CHECKSUMS + "import paxos.sql.page_store", tmp_path, PAXOS_PORTABLE="0") == f"tables {expected}"
 
 
 @pytest.mark.linux_calls

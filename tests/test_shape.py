@@ -22,14 +22,14 @@ PUBLIC = {"_replace", "_asdict", "_fields", "_make", "_exit", "_getframe", "_cur
 NO_PARTS = {
     "paxos.kv.machine": {"state", "self._state"},  # the data of the service, without methods
     "paxos.offline.recover": {"found", "report"},  # the report that it is writing
-    "paxos.remote.tls": {"context"},  # of the standard library
+    "paxos.server.tls_transport": {"context"},  # of the standard library
     "paxos.logs": {"record"},  # of the standard library
     "paxos.machine.methods": {"make"},  # a function
     "paxos.testing.simulation": {"done"},  # a function
     "paxos.group.slow": {"self.meter"},  # its native part
     "paxos.system.results": {"self.tally"},  # its native part
     "paxos.machine.replicated": {"emitting", "running.emitting"},  # its native part
-    "paxos.remote.publishing": {"news"},  # the message that it is writing
+    "paxos.server.publishing": {"news"},  # the message that it is writing
     "paxos.machine.samples": {"walk", "self._walk"},  # its native part
     "paxos.system.agreed": {"self._context"},  # plain data that the state machines read as `self.paxos`
 }

@@ -8,10 +8,10 @@ import os
 from collections.abc import AsyncIterator, Callable, Sequence
 from typing import BinaryIO
 
-from paxos.api.calls import GroupCalls, NodeCalls
+from paxos.api.backend import GroupCalls, NodeCalls
 from paxos.api.waiting import Waiter, blocking, blocking_iterator, changes, unchanged
 from paxos.errors import ConfigError, NotAvailable
-from paxos.members.membership import ChangeKind, Members, MembershipChange
+from paxos.members.member_table import ChangeKind, Members, MembershipChange
 from paxos.status import BackupInfo, GroupInfo, Master
 from paxos.tasks.subscriptions import checked_callback
 

@@ -14,15 +14,15 @@ from typing import Self
 
 from paxos.api.group import FirstGroup, SyncFirstGroup
 from paxos.api.opening import Opening
-from paxos.api.remote import RemoteNode
 from paxos.api.waiting import LoopWaiter
+from paxos.client.link import Call, Link, Target
+from paxos.client.link_thread import LinkThread
+from paxos.client.remote import RemoteNode
 from paxos.errors import NodeClosed
-from paxos.remote.addresses import give_up
-from paxos.remote.home import Home
-from paxos.remote.link import Call, Link, Target
-from paxos.remote.link_thread import LinkThread
-from paxos.remote.login import File, Login
-from paxos.remote.replies import VERSION
+from paxos.rpc.addresses import give_up
+from paxos.rpc.cluster_identity import Home
+from paxos.rpc.login import File, Login
+from paxos.rpc.replies import VERSION
 from paxos.tasks.completion import Completion, complete_with
 
 __all__ = ["Client", "SyncClient", "connect", "connect_sync"]

@@ -7,16 +7,16 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Protocol, Self
 
+from paxos.calls.local import ELSEWHERE, LocalNode
 from paxos.config import Options
 from paxos.network._engine import Engine
-from paxos.node.local import ELSEWHERE, LocalNode
 from paxos.node.runtime import RUNTIMES, NodeRuntime
 from paxos.node.stopping import STOPS, Stop
 
 if TYPE_CHECKING:
     from paxos.metrics.server import MetricsServer
-    from paxos.remote.endpoint import Endpoint
-    from paxos.remote.server import Server
+    from paxos.server.endpoint import Endpoint
+    from paxos.server.server import Server
 
 __all__ = ["AnyNode", "Process", "metrics_server", "open_endpoint"]
 
@@ -41,8 +41,8 @@ def open_endpoint(options: Options) -> Endpoint | None:
     """Listens at the address of the option ``serve``. Other nodes need not load the server."""
     if options.serve is None:
         return None
-    import paxos.remote.server  # noqa: F401  (an import may fail, so it comes before the node takes anything)
-    from paxos.remote.endpoint import Endpoint, ServeGate
+    import paxos.server.server  # noqa: F401  (an import may fail, so it comes before the node takes anything)
+    from paxos.server.endpoint import Endpoint, ServeGate
 
     return Endpoint(options.serve, ServeGate(options), options.insecure)
 

@@ -7,14 +7,14 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from typing import Any, Concatenate, Literal, ParamSpec, Protocol, TypeVar, cast, overload
 
 from paxos.api.admin import Admin, SyncAdmin
-from paxos.api.calls import GroupCalls, NodeCalls
+from paxos.api.backend import GroupCalls, NodeCalls
 from paxos.api.subscription import Subscription, SyncSubscription
 from paxos.api.waiting import ThreadWaiter, Waiter, blocking, blocking_iterator, changes, then_blocking, unchanged
 from paxos.errors import NotAvailable
 from paxos.machine.commands import Command, Query
 from paxos.machine.replicated import Replicated
 from paxos.machine.statemachine import Consistency
-from paxos.members.membership import Members
+from paxos.members.member_table import Members
 from paxos.status import GroupInfo, Master, NodeStatus
 from paxos.system.outcome import Outcome
 from paxos.tasks._pending import Pending, pending

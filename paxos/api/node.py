@@ -14,21 +14,21 @@ from paxos.api.common import AnyNode, Process, metrics_server, open_endpoint
 from paxos.api.group import FirstGroup
 from paxos.api.opening import opening
 from paxos.api.waiting import LoopWaiter
+from paxos.calls.local import Applying, LocalNode
+from paxos.cluster.kinds import Kinds
 from paxos.config import NodeOptions, Options
 from paxos.logs import logs_as
 from paxos.machine.statemachine import StateMachineFactory
 from paxos.network._engine import Engine
 from paxos.node.joining import Sockets
-from paxos.node.kinds import Kinds
-from paxos.node.local import Applying, LocalNode
 from paxos.node.real import may_open, open_node
 from paxos.node.runtime import NodeRuntime
 from paxos.node.stopping import LOOK_EVERY
-from paxos.remote.greenlets import refuse_greenlets
+from paxos.tasks.greenlets import refuse_greenlets
 
 if TYPE_CHECKING:
-    from paxos.remote.endpoint import Endpoint
-    from paxos.remote.server import Server
+    from paxos.server.endpoint import Endpoint
+    from paxos.server.server import Server
 
 __all__ = ["Node", "end_killed", "server_of"]
 
@@ -66,7 +66,7 @@ def end_killed(node: Node) -> None:
 
 def server_of(node: Node, endpoint: Endpoint) -> Server:
     """Returns a server for the clients of a node."""
-    from paxos.remote.server import Server  # open_endpoint has loaded it
+    from paxos.server.server import Server  # open_endpoint has loaded it
 
     return Server(endpoint, node, node._local, here=True)
 

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from types import TracebackType
 from typing import Any, Final, Self
 
-from paxos.api.calls import GroupCalls
+from paxos.api.backend import GroupCalls
 from paxos.api.waiting import GRACE, STUCK, Waiter, blocking
 from paxos.errors import ConfigError, EventsLost, NodeClosed, NotAvailable
 from paxos.logs import logger

@@ -14,18 +14,18 @@ from typing import Self, Unpack
 from paxos.api.common import AnyNode, metrics_server, open_endpoint
 from paxos.api.group import FirstGroup, SyncFirstGroup
 from paxos.api.waiting import OtherLoopWaiter
+from paxos.calls.local import Applying, LocalNode
+from paxos.cluster.kinds import Kinds
 from paxos.config import NodeOptions, Options
 from paxos.logs import logs_as
 from paxos.machine.statemachine import StateMachineFactory
 from paxos.network._engine import Engine
-from paxos.node.kinds import Kinds
-from paxos.node.local import Applying, LocalNode
 from paxos.node.real import may_open, open_node
 from paxos.node.runtime import NodeRuntime
 from paxos.node.stopping import LOOK_EVERY
-from paxos.remote.greenlets import refuse_greenlets
-from paxos.remote.loop_thread import LoopThread
 from paxos.tasks.completion import FOREVER
+from paxos.tasks.greenlets import refuse_greenlets
+from paxos.tasks.loop_thread import LoopThread
 
 __all__ = ["SyncNode"]
 
@@ -84,7 +84,7 @@ class SyncNode(SyncFirstGroup, AnyNode):
                     endpoint.close()
                 raise
             if endpoint is not None:
-                from paxos.remote.server import Server  # open_endpoint has loaded it
+                from paxos.server.server import Server  # open_endpoint has loaded it
 
                 served = FirstGroup(node._local, OtherLoopWaiter())
                 node._server = Server(endpoint, served, node._local, here=False)

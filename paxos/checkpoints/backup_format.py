@@ -14,7 +14,7 @@ import msgspec
 from paxos.checkpoints.manifest import MAX_MANIFEST, Manifest
 from paxos.errors import DamagedBackup, DamagedCheckpoint, group_title
 from paxos.log.disk_formats import unknown_version
-from paxos.members.membership import MAX_NAME
+from paxos.members.member_table import MAX_NAME
 from paxos.protocol._codec import checksum
 from paxos.status import BackupInfo
 from paxos.system.group_table import MAX_GROUPS

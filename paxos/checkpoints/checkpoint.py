@@ -21,6 +21,7 @@ import zstandard
 from msgspec.structs import replace
 from typing_extensions import Buffer
 
+from paxos.checkpoints.download import CheckpointReceiver
 from paxos.checkpoints.files import (
     DATA,
     MANIFEST,
@@ -37,7 +38,6 @@ from paxos.checkpoints.files import (
 )
 from paxos.checkpoints.manifest import INFLATES, PIECE, PLAIN, SMALL, ZSTD, Entry, Manifest, check_path
 from paxos.checkpoints.progress import Copy
-from paxos.checkpoints.receiver import CheckpointReceiver
 from paxos.errors import CheckpointFailed, DamagedCheckpoint, StorageError
 from paxos.kernel import sync_all, sync_data
 from paxos.log._data_dir import sync_directory

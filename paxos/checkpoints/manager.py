@@ -25,12 +25,12 @@ from typing import Final
 
 from paxos.alarm import Alarms, ends_process
 from paxos.checkpoints.checkpoint import CheckpointStore
-from paxos.checkpoints.kept import KeptCheckpoints
 from paxos.checkpoints.maker import CLOSED, AppliedState, Made, Maker
 from paxos.checkpoints.manifest import Manifest
 from paxos.checkpoints.mirror import MirrorDiffers, OtherCode
 from paxos.checkpoints.policy import CheckpointPolicy, Schedule, StoredSizes
 from paxos.checkpoints.progress import HANGS, STALLS, Failures, FolderWatch, Progress
+from paxos.checkpoints.retention import KeptCheckpoints
 from paxos.checkpoints.snapshot import Cut, bytes_below, has_checkpoints, restore_machines
 from paxos.checkpoints.transfer import Fetch, Server
 from paxos.checkpoints.unapplied import Unapplied
@@ -48,7 +48,7 @@ from paxos.errors import (
     error_text,
 )
 from paxos.machine.statemachine import has_files, has_snapshot, stores_state
-from paxos.members.membership import Table, true_from
+from paxos.members.member_table import Table, true_from
 from paxos.system.folders import STATE
 from paxos.system.records import SYSTEM
 from paxos.system.schemas import SchemaPending

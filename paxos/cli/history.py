@@ -16,7 +16,7 @@ from paxos.cli.sources import NO_END, json_text, opened, source_options
 from paxos.errors import listed
 from paxos.kv import KvStateMachine
 from paxos.kv.values import MalformedValue, described
-from paxos.offline import Entry, history, plain
+from paxos.offline import Entry, history, json_data
 
 #: Without ``--json``, a line has at most this many characters of a command.
 SHOWN: Final = 300

@@ -21,9 +21,9 @@ from paxos.cli.output import printable
 from paxos.cli.params import json_option
 from paxos.errors import DamagedCheckpoint, group_title, kind_title, listed
 from paxos.offline import StoppedNode
-from paxos.offline.log import Progress
 from paxos.offline.rehearsal import Rehearsal, rehearse
 from paxos.offline.replay import StoredGroup, row_named
+from paxos.offline.stopped_node import Progress
 
 _STATUS: Final = {"passed": 0, "failed": 1, "not compared": 3}
 

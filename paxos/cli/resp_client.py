@@ -11,7 +11,7 @@ import hiredis
 
 from paxos import PaxosError
 from paxos.cli.target import Target, variable
-from paxos.remote.tls_contexts import reason_of
+from paxos.rpc.tls_contexts import reason_of
 
 #: Time limit for connecting and logging in, and for the answer to INFO, in seconds.
 _INFO_WITHIN: Final = 10.0

@@ -34,7 +34,7 @@ from paxos.kv import Access, KvServer, KvStateMachine, offer_memory
 from paxos.kv.cluster import offer_address
 from paxos.kv.groups import KIND, key_groups, number_of_groups, wait_for_masters
 from paxos.kv.server import MAX_CLIENTS
-from paxos.remote.listener import listen
+from paxos.server.listener import listen
 
 logger = logging.getLogger("paxos")
 

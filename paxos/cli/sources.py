@@ -20,7 +20,7 @@ from paxos.cli.params import parsed
 from paxos.cli.resp_client import ask, connect_node
 from paxos.cli.target import Target, login_options
 from paxos.offline import GroupSource, StoppedNode, StoredGroup, fetched_group, group_in_backup
-from paxos.remote.addresses import parse_endpoint
+from paxos.rpc.addresses import parse_endpoint
 
 #: No instance has this number.
 NO_END: Final = 1 << 62

@@ -23,7 +23,7 @@ from paxos.cli.running import (
     raise_file_limit,
     run,
 )
-from paxos.remote.addresses import parse_endpoint
+from paxos.rpc.addresses import parse_endpoint
 
 logger = logging.getLogger("paxos")
 

@@ -17,9 +17,9 @@ import click
 
 from paxos.cli.params import parsed
 from paxos.config import address_text
-from paxos.remote.acl_file import read_password
-from paxos.remote.addresses import parse_endpoint
-from paxos.remote.tls_contexts import client_context
+from paxos.rpc.addresses import parse_endpoint
+from paxos.rpc.tls_contexts import client_context
+from paxos.server.acl_file import read_password
 
 _Command: TypeAlias = Callable[..., Any]
 

@@ -9,7 +9,7 @@ import click
 from paxos.cli.resp_client import as_dict, request
 from paxos.cli.target import Target, at_option
 from paxos.errors import kind_title
-from paxos.remote.replies import OPERATOR_TIMEOUT
+from paxos.rpc.replies import OPERATOR_TIMEOUT
 
 
 @click.command(

@@ -32,7 +32,7 @@ from paxos.engine._chosen_cache cimport frame_head
 from paxos.engine._effects cimport execute_effects, group_place, node_places
 from paxos.engine._queues cimport clock_now
 from paxos.engine._state cimport Group, Host
-from paxos.engine._walls cimport walls_check_own, walls_note
+from paxos.engine._peer_clocks cimport walls_check_own, walls_note
 from paxos.protocol._codec cimport crc32c, out_free
 from paxos.protocol._election cimport election_deaf
 from paxos.protocol._formation cimport formation_admits

@@ -21,11 +21,11 @@ from paxos.engine._effects cimport begin, execute_effects, held_free, make_repli
 from paxos.engine._ids cimport ids_free
 from paxos.engine._queues cimport clock_now
 from paxos.engine._state cimport group_of, may_stand
-from paxos.engine._walls cimport walls_reached
+from paxos.engine._peer_clocks cimport walls_reached
 from paxos.log._store cimport highs_free, index_free, store_append
 from paxos.protocol._membership cimport membership_read
 from paxos.protocol._replica cimport Replica
-from paxos.protocol._stamps cimport STAMP_KIND
+from paxos.protocol._batch_timestamps cimport STAMP_KIND
 from paxos.protocol._types cimport (
     Dropped, FRAME_JOIN, Frame, GROUP_MAX, Join, Membership, RECORD_DROPPED, bit, popcount, xrealloc, xzalloc,
 )

@@ -4,7 +4,7 @@ from libc.stdint cimport int64_t, uint64_t
 from paxos.engine._histogram cimport Histogram
 from paxos.engine._queues cimport Clock
 from paxos.engine._state cimport Timings
-from paxos.machine._laps cimport Laps
+from paxos.machine._command_timer cimport Laps
 
 cdef enum:
     SAMPLES = 2048

@@ -4,7 +4,7 @@ cimport cython
 from libc.stdint cimport int64_t
 from paxos.engine._histogram cimport BOUNDS, BUCKETS, Histogram, shared_get
 from paxos.engine._queues cimport clock_now, clock_real
-from paxos.machine._laps cimport Cost, Laps
+from paxos.machine._command_timer cimport Cost, Laps
 
 cdef object WRAP = 4294967296
 

@@ -15,8 +15,8 @@ from typing_extensions import disjoint_base
 
 from paxos.engine._meter import Meter, _Histogram
 from paxos.engine._receiver import Callers, Receiver
+from paxos.engine.engine_events import Event
 from paxos.engine.engine_status import EngineStatus, Recovered
-from paxos.engine.events import Event
 from paxos.log._files import Files
 from paxos.log._scrub import SegmentScrub
 from paxos.log.quarantine_mark import NONE_WRONG as NONE_WRONG

@@ -27,7 +27,7 @@ from paxos.protocol._types cimport (
 from paxos.log._values cimport chunk_head, chunk_values
 
 from paxos.alarm import text_of_peer
-from paxos.engine.events import (
+from paxos.engine.engine_events import (
     AppliedAhead, ChainAnswer, ChainsDiffer, Chosen, ChunkFailed, ClusterFormed, FellBehind, LogLine, MasterChanged,
     MastershipChosen, MembershipChanged, PeerMessage, ReadAnswer,
 )

@@ -5,7 +5,7 @@ from paxos.engine._queues cimport Event, Queues
 from paxos.engine._timeline cimport Timeline
 from paxos.engine._wakeups cimport Wakeups
 from paxos.machine._checksums cimport Tally
-from paxos.machine._laps cimport Laps
+from paxos.machine._command_timer cimport Laps
 
 # The stub _receiver.pyi explains the fields of both classes.
 cdef class Callers:

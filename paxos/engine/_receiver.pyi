@@ -7,7 +7,7 @@ from typing_extensions import disjoint_base
 
 from paxos.engine._meter import Meter
 from paxos.engine._timeline import Timeline
-from paxos.engine.events import Settled
+from paxos.engine.engine_events import Settled
 from paxos.machine._checksums import Tally
 
 __test__: dict[str, str]

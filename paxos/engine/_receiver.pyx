@@ -28,8 +28,8 @@ from paxos.engine._timeline cimport Timeline
 from paxos.engine._wakeups cimport Wakeups, complete, complete_in_row
 from paxos.log._values cimport chunk_head, chunk_values
 from paxos.machine._checksums cimport Tally
-from paxos.machine._laps cimport Laps, laps_use
-from paxos.protocol._stamps cimport STAMP_KIND, stamp_at, stamp_read
+from paxos.machine._command_timer cimport Laps, laps_use
+from paxos.protocol._batch_timestamps cimport STAMP_KIND, stamp_at, stamp_read
 from paxos.protocol._types cimport VALUE_BATCH, ChunkHead, Stamp, value_unref
 
 from paxos.errors import PaxosError

@@ -1,4 +1,4 @@
-"""The usual path of a call of ``execute``: its batch is applied at the first attempt. :mod:`paxos.node.calling` has the rest."""
+"""The usual path of a call of ``execute``: its batch is applied at the first attempt. :mod:`paxos.calls.execute` has the rest."""
 
 from collections.abc import Callable
 from typing import Any, TypeAlias, final

@@ -15,7 +15,7 @@ from paxos.alarm import Alarms, ends_process
 from paxos.checkpoints.manifest import Manifest
 from paxos.engine._node_engine import GroupEngine
 from paxos.engine._receiver import Receiver
-from paxos.engine.events import UNKNOWN, Event, Settled
+from paxos.engine.engine_events import UNKNOWN, Event, Settled
 from paxos.errors import (
     ConfigError,
     DamagedState,

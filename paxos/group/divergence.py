@@ -29,7 +29,7 @@ from typing import Final
 from paxos.alarm import Alarms
 from paxos.engine._node_engine import GroupEngine
 from paxos.errors import Diverged
-from paxos.members.membership import Table
+from paxos.members.member_table import Table
 from paxos.tasks.messages import AskChain, Chain
 from paxos.tasks.peers import Peers
 from paxos.tasks.runner import Future, Tasks

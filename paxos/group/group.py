@@ -14,7 +14,7 @@ from paxos.alarm import Alarms
 from paxos.checkpoints.manager import CheckpointManager
 from paxos.checkpoints.manifest import Manifest
 from paxos.engine._node_engine import GroupEngine
-from paxos.engine.events import (
+from paxos.engine.engine_events import (
     AppliedAhead,
     ChainAnswer,
     ChainsDiffer,
@@ -44,7 +44,7 @@ from paxos.group.skip_vote import Skipping
 from paxos.group.state import GroupState, State, dropped, node_closed
 from paxos.logs import logger
 from paxos.members.known import KnownMembers
-from paxos.members.mastership import Master, Mastership
+from paxos.members.known_leader import Master, Mastership
 from paxos.system.agreed import Agreed
 from paxos.system.answers import Runs
 from paxos.system.records import SKIPS, Seal

@@ -10,7 +10,7 @@ from typing import Final
 
 from paxos.engine._node_engine import GroupEngine
 from paxos.group.state import GroupState
-from paxos.members.mastership import Mastership
+from paxos.members.known_leader import Mastership
 from paxos.tasks.completion import nanoseconds
 from paxos.tasks.runner import Signal, Task, Tasks
 

@@ -29,7 +29,7 @@ from typing import Any, Final, TypeVar
 
 from paxos.alarm import Alarms
 from paxos.engine._node_engine import GroupEngine
-from paxos.engine.events import Chosen, ChunkFailed, Event, Settled
+from paxos.engine.engine_events import Chosen, ChunkFailed, Event, Settled
 from paxos.group.applier import Applier
 from paxos.group.proposals import Proposals
 from paxos.group.state import GroupState

@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple
 from paxos.config import Options
 from paxos.engine._node_engine import GroupEngine
 from paxos.engine._receiver import Callers, plain_size
-from paxos.engine.events import UNKNOWN
+from paxos.engine.engine_events import UNKNOWN
 from paxos.errors import DiskFull, NotAvailable, OutcomeUnknown, Overloaded, PaxosError, ValueTooLarge
 from paxos.group._batches import Collector
 from paxos.group._reads import Read
@@ -127,9 +127,9 @@ class Proposals(Callers):
         self._start, self._numbers = start, itertools.count()
         self._validating = frozenset(id_ for id_, machine in machines.items() if validates(machine))
         self.large = LargeValues(self, engine, state.node_id, start, budget, background)
-        #: The open batch of ``execute``, and the numbers of all batches; see :mod:`paxos.node.calling`.
+        #: The open batch of ``execute``, and the numbers of all batches; see :mod:`paxos.calls.execute`.
         self.collector, self.numbers = Collector(), Numbers()
-        #: The open batch of calls with keys; see :mod:`paxos.node.keyed`.
+        #: The open batch of calls with keys; see :mod:`paxos.calls.keyed`.
         self.keyed = Collector()
         self.machine = next(iter(machines))
         if machines[self.machine].commands_of is None:

@@ -19,7 +19,7 @@ from paxos.group.applier import Applier
 from paxos.group.reads import Reads
 from paxos.group.state import GroupState
 from paxos.machine.choice import Choice
-from paxos.members.mastership import Mastership
+from paxos.members.known_leader import Mastership
 from paxos.tasks.background import Background
 from paxos.tasks.completion import Completion, complete, complete_with
 from paxos.tasks.cursors import cursor_text, origin_of, same_group

@@ -18,7 +18,7 @@ from paxos.errors import (
     UnknownGroup,
     error_repr,
 )
-from paxos.members.membership import Table
+from paxos.members.member_table import Table
 
 __all__ = ["GroupState", "State", "dropped", "node_closed"]
 

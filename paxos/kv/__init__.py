@@ -14,9 +14,9 @@ from __future__ import annotations
 from paxos.kv.access import Access
 from paxos.kv.machine import KvStateMachine, UnsupportedValue
 from paxos.kv.memory import offer_memory
-from paxos.kv.replies import OK, ErrorReply, Map, Reply, Status
+from paxos.kv.resp import OK, ErrorReply, Map, Reply, Status
 from paxos.kv.server import KvServer
-from paxos.kv.snapshot import MalformedSnapshot, UnsupportedSnapshot
+from paxos.kv.snapshot_format import MalformedSnapshot, UnsupportedSnapshot
 
 __all__ = [
     "OK",

@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING, Final, cast
 from paxos import NodeClosed, PaxosError
 from paxos.config import address_text, parse_address
 from paxos.kv import values as v
-from paxos.kv.replies import Map, Reply
-from paxos.kv.session import Service
+from paxos.kv.client_state import Service
+from paxos.kv.resp import Map, Reply
 
 if TYPE_CHECKING:
     from paxos import Node

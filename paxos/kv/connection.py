@@ -19,18 +19,18 @@ from collections.abc import Sequence
 from typing import Final, cast
 
 from paxos import PaxosError
-from paxos.kv._plain import plain_commands, plain_replies
-from paxos.kv.commands import Entry, dispatch
-from paxos.kv.lanes import BATCH_BYTES, BATCH_VALUES, Parts, error_reply
-from paxos.kv.replies import ErrorReply, Local, Reply, encode, size_of
-from paxos.kv.session import Service, Session, Work
+from paxos.kv._fast_path import plain_commands, plain_replies
+from paxos.kv.batcher import BATCH_BYTES, BATCH_VALUES, Parts, error_reply
+from paxos.kv.client_state import Service, Session, Work
+from paxos.kv.command_table import Entry, dispatch
+from paxos.kv.resp import ErrorReply, Local, Reply, encode, size_of
 from paxos.kv.transactions import Transaction
 from paxos.kv.values import OP_SCAN
-from paxos.remote._requests import ProtocolError, RequestReader
-from paxos.remote.strangers import Stranger
-from paxos.remote.tls import Certificates, Handshakes, Tunnel
-from paxos.remote.tls_contexts import reason_of
-from paxos.remote.users import NOBODY
+from paxos.rpc.tls_contexts import reason_of
+from paxos.server._requests import ProtocolError, RequestReader
+from paxos.server.strangers import Stranger
+from paxos.server.tls_transport import Certificates, Handshakes, Tunnel
+from paxos.server.users import NOBODY
 
 logger = logging.getLogger("paxos")
 
@@ -119,7 +119,7 @@ class Connection(asyncio.Protocol):
     all replies are sent in the right order. :class:`Work` and :class:`Transaction` are always alone in a batch.
 
     Most clients wait for their replies before they send more. Their plain commands and replies take a fast path, which
-    skips ``_queue`` and ``_ready``; see :mod:`paxos.kv._plain`.
+    skips ``_queue`` and ``_ready``; see :mod:`paxos.kv._fast_path`.
     """
 
     def __init__(self, server: Service, clients: Clients, certificates: Certificates | None) -> None:

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final, cast
 
 from paxos import NodeClosed, PaxosError
 from paxos.kv import values as v
-from paxos.kv.replies import ErrorReply
+from paxos.kv.resp import ErrorReply
 
 if TYPE_CHECKING:
     from paxos import Group, Node

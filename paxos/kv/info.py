@@ -7,7 +7,7 @@ from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from paxos.kv.groups import slots_of
-from paxos.remote.operators import status_fields
+from paxos.server.operators import status_fields
 
 if TYPE_CHECKING:
     from paxos import NodeStatus

@@ -24,12 +24,12 @@ from typing import Final
 
 from paxos import SnapshotReader, SnapshotWriter, StateMachine
 from paxos.kv import values as v
+from paxos.kv._fast_path import apply_sets, read_gets
 from paxos.kv._order import Order, place_of
-from paxos.kv._plain import apply_sets, read_gets
 from paxos.kv.clock import Clock
 from paxos.kv.patterns import compiled
-from paxos.kv.replies import OK, ErrorReply, Map, NullArray, Part, Reply, Status, Unsure
-from paxos.kv.snapshot import DEADLINE, ELEMENT, NO_LIMIT, State, Value, bytes_of, read_snapshot, write_snapshot
+from paxos.kv.resp import OK, ErrorReply, Map, NullArray, Part, Reply, Status, Unsure
+from paxos.kv.snapshot_format import DEADLINE, ELEMENT, NO_LIMIT, State, Value, bytes_of, read_snapshot, write_snapshot
 from paxos.kv.transactions import ASKED, Transaction
 
 WRONGTYPE: Final = ErrorReply("WRONGTYPE Operation against a key holding the wrong kind of value")
@@ -189,7 +189,7 @@ class KvStateMachine(StateMachine):
         return self._state.applied
 
     def snapshot(self, writer: SnapshotWriter) -> None:
-        """Writes the keys and values in the format of :mod:`paxos.kv.snapshot`."""
+        """Writes the keys and values in the format of :mod:`paxos.kv.snapshot_format`."""
         write_snapshot(writer, self._state)
 
     def restore(self, reader: SnapshotReader) -> None:

@@ -1,6 +1,6 @@
 """The server: it listens for clients, and gives their commands access to the node.
 
-A command passes through :mod:`paxos.kv.connection` and :mod:`paxos.kv.lanes` to the node.
+A command passes through :mod:`paxos.kv.connection` and :mod:`paxos.kv.batcher` to the node.
 
 All objects belong to one event loop, and none of them is thread-safe.
 """
@@ -17,15 +17,15 @@ from typing import TYPE_CHECKING, Any, Final, cast
 from paxos import ConfigError, Consistency, PaxosError
 from paxos.config import DEFAULTS
 from paxos.kv.access import Access
+from paxos.kv.batcher import Lane, error_reply
+from paxos.kv.client_state import Session
 from paxos.kv.connection import Clients, Connection
 from paxos.kv.groups import group_of
 from paxos.kv.info import Usage, info_text
-from paxos.kv.lanes import Lane, error_reply
 from paxos.kv.memory import available_memory
-from paxos.kv.replies import OK, Reply
-from paxos.kv.session import Session
+from paxos.kv.resp import OK, Reply
 from paxos.kv.values import OP_MEMORY, encode_bare
-from paxos.remote.listener import Listener
+from paxos.server.listener import Listener
 
 if TYPE_CHECKING:  # a process that only makes snapshots of the state machine needs no nodes
     from paxos import Group, Node

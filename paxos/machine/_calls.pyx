@@ -6,7 +6,7 @@ from cpython.object cimport PyObject_TypeCheck, PyTypeObject
 from libc.stdint cimport int64_t
 from libc.string cimport memchr, memcmp
 from paxos.codec._objects cimport Access, access_of
-from paxos.machine._laps cimport Laps, laps_used
+from paxos.machine._command_timer cimport Laps, laps_used
 
 from collections import defaultdict
 from types import GenericAlias

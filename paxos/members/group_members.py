@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import Final
 
-from paxos.members.membership import FOLLOWER, LEARNER, VOTER, Members, Row, Table
+from paxos.members.member_table import FOLLOWER, LEARNER, VOTER, Members, Row, Table
 
 __all__ = [
     "dispensable",

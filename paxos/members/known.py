@@ -8,7 +8,7 @@ from collections.abc import Callable
 from paxos.alarm import Alarms
 from paxos.engine._node_engine import GroupEngine
 from paxos.errors import ConfigError
-from paxos.members.membership import Member, Members, Table, called
+from paxos.members.member_table import Member, Members, Table, called
 from paxos.tasks.messages import AskMembers, MemberTable
 from paxos.tasks.peers import Peers
 from paxos.tasks.subscriptions import Subscriptions

@@ -9,7 +9,7 @@ from paxos.alarm import Alarms
 from paxos.engine._node_engine import GroupEngine
 from paxos.log.quarantine_mark import NONE_WRONG
 from paxos.members.known import KnownMembers
-from paxos.members.mastership import Master, Mastership
+from paxos.members.known_leader import Master, Mastership
 
 __all__ = ["OwnPlace"]
 

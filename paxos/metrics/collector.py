@@ -13,8 +13,8 @@ from paxos.alarm import Kind
 from paxos.errors import ConfigError, DiskFull, NodeClosed, NotAvailable, OutcomeUnknown, Overloaded, StateMachineFailed
 from paxos.metrics.catalog import OF_GROUP, OF_NODE, type_of
 from paxos.metrics.health import MAX_LAG, health_in
+from paxos.node.figures import GroupSnapshot, NodeSnapshot, take_snapshot
 from paxos.node.runtime import RUNTIMES
-from paxos.node.snapshot import GroupSnapshot, NodeSnapshot, take_snapshot
 
 if TYPE_CHECKING:
     from paxos.engine._meter import Meter, _Histogram

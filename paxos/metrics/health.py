@@ -8,8 +8,8 @@ from typing import Final
 from weakref import WeakKeyDictionary
 
 from paxos.errors import NodeClosed
+from paxos.node.figures import GroupSnapshot, NodeSnapshot, take_snapshot
 from paxos.node.runtime import RUNTIMES, NodeRuntime
-from paxos.node.snapshot import GroupSnapshot, NodeSnapshot, take_snapshot
 from paxos.node.stopping import STOPS
 from paxos.node.survey import MAX_LAG
 

@@ -21,10 +21,10 @@ from paxos.metrics.collector import Collector
 from paxos.metrics.health import Health
 from paxos.metrics.page import PATHS, POLICY, REUSE, Page
 from paxos.node.runtime import RUNTIMES
-from paxos.remote.addresses import give_up
-from paxos.remote.listener import Listener, listen
-from paxos.remote.loop_thread import LoopThread
-from paxos.remote.strangers import SECONDS, Stranger, takes_too_many_files
+from paxos.rpc.addresses import give_up
+from paxos.server.listener import Listener, listen
+from paxos.server.strangers import SECONDS, Stranger, takes_too_many_files
+from paxos.tasks.loop_thread import LoopThread
 
 __all__ = ["MetricsServer"]
 

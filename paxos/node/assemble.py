@@ -11,6 +11,12 @@ from paxos.alarm import Alarms
 from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.checkpoints.policy import StoredSizes
 from paxos.checkpoints.scrub import Scrub
+from paxos.cluster.balancing import Balancer
+from paxos.cluster.cluster import Cluster
+from paxos.cluster.dropped_files import DroppedFiles
+from paxos.cluster.groups import Groups, TableChanges
+from paxos.cluster.kinds import Kinds
+from paxos.cluster.versions import Versions
 from paxos.config import Options
 from paxos.group.applier import Applier, Reader
 from paxos.group.checks import Checks
@@ -29,19 +35,13 @@ from paxos.group.slow import SlowCalls
 from paxos.group.state import GroupState
 from paxos.machine.statemachine import StateMachineFactory, has_marks, stores_state
 from paxos.members.known import KnownMembers
-from paxos.members.mastership import Mastership
-from paxos.node.balancing import Balancer
-from paxos.node.checkpoint_turns import CheckpointTurns
-from paxos.node.cluster import Cluster
-from paxos.node.dropped_files import DroppedFiles
-from paxos.node.groups import Groups, TableChanges
+from paxos.members.known_leader import Mastership
+from paxos.node.checkpoint_scheduler import CheckpointTurns
 from paxos.node.hangs import Hangs
-from paxos.node.kinds import Kinds
 from paxos.node.log_budget import LogBudget
 from paxos.node.platform import Platform
 from paxos.node.runtime import NodeRuntime
-from paxos.node.tails import Tails
-from paxos.node.versions import Versions
+from paxos.node.shutdown_checksums import Tails
 from paxos.system.agreed import FIRST
 from paxos.system.folders import Folders
 from paxos.system.group_table import GroupRow, GroupTable

@@ -14,9 +14,9 @@ from functools import partial
 from types import FrameType
 from typing import Final
 
+from paxos.cluster.groups import Groups
 from paxos.engine._node_engine import NodeEngine
 from paxos.group.group import Group
-from paxos.node.groups import Groups
 from paxos.tasks.background import Background
 
 __all__ = ["Hangs"]

@@ -1,6 +1,6 @@
 """The option ``join``: before its engine opens, a node asks any member for a place and for the addresses of the others.
 
-The member adds the node as ``add`` would, see :mod:`paxos.members.admission`. The node then starts like any added node (rule 63).
+The member adds the node as ``add`` would, see :mod:`paxos.members.join_requests`. The node then starts like any added node (rule 63).
 """
 
 from __future__ import annotations
@@ -24,8 +24,8 @@ from paxos.errors import ConfigError, MembershipRefused, StorageError, WrongDire
 from paxos.kernel import sync_all
 from paxos.log._data_dir import DataDir, sync_directory
 from paxos.logs import logger
-from paxos.members.membership import Table, member_address
-from paxos.network._asking import ask
+from paxos.members.member_table import Table, member_address
+from paxos.network._join_request import ask
 from paxos.network.credentials import Credentials, Sources
 from paxos.tasks.messages import JoinAnswer, decode
 

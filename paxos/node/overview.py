@@ -12,11 +12,11 @@ from typing import Final, Literal
 from msgspec import Struct
 
 from paxos.alarm import ADVICE
+from paxos.cluster.groups import Groups
 from paxos.errors import NodeClosed
 from paxos.group.slow import PARTS
-from paxos.members.membership import Member, node_names
-from paxos.members.waiting import waits_for
-from paxos.node.groups import Groups
+from paxos.members.member_table import Member, node_names
+from paxos.members.wait_reasons import waits_for
 from paxos.node.runtime import NodeRuntime
 from paxos.node.survey import FAILED, HANGS, MAX_LAG, printable
 from paxos.status import GroupInfo

@@ -18,6 +18,7 @@ from paxos.checkpoints.mirror import refuse_in_child
 from paxos.checkpoints.policy import CheckpointPolicy
 from paxos.checkpoints.same_code import loaded_code
 from paxos.children import open_standard_streams
+from paxos.cluster.kinds import Kinds
 from paxos.config import (
     BOUNDS,
     Options,
@@ -38,7 +39,6 @@ from paxos.network.credentials import Sources
 from paxos.node.assemble import assemble
 from paxos.node.certificates import NodeCertificates
 from paxos.node.joining import Sockets, has_place, joined_addresses, refuse_half_moved
-from paxos.node.kinds import Kinds
 from paxos.node.platform import Platform
 from paxos.node.runtime import NodeRuntime
 from paxos.tasks.background import Background, Threads

@@ -14,24 +14,24 @@ from typing import Final
 from weakref import WeakKeyDictionary, ref
 
 from paxos.checkpoints.scrub import Scrub
-from paxos.engine.events import Event
+from paxos.cluster.balancing import Balancer
+from paxos.cluster.cluster import Cluster
+from paxos.cluster.groups import SLICE, Groups
+from paxos.cluster.lookups import Lookups
+from paxos.engine.engine_events import Event
 from paxos.errors import NodeClosed, error_repr
 from paxos.group.applier import LEFT_BEHIND
 from paxos.group.group import Group
 from paxos.group.slow import SlowCalls
 from paxos.group.state import node_closed
-from paxos.node.balancing import Balancer
-from paxos.node.checkpoint_turns import CheckpointTurns
-from paxos.node.cluster import Cluster
+from paxos.node.checkpoint_scheduler import CheckpointTurns
 from paxos.node.comparisons import Comparisons
-from paxos.node.groups import SLICE, Groups
 from paxos.node.hangs import Hangs
 from paxos.node.key_alarms import KeyAlarms
 from paxos.node.log_budget import LogBudget
-from paxos.node.lookups import Lookups
 from paxos.node.platform import Platform
 from paxos.node.reports import Reports
-from paxos.node.tails import Tails
+from paxos.node.shutdown_checksums import Tails
 from paxos.status import NodeStatus
 from paxos.tasks.runner import Tasks
 

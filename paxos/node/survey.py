@@ -12,12 +12,12 @@ from contextlib import suppress
 from typing import Final
 
 from paxos.alarm import Kind, Raised, text_of_peer
+from paxos.cluster.groups import Groups
+from paxos.cluster.missing_voters import MissingVoters
+from paxos.cluster.timestamps import FAR_AHEAD
 from paxos.errors import NodeClosed
 from paxos.group.group import Group
 from paxos.node.certificates import CertificateAlarms
-from paxos.node.groups import Groups
-from paxos.node.missing_voters import MissingVoters
-from paxos.node.stamps import FAR_AHEAD
 from paxos.release import __version__
 from paxos.tasks.messages import MOST_FACTS, AlarmFact, AskFacts, Facts
 

@@ -5,14 +5,14 @@ and show the state and the history of a group."""
 from paxos.checkpoints.backup_file import new_file, save_backup
 from paxos.offline.copies import fetched_group, group_in_backup
 from paxos.offline.history import Entry, history
+from paxos.offline.json_data import DEEPEST, part_of, plain, state_of
 from paxos.offline.judgement import Electorate, Found, LostGroup, Member, RecoveryReport, Source
-from paxos.offline.log import Place, Segment, StoppedNode, System, Write
+from paxos.offline.log_records import TYPES, WITH_INSTANCE, Record, Value, value_checksum
 from paxos.offline.newcluster import NewCluster, check_place, make_cluster
-from paxos.offline.plain import DEEPEST, part_of, plain, state_of
-from paxos.offline.records import TYPES, WITH_INSTANCE, Record, Value, value_checksum
 from paxos.offline.recover import Recovery
 from paxos.offline.replay import GroupSource, Replica, StoredGroup, machines_of, replica
 from paxos.offline.restore import restore, verify_backup
+from paxos.offline.stopped_node import Place, Segment, StoppedNode, System, Write
 from paxos.offline.verify import Checked, Finding, Report, newest_checkpoint, verify
 
 __all__ = [

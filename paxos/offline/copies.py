@@ -10,12 +10,12 @@ from typing import IO, Final
 
 import msgspec
 
+from paxos.calls.excerpt import Head
 from paxos.checkpoints.checkpoint import CheckpointStore, Manifest
 from paxos.errors import StorageError, UnknownGroup, group_title
-from paxos.node.excerpt import Head
-from paxos.offline.log import Progress, silent
 from paxos.offline.replay import GroupSource, cluster_state, row_named, scratch_files
 from paxos.offline.restore import Backup, opened_backup
+from paxos.offline.stopped_node import Progress, silent
 from paxos.system.answers import Runs
 from paxos.system.skip_list import SkipList
 

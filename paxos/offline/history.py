@@ -11,7 +11,7 @@ from paxos.errors import InvalidValue
 from paxos.machine.commands import Command
 from paxos.machine.methods import parsed_head
 from paxos.machine.statemachine import RESERVED, StateMachine, StateMachineFactory
-from paxos.offline.records import value_checksum
+from paxos.offline.log_records import value_checksum
 from paxos.offline.replay import GroupSource, machines_of
 from paxos.system.agreed import FIRST, is_stamp
 from paxos.system.answers import Runs

@@ -65,9 +65,9 @@ from typing import Any, Final
 
 from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.errors import DamagedCheckpoint, RecoveryRefused
-from paxos.members.membership import ALPHA
-from paxos.offline.log import Progress
-from paxos.offline.records import Value, mastership_of, membership_fields
+from paxos.members.member_table import ALPHA
+from paxos.offline.log_records import Value, mastership_of, membership_fields
+from paxos.offline.stopped_node import Progress
 from paxos.offline.survivors import Ballot, Checkpoint, Run, Survivor
 
 __all__ = [

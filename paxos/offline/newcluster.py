@@ -37,10 +37,9 @@ from paxos.log._data_dir import sync_directory
 from paxos.log._files import Files
 from paxos.log._segments import LogStore
 from paxos.members.group_members import wanted_hosts
-from paxos.members.membership import ALPHA, VOTER, Row, Table
+from paxos.members.member_table import ALPHA, VOTER, Row, Table
 from paxos.offline.judgement import Judgement
-from paxos.offline.log import Progress, StoppedNode, silent
-from paxos.offline.records import (
+from paxos.offline.log_records import (
     Value,
     ballot_bytes,
     base_bytes,
@@ -54,6 +53,7 @@ from paxos.offline.records import (
     watermark_bytes,
 )
 from paxos.offline.recover import Recovery
+from paxos.offline.stopped_node import Progress, StoppedNode, silent
 from paxos.offline.survivors import Checkpoint
 from paxos.offline.verify import verify
 from paxos.protocol._codec import checksum

@@ -17,8 +17,8 @@ from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.checkpoints.snapshot import table_in
 from paxos.errors import ConfigError, RecoveryRefused, UnknownVersion
 from paxos.offline.judgement import Judgement, LostGroup, NoBeginning, RecoveryReport
-from paxos.offline.log import Progress, silent
-from paxos.offline.records import Value
+from paxos.offline.log_records import Value
+from paxos.offline.stopped_node import Progress, silent
 from paxos.offline.survivors import Survivor, survivors_of
 from paxos.system.group_table import GroupRow, GroupTable
 from paxos.system.records import SYSTEM, TableRecord, decode

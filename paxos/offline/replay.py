@@ -33,7 +33,7 @@ from paxos.machine.statemachine import (
     has_marks,
     make_machines,
 )
-from paxos.offline.log import Progress, StoppedNode, silent
+from paxos.offline.stopped_node import Progress, StoppedNode, silent
 from paxos.system.agreed import FIRST
 from paxos.system.answers import Runs
 from paxos.system.group_table import GroupRow, GroupTable

@@ -28,9 +28,9 @@ from paxos.errors import ConfigError, DamagedBackup, RecoveryRefused, StorageErr
 from paxos.log._data_dir import DataDir, segment_number
 from paxos.log._files import Files
 from paxos.offline.judgement import beyond_lost_nodes
-from paxos.offline.log import Progress, silent
+from paxos.offline.log_records import membership_fields
 from paxos.offline.newcluster import Kept, NewCluster, Origin, building, free_place, write_nodes
-from paxos.offline.records import membership_fields
+from paxos.offline.stopped_node import Progress, silent
 from paxos.offline.survivors import Checkpoint
 from paxos.status import BackupInfo
 from paxos.system.group_names import checked_name

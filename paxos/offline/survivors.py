@@ -23,8 +23,8 @@ from paxos.errors import DamagedLog, RecoveryRefused
 from paxos.log._data_dir import segment_number
 from paxos.log._files import Files
 from paxos.log.quarantine_mark import NONE_WRONG, distrusted
-from paxos.offline.log import Progress, StoppedNode, System, silent
-from paxos.offline.records import Record, Value
+from paxos.offline.log_records import Record, Value
+from paxos.offline.stopped_node import Progress, StoppedNode, System, silent
 from paxos.system.group_table import group_of_file
 
 __all__ = ["Accepted", "Ballot", "Checkpoint", "Run", "Survivor", "survivors_of"]

@@ -18,8 +18,8 @@ from paxos.errors import DamagedCheckpoint, DamagedLog
 from paxos.log._data_dir import DataDir, segment_number
 from paxos.log._files import Files
 from paxos.log._recovery import recover
-from paxos.offline.log import Progress, StoppedNode, silent
-from paxos.offline.records import Record
+from paxos.offline.log_records import Record
+from paxos.offline.stopped_node import Progress, StoppedNode, silent
 from paxos.system.folders import SET_ASIDE
 from paxos.system.group_table import group_of_file
 from paxos.system.schemas import FILE as SCHEMAS

@@ -31,7 +31,7 @@ from paxos.protocol._replica cimport (
     CHUNK_FREE, Pending, ROLE_MASTER, Replica, Slot, draw, frame_begin, frame_end, others, patience, pending_at,
     record_add, slot_free, slot_of, slot_take,
 )
-from paxos.protocol._stamps cimport proposed_count
+from paxos.protocol._batch_timestamps cimport proposed_count
 from paxos.protocol._types cimport (
     Accept, Ballot, ChunkHead, EFFECT_BEHIND, EFFECT_CHOSEN, EFFECT_DIVERGED, EFFECT_INSTALLED, EFFECT_READ, Effect,
     FRAME_LOG_TRUNCATED, FRAME_LEARN, Frame, LogTruncated, Learn, Learned, Membership, NOWHERE, RECORD_BASE,

@@ -35,7 +35,7 @@ from paxos.protocol._replica cimport (
     CHUNK_FORWARDED, CHUNK_FREE, CHUNK_PROPOSED, CHUNK_QUEUED, Chunk, Origin, Pending, ROLE_MASTER, Replica, Slot,
     accept_here, frame_begin, frame_end, others, patience, pending_at, pending_take, set_master, slot_of, slot_take,
 )
-from paxos.protocol._stamps cimport STAMP_SIZE, stamp_write
+from paxos.protocol._batch_timestamps cimport STAMP_SIZE, stamp_write
 from paxos.protocol._types cimport (
     Accept, Accepted, Ballot, CHUNK_WINDOW, ChunkHead, EFFECT_SETTLED, Effect, FRAME_ACCEPT, FRAME_FORWARD,
     FRAME_FORWARD_REFUSED, FRAME_HEARTBEAT, Forward, ForwardRefused, Frame, Heartbeat, Membership, NOWHERE,

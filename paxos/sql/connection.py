@@ -15,7 +15,7 @@ from urllib.parse import quote, urlencode
 
 from paxos.sql._vfs import Gate, finalize, guarded, register
 from paxos.sql.file import OPTIONS, File, opening
-from paxos.sql.runner import Definitions, Runner
+from paxos.sql.write_thread import Definitions, Runner
 
 __all__ = ["Connection", "connect", "mixed", "uri"]
 

@@ -16,6 +16,7 @@ import msgspec
 import paxos
 from paxos.errors import DamagedState, StorageError
 from paxos.kernel import boot_name
+from paxos.sql.page_store import Head, Reader, Row, Store, copied_state, create
 from paxos.sql.protocol import (
     LEASES,
     MOST_PAGES,
@@ -30,7 +31,6 @@ from paxos.sql.protocol import (
     unpack,
     xor,
 )
-from paxos.sql.store import Head, Reader, Row, Store, copied_state, create
 
 __all__ = ["Database"]
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from paxos.errors import ConfigError
-from paxos.members.membership import MAX_NAME
+from paxos.members.member_table import MAX_NAME
 
 __all__ = ["FIND_GROUP", "checked_name"]
 

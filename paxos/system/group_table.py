@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from paxos.errors import ConfigError
 from paxos.log._files import Files
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter
-from paxos.members.membership import VOTER, Row, Table
+from paxos.members.member_table import VOTER, Row, Table
 from paxos.system import records as r
 from paxos.system.group_names import checked_name
 

@@ -65,7 +65,7 @@ __all__ = [
     "decode",
 ]
 
-#: The id of the system state machine. protocol/_stamps.pxd repeats this number.
+#: The id of the system state machine. protocol/_batch_timestamps.pxd repeats this number.
 SYSTEM: Final = 0xFFFF_FFFC
 #: The id for :class:`Skip` and :class:`Seal` records.
 SKIPS: Final = 0xFFFF_FFFE
@@ -132,7 +132,7 @@ class _Fixed(msgspec.Struct, gc=False):
 
 
 class Stamp(_Fixed):
-    """The master adds a stamp to the end of a batch; see protocol/_stamps.pxd (rule 37)."""
+    """The master adds a stamp to the end of a batch; see protocol/_batch_timestamps.pxd (rule 37)."""
 
     PREFIX = _prefix(16)
     LAYOUT = struct.Struct("<4sIqQqQq")
@@ -376,7 +376,7 @@ class CreateGroup(TableRecord, frozen=True):
 
 
 class BeginDrop(TableRecord, frozen=True):
-    """Marks a group as being dropped; see :mod:`paxos.node.drops`."""
+    """Marks a group as being dropped; see :mod:`paxos.cluster.drops`."""
 
     name: str
 

@@ -24,7 +24,7 @@ __all__ = ["BYTES", "FILE", "NO_SCHEMAS", "Code", "SchemaPending", "Schemas", "c
 
 #: The cluster keeps the schemas of this many versions of a kind, and those of all versions that a member knows.
 KEPT: Final = 32
-#: The file beside the checkpoints with a copy of the bound schemas; see :mod:`paxos.node.schemas`.
+#: The file beside the checkpoints with a copy of the bound schemas; see :mod:`paxos.cluster.schema_guard`.
 FILE: Final = "schemas"
 _NEW_DIRECTORY: Final = "While you develop, you can instead keep this directory, and start with a new directory"
 _GUIDE: Final = "docs/how-to/change-your-code.md"

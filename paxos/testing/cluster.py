@@ -22,6 +22,8 @@ from paxos.checkpoints.maker import AppliedState
 from paxos.checkpoints.manager import CheckpointManager
 from paxos.checkpoints.manifest import Manifest
 from paxos.checkpoints.policy import CheckpointPolicy
+from paxos.cluster.groups import Groups
+from paxos.cluster.kinds import Kinds
 from paxos.config import MAX_MEMBERS, Options
 from paxos.engine._node_engine import GroupEngine
 from paxos.engine.engine_status import EngineStatus
@@ -39,18 +41,16 @@ from paxos.machine.statemachine import (
     has_files,
     has_snapshot,
 )
-from paxos.members.mastership import Master
+from paxos.members.known_leader import Master
 from paxos.node.assemble import assemble
-from paxos.node.groups import Groups
-from paxos.node.kinds import Kinds
 from paxos.node.platform import Platform
 from paxos.node.runtime import NodeRuntime
 from paxos.system.group_table import GroupRow
 from paxos.tasks.background import Background
 from paxos.tasks.completion import Completion
 from paxos.testing._sim import SimEngine, Violation, World
-from paxos.testing.background import SimBackground, SimMaker, SimWorkers
-from paxos.testing.folders import Folder, TemporaryFolder, image_of
+from paxos.testing.simbackground import SimBackground, SimMaker, SimWorkers
+from paxos.testing.simfolders import Folder, TemporaryFolder, image_of
 
 __all__ = ["MS", "SECOND", "Callback", "Cluster", "Disk", "Diverged", "Replica", "Violation", "quiet"]
 

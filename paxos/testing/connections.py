@@ -20,8 +20,8 @@ from paxos.api.client import Client, connect
 from paxos.api.node import Node, server_of
 from paxos.config import Options
 from paxos.errors import PaxosError
-from paxos.remote.endpoint import Endpoint, ServeGate
-from paxos.remote.server import Server
+from paxos.server.endpoint import Endpoint, ServeGate
+from paxos.server.server import Server
 from paxos.testing.cluster import Violation
 from paxos.testing.loop import SimLoop
 

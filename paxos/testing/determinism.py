@@ -27,7 +27,7 @@ from paxos.errors import ConfigError, StateMachineFailed, error_parts
 from paxos.machine.commands import Command
 from paxos.machine.outcomes import compared
 from paxos.machine.statemachine import StateMachine, has_files, has_marks, has_snapshot
-from paxos.testing.folders import TemporaryFolder, put_image
+from paxos.testing.simfolders import TemporaryFolder, put_image
 
 __all__ = ["Nondeterministic", "UnsupportedResult", "canonical", "check_determinism"]
 

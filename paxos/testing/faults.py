@@ -15,11 +15,11 @@ from functools import partial
 from typing import Any, Final, TypeVar
 
 from paxos.errors import PaxosError
-from paxos.group.master_calls import hand_over
+from paxos.group.leader_calls import hand_over
 from paxos.testing.cluster import MS, SECOND, Callback, Cluster, Replica, Violation
 from paxos.testing.contradictory_logs import contradict
-from paxos.testing.folders import Image, image_of
 from paxos.testing.forged_frames import FORGED
+from paxos.testing.simfolders import Image, image_of
 
 __all__ = ["GROUPS", "KINDS", "Fault", "Faults", "draw", "draw_for_formation", "fewest"]
 

@@ -22,6 +22,7 @@ from paxos.alarm import Alarm
 from paxos.api.client import Client
 from paxos.api.node import Node, end_killed
 from paxos.checkpoints.policy import CheckpointPolicy
+from paxos.cluster.kinds import Kinds
 from paxos.config import SERVE_FILES, NodeOptions, Options, engine_options
 from paxos.errors import (
     ConfigError,
@@ -41,7 +42,6 @@ from paxos.machine.commands import Command
 from paxos.machine.inspection import known_versions
 from paxos.machine.replicated import serving
 from paxos.machine.statemachine import NoMachine, StateMachine, StateMachineFactory, make_machines
-from paxos.node.kinds import Kinds
 from paxos.testing.cluster import MS, SECOND, Cluster, Diverged, Factory, Machines, Replica, Violation, quiet
 from paxos.testing.connections import Connections
 from paxos.testing.faults import GROUPS, KINDS, Fault, Faults, draw

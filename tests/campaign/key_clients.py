@@ -13,9 +13,9 @@ from functools import partial
 from typing import Any
 
 from campaign.workload import Client, Workload
+from paxos.calls.keyed import Abandoning, execute
 from paxos.errors import Fenced, KeyReused, PaxosError, ResultNotKept
 from paxos.group.group import Group
-from paxos.node.keyed import Abandoning, execute
 from paxos.system.outcome import Outcome, required_key
 from paxos.system.records import SYSTEM
 from paxos.system.system_machine import SystemMachine

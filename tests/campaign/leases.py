@@ -16,7 +16,7 @@ from contextlib import suppress
 from typing import Final
 
 from paxos.errors import PaxosError
-from paxos.group.master_calls import hand_over, set_lease
+from paxos.group.leader_calls import hand_over, set_lease
 from paxos.testing.cluster import MS, SECOND, Callback, Cluster
 
 __all__ = ["DRIFT", "Leases", "lease_of"]

@@ -14,8 +14,8 @@ from typing import Final
 from paxos.api.node import Node
 from paxos.errors import DiskFull, PaxosError, Refused
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine
-from paxos.testing.background import hang_while
 from paxos.testing.cluster import Cluster, Replica, Violation
+from paxos.testing.simbackground import hang_while
 from paxos.testing.simcluster import SimCluster
 
 __all__ = [

@@ -20,7 +20,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from paxos.errors import PaxosError
-from paxos.members.membership import (
+from paxos.members.member_table import (
     FOLLOWER,
     HEAD,
     LEARNER,

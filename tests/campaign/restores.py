@@ -23,8 +23,8 @@ from typing import Any, Final
 from campaign.ledgers import AnyLedger, Entry
 from campaign.procedures import SlowOperator
 from campaign.service import FIRST, Answers, Service, ServiceCluster
+from paxos.calls.backup_stream import BackupStream
 from paxos.errors import PaxosError
-from paxos.node.backup import BackupStream
 from paxos.offline.restore import restore
 from paxos.testing.cluster import SECOND, Disk, Replica, Violation
 from paxos.testing.faults import GROUPS

@@ -46,7 +46,7 @@ from paxos.checkpoints.policy import CheckpointPolicy
 from paxos.checkpoints.progress import HANGS
 from paxos.config import Options
 from paxos.errors import OutcomeUnknown, PaxosError, Refused
-from paxos.group.master_calls import hand_over
+from paxos.group.leader_calls import hand_over
 from paxos.log._recovery import recover
 from paxos.testing.cluster import MS, SECOND, Callback, Cluster, Replica, Violation, quiet
 from paxos.testing.faults import KINDS, Fault, Faults, draw, draw_for_formation, fewest

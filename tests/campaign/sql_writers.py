@@ -26,8 +26,8 @@ from campaign.state_faults import StateFaults
 from paxos.api.group import Group
 from paxos.errors import DamagedState, NotAvailable, OutcomeUnknown, Refused
 from paxos.sql.database import Database
+from paxos.sql.page_store import Reader
 from paxos.sql.protocol import MOST_PAGES, PAGE, ZEROS, Change, Outcome, Turn, following, pack
-from paxos.sql.store import Reader
 from paxos.testing.cluster import Violation
 from paxos.testing.faults import Fault
 

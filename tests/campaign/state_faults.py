@@ -12,8 +12,8 @@ from paxos.system.folders import SET_ASIDE
 from paxos.system.marks import NEVER_COMPARED, REPAIRS
 from paxos.testing.cluster import Replica, Violation
 from paxos.testing.faults import GROUPS
-from paxos.testing.folders import Image, image_of, put_image
 from paxos.testing.simcluster import SimCluster
+from paxos.testing.simfolders import Image, image_of, put_image
 
 __all__ = ["StateFaults"]
 

@@ -19,7 +19,7 @@ from paxos.api.subscription import Event, Subscription
 from paxos.errors import EventRefused, EventsLost, NotAvailable
 from paxos.machine.commands import command, query
 from paxos.machine.replicated import Replicated
-from paxos.remote.channels import HOLD
+from paxos.rpc.channels import HOLD
 from paxos.tasks.cursors import parse_cursor
 from paxos.testing.cluster import Violation
 

@@ -21,14 +21,14 @@ import paxos
 from disk_machines import Table
 from failing import BUDGET, LARGE, Failing, Sum
 from nodes import DEADLINE, Cluster, book, run, until
-from paxos.checkpoints import kept, manager, progress
+from paxos.checkpoints import manager, progress, retention
 from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.checkpoints.manifest import PLAIN, Entry, Manifest
 from paxos.checkpoints.policy import CheckpointPolicy, Schedule, StoredSizes
 from paxos.cli import main
-from paxos.node import dropped_files
+from paxos.cluster import dropped_files
 from paxos.testing import SimCluster
-from paxos.testing.background import hang_while
+from paxos.testing.simbackground import hang_while
 from process_cluster import wait_until
 
 
@@ -372,7 +372,7 @@ def test_the_command_for_backups_hears_of_the_progress(tmp_path: Path, monkeypat
         gate.open.set()
         assert await command == 0
 
-    monkeypatch.setattr("paxos.remote.backups.TELL_EVERY", 0.01)
+    monkeypatch.setattr("paxos.server.backups.TELL_EVERY", 0.01)
     monkeypatch.setattr("paxos.cli.backup.showing_progress", bars)
     monkeypatch.setattr("paxos.cli.backup.exit_on_sigterm", contextlib.nullcontext)  # only the main thread has signals
     play(tmp_path, story, Endless, serve=at)
@@ -620,9 +620,9 @@ def test_the_budget_grows_by_the_sum_of_large_states_as_far_as_the_disk_has_room
 
 def test_no_log_is_deleted_below_a_checkpoint_that_the_start_has_not_read(monkeypatch: pytest.MonkeyPatch) -> None:
     """Rule 26."""
-    verify, waits = kept.KeptCheckpoints.verify_rest, [True]
+    verify, waits = retention.KeptCheckpoints.verify_rest, [True]
 
-    async def later(self: kept.KeptCheckpoints, on_damage: Any) -> None:
+    async def later(self: retention.KeptCheckpoints, on_damage: Any) -> None:
         while waits:
             await self._tasks.sleep(0.1)
         await verify(self, on_damage)
@@ -647,8 +647,8 @@ def test_no_log_is_deleted_below_a_checkpoint_that_the_start_has_not_read(monkey
         await making
         await sim.until(lambda: group.engine.first_kept() >= instance)
 
-    monkeypatch.setattr(kept, "READ_AT_ONCE", 0)
-    monkeypatch.setattr(kept.KeptCheckpoints, "verify_rest", later)
+    monkeypatch.setattr(retention, "READ_AT_ONCE", 0)
+    monkeypatch.setattr(retention.KeptCheckpoints, "verify_rest", later)
     simulated(story, Table, log_hold=1000)
 
 
@@ -729,7 +729,7 @@ def test_a_start_leaves_large_checkpoints_to_the_background(tmp_path: Path, monk
         assert [alarm.kind for alarm in heard] == ["checkpoint-damaged"]
         assert not gate.notes
 
-    monkeypatch.setattr(kept, "READ_AT_ONCE", 0)
+    monkeypatch.setattr(retention, "READ_AT_ONCE", 0)
     with_shop(tmp_path, story, on_alarm=heard.append)
 
 
@@ -750,5 +750,5 @@ def test_a_checkpoint_that_the_start_has_not_read_is_verified_before_its_restore
                 await shop.read(None, timeout=DEADLINE)
             assert len(list(tmp_path.glob("1/checkpoints/g*.manifest"))) == 2, "the last copy stays"
 
-    monkeypatch.setattr(kept, "READ_AT_ONCE", 0)
+    monkeypatch.setattr(retention, "READ_AT_ONCE", 0)
     with_shop(tmp_path, story, log_hold=1000 if has_log else 0)

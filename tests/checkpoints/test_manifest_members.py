@@ -10,7 +10,7 @@ from calls import Call, master_of
 from campaign.workload import Registers
 from paxos.checkpoints.manifest import Manifest
 from paxos.checkpoints.policy import CheckpointPolicy
-from paxos.members.membership import Table, true_from
+from paxos.members.member_table import Table, true_from
 from paxos.testing.cluster import Cluster
 
 

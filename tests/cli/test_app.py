@@ -10,7 +10,7 @@ import pytest
 import paxos
 from paxos.cli import main
 from paxos.cli.params import parse_cluster
-from paxos.remote.listener import listen
+from paxos.server.listener import listen
 
 GOOD = ["serve", "--id", "1", "--cluster", "1=127.0.0.1:1", "--data", "nowhere"]
 

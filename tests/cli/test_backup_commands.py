@@ -28,7 +28,7 @@ from paxos.cli.resp_client import ReplyError, RespClient
 from paxos.config import parse_address
 from paxos.kv import Access, KvServer, KvStateMachine
 from paxos.kv.groups import KIND, key_groups
-from paxos.remote.backups import BackupSender
+from paxos.server.backups import BackupSender
 
 PAXOS = [sys.executable, "-m", "paxos"]
 DATA = {f"key {number}": os.urandom(50_000) for number in range(30)}
@@ -169,7 +169,7 @@ def test_an_interrupted_backup_leaves_no_file(tmp_path: Path, number: signal.Sig
 
 
 def test_a_stalled_client_loses_its_backup(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("paxos.remote.backups.IDLE", 0.0)
+    monkeypatch.setattr("paxos.server.backups.IDLE", 0.0)
 
     async def body() -> None:
         async with service(tmp_path, 1) as (server, client):

@@ -13,7 +13,7 @@ from kv_fakes import FakeNode
 from paxos.cli import copy
 from paxos.cli.resp_client import RespClient
 from paxos.cli.target import Target
-from paxos.kv import KvServer, replies
+from paxos.kv import KvServer, resp
 from paxos.kv import values as v
 from paxos.kv.groups import group_of, slot_of
 
@@ -46,7 +46,7 @@ def test_all_keys_arrive_whole_although_answers_are_limited(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(copy, "_PIECE", 1000)
-    monkeypatch.setattr(replies, "MAX_ANSWER", 1500)
+    monkeypatch.setattr(resp, "MAX_ANSWER", 1500)
 
     async def body(old: FakeNode, groups: list[FakeNode], run: Callable[[], Awaitable[None]]) -> None:
         for number in range(600):

@@ -25,14 +25,14 @@ import pytest
 
 import paxos
 from nodes import DEADLINE, book, cluster, until
+from paxos.calls import excerpt
 from paxos.checkpoints.chosen import ChosenLog
 from paxos.cli import main
 from paxos.cli.files import exit_on_sigterm
 from paxos.cli.resp_client import ReplyError, RespClient
 from paxos.config import parse_address
 from paxos.kv import KvServer, KvStateMachine
-from paxos.node import excerpt
-from paxos.offline import StoppedNode, StoredGroup, plain
+from paxos.offline import StoppedNode, StoredGroup, json_data
 from paxos.offline.history import _Values
 from paxos.recipes import Counter, Dict
 from paxos.system.records import CALLS, SYSTEM, AbandonKey, Calls, KeyedCalls

@@ -14,9 +14,9 @@ from kv_wire import with_server
 from paxos.cli import main
 from paxos.cli.app import cli
 from paxos.cli.processes import free_ports
-from paxos.kv import Access, KvServer, commands
+from paxos.kv import Access, KvServer, command_table
 from paxos.kv import values as v
-from paxos.remote import tls
+from paxos.server import tls_transport
 
 TLS = "--tls-ca node/tls.crt --tls-cert client/tls.crt --tls-key client/tls.key"
 ADMIN = "--user admin --password-file password"
@@ -72,11 +72,11 @@ def test_the_certificate_must_name_the_host(capsys: pytest.CaptureFixture[str]) 
 def test_mistakes_do_not_reveal_the_password(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    sent, real = bytearray(), tls.Tunnel.receive
-    monkeypatch.setattr(tls.Tunnel, "receive", lambda tunnel, data: sent.extend(data) or real(tunnel, data))
+    sent, real = bytearray(), tls_transport.Tunnel.receive
+    monkeypatch.setattr(tls_transport.Tunnel, "receive", lambda tunnel, data: sent.extend(data) or real(tunnel, data))
     checkpoint(strict(), ADMIN, 1)
     assert b"hunter2" not in sent
-    monkeypatch.delitem(commands.COMMANDS, b"AUTH")
+    monkeypatch.delitem(command_table.COMMANDS, b"AUTH")
     checkpoint(Access(), ADMIN, 1)
     assert "hunter2" not in capsys.readouterr().err
 

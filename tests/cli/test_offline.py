@@ -27,8 +27,8 @@ from paxos.kv import KvServer, KvStateMachine
 from paxos.kv import values as v
 from paxos.log._segments import LogStore
 from paxos.offline import Record, StoppedNode
+from paxos.offline.log_records import ballot_bytes
 from paxos.offline.newcluster import PROMISE
-from paxos.offline.records import ballot_bytes
 
 
 async def _live(path: Path) -> None:

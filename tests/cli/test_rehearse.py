@@ -19,7 +19,7 @@ import paxos
 from disk_machines import OnDisk
 from nodes import DEADLINE, cluster, until
 from paxos.cli import main
-from paxos.node import tails
+from paxos.node import shutdown_checksums
 
 Rehearse = Callable[..., dict[str, Any]]
 
@@ -148,7 +148,7 @@ async def _live(path: Path) -> None:
 def original(tmp_path_factory: pytest.TempPathFactory) -> Path:
     path = tmp_path_factory.mktemp("rehearse")
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(tails, "SAMPLES_NS", 10**12)  # a slow machine must not leave out the last sample
+        patch.setattr(shutdown_checksums, "SAMPLES_NS", 10**12)  # a slow machine must not leave out the last sample
         asyncio.run(_live(path))
     return path / "1"
 

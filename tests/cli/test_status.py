@@ -19,8 +19,8 @@ import paxos
 from nodes import DEADLINE, book
 from paxos.cli import main, status
 from paxos.node import overview
-from paxos.remote import operators
-from paxos.remote.operators import COMMANDS, Operator
+from paxos.server import operators
+from paxos.server.operators import COMMANDS, Operator
 from process_cluster import wait_until
 
 AT = "status", "--at", "unix:socket"

@@ -18,7 +18,7 @@ from banks import Bank
 from fake_node import Fake, told
 from nodes import Cluster, Journal, book, run, until
 from paxos.group.numbers import Numbers
-from paxos.remote.replies import encode
+from paxos.rpc.replies import encode
 from paxos.system import callers
 from paxos.system.answers import Answer, Verdict
 from paxos.system.machines import Machines
@@ -199,7 +199,7 @@ async def test_a_first_attempt_has_the_same_record_on_both_paths(world: SimClust
         applier.calls = spy = MagicMock(wraps=table)
         for fast in (True, False):  # both at the same simulated time
             proposals.batch_limit, proposals.collector.alone = limit if fast else -1, False
-            with patch("paxos.node.calling.Calls", wraps=Calls) as made_in_python:
+            with patch("paxos.calls.execute.Calls", wraps=Calls) as made_in_python:
                 for value in values:
                     calls.append(asyncio.get_running_loop().create_future())
                     node._calls.execute(calls[-1], value, None, timeout, None)

@@ -21,7 +21,7 @@ from mirror_machines import Rounding
 from nodes import DEADLINE, Cluster, book
 from paxos.checkpoints import maker
 from paxos.offline import Recovery, make_cluster
-from paxos.offline.records import batch_value
+from paxos.offline.log_records import batch_value
 from paxos.system.records import SYSTEM, Check, Checksums
 from paxos.system.results import NO_SAMPLE
 

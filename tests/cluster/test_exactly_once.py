@@ -12,8 +12,8 @@ import pytest
 import mirror_machines
 import paxos
 from nodes import DEADLINE, book, cluster, master_of, until
+from paxos.calls.keyed import HEAD
 from paxos.machine.statemachine import RESERVED
-from paxos.node.keyed import HEAD
 from paxos.system.answers import Verdict
 from paxos.system.records import SYSTEM, KeyLimit
 from paxos.testing import SimCluster

@@ -12,7 +12,7 @@ from frames import membership, row
 from leftovers import BASE, Leftovers, add_system_state
 from nodes import DEADLINE, Cluster, run
 from paxos.checkpoints.checkpoint import CheckpointStore
-from paxos.engine.events import Chosen
+from paxos.engine.engine_events import Chosen
 
 
 def begin(path: Path, instance: int) -> None:

@@ -12,7 +12,7 @@ import pytest
 
 import paxos
 from paxos.config import NodeOptions
-from paxos.node.snapshot import take_snapshot
+from paxos.node.figures import take_snapshot
 from paxos.system.parts import PartTable
 from paxos.system.records import JoinParts
 from paxos.testing import SimCluster

@@ -16,8 +16,8 @@ import paxos
 from failing import Sum
 from mirror_machines import Journal
 from nodes import DEADLINE, Cluster, book, run, until
+from paxos.calls import backup_stream
 from paxos.cli import main
-from paxos.node import backup
 from paxos.offline import Recovery, restore, value_checksum
 
 KINDS: dict[str, Any] = {"sum": Sum, "journal": Journal}
@@ -405,14 +405,14 @@ def test_an_old_handle_of_a_client_says_that_the_cluster_may_be_restored(tmp_pat
 
 def test_a_backup_says_that_a_state_machine_hangs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     entered, release = threading.Event(), threading.Event()
-    catch_up = backup._Taking._catch_up
+    catch_up = backup_stream._Taking._catch_up
 
     def with_own_limit(taking: Any, group: Any) -> None:
         """Only the group that hangs gets a short time limit. On a busy machine, the first group may be slow."""
         taking._timeout = 0.05 if group.name else DEADLINE
         catch_up(taking, group)
 
-    monkeypatch.setattr(backup._Taking, "_catch_up", with_own_limit)
+    monkeypatch.setattr(backup_stream._Taking, "_catch_up", with_own_limit)
 
     class Hanging(Sum):
         own_thread = True

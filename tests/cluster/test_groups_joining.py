@@ -9,7 +9,7 @@ import pytest
 
 from calls import ask, finish, master_of
 from campaign.workload import Registers
-from paxos.members.membership import ChangeKind, Members, MembershipChange
+from paxos.members.member_table import ChangeKind, Members, MembershipChange
 from paxos.testing.cluster import Callback, Cluster
 
 GROUP = 1

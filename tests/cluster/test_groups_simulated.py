@@ -17,7 +17,7 @@ from marks import nightly
 from paxos.alarm import Alarm
 from paxos.checkpoints.maker import Maker
 from paxos.errors import NotAvailable, PaxosError
-from paxos.members.membership import ChangeKind, MembershipChange
+from paxos.members.member_table import ChangeKind, MembershipChange
 from paxos.testing.cluster import MS, Callback, Cluster
 from paxos.testing.faults import Fault, Faults
 
@@ -474,7 +474,7 @@ def test_few_groups_make_checkpoints_at_the_same_time(
 
     make_one = Maker.make
     monkeypatch.setattr(Maker, "make", begin)
-    monkeypatch.setattr("paxos.testing.background.SimMaker.progress", Maker.progress)
+    monkeypatch.setattr("paxos.testing.simbackground.SimMaker.progress", Maker.progress)
     for side in node.sides.values():
         side.checkpoint(Callback(made.append, failed.append))
     assert cluster.run_until(lambda: len(made) + len(failed) == 20, 70)

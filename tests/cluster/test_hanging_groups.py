@@ -12,7 +12,7 @@ import pytest
 import paxos
 from failing import BUDGET, LARGE, POISON, Bug, Failing, Fussy, Sum, copied, fill
 from paxos.checkpoints.progress import STALLS
-from paxos.testing.background import hang_while
+from paxos.testing.simbackground import hang_while
 
 #: The methods that hang now, each with the class of its state machine.
 HANGING: set[tuple[type, str]] = set()

@@ -24,7 +24,7 @@ from paxos.cli.certs import Authority
 from paxos.config import Options, parse_address
 from paxos.kv import KvStateMachine
 from paxos.kv.groups import KIND
-from paxos.members.membership import ChangeKind, Table
+from paxos.members.member_table import ChangeKind, Table
 from paxos.node.joining import joined_addresses
 from paxos.node.real import may_open
 from paxos.system.group_table import GroupTable

@@ -14,8 +14,8 @@ import pytest
 import paxos
 from banks import Bank, FeeBank
 from nodes import book
-from paxos.node.executing import Term, Timing
-from paxos.node.keyed import HEAD, execute_keyed
+from paxos.calls.expiry import Term, Timing
+from paxos.calls.keyed import HEAD, execute_keyed
 from paxos.system.answers import Verdict
 from paxos.system.machines import Machines
 from paxos.system.records import CALLS, KeyedCalls
@@ -143,7 +143,7 @@ async def test_a_first_attempt_expires_within_a_lifetime_after_the_present_time(
     await node.execute(Bank.deposit(1), key="a")
     await world.sleep(20)
     seen = node._calls.group.agreed.times.steady
-    with patch("paxos.node.keyed.KeyedCalls", wraps=KeyedCalls) as record:
+    with patch("paxos.calls.keyed.KeyedCalls", wraps=KeyedCalls) as record:
         await node.execute(Bank.deposit(1), key="b", timeout=600)
     kept, expiry = record.call_args.args[4:6]
     assert kept + 30 * 10**9 <= expiry <= seen + 60 * 10**9
@@ -187,7 +187,7 @@ async def test_a_value_of_a_client_is_refused_alone(world: SimCluster) -> None:
 
 @simulate(Journal, seeds=1, faults="none")
 async def test_an_unexpected_error_is_never_a_result(world: SimCluster) -> None:
-    with patch("paxos.node.keyed.fingerprints", side_effect=MemoryError):
+    with patch("paxos.calls.keyed.fingerprints", side_effect=MemoryError):
         assert await as_a_client(world.node(1), [b"bad", b"a"]) == [paxos.InvalidValue, paxos.OutcomeUnknown]
     assert await world.node(1).execute(b"a", key="1") == 1
 

@@ -13,7 +13,7 @@ import pytest
 import paxos
 from banks import Bank
 from nodes import DEADLINE, Cluster, Journal, book, run, until
-from paxos.node.executing import Term, Timing
+from paxos.calls.expiry import Term, Timing
 from paxos.system.answers import Verdict
 from paxos.system.machines import Machines
 from paxos.system.records import SYSTEM, KeyedCalls, Stamp

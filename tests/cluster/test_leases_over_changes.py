@@ -16,8 +16,8 @@ from calls import master_of
 from campaign.leases import DRIFT
 from campaign.workload import Registers
 from paxos.errors import PaxosError
-from paxos.group.master_calls import hand_over, set_lease
-from paxos.members.membership import FOLLOWER, LEARNER, LEAVING, VOTER, Row, Table
+from paxos.group.leader_calls import hand_over, set_lease
+from paxos.members.member_table import FOLLOWER, LEARNER, LEAVING, VOTER, Row, Table
 from paxos.testing.cluster import MS, SECOND, Callback, Cluster, Replica
 
 LEASE = 2.0

@@ -16,9 +16,9 @@ from failing import BUDGET, LARGE, Bug, Failing, Sum, copied, fill, longest
 from marks import nightly
 from paxos.checkpoints.maker import Maker
 from paxos.checkpoints.progress import HANGS, STALLS
-from paxos.node.checkpoint_turns import MIRRORS
+from paxos.node.checkpoint_scheduler import MIRRORS
 from paxos.node.log_budget import LogBudget
-from paxos.testing.background import SimMaker, hang_while
+from paxos.testing.simbackground import SimMaker, hang_while
 
 
 class Unsavable(Sum):

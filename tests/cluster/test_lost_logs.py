@@ -22,8 +22,8 @@ from paxos.engine._replay import voters_in
 from paxos.engine.known_members import Others, copy_in, decide, keep, newest, others_of, save
 from paxos.log._data_dir import DataDir
 from paxos.log.quarantine_mark import NONE_WRONG
+from paxos.members.member_table import ChangeKind
 from paxos.members.members_copy import keep_copy
-from paxos.members.membership import ChangeKind
 from paxos.testing.cluster import Callback, Cluster, quiet
 from paxos.testing.contradictory_logs import contradict
 from virtual_time import VirtualTime

@@ -17,7 +17,7 @@ from campaign.workload import Registers
 from engines import Engines
 from paxos.alarm import Alarm
 from paxos.log._segments import LogStore
-from paxos.members.membership import ChangeKind, MembershipChange
+from paxos.members.member_table import ChangeKind, MembershipChange
 from paxos.testing.cluster import MS, Cluster, Replica
 
 

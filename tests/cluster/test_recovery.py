@@ -205,7 +205,7 @@ def test_a_new_checkpoint_replaces_a_damaged_one_of_the_same_instance(
         await c.level()
         hurt = await c.other_than_master()
         with monkeypatch.context() as patch:  # as after a crash at that moment, the log still has all instances
-            patch.setattr("paxos.checkpoints.kept.KeptCheckpoints.trim_log", lambda *_: None)
+            patch.setattr("paxos.checkpoints.retention.KeptCheckpoints.trim_log", lambda *_: None)
             made = await c.nodes[hurt].admin.checkpoint()
         (file,) = (tmp_path / str(hurt) / "checkpoints").glob("*" + suffix)
         flip(file, file.stat().st_size // 2)

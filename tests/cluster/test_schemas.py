@@ -13,10 +13,10 @@ import pytest
 
 import paxos
 from nodes import DEADLINE, Cluster, book, run, until
+from paxos.calls import backup_stream
 from paxos.checkpoints import maker
 from paxos.checkpoints.manifest import Manifest
 from paxos.group.group import Group
-from paxos.node import backup
 from paxos.offline import Recovery, make_cluster, restore
 from paxos.system import records as r
 from paxos.system import schemas
@@ -217,15 +217,15 @@ def test_a_group_goes_on_if_an_upgrade_that_a_recovery_has_lost_is_repeated(
 def test_a_backup_fails_if_its_groups_are_ahead_of_its_schemas(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with opened(tmp_path / "node", kinds={"shop": Shop}) as node:
         node.create_group("a", kind="shop", timeout=DEADLINE)
-    checkpoint = backup._Taking._checkpoint
+    checkpoint = backup_stream._Taking._checkpoint
 
-    def upgrade_first(self: backup._Taking, group: Group) -> Manifest:
+    def upgrade_first(self: backup_stream._Taking, group: Group) -> Manifest:
         if group.id:
             node.admin.upgrade(timeout=DEADLINE)
             node.group("a").execute(Shop.add(1), timeout=DEADLINE)
         return checkpoint(self, group)
 
-    monkeypatch.setattr(backup._Taking, "_checkpoint", upgrade_first)
+    monkeypatch.setattr(backup_stream._Taking, "_checkpoint", upgrade_first)
     with opened(tmp_path / "node", kinds={"shop": Second}) as node:
         with pytest.raises(paxos.BackupFailed, match="upgraded during the backup"):
             node.admin.backup(tmp_path / "backup")
@@ -367,7 +367,7 @@ def test_an_upgrade_does_not_bind_the_schema_of_replaced_code(monkeypatch: pytes
         for node in (1, 2, 3):
             await world.deploy(node, OtherSecond)
         await world.sleep(2)
-        monkeypatch.setattr("paxos.node.versions.Versions._must_report", lambda self: False)
+        monkeypatch.setattr("paxos.cluster.versions.Versions._must_report", lambda self: False)
         await world.deploy(3, Second)
         with pytest.raises(paxos.VersionRefused, match=r"nodes \[3\] have not reported"):
             await world.node(1).admin.upgrade(timeout=30)
@@ -585,7 +585,7 @@ def test_a_group_that_is_ahead_of_the_first_group_waits_for_the_schema(
         while through != "log" and not all(node.group("a").status().result().first_kept for node in world.nodes):
             total = (await group.propose_many([Shop.add(1)] * 500))[-1]
         # Node 3 now behaves as if its first group had not reached the upgrade.
-        monkeypatch.setattr("paxos.node.schemas.SchemaChecks._hear", lambda self: False)
+        monkeypatch.setattr("paxos.cluster.schema_guard.SchemaChecks._hear", lambda self: False)
         for _ in range(2 if through == "restart" else 1):
             await world.deploy(3, kinds={"shop": code})
             await world.sleep(10)

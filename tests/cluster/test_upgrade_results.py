@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 import paxos
-from paxos.node.versions import Versions
+from paxos.cluster.versions import Versions
 from support.failing import Failing, Sum, knowing
 
 

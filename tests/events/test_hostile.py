@@ -13,9 +13,9 @@ from hypothesis import strategies as st
 import paxos
 from emitting import Board, cursor_of, numbers, simulated
 from nodes import until
-from paxos.remote import publishing
-from paxos.remote.channels import Added, Request, read_news
-from paxos.remote.link import Call, Target
+from paxos.client.link import Call, Target
+from paxos.rpc.channels import Added, Request, read_news
+from paxos.server import publishing
 from paxos.testing import SimCluster
 
 

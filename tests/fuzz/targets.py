@@ -54,11 +54,11 @@ TARGETS = {
     ),
     "resp": Target(
         "_streams", ("remote/_requests",), seeds.resp, 128,
-        ("remote/_requests.pyx:split", " and _HEX.match(line, at + 1)", ""),
+        ("server/_requests.pyx:split", " and _HEX.match(line, at + 1)", ""),
     ),
     "service": Target(
         "_streams", ("kv/_plain",), seeds.service, 128,
-        ("kv/_plain.pyx:take_word", " or size + 4 > rest.size - at", ""),
+        ("kv/_fast_path.pyx:take_word", " or size + 4 > rest.size - at", ""),
     ),
     "replica": Target(
         "_replicas", CORE, seeds.replica, 1536,

@@ -24,7 +24,7 @@ from handles import leads, submit
 from nodes import DEADLINE, Cluster, Journal, book, cluster, flip, run, table, until
 from paxos.alarm import Alarms, Kind
 from paxos.checkpoints.scrub import Scrub
-from paxos.engine.events import ChainsDiffer, LogLine, MasterChanged, MastershipChosen, MembershipChanged
+from paxos.engine.engine_events import ChainsDiffer, LogLine, MasterChanged, MastershipChosen, MembershipChanged
 from paxos.group.divergence import MARK_AGAIN
 from paxos.protocol._codec import checksum
 from paxos.testing.cluster import Cluster as SimulatedNodes

@@ -29,15 +29,15 @@ MODULES = [
     [
         "api/sync.py",
         "api/waiting.py",
-        "node/local.py",
+        "calls/local.py",
         "alarm.py",
         "tasks/background.py",
         "tasks/completion.py",
-        "members/mastership.py",
+        "members/known_leader.py",
     ],
-    ["group/group.py", "system/machines.py", "tasks/subscriptions.py", "node/executing.py"],
+    ["group/group.py", "system/machines.py", "tasks/subscriptions.py", "calls/expiry.py"],
     ["group/state.py", "group/applier.py", "group/proposals.py", "node/runtime.py", "tasks/runner.py"],
-    ["group/reads.py", "members/membership_changes.py", "group/skip_vote.py"],
+    ["group/reads.py", "members/change_requests.py", "group/skip_vote.py"],
     ["checkpoints/manager.py", "checkpoints/maker.py", "checkpoints/checkpoint.py", "checkpoints/snapshot.py"],
 ]
 OPTIONS: dict[str, Any] = {
@@ -260,7 +260,7 @@ def test_a_thread_switch_at_any_line_harms_no_task(tmp_path: Path) -> None:
     modules = (
         "api/node.py",
         "api/group.py",
-        "node/local.py",
+        "calls/local.py",
         "group/group.py",
         "tasks/background.py",
         "tasks/completion.py",

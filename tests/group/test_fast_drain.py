@@ -7,7 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from paxos.engine.events import MasterChanged
+from paxos.engine.engine_events import MasterChanged
 from paxos.node.runtime import CHECK_EVERY
 from scripted_engine import Script, chosen, node
 

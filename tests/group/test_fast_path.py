@@ -14,7 +14,7 @@ import paxos
 from engines import HOUR, Engines, MakeEngines
 from nodes import DEADLINE, Journal, book
 from paxos.alarm import Alarms
-from paxos.engine.events import Chosen, MasterChanged
+from paxos.engine.engine_events import Chosen, MasterChanged
 from paxos.group.group import Group
 from paxos.protocol._codec import checksum
 from paxos.system.answers import Answer, Verdict

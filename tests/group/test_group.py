@@ -22,10 +22,10 @@ from engines import HOUR, Engines, MakeEngines
 from handles import submit
 from nodes import DEADLINE, Journal, book
 from paxos.alarm import Alarms
+from paxos.engine.engine_events import AppliedAhead, Chosen, ChunkFailed, LogLine, MasterChanged
 from paxos.engine.engine_status import Recovered
-from paxos.engine.events import AppliedAhead, Chosen, ChunkFailed, LogLine, MasterChanged
 from paxos.group.group import Group
-from paxos.group.master_calls import hand_over, set_lease
+from paxos.group.leader_calls import hand_over, set_lease
 from paxos.log._segments import LogStore
 from paxos.network._engine import Engine
 from paxos.system.records import KeyLimit, Skip

@@ -18,7 +18,7 @@ from hypothesis import strategies as st
 import paxos
 from campaign.runner import Plan, run
 from nodes import DEADLINE, Journal, cluster
-from paxos.engine.events import UNKNOWN, Chosen, ChunkFailed
+from paxos.engine.engine_events import UNKNOWN, Chosen, ChunkFailed
 from paxos.group.group import Group
 from paxos.group.large_values import Budget, LargeValues
 from paxos.system.answers import Answer, Verdict

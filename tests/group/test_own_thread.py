@@ -16,7 +16,7 @@ import pytest
 import paxos
 from handles import submit
 from nodes import DEADLINE, SMALL, Cluster, book, run, until
-from paxos.engine.events import Chosen
+from paxos.engine.engine_events import Chosen
 from paxos.group import _reads, own_thread
 from paxos.tasks.background import Threads
 

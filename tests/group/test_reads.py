@@ -16,7 +16,7 @@ from campaign.workload import Registers
 from paxos.checkpoints.manifest import Manifest
 from paxos.engine._node_engine import GroupEngine
 from paxos.engine._receiver import Callers
-from paxos.engine.events import ReadAnswer
+from paxos.engine.engine_events import ReadAnswer
 from paxos.errors import PaxosError
 from paxos.group._reads import ANSWERED_AT_ONCE, MAX_WAITING
 from paxos.group.group import Group

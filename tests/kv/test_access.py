@@ -15,10 +15,10 @@ import redis.asyncio
 from kv_fakes import FakeNode
 from kv_wire import Wire, until, with_server
 from paxos import ConfigError
-from paxos.kv import Access, ErrorReply, KvServer, commands
-from paxos.kv.commands import COMMANDS, RIGHTS
-from paxos.kv.session import Session
-from paxos.remote import strangers
+from paxos.kv import Access, ErrorReply, KvServer, command_table
+from paxos.kv.client_state import Session
+from paxos.kv.command_table import COMMANDS, RIGHTS
+from paxos.server import strangers
 
 Connect = Callable[[], Awaitable[Wire]]
 
@@ -38,7 +38,9 @@ def acl(tmp_path: Path) -> Path:
 def codes(acl: Path | None, lines: str) -> str:
     """Returns the error code of each command of a new session, or "ok"."""
     session = Session(KvServer(FakeNode(), access=Access(acl_file=acl)), 1, "test:1")
-    replies = [getattr(commands.dispatch(session, line.encode().split()), "reply", None) for line in lines.split(",")]
+    replies = [
+        getattr(command_table.dispatch(session, line.encode().split()), "reply", None) for line in lines.split(",")
+    ]
     return " ".join(reply.text.split()[0] if isinstance(reply, ErrorReply) else "ok" for reply in replies)
 
 
@@ -52,11 +54,13 @@ def test_each_command_has_a_category() -> None:
     assert for_everybody == {b"AUTH", b"HELLO", b"QUIT", b"RESET", b"POST", b"HOST:"}
     assert set(COMMANDS) <= {name.partition(b"|")[0] for name in RIGHTS} | for_everybody
     assert all(each.categories for command in COMMANDS.values() for each in command.subcommands.values())
-    assert {kind.encode() for each in RIGHTS.values() for kind in each.categories.split()} <= set(commands.IN_CATEGORY)
+    assert {kind.encode() for each in RIGHTS.values() for kind in each.categories.split()} <= set(
+        command_table.IN_CATEGORY
+    )
 
 
 def test_nobody_runs_a_command_without_a_category(monkeypatch: pytest.MonkeyPatch) -> None:
-    new = commands.Command(1, 2, "", lambda session, words: commands.LOCAL_OK)
+    new = command_table.Command(1, 2, "", lambda session, words: command_table.LOCAL_OK)
     monkeypatch.setitem(COMMANDS, b"NEW", new)
     monkeypatch.setitem(COMMANDS, b"COMMAND", replace(COMMANDS[b"COMMAND"], handler=new.handler))
     assert codes(None, "NEW, COMMAND NEW, MULTI, NEW, EXEC") == "NOPERM ERR ok NOPERM EXECABORT"

@@ -18,12 +18,12 @@ from marks import proofs
 from paxos.kv import OK, ErrorReply, KvServer, KvStateMachine, Status
 from paxos.kv import machine as machines
 from paxos.kv import values as v
+from paxos.kv.batcher import Lane
+from paxos.kv.client_state import Session
 from paxos.kv.clock import Clock
-from paxos.kv.commands import dispatch
-from paxos.kv.lanes import Lane
-from paxos.kv.replies import Local, NullArray, Unsure
-from paxos.kv.session import Session
-from paxos.kv.snapshot import DEADLINE, KEY
+from paxos.kv.command_table import dispatch
+from paxos.kv.resp import Local, NullArray, Unsure
+from paxos.kv.snapshot_format import DEADLINE, KEY
 from paxos.kv.transactions import Transaction
 from paxos.testing import SimCluster
 from paxos.testing.cluster import EPOCH

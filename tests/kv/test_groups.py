@@ -17,11 +17,11 @@ from redis.cluster import RedisCluster
 import paxos
 from kv_fakes import FakeNode, known
 from kv_wire import Wire, with_server
-from paxos.kv import KvServer, KvStateMachine, Map, commands
+from paxos.kv import KvServer, KvStateMachine, Map, command_table
 from paxos.kv import values as v
+from paxos.kv.client_state import Session
 from paxos.kv.groups import SLOTS, group_of, key_groups, slot_of, slots_of
 from paxos.kv.machine import ELSEWHERE, MALFORMED
-from paxos.kv.session import Session
 from process_cluster import Load, MakeCluster, wait_until
 
 Connect = Callable[[], Awaitable[Wire]]
@@ -115,10 +115,10 @@ def test_a_service_with_one_group_is_no_redis_cluster() -> None:
 def test_cluster_clients_learn_the_keys_of_each_command() -> None:
     """Without an entry, they refuse the command or send it without looking at its key."""
     session = Session(MagicMock(spread=False, lanes=[None]), 1, "")
-    for name, command in commands.COMMANDS.items():
+    for name, command in command_table.COMMANDS.items():
         entry = command.handler(session, [name] + [b"1"] * (command.least - 1))
         has_keys = name == b"WATCH" or (isinstance(entry, bytes) and entry[1] not in v.ALL_KEYS | {v.OP_SCAN})
-        described = cast("list[int]", commands.describe(name))
+        described = cast("list[int]", command_table.describe(name))
         assert described[3:6] == [has_keys, described[4], 2 if name == b"MSET" else has_keys], name
 
 

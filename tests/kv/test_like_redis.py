@@ -17,7 +17,7 @@ from kv_wire import Wire
 from nodes import DEADLINE, cluster, until
 from paxos import ConfigError
 from paxos.kv import Access, KvServer, KvStateMachine
-from paxos.kv.commands import COMMANDS, describe
+from paxos.kv.command_table import COMMANDS, describe
 from paxos.kv.lacking import LACKING
 from sources import TOP
 

@@ -9,10 +9,10 @@ from hypothesis import strategies as st
 from kv_fakes import FakeNode
 from paxos.kv import OK, ErrorReply, KvServer, KvStateMachine, UnsupportedValue
 from paxos.kv import values as v
-from paxos.kv.commands import dispatch
+from paxos.kv.client_state import Session
+from paxos.kv.command_table import dispatch
 from paxos.kv.machine import MALFORMED, WRONGTYPE, parse_int64
-from paxos.kv.replies import Local, Part
-from paxos.kv.session import Session
+from paxos.kv.resp import Local, Part
 
 
 def plain(reply: object) -> object:

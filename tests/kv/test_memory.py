@@ -15,7 +15,7 @@ from kv_fakes import FakeNode
 from paxos.kv import OK, KvStateMachine, memory, offer_memory
 from paxos.kv import values as v
 from paxos.kv.machine import FULL, FULL_EXEC
-from paxos.kv.snapshot import bytes_of
+from paxos.kv.snapshot_format import bytes_of
 
 MEMORY = v.encode_bare(v.OP_MEMORY)
 KEYS = st.sampled_from([b"a", b"b", b"c"])

@@ -15,8 +15,8 @@ from hypothesis import strategies as st
 
 from paxos.kv import KvStateMachine, MalformedSnapshot, UnsupportedSnapshot
 from paxos.kv import values as v
-from paxos.kv.replies import Part
-from paxos.kv.snapshot import VERSION, State, write_snapshot
+from paxos.kv.resp import Part
+from paxos.kv.snapshot_format import VERSION, State, write_snapshot
 
 
 class Narrow:

@@ -21,7 +21,7 @@ from kv_wire import DEADLINE, Wire, until, with_server
 from paxos import ConfigError
 from paxos.kv import Access, KvServer
 from paxos.network import renewal
-from paxos.remote import strangers
+from paxos.server import strangers
 
 Connect = Callable[[], Awaitable[Wire]]
 

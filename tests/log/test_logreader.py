@@ -11,7 +11,7 @@ import pytest
 
 import frames
 from engines import Engines
-from paxos.engine.events import Chosen
+from paxos.engine.engine_events import Chosen
 from paxos.errors import StorageError
 from paxos.log._logreader import LogReader
 from paxos.log._segments import LogStore

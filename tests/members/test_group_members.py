@@ -6,7 +6,7 @@ import pytest
 
 from paxos.config import MAX_MEMBERS
 from paxos.members.group_members import followers, next_members, staying_voters, wanted_hosts, wanted_voters
-from paxos.members.membership import FOLLOWER, LEARNER, LEAVING, VOTER, Row, Table
+from paxos.members.member_table import FOLLOWER, LEARNER, LEAVING, VOTER, Row, Table
 
 
 def table(**roles: int) -> Table:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from unittest.mock import Mock
 
 from paxos.members.known import KnownMembers
-from paxos.members.membership import LEARNER, LEAVING, VOTER, Row, Table
+from paxos.members.member_table import LEARNER, LEAVING, VOTER, Row, Table
 
 
 def test_each_step_of_a_member_is_logged() -> None:

@@ -6,7 +6,7 @@ import pytest
 
 import paxos
 from paxos.config import member_id, parse_cluster
-from paxos.members.membership import (
+from paxos.members.member_table import (
     ChangeKind,
     ClusterView,
     Member,

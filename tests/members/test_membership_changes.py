@@ -11,11 +11,11 @@ import pytest
 import paxos
 from nodes import table
 from paxos.checkpoints.manifest import ZSTD, Entry, Manifest
-from paxos.engine.events import MembershipChanged, PeerMessage
-from paxos.members import membership_changes
-from paxos.members.mastership import lease_not_chosen
-from paxos.members.membership import ChangeKind, MembershipChange
-from paxos.members.membership_changes import MOST
+from paxos.engine.engine_events import MembershipChanged, PeerMessage
+from paxos.members import change_requests
+from paxos.members.change_requests import MOST
+from paxos.members.known_leader import lease_not_chosen
+from paxos.members.member_table import ChangeKind, MembershipChange
 from paxos.tasks.messages import ChangeDone, ChangeRefused, RequestChange, encode
 from scripted_engine import MEMBERS, OutsiderEngine, drain, group
 
@@ -51,7 +51,7 @@ def test_requests_that_arrive_together_are_judged_once(monkeypatch: pytest.Monke
     g.mastership.chosen(paxos.Master(1, 1), 0)
     g.mastership.heard(1, True)
     judged: list[MembershipChange] = []
-    monkeypatch.setattr(membership_changes, "judge", lambda table, change, situation: judged.append(change) or table)
+    monkeypatch.setattr(change_requests, "judge", lambda table, change, situation: judged.append(change) or table)
     engine.events = [[carried(number) for number in range(MOST + 10)]]
     drain(g)
     assert len(judged) == MOST, "each request once, and no more than are kept"

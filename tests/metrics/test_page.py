@@ -35,7 +35,7 @@ class Quoting(paxos.StateMachine):
 
 @pytest.fixture(autouse=True)
 def patient_port(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("paxos.remote.strangers.SECONDS", 1000)
+    monkeypatch.setattr("paxos.server.strangers.SECONDS", 1000)
 
 
 def facts(at: str) -> Any:

@@ -92,7 +92,7 @@ def test_an_open_that_fails_leaves_nothing(tmp_path: Path, at: str) -> None:
 def server(at: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[MetricsServer]:
     """A port whose limits of time do not run out."""
     monkeypatch.setattr("paxos.metrics.server.SECONDS", 1000)
-    monkeypatch.setattr("paxos.remote.strangers.SECONDS", 1000)
+    monkeypatch.setattr("paxos.server.strangers.SECONDS", 1000)
     with closing(MetricsServer(at, 1)) as server:
         yield server
 

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from engines import HOUR, MakeEngines
-from paxos.engine.events import Chosen, ClusterFormed
+from paxos.engine.engine_events import Chosen, ClusterFormed
 from paxos.errors import ConfigError, DirectoryInUse, NodeClosed, Overloaded, ValueTooLarge, WrongDirectory
 from paxos.network._engine import Engine
 

@@ -11,10 +11,10 @@ from msgspec.structs import replace
 
 from engines import HOUR, Engines, MakeEngines
 from nodes import flip
-from paxos.engine.events import PeerMessage
+from paxos.engine.engine_events import PeerMessage
 from paxos.errors import ConfigError, DamagedLog, NodeClosed, NotAvailable
-from paxos.members.membership import LEAVING, Table
-from paxos.offline.log import StoppedNode
+from paxos.members.member_table import LEAVING, Table
+from paxos.offline.stopped_node import StoppedNode
 
 
 def started(make_engines: MakeEngines, *groups: int, **options: Any) -> Engines:

@@ -20,7 +20,7 @@ import frames
 import paxos
 from engines import HOUR, Engines, MakeEngines
 from nodes import DEADLINE, Journal, book, cluster
-from paxos.engine.events import ReadAnswer
+from paxos.engine.engine_events import ReadAnswer
 from paxos.protocol._codec import checksum
 from raw_peer import connect, hello, incarnation, signature
 

@@ -20,7 +20,7 @@ import paxos
 from engines import PATIENCE, SMALL, Engines
 from frames import MEMBERS, membership, row
 from nodes import Journal, until
-from paxos.engine.events import LogLine
+from paxos.engine.engine_events import LogLine
 from paxos.errors import ConfigError
 from paxos.network._engine import Engine
 from ports import free_ports

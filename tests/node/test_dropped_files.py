@@ -6,8 +6,8 @@ from contextlib import closing
 from pathlib import Path
 from unittest.mock import Mock
 
+from paxos.cluster.dropped_files import AFTER, AGAIN, DroppedFiles
 from paxos.log._data_dir import DataDir
-from paxos.node.dropped_files import AFTER, AGAIN, DroppedFiles
 from paxos.system.group_table import GroupTable
 from paxos.system.records import CreateGroup, DropGroup, KnownKinds
 from virtual_time import VirtualTime

@@ -15,10 +15,10 @@ from nodes import Journal, table
 from paxos.alarm import Alarms
 from paxos.checkpoints.manager import CheckpointManager
 from paxos.checkpoints.policy import CheckpointPolicy, StoredSizes
-from paxos.engine.events import ClusterFormed, MasterChanged
+from paxos.engine.engine_events import ClusterFormed, MasterChanged
 from paxos.errors import ConfigError, NotAvailable
-from paxos.members.mastership import Master
-from paxos.members.membership import Table
+from paxos.members.known_leader import Master
+from paxos.members.member_table import Table
 from paxos.node.runtime import NodeRuntime
 from paxos.system.group_table import GroupRow, GroupTable
 from paxos.system.keys import KeyTable

@@ -17,7 +17,7 @@ from backups import bodies, framed
 from nodes import Journal, book
 from paxos.checkpoints.backup_format import MAGIC
 from paxos.offline import restore, save_backup, verify_backup
-from paxos.offline.records import membership_bytes
+from paxos.offline.log_records import membership_bytes
 from paxos.protocol._codec import checksum
 from paxos.system.records import SYSTEM
 

@@ -34,7 +34,7 @@ from paxos.log._data_dir import DataDir, damage
 from paxos.log._segments import LogStore
 from paxos.log.quarantine_mark import mark
 from paxos.offline import Recovery, StoppedNode, make_cluster, verify
-from paxos.offline.records import batch_value
+from paxos.offline.log_records import batch_value
 from paxos.system.records import SYSTEM, NewEpoch
 
 LATER = (2, 2)

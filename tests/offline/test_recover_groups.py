@@ -16,10 +16,10 @@ from leftovers import BASE, LEARN, Leftovers, digest, refused
 from mirror_machines import Journal
 from nodes import DEADLINE, Cluster, book, run, until
 from paxos.cli import main
-from paxos.node.groups import Groups
+from paxos.cluster.groups import Groups
 from paxos.offline import Recovery, make_cluster, restore
-from paxos.offline.log import StoppedNode
-from paxos.offline.records import ballot_bytes, base_bytes, batch_value, incarnation_text, learn_bytes
+from paxos.offline.log_records import ballot_bytes, base_bytes, batch_value, incarnation_text, learn_bytes
+from paxos.offline.stopped_node import StoppedNode
 from paxos.system.group_table import GroupRow
 from paxos.system.records import SYSTEM, CreateGroup, KnownKinds
 
@@ -313,7 +313,7 @@ def test_open_applies_the_log_with_the_old_groups_and_needs_no_other_node(tmp_pa
         with Recovery([tmp_path / "old"], copies=True) as recovery:
             make_cluster(recovery, tmp_path / "new", [1, 2])
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr("paxos.node.cluster.Cluster.has_old_groups", cancel)
+            patch.setattr("paxos.cluster.cluster.Cluster.has_old_groups", cancel)
             with pytest.raises(asyncio.CancelledError):
                 await asyncio.create_task(start("new/1", 2))
         async with await start("new/1", 2, Failing) as node:  # the cancelled call has freed the directory

@@ -13,7 +13,7 @@ from frames import CHANGE, FOLLOWER, LEARNED, LEARNER, LEAVING, VALUE, frame, me
 from leftovers import ALPHA, Leftovers, OldLog, flip, judge, refused, segment, value
 from paxos.cli import main
 from paxos.offline import StoppedNode
-from paxos.offline.records import membership_fields
+from paxos.offline.log_records import membership_fields
 from proof._bare_core import Core
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 from paxos.engine import formats
-from paxos.remote import replies
+from paxos.rpc import replies
 from sources import TOP
 
 

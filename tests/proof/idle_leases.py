@@ -13,7 +13,7 @@ from functools import partial
 from campaign.leases import DRIFT
 from campaign.workload import Registers
 from paxos.errors import PaxosError
-from paxos.group.master_calls import hand_over, set_lease
+from paxos.group.leader_calls import hand_over, set_lease
 from paxos.testing.cluster import MS, SECOND, Callback, Cluster, Replica
 
 __all__ = ["idle", "main"]

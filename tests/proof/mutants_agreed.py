@@ -20,7 +20,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "one-clock-sets-the-time",
         "37: a stamp has the time of the latest wall clock",
-        "engine/_walls.pyx:walls_reached",
+        "engine/_peer_clocks.pyx:walls_reached",
         "offsets[majority - 1]",
         "offsets[0]",
         hunt="test cluster/test_time.py::test_one_wrong_clock_neither_moves_nor_stops_the_time",
@@ -68,7 +68,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "new-master-keeps-its-measurement",
         "45: a timer never fires while the nodes restart one after the other",
-        "node/stamps.py:_left",
+        "cluster/timestamps.py:_left",
         "group.leads() and group.mastership.now != seen.master",
         "False",
         hunt="test cluster/test_time.py::test_frequent_elections_do_not_stop_the_steady_time",
@@ -92,7 +92,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "expiry-guessed",
         "39: a node takes the expiry of a call from an old instance",
-        "node/stamps.py:steady_bound",
+        "cluster/timestamps.py:steady_bound",
         "None if offset is None",
         "group.agreed.times.steady if offset is None",
         hunt="test cluster/test_time.py::test_a_restarted_node_does_not_guess_the_expiry_of_a_call",
@@ -140,7 +140,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "old-code-gets-a-vote",
         "38: a new member gets its vote although it cannot apply values",
-        "node/versions.py:admit_learner",
+        "cluster/versions.py:admit_learner",
         "promote_only(admitted)",
         "promote_only(0)",
         hunt="test cluster/test_versions.py::test_a_new_member_with_old_code_gets_no_vote",
@@ -148,7 +148,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "format-raised-unasked",
         "38: the format rises although a member runs an older release",
-        "node/versions.py:_raise_format",
+        "cluster/versions.py:_raise_format",
         "await self._ask_for_format(newest, deadline)",
         "pass",
         hunt="test cluster/test_versions.py::test_the_format_rises_only_when_all_members_know_it",
@@ -164,7 +164,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "other-schema-opens",
         "38: open takes code that differs from the schema in the log",
-        "node/schemas.py:follow",
+        "cluster/schema_guard.py:follow",
         "self._write()",
         "pass",
         hunt="test cluster/test_schemas.py::test_the_schema_survives_a_loss_of_power_after_the_first_write",
@@ -172,7 +172,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "value-before-its-schema",
         "38: a new cluster takes values before it has a schema",
-        "node/schemas.py:__init__",
+        "cluster/schema_guard.py:__init__",
         "first.proposals.hold()",
         "pass",
         hunt="test cluster/test_schemas.py::test_a_new_cluster_with_two_schemas_applies_the_values_of_one",
@@ -228,7 +228,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "other-schema-gets-a-vote",
         "38: a learner gets its vote although its schema differs",
-        "node/versions.py:admit_learner",
+        "cluster/versions.py:admit_learner",
         "agreed.fits(learner)",
         "True",
         hunt="test cluster/test_schemas.py::test_a_learner_with_another_schema_gets_no_vote",
@@ -306,7 +306,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "call-outlasts-abandoned-key",
         "39: a call expires later than a lifetime after the time that its node has seen",
-        "node/executing.py:_find_term",
+        "calls/expiry.py:_find_term",
         "seen + lifetime))",
         "now + lifetime))",
         hunt="test cluster/test_keys.py::test_no_call_expires_later_than_a_lifetime_after_the_present_time",
@@ -322,7 +322,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "misfit-uses-its-key",
         "38: a command of a batch that does not fit is proposed, and uses up its key",
-        "node/keyed.py:_chunk",
+        "calls/keyed.py:_chunk",
         'b"" if at in wrong else value',
         "value",
         hunt="test cluster/test_keyed_batches.py::test_a_command_that_does_not_fit_leaves_its_key_unused",
@@ -354,7 +354,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "doubt-forgotten-in-a-batch",
         "18: a full table refuses a call, although an earlier attempt may be chosen",
-        "node/keyed.py:_fail",
+        "calls/keyed.py:_fail",
         "self._doubt",
         "False",
         hunt="test cluster/test_keyed_batches.py::test_a_full_table_says_nothing_about_an_attempt_in_doubt",
@@ -362,7 +362,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "cancelled-call-repeated",
         "39: a batch gets its expiry after a call was cancelled, and proposes this call",
-        "node/keyed.py:_attempt",
+        "calls/keyed.py:_attempt",
         "if caller.done():",
         "if False:",
         hunt="test cluster/test_keyed_batches.py::test_a_cancelled_call_makes_no_new_attempt",
@@ -386,7 +386,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "new-key-for-each-attempt",
         "39: each attempt of a client has another key",
-        "remote/executing.py:set_exception",
+        "client/attempts.py:set_exception",
         "        self._doubt |= unknown\n",
         "        self._doubt |= unknown\n        self._completion.keys = [key + b'2' for key in self._completion.keys]\n",
         hunt="test cluster/test_keys.py::test_a_client_goes_on_at_another_node",
@@ -442,7 +442,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "new-number-for-each-attempt",
         "39: each attempt of a batch has another number",
-        "node/calling.py:_attempt",
+        "calls/execute.py:_attempt",
         "if self._ticket is None:",
         "if True:",
         hunt="test cluster/test_callers.py::test_a_batch_in_doubt_is_repeated_under_its_name",
@@ -450,7 +450,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "resumed-batch-gets-a-new-number",
         "39: the second attempt of a batch has another number than the first one, which compiled code has made",
-        "node/calling.py:take_over",
+        "calls/execute.py:take_over",
         "= ticket, term,",
         "= None, term,",
         hunt="test cluster/test_callers.py::test_a_batch_in_doubt_is_repeated_under_its_name",
@@ -466,7 +466,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "doubt-forgotten",
         "18: execute reports a refusal, although an earlier attempt may be chosen",
-        "node/executing.py:end",
+        "calls/expiry.py:end",
         "self._doubt",
         "False",
         hunt="test cluster/test_keys.py::test_a_call_that_may_have_been_executed_is_never_called_refused",

@@ -140,7 +140,7 @@ EVENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "client-forgets-its-cursor",
         "49: a client subscribes at its next node without its cursor",
-        "remote/subscribing.py:added",
+        "client/subscribing.py:added",
         "if feed.origin else",
         "if not feed.started and feed.origin else",
         hunt="test events/test_subscriptions.py::test_a_subscriber_at_a_node_that_is_cut_off_moves_or_gets_an_error",

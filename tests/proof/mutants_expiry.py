@@ -28,7 +28,7 @@ EXPIRY: Final[tuple[Mutant, ...]] = (
     Mutant(
         "due-read-not-repeated",
         "50: the server takes an answer that needs a new instance",
-        "kv/lanes.py:_done",
+        "kv/batcher.py:_done",
         "self._repeat is None",
         "True",
         hunt="test kv/test_expiry.py::test_only_a_stale_read_returns_a_key_that_is_due",
@@ -68,7 +68,7 @@ EXPIRY: Final[tuple[Mutant, ...]] = (
     Mutant(
         "restore-revives-keys",
         "50: expired keys come back from a checkpoint",
-        "kv/snapshot.py:write_snapshot",
+        "kv/snapshot_format.py:write_snapshot",
         "_TIME.pack(state.time)",
         "_TIME.pack(0)",
         hunt="test kv/test_expiry.py::test_no_command_sees_an_expired_key_that_is_not_freed_yet",

@@ -92,7 +92,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "name-free-without-a-seal",
         "41: the name of a group is free while its cut-off nodes still serve it",
-        "node/drops.py:_finish",
+        "cluster/drops.py:_finish",
         "if group.state.sealed and id_",
         "if id_",
         hunt="test cluster/test_names.py::test_a_name_is_not_free_while_cut_off_nodes_can_use_its_group",
@@ -116,7 +116,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "client-follows-a-name",
         "41: the handle of a client moves on to a new group with the same name",
-        "remote/link.py:bind",
+        "client/link.py:bind",
         "if id_ and ",
         "if False and ",
         hunt="test cluster/test_names.py::test_threads_and_clients_see_creates_and_drops",
@@ -124,39 +124,39 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "client-follows-any-epoch",
         "47: a client moves to a foreign cluster that has a higher epoch",
-        "remote/home.py:refusal",
+        "rpc/cluster_identity.py:refusal",
         "self.signature in node.ancestors and ",
         "",
-        hunt="test remote/test_home.py::test_a_client_waits_until_a_node_shows_where_it_comes_from",
+        hunt="test client/test_cluster_identity.py::test_a_client_waits_until_a_node_shows_where_it_comes_from",
     ),
     Mutant(
         "call-repeated-after-a-move",
         "47: a client repeats a call in a restored cluster",
-        "remote/link.py:send",
+        "client/link.py:send",
         "call.moves != moves",
         "False",
-        hunt="test remote/test_home.py::test_calls_under_way_are_not_repeated_in_a_restored_cluster",
+        hunt="test client/test_cluster_identity.py::test_calls_under_way_are_not_repeated_in_a_restored_cluster",
     ),
     Mutant(
         "operator-follows-a-move",
         "47: a client sends the call of an operator to a restored cluster that the operator has not seen",
-        "remote/asking.py:ask",
+        "client/admin_calls.py:ask",
         "verb.right not in FOR_PROGRAMS",
         "False",
-        hunt="test remote/test_admin.py::test_the_call_of_an_operator_does_not_follow_a_move",
+        hunt="test client/test_admin.py::test_the_call_of_an_operator_does_not_follow_a_move",
     ),
     Mutant(
         "late-cluster-not-named",
         "47: a client that has connected before the formation never learns its cluster",
-        "remote/server.py:greet",
+        "server/server.py:greet",
         "not identity.signature",
         "False",
-        hunt="test remote/test_home.py::test_a_client_learns_a_cluster_that_forms_after_the_first_connection",
+        hunt="test client/test_cluster_identity.py::test_a_client_learns_a_cluster_that_forms_after_the_first_connection",
     ),
     Mutant(
         "first-group-not-asked",
         "42: a node that lags says that a new group is unknown",
-        "node/lookups.py:_find_and_begin",
+        "cluster/lookups.py:_find_and_begin",
         "        await self._catch_up(call)\n",
         "",
         hunt="test cluster/test_names.py::test_a_node_that_lags_sees_each_create_and_drop",
@@ -164,7 +164,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "dropped-group-is-the-answer",
         "42: a node that lags says that a group is dropped, although a new one has its name",
-        "node/lookups.py:set_exception",
+        "cluster/lookups.py:set_exception",
         "not self.confirmed and ",
         "False and ",
         hunt="test cluster/test_names.py::test_a_node_that_lags_sees_each_create_and_drop",
@@ -212,7 +212,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "backup-of-an-old-checkpoint",
         "repair: a backup lacks acknowledged values, because it takes the checkpoint that the group has already",
-        "node/backup.py:_checkpoint",
+        "calls/backup_stream.py:_checkpoint",
         "group.applied + 1, -1",
         "1, group.checkpoints.newest",
         hunt="service",
@@ -244,7 +244,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "newer-groups-dropped",
         "35: a restart drops all groups that are newer than the checkpoint of the first group",
-        "node/groups.py:_follow_checkpoint",
+        "cluster/groups.py:_follow_checkpoint",
         "self.table.was_dropped(id_)",
         "id_ not in self.table.rows",
         hunt="test node/test_groups.py::test_groups_that_are_newer_than_the_checkpoint_stay",
@@ -321,7 +321,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "new-members-not-asked-for",
         "liveness: a node cannot return to a group whose other members have all been replaced",
-        "node/cluster.py:tend_members",
+        "cluster/cluster.py:tend_members",
         "        self.steps.find_members()\n",
         "",
         hunt="test cluster/test_groups_simulated.py::test_a_node_returns_to_a_group_whose_other_members_are_new",
@@ -361,7 +361,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "one-group-at-a-time",
         "liveness: only the group that the engine names makes a checkpoint",
-        "node/checkpoint_turns.py:start_if_due",
+        "node/checkpoint_scheduler.py:start_if_due",
         "self._unchecked.extend(self._running)",
         "pass",
         hunt="test cluster/test_log_budget.py::test_many_groups_under_writes_keep_the_log_within_twice_its_budget[100]",
@@ -369,7 +369,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "place-in-the-queue-lost",
         "liveness: a large group that waits for the mirror loses its place",
-        "node/checkpoint_turns.py:start_waiting",
+        "node/checkpoint_scheduler.py:start_waiting",
         "not (self.waiting.get(id_) and self._mirror_is_taken())",
         "True",
         hunt="test cluster/test_log_budget.py::test_large_groups_get_the_mirror_in_the_order_of_their_calls[8-Sum]",
@@ -377,7 +377,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "busy-group-misses-the-mirror",
         "liveness: a group that is busy on its own thread misses its turn for the mirror",
-        "node/checkpoint_turns.py:_give_turn",
+        "node/checkpoint_scheduler.py:_give_turn",
         "mirror and group.applier.applying",
         "False",
         hunt="test cluster/test_log_budget.py::test_large_groups_get_the_mirror_in_the_order_of_their_calls[3-ThreadSum]",
@@ -433,7 +433,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "force-ignores-groups",
         "44: a forced removal does not wait for the groups",
-        "members/membership_changes.py:_check_requests",
+        "members/change_requests.py:_check_requests",
         "change.removes and self._groups.hold",
         "change.kind is ChangeKind.REMOVE and self._groups.hold",
         hunt="test cluster/test_group_voters.py::test_a_forced_removal_moves_the_groups_first",
@@ -457,10 +457,10 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "hanging-mirror-holds-up-others",
         "liveness: a mirror that hangs keeps all other large groups from making checkpoints",
-        "node/checkpoint_turns.py:_mirror_is_taken",
+        "node/checkpoint_scheduler.py:_mirror_is_taken",
         " and not group.checkpoints.hangs",
         "",
-        hunt="test node/test_checkpoint_turns.py::test_a_checkpoint_waits_only_for_checkpoints_that_work",
+        hunt="test node/test_checkpoint_scheduler.py::test_a_checkpoint_waits_only_for_checkpoints_that_work",
     ),
     Mutant(
         "partly-covered-file-deleted",
@@ -473,7 +473,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "upgrade-trusts-old-answers",
         "38: an upgrade returns the old version, because the answers to an earlier call count",
-        "node/versions.py:_raise_versions",
+        "cluster/versions.py:_raise_versions",
         "lambda report: report.asked >= begun",
         "lambda report: True",
         hunt="test cluster/test_upgrade_results.py::test_a_node_with_old_code_refuses_an_upgrade_before_the_new_rows_are_chosen",
@@ -481,7 +481,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "early-handle-follows-a-name",
         "41: a handle that is older than its group moves on to a new group with the same name",
-        "node/lookups.py:__getattr__",
+        "cluster/lookups.py:__getattr__",
         "self._reference.bind(group.id)",
         "pass",
         hunt="test cluster/test_names.py::test_any_first_call_binds_a_handle_that_is_older_than_its_group",
@@ -489,7 +489,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "waiting-call-joins-another-group",
         "41: a call for a dropped group goes to the new group, together with another call that has waited",
-        "node/lookups.py:_find_and_begin",
+        "cluster/lookups.py:_find_and_begin",
         " and other.reference.id in (0, group.id)",
         "",
         hunt="test cluster/test_names.py::test_calls_that_wait_at_a_lagging_node_keep_their_order_and_their_groups",
@@ -505,7 +505,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "files-of-newer-groups-deleted",
         "41: a node deletes the files of a group that is newer than its table, as if the group were dropped",
-        "node/dropped_files.py:_delete",
+        "cluster/dropped_files.py:_delete",
         " <= newest",
         "",
         hunt="test node/test_dropped_files.py::test_only_the_files_of_dropped_groups_go_also_after_errors_and_late_writes",
@@ -521,7 +521,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "one-group-holds-up-all",
         "liveness: a group without a majority keeps a node from leaving the first group, and others from leaving",
-        "node/member_steps.py:overdue",
+        "cluster/member_steps.py:overdue",
         "return node in",
         "return False and node in",
         hunt="test cluster/test_group_voters.py::test_a_group_without_a_majority_holds_up_only_itself",
@@ -529,7 +529,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "dead-learner-keeps-its-turn",
         "liveness: a dead learner keeps another one from its vote",
-        "node/versions.py:admit_learner",
+        "cluster/versions.py:admit_learner",
         " if node > self._admitted",
         "",
         hunt="test cluster/test_group_voters.py::test_a_dead_learner_does_not_keep_another_from_its_vote",

@@ -543,7 +543,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "all-addresses-stored",
         "29: the first change writes the master's own cluster= to the membership",
-        "members/membership.py:_add",
+        "members/member_table.py:_add",
         "        return table.put(",
         "        rows = [replace(row, address=situation.address(row)) for row in table.rows]\n"
         "        return replace(table, rows=tuple(rows)).put(",
@@ -583,7 +583,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "removed-id-joins",
         "62: a removed id joins by itself",
-        "members/membership.py:_join",
+        "members/member_table.py:_join",
         "node in situation.removed if",
         "False if",
         hunt="test cluster/test_joining.py::test_the_cluster_remembers_a_removed_id",
@@ -591,7 +591,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "removal-not-noted",
         "62: a node is removed before the log has its id",
-        "members/membership_changes.py:_check_requests",
+        "members/change_requests.py:_check_requests",
         "change.goes and not self._groups.note_removal(change.goes)",
         "False",
         hunt="test cluster/test_joining.py::test_the_cluster_remembers_a_removed_id",
@@ -607,7 +607,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "joiner-takes-an-id",
         "62: a node at another address is told that it has the place of a member",
-        "members/membership.py:_join",
+        "members/member_table.py:_join",
         "    _at_the_address(row, change.address, situation)\n",
         "",
         hunt="test cluster/test_joining.py::test_a_node_takes_neither_the_id_nor_the_address_of_a_member",

@@ -54,7 +54,7 @@ PAGES: Final[tuple[Mutant, ...]] = (
     Mutant(
         "sql-old-page-is-trusted",
         "55: a node with a damaged page refuses a commit that the others apply",
-        "sql/store.py:_sound",
+        "sql/page_store.py:_sound",
         " or checksum(number, data) != stored",
         "",
         hunt=f"{_MACHINE}test_a_damaged_page_never_becomes_a_result_or_a_checkpoint",

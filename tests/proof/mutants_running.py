@@ -167,7 +167,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "doubt-for-ever",
         "repair: after one failed read of a checkpoint, a node makes no more checkpoints",
-        "checkpoints/kept.py:read_again",
+        "checkpoints/retention.py:read_again",
         "        self.doubted.remove(instance)\n",
         "        if error is not None or reading.result() is None:\n            self.doubted.remove(instance)\n",
         hunt="test checkpoints/test_scrub.py::test_a_checkpoint_is_kept_after_one_failed_read",

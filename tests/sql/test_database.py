@@ -25,7 +25,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule, run_stat
 
 import paxos
 from nodes import flip
-from paxos.sql import Database, database, store
+from paxos.sql import Database, database, page_store
 from paxos.sql.protocol import MOST_PAGES, MOST_WAITERS, PAGE, ZEROS, Outcome, Turn, checksum, following, pack, topic
 from paxos.sql.session import _located
 from paxos.testing import SimCluster
@@ -508,7 +508,7 @@ def test_a_restore_that_is_broken_off_leaves_no_state(bare: Bare) -> None:
 
 def lower_limits(bare: Bare, monkeypatch: pytest.MonkeyPatch, *, cut: int, rests: tuple[float, float]) -> None:
     for name, value in {"_DUE": 20, "_NEAR": 20, "_PAUSE": 5, "_CUT": cut * PAGE, "_RESTS": rests}.items():
-        monkeypatch.setattr(store, name, value)
+        monkeypatch.setattr(page_store, name, value)
     monkeypatch.setattr(database, "_LONG_WAL", (cut + 100) * PAGE)
     bare.reopen()
 
@@ -518,8 +518,8 @@ def test_the_wal_of_an_idle_store_is_cut_in_steps(
     bare: Bare, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, holder: str
 ) -> None:
     lower_limits(bare, monkeypatch, cut=100, rests=(0.001, 0.001))
-    sizes, cut = [], store.Store._cut
-    monkeypatch.setattr(store.Store, "_cut", lambda own, other: sizes.append(own.wal_size()) or cut(own, other))
+    sizes, cut = [], page_store.Store._cut
+    monkeypatch.setattr(page_store.Store, "_cut", lambda own, other: sizes.append(own.wal_size()) or cut(own, other))
     with contextlib.ExitStack() as pin:
         if holder == "checkpoint":
             pin.callback(bare.machine.snapshot(io.BytesIO()))

@@ -16,8 +16,8 @@ import pytest
 
 import paxos
 from nodes import DEADLINE, PATIENT, book
+from paxos.cluster.groups import Groups
 from paxos.metrics import Collector
-from paxos.node.groups import Groups
 from paxos.sql import Database, MayBeCommitted, NotCommitted, session
 from paxos.sql.protocol import MOST_PAGES, PAGE, ZEROS
 from paxos.sql.session import Session

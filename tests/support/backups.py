@@ -8,7 +8,7 @@ import msgspec
 
 from paxos.checkpoints.backup_format import END, MAGIC, BackupHead, Framer, GroupHead
 from paxos.checkpoints.manifest import PLAIN, Entry, Manifest
-from paxos.offline.records import membership_bytes
+from paxos.offline.log_records import membership_bytes
 from paxos.protocol._codec import checksum
 
 SMALL: dict[str, Any] = {"segment_bytes": 1 << 20, "max_value": 1 << 16, "batch_bytes": 1 << 16, "mirror": False}

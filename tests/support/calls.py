@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from paxos.members.membership import ChangeKind, Members, MembershipChange
+from paxos.members.member_table import ChangeKind, Members, MembershipChange
 from paxos.testing.cluster import Callback, Cluster, Replica
 
 

@@ -8,8 +8,8 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any, TypeVar
 
-from paxos.engine.events import Chosen, ChunkFailed, Event, LogLine
-from paxos.members.membership import HEAD, ROW, VOTER
+from paxos.engine.engine_events import Chosen, ChunkFailed, Event, LogLine
+from paxos.members.member_table import HEAD, ROW, VOTER
 from paxos.network._engine import Engine
 from ports import free_ports
 

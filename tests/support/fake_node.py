@@ -10,7 +10,7 @@ from typing import Any
 import hiredis
 
 from nodes import until
-from paxos.remote.replies import Terms, encode
+from paxos.rpc.replies import Terms, encode
 
 Answer = Callable[[list[bytes]], bytes | None]
 

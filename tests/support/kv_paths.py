@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from types import SimpleNamespace
 
-from paxos.kv import Access, KvStateMachine, UnsupportedValue, machine, replies
-from paxos.kv._plain import apply_sets, plain_commands, plain_replies, read_gets
-from paxos.kv.commands import dispatch
-from paxos.kv.session import Session
+from paxos.kv import Access, KvStateMachine, UnsupportedValue, machine, resp
+from paxos.kv._fast_path import apply_sets, plain_commands, plain_replies, read_gets
+from paxos.kv.client_state import Session
+from paxos.kv.command_table import dispatch
 from paxos.kv.values import OP_GET, READ_ONLY, encode_key
-from paxos.remote._requests import RequestReader
+from paxos.server._requests import RequestReader
 
 SESSION = Session(SimpleNamespace(access=Access(), node=None), 1, "")
 
@@ -31,7 +31,7 @@ def compare_replies(outcomes: Sequence[object], protocol: int) -> bool:
     """Returns whether the fast path takes these replies."""
     out = bytearray()
     for reply in outcomes:
-        replies.encode(reply, protocol, out)
+        resp.encode(reply, protocol, out)
     found = plain_replies(outcomes, protocol, len(out))
     assert found in (None, out)
     assert not plain_replies(outcomes, protocol, len(out) - 1)

@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
-from paxos.engine.events import Chosen, ChunkFailed, FellBehind, ReadAnswer
+from paxos.engine.engine_events import Chosen, ChunkFailed, FellBehind, ReadAnswer
 from paxos.errors import PaxosError, StorageError
-from paxos.members.membership import HEAD, ROW, VOTER, Table, true_from
+from paxos.members.member_table import HEAD, ROW, VOTER, Table, true_from
 from paxos.testing._sim import SimEngine, World
 
 if TYPE_CHECKING:

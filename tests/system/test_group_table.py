@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from paxos.errors import ConfigError
-from paxos.members.membership import MAX_NAME, Table
+from paxos.members.member_table import MAX_NAME, Table
 from paxos.system.group_names import checked_name
 from paxos.system.group_table import GroupTable
 from paxos.system.records import (

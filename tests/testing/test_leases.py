@@ -11,7 +11,7 @@ from calls import Call, master_of
 from campaign.leases import DRIFT, Leases, lease_of
 from campaign.runner import Plan, run, schedule_of
 from campaign.workload import Registers
-from paxos.group.master_calls import set_lease
+from paxos.group.leader_calls import set_lease
 from paxos.testing.cluster import MS, SECOND, Callback, Cluster, Replica
 from paxos.testing.faults import KINDS, draw
 

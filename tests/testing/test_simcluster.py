@@ -16,7 +16,7 @@ from handles import leads
 from paxos.config import SERVE_FILES, Options
 from paxos.errors import ConfigError, DamagedLog, NodeClosed, NotAvailable, OutcomeUnknown
 from paxos.testing import NotEnded, NotSimulated, SimCluster, simcluster
-from paxos.testing.background import hang_while
+from paxos.testing.simbackground import hang_while
 from paxos.testing.simcluster import schedule_for
 from ports import free_ports
 from user_machines import Counter

@@ -1,0 +1,126 @@
+"""Sends what a running node has on its disk about one group, for ``paxos state`` and ``paxos history``.
+
+The tool builds the state and decodes the commands. The node only reads files, on the thread of the stream. It makes no
+checkpoint, because that would shorten the log. It needs neither its state machines nor a majority.
+
+An excerpt is a series of records. Each has its size in four bytes. A :class:`Head` comes first. The pieces of a checkpoint
+may follow, and then instances. An empty record is the end.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Generator, Iterator
+from concurrent import futures
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from paxos.checkpoints.checkpoint import CheckpointStore, Manifest
+from paxos.checkpoints.chosen import ChosenLog, usable_checkpoints
+from paxos.cluster.groups import Groups
+from paxos.errors import NotAvailable, StorageError, group_title
+from paxos.group.group import Group
+from paxos.system.answers import Runs
+from paxos.system.group_table import GroupRow
+from paxos.system.schemas import Schemas
+from paxos.system.skip_list import SkipList, ValueId
+
+__all__ = ["Head", "excerpt_of"]
+
+#: The thread shares the GIL with the node. After this many seconds of processor time it rests so many times as long.
+WORK, REST = 0.001, 9
+
+
+class Head(msgspec.Struct, frozen=True):
+    """The first record. For the fields, see :class:`paxos.offline.GroupSource`."""
+
+    row: GroupRow | None
+    schemas: Schemas
+    skips: list[tuple[ValueId, int]]
+    manifest: bytes | None
+    first: int
+    end: int
+
+
+_encode: Final = msgspec.msgpack.encode
+
+
+class _Pace:
+    """Limits the share of the processor that the present thread takes. Raises an error after ``stop`` is done."""
+
+    def __init__(self, stop: futures.Future[None]) -> None:
+        self._stop, self._since = stop, time.thread_time()
+
+    def __call__(self) -> None:
+        if (used := time.thread_time() - self._since) >= WORK:
+            if futures.wait([self._stop], used * REST).done:
+                raise NotAvailable("the excerpt was given up")
+            self._since = time.thread_time()
+
+
+def excerpt_of(groups: Groups, name: str, first: int | None, end: int, stop: futures.Future[None]) -> Generator[bytes]:
+    """Yields the bytes of an excerpt with the instances ``first`` to ``end - 1``, as far as the node has them.
+
+    Without ``first``, the excerpt has a checkpoint, and the instances after it. Raises PaxosError.
+    """
+    try:
+        with ExitStack() as pins:
+            for record in _records(groups, name, first, end, pins, _Pace(stop)):
+                yield len(record).to_bytes(4, "little")
+                yield record
+    except OSError as error:
+        raise StorageError(f"the node cannot read the files of {group_title(name)}: {error}") from error
+    yield bytes(4)
+
+
+def _records(groups: Groups, name: str, first: int | None, end: int, pins: ExitStack, pace: _Pace) -> Iterator[bytes]:
+    group = groups.get(name) if name else groups.first
+    engine, node, row = group.engine, group.engine.node, groups.table.rows.get(group.id)
+    if name and row is None:
+        raise group.state.gone()
+    # The directory is listed with a store of its own, because the node's store notes what a listing finds.
+    store, skips = CheckpointStore(engine.files()), SkipList(engine.files())
+    with group.checkpoints.store.pinned(range(1 << 64)):
+        checkpoints = usable_checkpoints(store, skips, node.signature())
+        start = next((each for each in checkpoints if each.instance <= end), None) if first is None else None
+        if start is not None:
+            pins.enter_context(group.checkpoints.store.pinned(range(start.instance, start.instance + 1)))
+    status, directory = engine.status(), str(Path(groups.first.engine.files().path).parent)
+    log = ChosenLog(directory, node.node_id, node.incarnation, group.id, store.files, status.chosen, status.chain, pace)
+    skipped = [pair for each in skips.instances.values() for pair in each.items()]
+    manifest = None if start is None else start.encode()
+    oldest = log.oldest(status.first_kept)
+    yield _encode(Head(row, groups.first.agreed.schemas, skipped, manifest, oldest, status.chosen))
+    if start is not None:
+        for index, entry in enumerate(start.entries):
+            for piece in range(len(entry.pieces)):
+                pace()
+                yield store.piece(start, index, piece)
+        pins.close()
+    if first is None:
+        first = 0 if start is None else start.instance
+        if first < oldest:
+            return  # the tool says what is missing
+    for instance in _instances(group, log, first, checkpoints) if first < end else ():
+        pace()
+        if instance[0] < end:
+            yield _encode(instance)
+        if instance[0] + 1 >= end:
+            return
+
+
+def _instances(group: Group, log: ChosenLog, first: int, checkpoints: list[Manifest]) -> Iterator[tuple[int, Runs]]:
+    """Leaves out the instances that the node deletes meanwhile. A slow reader must not keep the log from getting shorter."""
+    while True:
+        oldest = log.oldest(group.engine.first_kept())
+        try:
+            for instance, runs in log.since(max(first, oldest), oldest, checkpoints):
+                yield instance, runs
+                first = instance + 1
+            return
+        except (StorageError, FileNotFoundError):
+            if log.oldest(group.engine.first_kept()) == oldest:
+                raise

@@ -1,0 +1,453 @@
+"""The calls of a node in this process; see :mod:`paxos.api.backend`. They may begin on any thread."""
+
+from __future__ import annotations
+
+import io
+import math
+import threading
+import weakref
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, ClassVar, Final, NamedTuple, NoReturn, cast
+
+from paxos.calls import execute as calling
+from paxos.calls import keyed
+from paxos.calls.backup_stream import BackupStream
+from paxos.calls.expiry import reset_time, set_event_limit, set_key_lifetime, set_key_limit
+from paxos.calls.keyed import Abandoning
+from paxos.cluster.lookups import Absent, Reference
+from paxos.engine._receiver import plain_size
+from paxos.errors import NodeClosed, NotAvailable, PaxosError, UnknownGroup
+from paxos.group.group import Group
+from paxos.group.leader_calls import hand_over, set_lease
+from paxos.machine.commands import Command, Query, method_for, value_bytes
+from paxos.members.known_leader import Master, lease_not_chosen, no_master, not_taken_over
+from paxos.members.member_table import Members, MembershipChange
+from paxos.node.runtime import NodeRuntime
+from paxos.system.group_names import FIND_GROUP, checked_name
+from paxos.system.outcome import required_key
+from paxos.system.skip_list import value_id
+from paxos.tasks.completion import Completion, Then, ThenEach, complete, complete_with, nanoseconds
+from paxos.tasks.feeds import Attaching, Feed
+from paxos.tasks.subscriptions import ENDED, NextChange
+
+__all__ = ["ELSEWHERE", "Applying", "LocalGroup", "LocalNode"]
+
+_CALLS: Final = (Command, Query)
+
+_Value = bytes | Command[Any]
+
+
+class _Elsewhere:
+    """Takes the place of the group and the engine of a node in a forked child process. Each use raises NodeClosed."""
+
+    def __getattr__(self, name: str) -> NoReturn:
+        raise NodeClosed(
+            "this process is a forked child, but the node runs in the parent process, which opened it. Open a node "
+            "after the fork, with its own id and data directory, for example in the post_fork hook of gunicorn"
+        )
+
+
+ELSEWHERE: Final[Any] = _Elsewhere()
+
+
+class Applying(NamedTuple):
+    """Where a node applies values."""
+
+    thread: threading.Thread
+    has_callers: bool
+    """Whether the calls begin on that thread, as with asyncio."""
+
+
+class LocalGroup:
+    """The calls of one group. ``reference`` is set as long as they must find it by its name; see :mod:`paxos.cluster.lookups`."""
+
+    in_process: ClassVar[bool] = True
+
+    def __init__(self, runtime: NodeRuntime, applying: Applying, group: Group, reference: Reference | None) -> None:
+        self._runtime = runtime
+        self._applying = applying
+        #: The group of the last call. Only the fast paths use it directly: a closed group refuses them.
+        self._last = group
+        self._reference = reference
+
+    @property
+    def group(self) -> Group:
+        """The group. Raises NotAvailable while it is on other nodes, and finds it after its return."""
+        group = self._last
+        if type(group) is Group and group.state.moved_away:
+            self._last = group = self._runtime.groups.get(group.name, group.id)
+        return group
+
+    @property
+    def runtime(self) -> NodeRuntime:
+        """The node of the group."""
+        return self._runtime
+
+    @property
+    def id(self) -> int:
+        """The id of the group, also if other nodes hold it. 0: the first group, or one that was not found yet."""
+        return self._last.id if self._reference is None else self._reference.id
+
+    @property
+    def _has_group(self) -> bool:
+        """Whether the group was found."""
+        group: object = self._last
+        return not isinstance(group, Absent)
+
+    def _call(self, done: Completion, timeout: float, begin: Callable[[Group, Completion, float], object]) -> None:
+        """Begins a call that must see all earlier creates and drops. ``begin`` gets a completion and the seconds left."""
+        reference = self._reference
+        if reference is not None and self._has_group:
+            group = self.group
+            if group.id == reference.seen and (group.state.sealed or group.closed):
+                reference.bind(group.id)  # the handle was made for this group, so it must not work in a later one
+            if group.id == reference.id:
+                self._reference = reference = None
+        if reference is None:
+            begin(self.group, done, timeout)
+            return
+
+        def found(group: Group, completion: Completion, left: float) -> None:
+            self._last = group
+            begin(group, completion, left)
+
+        self._runtime.lookups.call(reference, done, timeout, found)
+
+    def _end_after(self, done: Completion, timeout: float, late: Callable[[], PaxosError]) -> None:
+        """Ends a call that has no time limit of its own."""
+
+        def end() -> None:
+            if not done.done():
+                complete_with(done, self._last.state.explain(late()) if self._has_group else late())
+
+        if timeout < math.inf and not done.done():
+            self._runtime.tasks.background.later(max(nanoseconds(timeout), 0) / 1e9, end)
+
+    def refuse_own_thread(self) -> None:
+        own = self._last.applier.thread if self._has_group else None
+        if threading.current_thread() in (self._applying.thread, own):
+            raise RuntimeError(
+                "a call in apply() or in a callback would wait for its own thread for ever. Make it on another thread"
+            )
+
+    def leave_to_parent(self) -> object:
+        """Makes each later call raise NodeClosed, because this process is a forked child. Returns what must stay alive."""
+        inherited = self._runtime, self._last
+        self._runtime = self._last = ELSEWHERE
+        self._reference = None
+        return inherited
+
+    # -- writes
+
+    def execute(
+        self, done: Completion, value: _Value, key: str | bytes | None, timeout: float, machine: int | None
+    ) -> None:
+        if self._reference is not None:
+            self._call(done, timeout, partial(self._execute, value, key, machine))
+            return
+        proposals = self._last.proposals
+        into = proposals.choice.only if machine is None else machine
+        if into is None:
+            into = self.group.proposals.choice.of((value,), None)
+        if not (
+            proposals.collector.add(done, value, timeout, into)
+            if key is None
+            else proposals.keyed.add_keyed(done, value, key, timeout, into)
+        ):
+            self._execute(value, key, into, self.group, done, timeout)
+
+    def _execute(
+        self,
+        value: _Value,
+        key: str | bytes | None,
+        machine: int | None,
+        group: Group,
+        done: Completion,
+        timeout: float,
+    ) -> None:
+        into = group.proposals.choice.of((value,), machine)
+        data, form = _encoded(group, value, into)
+        if key is None:
+            calling.execute(self._runtime, group, done, data, form, timeout, into)
+        else:
+            keyed.execute(self._runtime, group, done, data, form, key, timeout, into)
+
+    def execute_many(self, done: Completion, values: Sequence[_Value], timeout: float, machine: int | None) -> None:
+        values = list(values)  # the checks would use up an iterator
+
+        def begin(group: Group, done: Completion, left: float) -> None:
+            into = group.proposals.choice.of(values, machine)
+            calling.execute_many(self._runtime, group, *_all_encoded(group, done, values, into), left, into)
+
+        self._call(done, timeout, begin)
+
+    def abandon(self, done: Completion, key: str | bytes, timeout: float) -> None:
+        checked = required_key(key)
+
+        def begin(group: Group, done: Completion, left: float) -> None:
+            Abandoning(self._runtime, group, done, checked, left).attempt()
+
+        self._call(done, timeout, begin)
+
+    def propose(self, done: Completion, value: _Value, timeout: float, machine: int | None) -> None:
+        if self._reference is not None:
+            self._call(done, timeout, partial(_propose, value, machine))
+            return
+        proposals = self._last.proposals
+        into = proposals.choice.only if machine is None else machine
+        if into is None or not proposals.submit_plain(done, value, timeout, into):
+            _propose(value, machine, self.group, done, timeout)
+
+    def propose_many(self, done: Completion, values: Sequence[_Value], timeout: float, machine: int | None) -> None:
+        values = list(values)  # the checks would use up an iterator
+
+        def begin(group: Group, done: Completion, left: float) -> None:
+            into = group.proposals.choice.of(values, machine)
+            group.proposals.submit_many(*_all_encoded(group, done, values, into), left, into)
+
+        self._call(done, timeout, begin)
+
+    # -- reads
+
+    def read(
+        self,
+        done: Completion,
+        queries: Sequence[Any],
+        single: bool,
+        consistency: str,
+        max_staleness: float | None,
+        timeout: float,
+        machine: int | None,
+        with_cursor: bool,
+    ) -> None:
+        group, queries = self._last, tuple(queries)  # the choice would use up an iterator
+        if self._reference is None and group.state.serves and not with_cursor:
+            into = group.proposals.choice.only if machine is None else machine
+            if type(into) is int:
+                at_once = self._applying.has_callers and not group.applier.applying
+                group.reads.submit(done, queries, single, into, consistency, max_staleness, timeout, at_once)
+                return
+        begin = partial(self._read, queries, single, consistency, max_staleness, machine, with_cursor)
+        if self._reference is not None and consistency == "stale" and max_staleness is None:  # it needs no other node
+            self._reference.bind(self.group.id)
+            begin(self.group, done, timeout)
+        else:
+            self._call(done, timeout, begin)
+
+    def _read(
+        self,
+        queries: Sequence[Any],
+        single: bool,
+        consistency: str,
+        max_staleness: float | None,
+        machine: int | None,
+        with_cursor: bool,
+        group: Group,
+        done: Completion,
+        timeout: float,
+    ) -> None:
+        into = group.proposals.choice.of(queries, machine)
+        if with_cursor:  # a read ends before the next instance is applied
+            done = Then(done, lambda answer: (answer, group.publisher.cursor()))
+        at_once = self._applying.has_callers and not group.applier.applying
+        group.reads.submit(done, queries, single, into, consistency, max_staleness, timeout, at_once)
+
+    def subscribe(self, feed: Feed) -> None:
+        def begin(group: Group, done: Completion, left: float) -> None:
+            group.publisher.attach(feed, done, left, group.publisher.arrival())
+
+        self._call(Attaching(feed), feed.timeout, begin)
+
+    # -- the master, and the state of the node
+
+    def wait_ready(self, done: Completion, timeout: float | None) -> None:
+        engine, seconds = self._runtime.engine, math.inf if timeout is None else timeout
+        nanoseconds(seconds)
+        self._call(done, seconds, lambda group, done, _: group.ready(done))
+        self._end_after(done, seconds, lambda: no_master(timeout, engine.formed(), engine.peers()))
+
+    def status(self, done: Completion, timeout: float) -> None:
+        _tell(done, self._runtime.status(self.group), timeout)
+
+    def master(self, done: Completion, timeout: float) -> None:
+        _tell(done, self.group.mastership.now, timeout)
+
+    def on_master_change(self, call: Callable[[Master | None], object]) -> Callable[[], None]:
+        return self.group.mastership.watch(call)
+
+    def masters(self) -> NextChange:
+        group = self.group
+        return partial(self._next_change, group, group.mastership.watch, lambda: group.mastership.now)
+
+    def _next_change(
+        self,
+        group: Group,
+        watch: Callable[[Callable[[Any], object], Callable[[], object]], Callable[[], None]],
+        now: Callable[[], object],
+        done: Completion,
+        known: object,
+    ) -> Callable[[], None]:
+        def look(*_: object) -> None:
+            if self._last.closed or group.closed:  # in a forked child, the first test raises
+                complete(done, ENDED)
+            elif (newest := now()) != known:
+                complete(done, newest)
+
+        stop = watch(look, look)
+        look()
+        return stop
+
+    # -- the calls of `admin`
+
+    def checkpoint(self, done: Completion) -> None:
+        self._call(done, FIND_GROUP, lambda group, done, _: group.checkpoint(done))
+
+    def skip(self, done: Completion, instance: int, place: int, checksum: str, timeout: float) -> None:
+        nanoseconds(timeout)
+        self.group.skip_vote.begin(done, value_id(instance, place, checksum), timeout)
+
+    def transfer(self, done: Completion, node_id: int, timeout: float) -> None:
+        nanoseconds(timeout)  # a wrong timeout must fail before the hand-over begins
+        self._call(done, timeout, lambda group, done, _: hand_over(group, node_id, done))
+        self._end_after(done, timeout, lambda: not_taken_over(node_id, timeout))
+
+    def set_lease(self, done: Completion, seconds: float, timeout: float) -> None:
+        nanoseconds(timeout)  # a wrong timeout must fail before the length is proposed
+        self._call(done, timeout, lambda group, done, _: set_lease(group, seconds, done))
+        self._end_after(done, timeout, lambda: lease_not_chosen(timeout))
+
+    def set_event_limit(self, done: Completion, size: int, timeout: float) -> None:
+        self._call(done, timeout, lambda group, done, left: set_event_limit(self._runtime, group, done, size, left))
+
+    def set_key_limit(self, done: Completion, keys: int, timeout: float) -> None:
+        self._call(done, timeout, lambda group, done, left: set_key_limit(self._runtime, group, done, keys, left))
+
+    def set_key_lifetime(self, done: Completion, seconds: float, timeout: float) -> None:
+        self._call(done, timeout, lambda group, done, left: set_key_lifetime(self._runtime, group, done, seconds, left))
+
+    def reset_time(self, done: Completion, timeout: float) -> None:
+        self._call(done, timeout, reset_time)
+
+
+def _tell(done: Completion, fact: object, timeout: float) -> None:
+    nanoseconds(timeout)  # the answer takes no time, but a client would refuse a wrong timeout
+    done.set_result(fact)
+
+
+def _encoded(group: Group, value: _Value, machine: int) -> tuple[bytes, Callable[[Any], object] | None]:
+    """Checks a value or a command. Returns its bytes, and the function that decodes its result, if it needs one."""
+    if isinstance(value, _CALLS):
+        return value.data, method_for(value, group.proposals.machines.get(machine)).result
+    data = value_bytes(value)
+    group.proposals.check_commands((data,), machine)  # refuses bytes that are no command
+    return data, None
+
+
+def _all_encoded(
+    group: Group, done: Completion, values: Sequence[_Value], machine: int
+) -> tuple[Completion, Sequence[bytes]]:
+    """Is :func:`_encoded` for a list of values. Returns the completion for their results, and their bytes."""
+    if plain_size(cast("list[_Value]", values)) >= 0:
+        data = cast("list[bytes]", values)
+        group.proposals.check_commands(data, machine)
+        return done, data
+    pairs = [_encoded(group, value, machine) for value in values]
+    return ThenEach(done, [form for _, form in pairs]), [each for each, _ in pairs]
+
+
+def _propose(value: _Value, machine: int | None, group: Group, done: Completion, timeout: float) -> None:
+    """Begins a proposal that cannot take the fast path."""
+    into = group.proposals.choice.of((value,), machine)
+    data, form = _encoded(group, value, into)
+    group.proposals.submit(done if form is None else Then(done, form), data, timeout, into)
+
+
+class LocalNode(LocalGroup):
+    """The calls of the first group, and those that concern the whole node or cluster."""
+
+    def __init__(self, runtime: NodeRuntime, applying: Applying) -> None:
+        super().__init__(runtime, applying, runtime.first, None)
+        self._named: weakref.WeakSet[LocalGroup] = weakref.WeakSet()
+
+    def leave_to_parent(self) -> object:
+        return super().leave_to_parent(), [each.leave_to_parent() for each in self._named]
+
+    def named(self, name: str, id_: int = 0) -> LocalGroup:
+        """Returns the calls of a group. With ``id_``, they never reach another group with this name."""
+        reference = Reference(checked_name("group", name), id_)
+        calls = LocalGroup(self._runtime, self._applying, self._group_for(reference), reference)
+        self._named.add(calls)
+        return calls
+
+    def of(self, group: Group) -> LocalGroup:
+        """Returns the calls of a group that the caller has found."""
+        return self if group is self._last else LocalGroup(self._runtime, self._applying, group, None)
+
+    def _group_for(self, reference: Reference) -> Group:
+        """Returns the group for a new handle. If this node cannot tell the group yet, returns an object that takes its place."""
+        groups = self._runtime.groups
+        try:
+            group = groups.find(reference.name, reference.id)
+        except (NotAvailable, UnknownGroup):
+            group = None  # only the calls of the handle fail, as at a client
+        if group is None:
+            return cast("Group", Absent(groups, reference))
+        # If chosen instances wait to be applied, one of them may drop the group. The caller then means the next group.
+        if not reference.id and not groups.first.closed and groups.first.engine.chosen() <= groups.first.applied + 1:
+            reference.see(group.id)
+        return group
+
+    def create_group(
+        self, done: Completion, name: str, kind: str, voters: Sequence[int] | None, timeout: float
+    ) -> None:
+        made = Then(done, lambda row: self.named(name, row.id))
+        self._runtime.cluster.create_group(made, name, kind, voters, timeout)
+
+    def groups(self, done: Completion, timeout: float) -> None:
+        _tell(done, self._runtime.groups.infos(), timeout)
+
+    def drop_group(self, done: Completion, name: str, force: bool, timeout: float) -> None:
+        self._runtime.cluster.drop_group(done, name, timeout, force)
+
+    def members(self, done: Completion, timeout: float) -> None:
+        _tell(done, self.group.members.present(), timeout)
+
+    # -- the calls of `admin`
+
+    def on_members_change(self, call: Callable[[Members], object]) -> Callable[[], None]:
+        return self.group.members.watch(call)
+
+    def memberships(self) -> NextChange:
+        group = self.group
+        return partial(self._next_change, group, group.members.watch, lambda: group.members.now)
+
+    def group_changes(self) -> NextChange:
+        first, cluster = self.group, self._runtime.cluster
+
+        def watch(call: Callable[[Any], object], ended: Callable[[], object]) -> Callable[[], None]:
+            stops = cluster.group_changes.add(call), first.members.watch(bool, ended)  # the second tells of the end
+
+            def stop() -> None:
+                for each in stops:
+                    each()
+
+            return stop
+
+        return partial(self._next_change, first, watch, lambda: cluster.groups_mark)
+
+    def change_members(self, done: Completion, change: MembershipChange, timeout: float) -> None:
+        self._runtime.cluster.changes.request(done, change, timeout)
+
+    def set_voters(self, done: Completion, name: str, voters: Sequence[int] | None, timeout: float) -> None:
+        self._runtime.cluster.set_voters(done, name, voters, timeout)
+
+    def upgrade(self, done: Completion, kind: str | None, timeout: float) -> None:
+        self._runtime.cluster.versions.upgrade(done, timeout, kind)
+
+    def transfer_all(self, done: Completion, node_id: int, timeout: float) -> None:
+        self._runtime.balancer.transfer_all(done, node_id, timeout)
+
+    def open_backup(self, partial: bool, timeout: float) -> io.RawIOBase:
+        self._runtime.engine.ensure_process()
+        return BackupStream(self._runtime.groups, partial, timeout, self._applying.thread)

@@ -1,0 +1,1 @@
+"""The connection of another process to a node. It loads no engine."""

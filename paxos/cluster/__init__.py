@@ -1,0 +1,1 @@
+"""What all nodes agree on: the table of groups, the versions, and the members of each group."""

@@ -1,0 +1,185 @@
+"""Tells the engine the wall clock and the version for its stamps, and proposes a batch if an idle group needs a stamp.
+
+Every node does this for all its groups, so a new master stamps its first batch without waiting for Python (rule 37).
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from collections.abc import Callable, Iterable, Mapping
+from typing import Final, NamedTuple, Protocol
+
+from paxos.errors import PaxosError, how_to_name
+from paxos.group.group import Group
+from paxos.machine.inspection import UNVERSIONED
+from paxos.members.known_leader import Master
+from paxos.system.records import EMPTY
+from paxos.tasks.completion import NOBODY
+from paxos.tasks.runner import Tasks
+
+__all__ = ["Stamps"]
+
+#: The shortest wait for a timer, in seconds. It limits the instances of a state machine that always wants to be woken.
+SOON: Final = 0.01
+#: Seconds until a node looks again whether a due stamp was chosen.
+AGAIN: Final = 0.25
+#: The longest wait for a timer, in seconds. A longer one is repeated.
+LONGEST: Final = 3600
+#: Seconds between the instances that bring a new version to idle groups.
+APART: Final = 0.002
+#: The engine is told again if the wall clock has moved by this many ns against the steady clock.
+MOVED: Final = 10**6
+#: An agreed time that is this many seconds ahead of the wall clocks raises an alarm.
+FAR_AHEAD: Final = 60
+#: The steady time advances by this share of the measured time; see engine/_timeline.pyx.
+RATE: Final = 0.999
+#: The arguments of the engine's ``set_stamps`` with which each group begins.
+NO_VERSION: Final = (0, False)
+
+
+class _Seen(NamedTuple):
+    """The newest steady time of a group with a timer. This node has noticed it at ``at`` (ns), under this ``master``."""
+
+    steady: int
+    at: int
+    master: Master | None
+
+
+class Rules(Protocol):
+    """The versions of the rules; see :class:`paxos.cluster.versions.Versions`."""
+
+    formed: bool
+
+    def wanted(self, kind: str) -> int: ...
+
+
+class Stamps:
+    """The stamps of all ``running`` groups of a node. Use it on the applying thread, except where a method says otherwise.
+
+    ``wall()`` reads the wall clock in ns.
+    """
+
+    def __init__(
+        self, first: Group, running: Mapping[int, Group], tasks: Tasks, versions: Rules, wall: Callable[[], int]
+    ) -> None:
+        self._engine = first.engine.node
+        self._tasks = tasks
+        self._versions = versions
+        self._running = running
+        self._wall = wall
+        self._wall_offset: int | None = None  # what the engine was told last
+        # These have the ids of groups as keys.
+        self._told: dict[int, tuple[int, bool]] = {}  # what the engine was told last
+        self._timers: dict[int, int] = {}  # the time in ns at which the stamp is checked again
+        self._seen: dict[int, _Seen] = {}
+        #: The steady time is at most this number plus the clock of the node. group/_batches.pyx uses and sets it, too.
+        self.bounds: dict[int, int] = {}
+        #: The groups whose state machines have ``wake_at``.
+        self.with_timers: dict[int, Group] = {}
+        self._ahead: dict[int, None] = {}  # the groups whose agreed time has raised the alarm
+
+    def forget(self, group: Group) -> None:
+        """Call this when a group is closed."""
+        for table in (self._told, self._timers, self._seen, self.bounds, self.with_timers, self._ahead):
+            table.pop(group.id, None)
+
+    # -- the wall clock
+
+    def check_clocks(self, changed: Iterable[int]) -> None:
+        """Tells the engine the wall clock. Raises an alarm for each ``changed`` group whose agreed time is far ahead.
+
+        Call this before the engine starts, and then once in a second.
+        """
+        wall = self._wall()
+        offset = wall - self._tasks.now()  # in this order, a pause cannot make the wall clock seem later
+        if self._wall_offset is None or abs(offset - self._wall_offset) > MOVED:
+            self._wall_offset = offset
+            self._engine.set_wall_clock(offset)
+        for id_ in changed:
+            if (group := self._running.get(id_)) is None:
+                continue
+            # An old stamp does not raise the alarm, and neither does the clock of this node alone.
+            ahead = (group.agreed.times.time - max(group.agreed.times.wall, wall)) / 1e9
+            if ahead <= FAR_AHEAD / 2:
+                self._ahead.pop(id_, None)
+            elif ahead > FAR_AHEAD and id_ not in self._ahead:
+                self._ahead[id_] = None
+                option, owner = how_to_name(group.name)
+                group.alarms.sound(
+                    "time-ahead",
+                    "the agreed time is %.0f s ahead of the wall clocks of a majority. Leases, timers and the keys of "
+                    "execute are not affected. Dates are, such as the deadlines of keys in paxos serve. Correct the clocks if "
+                    "they are still wrong. Then set the time back: paxos reset-time%s --at HOST:PORT, or "
+                    "%s.admin.reset_time() in your own service",
+                    ahead, option, owner, level=logging.ERROR,
+                )  # fmt: skip
+
+    # -- the steady time, as callers need it
+
+    def note_answer(self, group: Group, proposed_at: int) -> None:
+        """Call this when a record is applied that this node has proposed at ``proposed_at`` (ns, by its own clock)."""
+        self.bounds[group.id] = group.agreed.times.steady - proposed_at
+
+    def steady_bound(self, group: Group) -> int | None:
+        """Returns a time in ns that the steady time of a group has not passed yet. May be called on any thread.
+
+        None: ``note_answer`` was not called yet. The log alone gives no bound, because its last instance may be old.
+        """
+        offset = self.bounds.get(group.id)
+        return None if offset is None else self._tasks.now() + offset
+
+    # -- versions and timers
+
+    def update_all(self) -> None:
+        """Call this after the version of a kind has changed."""
+        for number, group in enumerate(self._running.values()):
+            self.update(group, SOON + number * APART)
+
+    def update(self, group: Group, least: float = SOON) -> None:
+        """Call this after the agreed state of a group has changed. A timer waits at least for ``least`` seconds."""
+        agreed, formed = group.agreed, self._versions.formed
+        version = self._versions.wanted(group.kind)
+        stamps = version if version > agreed.in_force else 0, agreed.known != UNVERSIONED and not formed
+        if stamps != self._told.get(group.id, NO_VERSION):
+            self._told[group.id] = stamps
+            group.engine.set_stamps(*stamps)
+        if agreed.has_timers:
+            self.with_timers[group.id] = group
+        if agreed.due is None:
+            self._seen.pop(group.id, None)
+        elif (seen := self._seen.get(group.id)) is None or seen.steady != agreed.times.steady:
+            self._seen[group.id] = _Seen(agreed.times.steady, self._tasks.now(), group.mastership.now)
+        if (left := self._left(group)) is not None:
+            self._set_timer(group, max(min(left, LONGEST), least))
+
+    def _left(self, group: Group) -> float | None:
+        """Returns the seconds until a group needs a stamp, or None if it needs none."""
+        agreed, seen = group.agreed, self._seen.get(group.id)
+        if group.closed or group.error is not None:
+            return None
+        if self._versions.wanted(group.kind) > agreed.in_force:
+            return 0
+        if agreed.due is None or seen is None:
+            return None
+        if group.leads() and group.mastership.now != seen.master:
+            return 0  # a new master writes down what it has measured, because a restart would lose that
+        return ((agreed.due - seen.steady) / RATE - (self._tasks.now() - seen.at)) / 1e9
+
+    def _set_timer(self, group: Group, seconds: float) -> None:
+        at = self._tasks.now() + int(seconds * 1e9)
+        if at < self._timers.get(group.id, at + 1):
+            self._timers[group.id] = at
+            self._tasks.background.later(seconds, lambda: self._stamp_if_due(group, at))
+
+    def _stamp_if_due(self, group: Group, timer: int) -> None:
+        if group.closed or self._timers.get(group.id) != timer:
+            return  # an earlier timer has replaced this one
+        del self._timers[group.id]
+        left = self._left(group)
+        if left is None:
+            return
+        if left <= 0 and group.leads() and not group.applier.suspended:  # else the stamp would not be applied
+            with contextlib.suppress(PaxosError):  # the next timer tries again
+                group.proposals.submit_record(NOBODY, EMPTY, 1)
+        self.update(group, AGAIN if left <= 0 else SOON)

@@ -1,0 +1,432 @@
+"""The versions of the rules, and the format of the cluster, as one node sees them (rule 38).
+
+A node reports the versions that its code knows with a chosen record, its *row*. Another record raises the versions, as far as
+the rows allow: see :mod:`paxos.system.agreed`. A node may have gone back to an older release since its last report. So
+the format is raised only after each member has just said that it knows the new format.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Final
+
+from msgspec.structs import replace
+
+from paxos.cluster.kinds import Kinds
+from paxos.cluster.schema_guard import SchemaChecks
+from paxos.cluster.timestamps import Stamps
+from paxos.errors import (
+    ConfigError,
+    NotAvailable,
+    OutcomeUnknown,
+    PaxosError,
+    Refused,
+    VersionRefused,
+    kind_title,
+    listed,
+)
+from paxos.group.group import Group
+from paxos.logs import logger
+from paxos.machine.inspection import UNVERSIONED
+from paxos.members.member_table import node_names
+from paxos.system.agreed import FIRST
+from paxos.system.records import EMPTY, Incarnation, Raise
+from paxos.tasks.completion import NOBODY, Completion, in_doubt, nanoseconds
+from paxos.tasks.messages import AskReport, Report
+from paxos.tasks.runner import Task, Tasks
+
+__all__ = ["Versions"]
+
+
+#: Seconds until a row that was not chosen is proposed again, and between two attempts of the option auto_upgrade.
+AGAIN: Final = 0.5
+#: Seconds between two checks while an upgrade waits.
+PAUSE: Final = 0.05
+#: An upgrade waits at most this many ns for members that have just started, or that apply slowly.
+PATIENCE: Final = 5 * 10**9
+#: No node has this id.
+NO_NODE: Final = 0xFFFF_FFFF
+
+
+class Versions:
+    """The versions of all ``running`` groups of a node. Use it on the applying thread, except where a method says otherwise.
+
+    ``kinds`` is the code of this node. ``wall()`` reads the wall clock in ns. ``automatic`` is the option auto_upgrade.
+    """
+
+    def __init__(
+        self,
+        first: Group,
+        running: Mapping[int, Group],
+        tasks: Tasks,
+        kinds: Kinds,
+        wall: Callable[[], int],
+        *,
+        automatic: bool,
+    ) -> None:
+        self._engine = first.engine
+        self._first = first
+        self._tasks = tasks
+        self._kinds = kinds
+        #: The versions that the code of this node knows, by kind.
+        self.known = {FIRST: first.agreed.known, **kinds.versions}
+        #: Whether this node has formed or joined a cluster.
+        self.formed = self._engine.recovered().formed
+        #: Whether ``continue_start`` must be called after the next events.
+        self.starting = True
+        self._automatic = automatic
+        self._reports: dict[int, Report] = {}  # the newest answer of each node
+        self._incarnation: str = self._engine.node.incarnation
+        self._founds = not self.formed  # whether this process forms the cluster, and no value was chosen since
+        self._goal: int | None = None  # after this many instances, the node has caught up
+        self._schemas = SchemaChecks(first, running, tasks, kinds)
+        self._row = self._schemas.row(first.node_id, self._incarnation, self.known)
+        self._seen: object = None
+        self._admitted = 0
+        self._reporting: Task | None = None
+        self.stamps = Stamps(first, running, tasks, self, wall)
+        first.peers.on(AskReport, self._receive)
+        first.peers.on(Report, self._receive)
+        first.members.watch(lambda members: self._follow_members())
+
+    # -- any thread
+
+    def members(self) -> list[Incarnation]:
+        return [(member.node_id, member.incarnation) for member in self._first.members.present().members]
+
+    def _all_kinds(self) -> set[str]:
+        """Returns the kinds that this node knows, or that a member has reported."""
+        return {*self.known, *(kind for row in self._first.agreed.rows.values() for kind in row.spans)}
+
+    def of_kinds(self) -> dict[str, int]:
+        """Returns the agreed version of each kind, except that of the first group."""
+        return {kind: self._first.agreed.version_of(kind) for kind in sorted(self._all_kinds() - {FIRST})}
+
+    def held_back(self, kinds: Iterable[str], reports: Mapping[int, Report] | None = None) -> list[int]:
+        """Returns the members that do not know the highest version that another member knows, for one of these kinds.
+
+        ``reports`` show the code of members whose new rows are not chosen yet.
+        """
+        found: set[int] = set()
+        for kind in kinds:
+            told = [report.spans[kind][1] for report in (reports or {}).values() if kind in report.spans]
+            wanted = max([self.known.get(kind, UNVERSIONED)[1], *told])
+            if self._first.agreed.rows or wanted > 1:
+                highs = {node: high for node, (_, high) in self._first.agreed.spans(kind, self.members()).items()}
+                found |= {node for node, high in highs.items() if high < max(wanted, *highs.values())}
+        return sorted(found)
+
+    def waits_for(self, kinds: Iterable[str]) -> Iterator[str]:
+        """Yields a sentence for the first group and for each of these kinds, if its newest version is not in force yet."""
+        agreed, members = self._first.agreed, self.members()
+        for kind in sorted({FIRST, *kinds}):
+            newest = max((high for _, high in agreed.spans(kind, members).values()), default=0)
+            if newest <= agreed.version_of(kind):
+                continue
+            if nodes := self.held_back([kind]):
+                yield f"a new version of {kind_title(kind)} needs the new code on {node_names(nodes)}"
+            elif agreed.conflicts(members, kind):  # its text may quote defaults, and the status page has no login
+                yield f"the nodes have different schemas for a new version of {kind_title(kind)}: give all the same code"
+            else:
+                yield f"all members know version {newest} of {kind_title(kind)}: `paxos upgrade` puts it in force for good"
+
+    # -- the start
+
+    def check_code(self) -> None:
+        """Call this before the first group starts. Raises SchemaDiffers if the code does not fit the data directory."""
+        self._schemas.check_code(self._row)
+
+    def begin(self, first: Group) -> None:
+        """Call this after the first group has restored its state, before the engine starts."""
+        self._schemas.begin()
+        self.stamps.check_clocks(())
+        self._update(first)
+        if self._automatic:
+            self._tasks.start(self._upgrade_when_possible())
+
+    def continue_start(self) -> None:
+        """Finds out whether the cluster is formed. After this node has caught up, binds the first schema and reports its row."""
+        first = self._first
+        if not self.formed and first.members.now.members and self._engine.node.formed():
+            self.formed = True
+            self._update(first)
+        if self._goal is None and first.mastership.settled:
+            heard_chosen, _, _ = self._engine.backlog()
+            self._goal = max(self._engine.chosen(), heard_chosen)
+        if self.formed and self._goal is not None and (first.applied + 1 >= self._goal or first.error is not None):
+            self.starting = False
+            self._update(first)
+            if first.agreed.unbound:
+                self._tasks.start(self._schemas.bind())
+
+    def admit(self, group: Group) -> None:
+        """Call this before a named group starts. Raises SchemaDiffers if its state machines do not fit their kind."""
+        if group.error is None:
+            self.notice(self._first)
+            self._schemas.admit(group)
+
+    def add(self, group: Group) -> None:
+        """Call this after a named group has restored its state, before it starts."""
+        self.stamps.update(group)
+
+    def learn(self, kind: str, group: str) -> None:
+        """Calls the factory of a kind again if it has raised an exception. The first ``group`` of a kind needs its schema."""
+        if self._kinds.codes[kind] is not None:
+            return
+        try:
+            self._kinds.learn(kind)
+        except Exception as error:
+            raise ConfigError(
+                f"group {group!r} was not made, because the kind {kind!r} has raised {error!r} on this node. Correct the kind"
+            ) from error
+        self._row = self._schemas.row(self._first.node_id, self._incarnation, self.known)
+        self._report_if_due()
+
+    # -- changes of the agreed state
+
+    def wanted(self, kind: str) -> int:
+        """Returns the version that the stamps for groups of a kind must name."""
+        if kind == FIRST and self._founds and self.formed and self.known[FIRST] != UNVERSIONED:
+            # A new cluster has no old state, so it begins with the newest rules.
+            status = self._engine.status()
+            self._founds = (
+                status.commits == status.first_kept == self._first.members.present().version == 0
+                and (self._first.node_id, self._incarnation) in self.members()
+            )
+            if self._founds:
+                return self.known[FIRST][1]
+        return self._first.agreed.version_of(kind)
+
+    def notice(self, group: Group) -> None:
+        """Call this after a group has handled events. Its agreed state may have changed."""
+        # A new master of a group with a timer has work to do, too.
+        if (group.agreed.news or group.agreed.due is not None) and not group.applier.applying:
+            group.agreed.clear_news()
+            self._update(group)
+
+    def _update(self, group: Group) -> None:
+        agreed = self._first.agreed
+        seen = self.formed, self.starting, agreed.in_force, agreed.kinds, agreed.rows, agreed.schemas, self._first.error
+        if seen == self._seen:
+            self.stamps.update(group)
+            return
+        self._seen = seen
+        self._schemas.follow(self.formed)
+        self.stamps.update_all()  # first: a row promises that this node stamps its batches
+        self._follow_members()
+
+    def _follow_members(self) -> None:
+        self.admit_learner()
+        self._report_if_due()
+
+    def _report_if_due(self) -> None:
+        if (self._reporting is None or self._reporting.done()) and self._must_report():
+            self._reporting = self._tasks.start(self._report())
+
+    @property
+    def reported(self) -> bool:
+        """Whether the first group has the row of this node, or needs none."""
+        agreed, own = self._first.agreed, self._first.members.now.get(self._first.node_id)
+        # The first group gets its first schema without rows. But the master must know the schemas of a learner.
+        learns = bool(agreed.schemas.bound) and own is not None and own.role == "learner"
+        typed_kinds = any(kind != FIRST and each for kind, each in self._row.schemas.items())
+        if not (agreed.rows or learns or typed_kinds) and set(self.known.values()) == {UNVERSIONED}:
+            return True
+        return agreed.rows.get(self._first.node_id) == replace(self._row, texts={})
+
+    def _must_report(self) -> bool:
+        first = self._first
+        return not (self.starting or self.reported) and (first.error is None or first.state.follows_cluster)
+
+    async def _report(self) -> None:
+        """Proposes the row of this node, until it is chosen."""
+        while self._must_report():
+            with contextlib.suppress(PaxosError):  # the next round tries again
+                self._first.proposals.submit_cluster_record(NOBODY, self._row.encode(), AGAIN)
+            await self._tasks.sleep(AGAIN)
+
+    def admit_learner(self) -> None:
+        """Lets a learner become a voter only if it knows the versions in force, and fits their schemas. Call this every second.
+
+        The engine takes one id. So the learners take turns, and a dead or slow learner holds up no other one.
+        """
+        agreed, admitted = self._first.agreed, 0
+        if agreed.in_force > 1 or agreed.kinds or agreed.schemas.bound:
+            learners = [(m.node_id, m.incarnation) for m in self._first.members.now.members if m.role == "learner"]
+            unable = {
+                node
+                for kind in (FIRST, *agreed.kinds)
+                for node, (low, high) in agreed.spans(kind, learners).items()
+                if not low <= agreed.version_of(kind) <= high
+            }
+            able = [learner[0] for learner in learners if learner[0] not in unable and agreed.fits(learner)]
+            admitted = next((node for node in able if node > self._admitted), min(able, default=NO_NODE))
+        if admitted != self._admitted and self.formed:
+            self._admitted = admitted
+            self._engine.promote_only(admitted)
+
+    # -- upgrades
+
+    def upgrade(self, completion: Completion, timeout: float, kind: str | None) -> None:
+        """Raises the format of the cluster, and then the versions of the rules. May be called on any thread.
+
+        With ``kind``, raises only the version of this kind. ``completion`` gets this version, or that of the first group.
+        """
+        self._tasks.start(self._upgrade(self._tasks.now() + nanoseconds(timeout), kind), completion)
+
+    async def _upgrade_when_possible(self) -> None:
+        agreed = self._first.agreed
+        logged: dict[str, str] = {}
+        while True:
+            await self._tasks.sleep(AGAIN)
+            if self._first.leads() and (conflicts := agreed.conflicts(self.members())) != logged:
+                logged = conflicts
+                for conflict in conflicts.values():
+                    logger.warning("the automatic upgrade waits, because %s", conflict)
+            if self._first.leads() and (agreed.format < agreed.newest_format or agreed.possible(self.members())):
+                try:
+                    await self._upgrade(self._tasks.now() + PATIENCE)
+                except PaxosError as error:
+                    logger.debug("the automatic upgrade will be tried again: %s", error)
+
+    async def _upgrade(self, deadline: int, only: str | None = None) -> int:
+        if only is not None and not (isinstance(only, str) and only in self._all_kinds()):
+            raise ConfigError(f"kind={only!r}: this node knows only the kinds {sorted(self._all_kinds())}")
+        try:
+            await self._raise_format(deadline)
+            await self._raise_versions(deadline, only)
+        except PaxosError as error:
+            if self._tasks.closed:
+                raise OutcomeUnknown(f"{error}. Call admin.upgrade() again at another node") from error
+            raise
+        return self._first.agreed.version_of(FIRST if only is None else only)
+
+    async def _raise_format(self, deadline: int) -> None:
+        if not await self._poll(lambda: not self.starting, deadline):
+            raise NotAvailable("this node has not caught up with a master in time, so nothing was upgraded")
+        await self._commit(EMPTY, deadline)  # afterwards this node knows the newest members, rows and format
+        agreed = self._first.agreed
+        if agreed.format < (newest := agreed.newest_format):
+            await self._ask_for_format(newest, deadline)
+            await self._commit(Raise([], newest).encode(), deadline)
+
+    async def _ask_for_format(self, newest: int, deadline: int) -> None:
+        begun = self._tasks.now()
+
+        def missing() -> list[int]:
+            able = {node for node, report in self._reports.items() if report.asked >= begun and report.format >= newest}
+            return [node for node, _ in self.members() if node not in {self._first.node_id, *able}]
+
+        if not await self._poll(lambda: not missing(), self._patience(deadline), asking=True):
+            raise VersionRefused(
+                f"the nodes {missing()} are down, or run an older release of paxos. Nothing was upgraded. Start them with "
+                "this release, or remove them. Then upgrade again"
+            )
+
+    async def _raise_versions(self, deadline: int, only: str | None) -> None:
+        agreed, begun = self._first.agreed, self._tasks.now()
+
+        def reports() -> dict[int, Report]:
+            return {node: report for node, report in self._reports.items() if report.asked >= begun}
+
+        def held_back() -> list[int]:
+            return self.held_back(self._all_kinds() if only is None else [only], reports())
+
+        def changed() -> list[int]:
+            """Returns the nodes whose rows have the schemas of earlier code. Those must not be bound."""
+            now = {node: report.schemas for node, report in reports().items()} | {self._row.node: self._row.schemas}
+            return sorted(node for node in now.keys() & agreed.rows.keys() if agreed.rows[node].schemas != now[node])
+
+        await self._await_reports(lambda report: report.asked >= begun, deadline)
+        await self._poll(lambda: self.reported and not held_back() and not changed(), self._patience(deadline))
+        # Rows and members may change while a record is under way. So only a check that finds nothing to raise ends the call.
+        while True:
+            nodes, kinds = held_back(), agreed.kinds
+            if not (raised := agreed.possible(members := self.members(), only)):
+                break
+            if stale := changed():
+                raise VersionRefused(
+                    f"the nodes {stale} have not reported the schemas of their new code yet. Upgrade again"
+                )
+            await self._commit(Raise(members, kind=only).encode(), deadline)
+            for kind in [kind for kind, version in raised.items() if agreed.version_of(kind) >= version]:
+                where = f" for the kind {kind!r}" if kind else ""
+                logger.warning("version %d of the rules is in force%s", agreed.version_of(kind), where)
+            if agreed.kinds != kinds:
+                await self._wait_for_masters(deadline)
+        if nodes:
+            held = [kind for kind in sorted(self._all_kinds()) if only in (None, kind) and self.held_back([kind])]
+            raise VersionRefused(
+                f"the nodes {nodes} hold the newest version back for {listed([*map(kind_title, held)])}: their code does not "
+                "know it, or they have not run since it was installed. Start them with the new code, or remove them. Then "
+                "upgrade again"
+            )
+        if conflicts := agreed.conflicts(self.members(), only):
+            raise VersionRefused(
+                f"{'. And '.join(conflicts.values())}. This version is not in force, so you can still correct it. Give all "
+                "nodes the same code. Then upgrade again"
+            )
+
+    async def _wait_for_masters(self, deadline: int) -> None:
+        """Waits until the other nodes know the new versions. Their stamps bring the versions to the groups that they lead."""
+        applied = self._first.applied
+        await self._await_reports(lambda report: report.applied >= applied, deadline)
+
+    async def _await_reports(self, suffices: Callable[[Report], bool], deadline: int) -> None:
+        """Asks the connected members until each has sent such a report, but not for long."""
+
+        def all_heard() -> bool:
+            heard = {node for node, report in self._reports.items() if suffices(report)}
+            return all(node in heard for node, up in self._engine.node.peers().items() if up)
+
+        await self._poll(all_heard, self._patience(deadline), asking=True)
+
+    async def _commit(self, record: bytes, deadline: int) -> None:
+        """Proposes a record until it is applied. It does no harm if the record is applied twice."""
+        proposed = False
+        async for _ in self._tasks.attempts(deadline, first=PAUSE, most=PAUSE):
+            if (refusal := self._first.state.refusal()) is not None:
+                raise in_doubt(refusal) if proposed else refusal  # a conversion fails only after the upgrade
+            try:
+                await self._first.proposals.commit(record, deadline)
+            except PaxosError as error:
+                last, proposed = error, proposed or not isinstance(error, Refused)
+            else:
+                return
+        raise OutcomeUnknown(f"the upgrade was not finished: {last}. You may repeat it")
+
+    def _patience(self, deadline: int) -> int:
+        """Returns the time until which a step of an upgrade may wait for other members."""
+        now = self._tasks.now()
+        return now + min(PATIENCE, (deadline - now) // 2)
+
+    async def _poll(self, condition: Callable[[], bool], deadline: int, *, asking: bool = False) -> bool:
+        """Returns whether a condition holds by the deadline. With ``asking``, asks the members for reports meanwhile."""
+        async for _ in self._tasks.attempts(deadline, first=PAUSE, most=PAUSE):
+            if condition():
+                return True
+            if asking:
+                self._ask()
+        return False
+
+    # -- messages
+
+    def _ask(self) -> None:
+        """Asks all members for a report."""
+        for node in self._first.members.now.ids:
+            if node != self._first.node_id:
+                self._send(node, AskReport, self._engine.now())
+
+    def _send(self, node: int, kind: type[Report], asked: int) -> None:
+        first = self._first
+        first.peers.send(
+            node, kind(asked, first.agreed.newest_format, first.applier.table_applied, self.known, self._row.schemas)
+        )
+
+    def _receive(self, node: int, report: Report) -> None:
+        if isinstance(report, AskReport):
+            self.notice(self._first)  # the answer must not report instances whose stamps the engine does not know
+            self._send(node, Report, report.asked)
+        elif report.asked <= self._engine.now():
+            self._reports[node] = report

@@ -1,0 +1,276 @@
+"""Passes the commands of many connections to the node in one call.
+
+If several connections have a batch ready in the same iteration of the event loop, their batches go to the node in one
+call. :class:`_Calls` makes these calls. A :class:`Lane` has one object for writes and one for reads.
+
+A batch of read-only commands writes nothing to the log. If a batch has both reads and writes, it becomes a transaction
+(see :mod:`paxos.kv.transactions`). Splitting the batch would cost additional round trips.
+
+A read that finds a key due becomes a transaction, too. Its instance has a new time, which decides whether the key has
+expired (rule 50).
+
+If the keys are in several groups, each group has a :class:`Lane`, and :class:`Parts` splits a batch into one batch
+for each group.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any, Final, Protocol, cast
+
+from paxos import Consistency, OutcomeUnknown, PartialOutcome, PaxosError, Refused, ValueTooLarge
+from paxos.kv import values as v
+from paxos.kv.groups import group_of, slot_of
+from paxos.kv.resp import ErrorReply, Unsure
+from paxos.kv.transactions import Transaction
+
+if TYPE_CHECKING:  # a process that only makes snapshots of the state machine needs no nodes
+    from paxos import Group
+
+logger = logging.getLogger("paxos")
+
+#: Limits for one batch of a connection, and for one call of the node.
+BATCH_VALUES: Final = 512
+BATCH_BYTES: Final = 256 * 1024
+
+
+class Caller(Protocol):
+    """The object that has submitted a batch. It gets the outcomes of this batch."""
+
+    def complete(self, outcomes: Sequence[object], /) -> None: ...
+
+
+def error_reply(error: BaseException) -> ErrorReply:
+    """Returns the reply for an error of the library.
+
+    The code of the reply is ``ERR`` if the value is too large, ``UNAVAILABLE`` if the command was certainly not
+    executed, and ``UNKNOWN`` if the command may have been executed.
+    """
+    text = str(error) or type(error).__name__
+    if isinstance(error, ValueTooLarge):
+        return ErrorReply(f"ERR {text}")
+    if isinstance(error, Refused):
+        return ErrorReply(f"UNAVAILABLE {text}")
+    return ErrorReply(f"UNKNOWN {text}")
+
+
+class Lane:
+    """Passes the commands of all connections to one group."""
+
+    def __init__(self, group: Group, timeout: float, reads: Consistency) -> None:
+        self.group = group
+        self.proposer = _Calls(
+            lambda value: group.propose(value, timeout=timeout),
+            lambda values: group.propose_many(values, timeout=timeout),
+            OutcomeUnknown,
+        )
+        # A failed read changes nothing. So its outcome is never unknown, and the client gets a plain error.
+        self.reader = _Calls(
+            lambda query: group.read(query, consistency=reads, timeout=timeout),
+            lambda queries: group.read_many(queries, consistency=reads, timeout=timeout),
+            lambda words: ErrorReply(f"ERR {words}"),
+            reads=True,
+            repeat=None if reads == "stale" else lambda caller, queries: _InLog(self.proposer, caller, queries),
+        )
+
+    def submit(self, caller: Caller, commands: list[bytes], size: int) -> Transaction | None:
+        """Takes a batch. If it has both reads and writes, returns the transaction that they became."""
+        reads = sum([command[1] in v.READ_ONLY for command in commands])
+        if 0 < reads < len(commands):
+            return self.submit_transaction(caller, Transaction(commands, size))
+        (self.reader if reads else self.proposer).submit(caller, commands, size)
+        return None
+
+    def submit_transaction(self, caller: Caller, transaction: Transaction) -> Transaction:
+        """Takes a transaction, and returns it."""
+        if transaction.reads:
+            self.reader.submit(caller, [transaction], transaction.size)
+        else:
+            self.proposer.submit(caller, [transaction.encode()], transaction.size)
+        return transaction
+
+
+class _InLog:
+    """Repeats a batch of reads in a new instance. The whole batch is repeated, so that no read sees less than the one before."""
+
+    def __init__(self, proposer: _Calls, caller: Caller, queries: list[Any]) -> None:
+        self._caller = caller
+        self._own = not isinstance(queries[0], Transaction)
+        self._transaction: Transaction = Transaction(queries, 0) if self._own else queries[0]
+        value = self._transaction.encode()
+        proposer.submit(self, [value], len(value))
+
+    def complete(self, outcomes: Sequence[object]) -> None:
+        outcome = outcomes[0]
+        if isinstance(outcome, PaxosError):  # the value changes no key, so the client may always try again
+            outcome = ErrorReply(f"UNAVAILABLE this read needs a log write, because a key may have expired: {outcome}")
+        self._caller.complete(self._transaction.replies(outcome) if self._own else [outcome])
+
+
+class _Calls:
+    """Collects the batches of all connections, passes them to the node in one call, and distributes the outcomes.
+
+    ``start`` calls the node, which returns one outcome for each value or raises an error. ``start_one`` does this
+    for a single value, which is faster for a write. ``doubt`` makes the outcome of a value after an unexpected error.
+    Only ``reads`` have :class:`Unsure` outcomes. ``repeat`` takes over their batch. Without it, such an outcome is good enough.
+    """
+
+    def __init__(
+        self,
+        start_one: Callable[[Any], asyncio.Future[Any]],
+        start: Callable[[list[Any]], asyncio.Future[list[Any]]],
+        doubt: Callable[[str], object],
+        *,
+        reads: bool = False,
+        repeat: Callable[[Caller, list[Any]], object] | None = None,
+    ) -> None:
+        self._start_one = start_one
+        self._start = start
+        self._doubt = doubt
+        self._reads = reads
+        self._repeat = repeat
+        self._waiting: list[tuple[Caller, list[Any], int]] = []
+        self.under_way: set[asyncio.Future[Any]] = set()
+
+    def submit(self, caller: Caller, values: list[Any], size: int) -> None:
+        """Takes a batch of a connection. ``size``: the number of bytes in it."""
+        if not self._waiting:
+            asyncio.get_running_loop().call_soon(self._flush)
+        self._waiting.append((caller, values, size))
+
+    def _flush(self) -> None:
+        waiting, self._waiting = self._waiting, []
+        group: list[tuple[Caller, int]] = []
+        values: list[Any] = []
+        size = 0
+        for caller, own, own_size in waiting:
+            # Begin a new call, so that a small command need not wait for a large command of another connection.
+            if group and (size + own_size > BATCH_BYTES or len(values) + len(own) > BATCH_VALUES):
+                self._call(group, values)
+                group, values, size = [], [], 0
+            group.append((caller, len(own)))
+            values += own
+            size += own_size
+        self._call(group, values)
+
+    def _call(self, group: list[tuple[Caller, int]], values: list[Any]) -> None:
+        try:
+            call = asyncio.ensure_future(self._start_one(values[0]) if len(values) == 1 else self._start(values))
+        except Exception as error:  # the node may also raise an error at once
+            call = asyncio.get_running_loop().create_future()
+            call.set_exception(error)
+        self.under_way.add(call)
+        call.add_done_callback(lambda done: self._done(group, values, done))
+
+    def _done(self, group: list[tuple[Caller, int]], values: list[Any], done: asyncio.Future[Any]) -> None:
+        self.under_way.discard(done)
+        count = len(values)
+        outcomes: Sequence[object]
+        try:
+            outcomes = [done.result()] if count == 1 else done.result()
+        except PartialOutcome as error:
+            outcomes = error.outcomes
+        except PaxosError as error:
+            outcomes = [error] * count
+        except (Exception, asyncio.CancelledError) as error:  # the node has a bug, but the clients need an answer
+            logger.exception("a call of the node failed in an unexpected way")
+            outcomes = [self._doubt(f"internal error: {type(error).__name__}")] * count
+        unsure = self._reads and Unsure in map(type, outcomes)
+        at = 0
+        for caller, size in group:
+            own = outcomes[at : at + size]
+            if not (unsure and Unsure in map(type, own)):
+                caller.complete(own)
+            elif self._repeat is None:
+                caller.complete([each.reply if type(each) is Unsure else each for each in own])
+            else:
+                self._repeat(caller, values[at : at + size])
+            at += size
+
+
+class Parts:
+    """A batch of commands for several groups. Each group gets its part as one batch, and all groups work at the same
+    time.
+
+    ``caller.complete`` gets the outcomes of all commands together, in the order of the commands.
+    """
+
+    def __init__(self, lanes: Sequence[Lane], caller: Caller, commands: Sequence[bytes]) -> None:
+        self._caller = caller
+        self._commands = commands
+        self._outcomes: list[list[object]] = [[] for _ in commands]
+        parts: dict[int, _Part] = {}
+        count = len(lanes)
+        for place, command in enumerate(commands):
+            if command[1] in v.ALL_KEYS:
+                share = _share(command, count)
+                for number in range(count):
+                    parts.setdefault(number, _Part(self)).add(place, share)
+            else:
+                scans = command[1] == v.OP_SCAN
+                number = v.decode_scan(command)[1] if scans else group_of(slot_of(v.first_key(command)), count)
+                if number not in parts:
+                    parts[number] = _Part(self)
+                parts[number].add(place, command)
+        self._missing = len(parts)
+        for number, part in parts.items():
+            part.submit(lanes[number])
+
+    def take(self, places: Sequence[int], outcomes: Sequence[object]) -> None:
+        """Receives the outcomes of one group."""
+        for place, outcome in zip(places, outcomes, strict=True):
+            self._outcomes[place].append(outcome)
+        self._missing -= 1
+        if not self._missing:
+            self._caller.complete(
+                [_together(command, found) for command, found in zip(self._commands, self._outcomes, strict=True)]
+            )
+
+
+class _Part:
+    """The commands of a batch for one group."""
+
+    def __init__(self, whole: Parts) -> None:
+        self._whole = whole
+        self._places: list[int] = []
+        self._commands: list[bytes] = []
+        self._transaction: Transaction | None = None
+
+    def add(self, place: int, command: bytes) -> None:
+        self._places.append(place)
+        self._commands.append(command)
+
+    def submit(self, lane: Lane) -> None:
+        size = sum(map(len, self._commands))
+        self._transaction = lane.submit(self, self._commands, size)
+
+    def complete(self, outcomes: Sequence[object]) -> None:
+        if self._transaction is not None:
+            outcomes = self._transaction.replies(outcomes[0])
+        self._whole.take(self._places, outcomes)
+
+
+def _share(command: bytes, count: int) -> bytes:
+    """Returns what each of ``count`` groups gets of a command for all keys. Each may use an equal part of the memory."""
+    if command[1] != v.OP_MAXMEMORY:
+        return command
+    limit, fixed = v.decode_maxmemory(command)
+    return v.encode_maxmemory(-(-limit // count), fixed)
+
+
+def _together(command: bytes, found: Sequence[object]) -> object:
+    """Returns the outcome of a command, from the outcomes of all groups that have executed it."""
+    if len(found) == 1:
+        return found[0]
+    errors = [outcome for outcome in found if isinstance(outcome, PaxosError | ErrorReply)]
+    if not errors and command[1] == v.OP_DBSIZE:
+        return sum(cast("Sequence[int]", found))
+    if not errors and command[1] == v.OP_KEYS:
+        return [key for keys in cast("Sequence[list[bytes]]", found) for key in keys]
+    if not errors:
+        return found[0]
+    if command[1] in v.READ_ONLY or (len(errors) == len(found) and all(isinstance(error, Refused) for error in errors)):
+        return errors[0]
+    return ErrorReply(f"UNKNOWN perhaps only some groups have executed this command, so repeat it: {errors[0]}")

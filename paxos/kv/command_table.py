@@ -1,0 +1,789 @@
+"""The table of Redis commands. Turns each command of a client into a value, a query, a reply or an action.
+
+Each command is one row of ``COMMANDS``, at the end of this file. The row has a handler function. The handler gets the session
+of the connection, and the words of the command. The handler returns one of these:
+
+- ``bytes``: an encoded command. If its operation is in ``values.READ_ONLY``, the server sends it to the state machine
+  as a query. Otherwise the server proposes it as a value.
+- :class:`Local`: a reply that is known at once.
+- :class:`Work`: an action that this node carries out, such as a checkpoint. The result of the action is the reply.
+- :class:`Transaction`: the commands between ``MULTI`` and ``EXEC``.
+
+The handlers find all errors that do not depend on the data. So a command with such an error is not written to the log.
+"""
+
+from __future__ import annotations
+
+import fnmatch
+import re
+import time
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass, field
+from typing import Final, Literal, TypeAlias
+
+from paxos.kv import cluster
+from paxos.kv import values as v
+from paxos.kv.client_state import Multi, Service, Session, Work
+from paxos.kv.groups import CROSS_SLOT, KIND, one_slot, slot_of
+from paxos.kv.info import REDIS_VERSION, WITH_USAGE, wanted_sections
+from paxos.kv.lacking import LACKING
+from paxos.kv.machine import NOT_AN_INTEGER, parse_int64
+from paxos.kv.patterns import MAX_PATTERN
+from paxos.kv.resp import OK, PONG, ErrorReply, Local, Map, Reply, Status
+from paxos.kv.transactions import NEVER, Transaction
+from paxos.server import operators
+from paxos.server.users import CATEGORIES, DEFAULT, NOBODY
+
+Words: TypeAlias = list[bytes]
+Entry: TypeAlias = bytes | Local | Work | Transaction
+Handler: TypeAlias = Callable[[Session, Words], Entry]
+
+
+@dataclass(frozen=True, slots=True)
+class Command:
+    """A command or subcommand with ``least`` to ``most`` words. Its names count as words."""
+
+    least: int
+    most: int
+    categories: str
+    """The ACL categories, as in Redis 7. No user can get the right to run a command without categories."""
+    handler: Handler
+    last_key: int = 0
+    """The index of the last word that is a key. The keys begin with word 1. 0: there are no keys. -1: the last word."""
+    key_step: int = 1
+    """The distance between two words that are keys."""
+    after_multi: Literal["queued", "runs", "refused"] = "queued"
+    """The treatment of the command in a transaction. A command whose handler returns :class:`Work` is always refused."""
+    for_everybody: bool = False
+    """Whether the command needs no authentication."""
+    subcommands: Mapping[bytes, Command] = field(default_factory=dict)
+
+
+_ANY: Final = 1 << 30
+_MAX_WATCHED: Final = 1000
+#: ``SCAN`` looks at about this many keys at most, whatever its ``COUNT`` is.
+_MAX_SCANNED: Final = 1000
+#: The most ``SCAN`` commands in a transaction. Each may take milliseconds, and the node does nothing else meanwhile.
+_MAX_SCANS: Final = 16
+#: The options for a deadline: from when their number counts, and its unit in ms.
+_TIMES: Final = {b"EX": (v.AFTER, 1000), b"PX": (v.AFTER, 1), b"EXAT": (v.AT, 1000), b"PXAT": (v.AT, 1)}
+
+SYNTAX_ERROR: Final = Local(ErrorReply("ERR syntax error"))
+BAD_INTEGER: Final = Local(NOT_AN_INTEGER)
+LOCAL_OK: Final = Local(OK)
+BYE: Final = Local(OK, close=True)
+QUEUED: Final = Local(Status(b"QUEUED"))
+REFUSED: Final = Local(ErrorReply("EXECABORT Transaction discarded because of previous errors."))
+
+NO_CLUSTER: Final = Local(
+    ErrorReply("ERR This instance has cluster support disabled: its keys are not spread over groups (--groups)")
+)
+
+NO_PASSWORD: Final = Local(
+    ErrorReply(
+        "ERR AUTH <password> called without any password configured for the default user. Are you sure your "
+        "configuration is correct?"
+    )
+)
+HELLO_NEEDS_AUTH: Final = ErrorReply(
+    "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> <pass> "
+    "option can be used to authenticate the client and select the RESP protocol version at the same time"
+)
+
+_CONFIG: Final = {
+    "appendonly": "yes",
+    "appendfsync": "always",
+    "databases": "1",
+    "maxmemory-policy": "noeviction",
+    "save": "",
+    "timeout": "0",
+}
+
+
+def dispatch(session: Session, words: Words) -> Entry:
+    """Calls the handler of a command, and returns its result. ``words`` must not be empty.
+
+    After ``MULTI``, the command is only checked and kept for ``EXEC``.
+    """
+    if session.multi is not None:
+        return _keep(session, session.multi, words)
+    return _handle(session, words)
+
+
+def _handle(session: Session, words: Words) -> Entry:
+    """All commands pass through this function, also those in a transaction. So it checks the rights of the user.
+
+    The only exception is :func:`paxos.kv._fast_path.plain_commands`, which takes only ``unchecked`` commands of the user.
+    """
+    name = words[0]
+    command = COMMANDS.get(name)
+    if command is None:
+        name = name.upper()
+        command = COMMANDS.get(name)
+        if command is None:
+            return _unknown(words)
+    if not command.least <= len(words) <= command.most:
+        return _wrong_arity(name)
+    if name not in session.user.unchecked and not command.for_everybody:
+        if command.subcommands and len(words) > 1:
+            subname = words[1][:64].upper()
+            if subname not in command.subcommands:
+                return _unknown_subcommand(session, words)
+            name, command = name + b"|" + subname, command.subcommands[subname]
+            if not command.least <= len(words) <= command.most:
+                return _wrong_arity(name)
+        if (error := _refusal(session, name, command)) is not None:
+            if name == b"EXEC":
+                session.end_transaction()
+                error = ErrorReply(f"EXECABORT Transaction discarded because of: {error.text}")
+            session.refuse_transaction()
+            return Local(error)
+    return command.handler(session, words)
+
+
+def _refusal(session: Session, name: bytes, command: Command) -> ErrorReply | None:
+    """Returns the error of Redis 7 if the session must not run a command. ``name``: as in ``RIGHTS``."""
+    user = session.user
+    if user is NOBODY:
+        return ErrorReply("NOAUTH Authentication required.")
+    if name not in user.commands:
+        return ErrorReply(
+            f"NOPERM User {user.name.decode()} has no permissions to run the '{name.decode().lower()}' command"
+        )
+    if command.last_key and not user.keys:
+        return ErrorReply("NOPERM No permissions to access a key")
+    return None
+
+
+# ---- transactions ----
+
+
+def _keep(session: Session, multi: Multi, words: Words) -> Entry:
+    """Keeps a command for ``EXEC``. If this function refuses a command, ``EXEC`` executes no command at all. So a client
+    that tries again writes nothing twice."""
+    name = words[0].upper()
+    rule = COMMANDS[name].after_multi if name in COMMANDS else "queued"
+    if rule == "runs":
+        return _handle(session, words)
+    entry = None if rule == "refused" else _handle(session, words)
+    size = 64 + sum(map(len, words)) + 4 * len(words)
+    if not isinstance(entry, bytes | Local):
+        entry = Local(ErrorReply(f"ERR {words[0][:64].decode('latin-1')} is not allowed inside a transaction"))
+    elif isinstance(entry, bytes) and (entry[1] in v.ALL_KEYS or entry[1] == v.OP_SCAN) and session.server.spread:
+        entry = Local(
+            ErrorReply(
+                f"ERR {name.decode()} is not allowed inside a transaction, because the keys are in several groups"
+            )
+        )
+    elif isinstance(entry, bytes) and entry[1] == v.OP_SCAN and multi.scans >= _MAX_SCANS:
+        entry = Local(ErrorReply(f"ERR a transaction has at most {_MAX_SCANS} SCAN commands: send the others alone"))
+    elif multi.size + size > session.server.max_value:
+        entry = Local(ErrorReply(f"ERR a transaction has at most {session.server.max_value} bytes"))
+    if isinstance(entry, Local) and isinstance(entry.reply, ErrorReply):
+        session.refuse_transaction()
+        return entry
+    multi.add(entry, size)
+    return QUEUED
+
+
+def _multi(session: Session, words: Words) -> Local:
+    session.begin_transaction()
+    return LOCAL_OK
+
+
+def _exec(session: Session, words: Words) -> Local | Transaction:
+    multi, watched = session.multi, session.watched
+    if multi is None:
+        return Local(ErrorReply("ERR EXEC without MULTI"))
+    slot = session.slot
+    session.end_transaction()
+    if multi.refused:
+        return REFUSED
+    if not session.server.spread:
+        return Transaction(multi.entries, multi.size, watched)
+    slots = {slot_of(v.first_key(entry)) for entry in multi.entries if isinstance(entry, bytes)}
+    if slot is not None:
+        slots.add(slot)
+    if len(slots) > 1:
+        return Local(CROSS_SLOT)
+    return Transaction(multi.entries, multi.size, watched, session.server.group_of(slots.pop() if slots else 0))
+
+
+def _discard(session: Session, words: Words) -> Local:
+    if session.multi is None:
+        return Local(ErrorReply("ERR DISCARD without MULTI"))
+    session.end_transaction()
+    return LOCAL_OK
+
+
+def _watch(session: Session, words: Words) -> Local | Work:
+    watched = session.watched
+    names = {name: key for key in words[1:] if (name := v.watched_name(key)) not in watched}
+    if len(names) + len(watched) > _MAX_WATCHED:
+        return Local(ErrorReply(f"ERR a transaction can watch at most {_MAX_WATCHED} keys"))
+    group = 0
+    if session.server.spread:
+        slot = slot_of(words[1])
+        if not one_slot(words[1:]) or session.slot not in (None, slot):
+            return Local(CROSS_SLOT)
+        session.watch_slot(slot)
+        group = session.server.group_of(slot)
+    # If the versions cannot be found out, the transaction is not executed.
+    watched.update(dict.fromkeys(names, NEVER))
+
+    async def work() -> Reply:
+        if names:
+            versions = await session.server.log(v.encode_many(v.OP_WATCH, [*names.values()]), group)
+            if not isinstance(versions, list):
+                return versions
+            watched.update({name: number for name, number in zip(names, versions, strict=True) if type(number) is int})
+        return OK
+
+    return Work(work)
+
+
+def _unwatch(session: Session, words: Words) -> Local:
+    if session.multi is None:  # after MULTI, the command runs only with EXEC, which checks the watched keys first
+        session.end_transaction()
+    return LOCAL_OK
+
+
+# ---- errors ----
+
+
+def _http(session: Session, words: Words) -> Local:
+    session.server.warn(
+        f"{session.address} has sent an HTTP request to the port for Redis clients. It was disconnected"
+    )
+    return Local(ErrorReply("ERR this port is for Redis clients, not for HTTP"), close=True)
+
+
+def _unknown(words: Words) -> Local:
+    # Like Redis, quote the words of the command in the error. Long words are shortened.
+    name = words[0][:128].decode("utf-8", "backslashreplace")
+    if words[0].upper() in LACKING:  # client libraries look for the first words
+        return Local(
+            ErrorReply(f"ERR unknown command '{name}': Redis has it, but this service does not. See COMMAND LIST")
+        )
+    shown = " ".join(f"'{word[:64].decode('utf-8', 'backslashreplace')}'" for word in words[1:5])
+    return Local(ErrorReply(f"ERR unknown command '{name}', with args beginning with: {shown}"))
+
+
+def _unknown_subcommand(session: Session, words: Words) -> Local:
+    sub = words[1][:128].decode("utf-8", "backslashreplace")
+    name = words[0].upper()
+    known = b", ".join(COMMANDS[name].subcommands).decode()
+    return Local(ErrorReply(f"ERR unknown subcommand '{sub}'. In this service, {name.decode()} has only {known}"))
+
+
+def _wrong_arity(name: bytes) -> Local:
+    return Local(ErrorReply(f"ERR wrong number of arguments for '{name.decode('latin-1').lower()}' command"))
+
+
+# ---- commands that use the data ----
+
+
+def _one_key(operation: int) -> Handler:
+    prefix = v.encode_key(operation, b"")
+
+    def handler(session: Session, words: Words) -> bytes:
+        return prefix + words[1]
+
+    return handler
+
+
+def _bare(operation: int) -> Handler:
+    value = v.encode_bare(operation)
+
+    def handler(session: Session, words: Words) -> bytes:
+        return value
+
+    return handler
+
+
+def _many(operation: int) -> Handler:
+    def handler(session: Session, words: Words) -> bytes | Local:
+        if session.server.spread and operation != v.OP_RPUSH and not one_slot(words[1:]):
+            return Local(CROSS_SLOT)
+        return v.encode_many(operation, words[1:])
+
+    return handler
+
+
+def _set(session: Session, words: Words) -> bytes | Local:
+    found = _options(words, 3, _SET_OPTIONS)
+    return found if isinstance(found, Local) else v.encode_set(words[1], words[2], *found)
+
+
+_SET_OPTIONS: Final = {b"NX": v.SET_NX, b"XX": v.SET_XX, b"GET": v.SET_GET, b"KEEPTTL": v.SET_KEEPTTL}
+
+
+def _options(words: Words, start: int, known: Mapping[bytes, int]) -> tuple[int, int] | Local:
+    """Returns the flags and the milliseconds for the options of ``SET`` or ``GETEX``, which begin at the word ``start``."""
+    flags, number = 0, None
+    timed = b""  # the option that concerns the deadline. It may be repeated, but it excludes the others
+    rest = iter(words[start:])
+    for word in rest:
+        option = word.upper()
+        if option in _TIMES:
+            if (number := next(rest, None)) is None:
+                return SYNTAX_ERROR
+        elif option in known:
+            flags |= known[option]
+        else:
+            return SYNTAX_ERROR
+        if option in _TIMES or option in (b"KEEPTTL", b"PERSIST"):
+            if timed not in (b"", option):
+                return SYNTAX_ERROR
+            timed = option
+    if flags & v.SET_NX and flags & v.SET_XX:
+        return SYNTAX_ERROR
+    if number is None:
+        return flags, 0
+    ms = _milliseconds(words[0], timed, number, least=1)
+    return ms if isinstance(ms, Local) else (flags | _TIMES[timed][0], ms)
+
+
+def _milliseconds(name: bytes, option: bytes, word: bytes, least: int) -> int | Local:
+    """Returns the number after one of the options ``_TIMES`` in ms, or the error of the command ``name``."""
+    if (number := parse_int64(word)) is None:
+        return BAD_INTEGER
+    start, unit = _TIMES[option]
+    # This clock only refuses a deadline that would overflow. The deadline itself comes from the agreed time.
+    if not least <= number * unit <= v.INT64_MAX - (time.time_ns() // 10**6 if start == v.AFTER else 0):
+        return Local(ErrorReply(f"ERR invalid expire time in '{name.decode().lower()}' command"))
+    return number * unit
+
+
+def _setex(option: bytes) -> Handler:
+    def handler(session: Session, words: Words) -> bytes | Local:
+        ms = _milliseconds(words[0], option, words[2], least=1)
+        return ms if isinstance(ms, Local) else v.encode_set(words[1], words[3], v.AFTER, ms)
+
+    return handler
+
+
+def _setnx(session: Session, words: Words) -> bytes:
+    return v.encode_set(words[1], words[2], v.SET_NX | v.SET_COUNT)
+
+
+def _mset(session: Session, words: Words) -> bytes | Local:
+    if len(words) % 2 == 0:
+        return _wrong_arity(words[0])
+    if session.server.spread and not one_slot(words[1::2]):
+        return Local(CROSS_SLOT)
+    return v.encode_many(v.OP_MSET, words[1:])
+
+
+def _getex(session: Session, words: Words) -> bytes | Local:
+    if len(words) == 2:
+        return v.encode_key(v.OP_GET, words[1])
+    found = _options(words, 2, {b"PERSIST": 0})
+    return found if isinstance(found, Local) else v.encode_timed(v.OP_GETEX, words[1], *found)
+
+
+def _expire(option: bytes) -> Handler:
+    def handler(session: Session, words: Words) -> bytes | Local:
+        flags = 0
+        for word in words[3:]:
+            if word.upper() not in _EXPIRE_OPTIONS:
+                return Local(ErrorReply(f"ERR Unsupported option {word[:64].decode('latin-1')}"))
+            flags |= _EXPIRE_OPTIONS[word.upper()]
+        if flags & v.EXPIRE_NX and flags != v.EXPIRE_NX:
+            return Local(ErrorReply("ERR NX and XX, GT or LT options at the same time are not compatible"))
+        if flags & v.EXPIRE_GT and flags & v.EXPIRE_LT:
+            return Local(ErrorReply("ERR GT and LT options at the same time are not compatible"))
+        ms = _milliseconds(words[0], option, words[2], least=v.INT64_MIN)
+        return ms if isinstance(ms, Local) else v.encode_timed(v.OP_EXPIRE, words[1], flags | _TIMES[option][0], ms)
+
+    return handler
+
+
+_EXPIRE_OPTIONS: Final = {b"NX": v.EXPIRE_NX, b"XX": v.EXPIRE_XX, b"GT": v.EXPIRE_GT, b"LT": v.EXPIRE_LT}
+
+
+def _ttl(flags: int) -> Handler:
+    return lambda _, words: v.encode_timed(v.OP_TTL, words[1], flags)
+
+
+def _scan(session: Session, words: Words) -> bytes | Local:
+    groups = len(session.server.lanes)
+    if not (words[1].isdigit() and len(words[1]) <= 20 and int(words[1]) >> 32 < groups):
+        return Local(ErrorReply("ERR invalid cursor"))
+    group, place = divmod(int(words[1]), 1 << 32)
+    count, types, pattern = 10, sum(v.TYPES.values()), b"*"
+    if len(words) % 2:
+        return SYNTAX_ERROR
+    for option, word in zip(map(bytes.upper, words[2::2]), words[3::2], strict=True):
+        if option == b"COUNT":
+            if (number := parse_int64(word)) is None or number < 1:
+                return BAD_INTEGER if number is None else SYNTAX_ERROR
+            count = min(number, _MAX_SCANNED)
+        elif option == b"TYPE":
+            types = v.TYPES.get(word.lower(), 0)
+        elif option != b"MATCH":
+            return SYNTAX_ERROR
+        elif len(pattern := word) > MAX_PATTERN:
+            return Local(ErrorReply(f"ERR the pattern has {len(word)} bytes, and the limit is {MAX_PATTERN}"))
+    return v.encode_scan(place, group, groups, count, types, pattern)
+
+
+def _incrby(session: Session, words: Words) -> bytes | Local:
+    delta = parse_int64(words[2])
+    return BAD_INTEGER if delta is None else v.encode_incrby(words[1], delta)
+
+
+def _decrby(session: Session, words: Words) -> bytes | Local:
+    delta = parse_int64(words[2])
+    if delta is None:
+        return BAD_INTEGER
+    if delta == v.INT64_MIN:
+        return Local(ErrorReply("ERR decrement would overflow"))
+    return v.encode_incrby(words[1], -delta)
+
+
+def _range(operation: int) -> Handler:
+    def handler(session: Session, words: Words) -> bytes | Local:
+        start = parse_int64(words[2])
+        stop = parse_int64(words[3])
+        return BAD_INTEGER if start is None or stop is None else v.encode_range(operation, words[1], start, stop)
+
+    return handler
+
+
+def _keys(session: Session, words: Words) -> bytes | Local:
+    # The general patterns of Redis can take very long. Prefixes are enough to go through all keys in parts.
+    found = re.fullmatch(rb"((?:[^*?\[\\]|\\.)*)\*", words[1], re.DOTALL)
+    if found is None:
+        return Local(
+            ErrorReply("ERR KEYS knows only patterns for the start of a key, such as 'user:*' or '*'. SCAN knows all")
+        )
+    return v.encode_key(v.OP_KEYS, re.sub(rb"\\(.)", rb"\1", found[1], flags=re.DOTALL))
+
+
+def _flush(session: Session, words: Words) -> bytes | Local:
+    if len(words) == 2 and words[1].upper() not in (b"ASYNC", b"SYNC"):
+        return SYNTAX_ERROR
+    return v.encode_bare(v.OP_FLUSHDB)
+
+
+# ---- the connection and the server ----
+
+
+def _info(session: Session, words: Words) -> Local | Work:
+    server = session.server
+    sections = wanted_sections([word.decode("latin-1").lower() for word in words[1:]])
+    if WITH_USAGE.isdisjoint(sections):
+        return Local(server.info(sections).encode())
+
+    async def work() -> Reply:
+        return server.info(sections, await server.usage()).encode()
+
+    return Work(work)
+
+
+def _for_operators(session: Session, words: Words) -> Entry:
+    user = session.user  # a later AUTH of the pipeline may come before the work starts
+    return _protect_keys(session, words) or Work(lambda: session.operator.run(words, user, session.address))
+
+
+def _protect_keys(session: Session, words: Words) -> Local | None:
+    """Returns the refusal of a command that takes a group of keys from a node. That node could not serve all keys."""
+    upper = [word.upper() for word in words[:4]]
+    if upper[:2] == [b"PAXOS.MEMBER", b"VOTERS"] and upper[3:] not in ([], [b"ALL"]):
+        name, way_out = words[2], "So the group must stay on all nodes: add or remove nodes instead"
+    elif upper[0] == b"PAXOS.DROP" and upper[2:3] != [b"FORCE"]:
+        name, way_out = (
+            words[1],
+            "Only a group that is lost for good needs a drop, by force. Restart all nodes after that",
+        )
+    else:
+        return None
+    if not any(group.kind == KIND and group.name.encode() == name for group in session.operator.node.groups().result()):
+        return None
+    return Local(ErrorReply(f"ERR group {name.decode()!r} has keys, and each node serves all keys. {way_out}"))
+
+
+def _ok(session: Session, words: Words) -> Local:
+    return LOCAL_OK
+
+
+def _select(session: Session, words: Words) -> Local:
+    if parse_int64(words[1]) is None:
+        return BAD_INTEGER
+    return LOCAL_OK if words[1] == b"0" else Local(ErrorReply("ERR DB index is out of range"))
+
+
+def _reset(session: Session, words: Words) -> Local:
+    session.reset()
+    return Local(Status(b"RESET"), protocol=2)
+
+
+def _valid_name(name: bytes) -> bool:
+    return len(name) <= _MAX_NAME and all(33 <= byte <= 126 for byte in name)
+
+
+_MAX_NAME: Final = 1000
+_BAD_NAME: Final = Local(
+    ErrorReply(f"ERR Client names cannot contain spaces, newlines or special characters, or over {_MAX_NAME} bytes.")
+)
+
+
+def _hello(session: Session, words: Words) -> Local:
+    protocol = session.protocol
+    name: bytes | None = None
+    login: Words = []
+    if len(words) > 1:
+        wanted = parse_int64(words[1])
+        if wanted is None:
+            return Local(ErrorReply("ERR Protocol version is not an integer or out of range"))
+        if wanted not in (2, 3):
+            return Local(ErrorReply("NOPROTO unsupported protocol version"))
+        protocol = wanted
+    at = 2
+    while at < len(words):
+        option = words[at].upper()
+        if option == b"SETNAME" and at + 1 < len(words):
+            name = words[at + 1]
+            if not _valid_name(name):
+                return _BAD_NAME
+            at += 2
+        elif option == b"AUTH" and at + 2 < len(words):
+            login = words[at + 1 : at + 3]
+            at += 3
+        else:
+            return Local(ErrorReply(f"ERR Syntax error in HELLO option '{words[at][:64].decode('latin-1')}'"))
+    if login and (error := session.log_in(*login)) is not None:
+        return Local(error)
+    if session.user is NOBODY:
+        return Local(HELLO_NEEDS_AUTH)
+    session.set_protocol(protocol)
+    if name is not None:
+        session.set_name(name)
+    pairs: list[tuple[Reply, Reply]] = [
+        (b"server", b"redis"),
+        (b"version", REDIS_VERSION.encode()),
+        (b"proto", protocol),
+        (b"id", session.client_id),
+        (b"mode", b"cluster" if session.server.spread else b"standalone"),
+        (b"role", b"master"),
+        (b"modules", []),
+    ]
+    return Local(Map(pairs), protocol=protocol)
+
+
+def _auth(session: Session, words: Words) -> Local:
+    if len(words) > 3:
+        return SYNTAX_ERROR
+    if len(words) == 2 and session.server.access.users.get(DEFAULT, NOBODY).nopass:
+        return NO_PASSWORD
+    return Local(session.log_in(words[1] if len(words) == 3 else DEFAULT, words[-1]) or OK)
+
+
+def _acl_cat(session: Session, words: Words) -> Local:
+    if len(words) == 2:
+        return Local([*IN_CATEGORY])
+    if words[2].lower() not in IN_CATEGORY:
+        return Local(ErrorReply(f"ERR Unknown category '{words[2][:128].decode('latin-1')}'"))
+    return Local([name.lower() for name in sorted(IN_CATEGORY[words[2].lower()])])
+
+
+def describe(name: bytes) -> Reply:
+    """Returns what ``COMMAND`` says about a command, or None if there is no such command."""
+    command = COMMANDS.get(name)
+    if command is None:
+        return None
+    kinds = command.categories.split() or ["slow"]
+    arity = command.least if command.least == command.most else -command.least
+    first_key = int(command.last_key != 0)
+    step = first_key * command.key_step
+    flags: list[Reply] = [Status(b"write" if "write" in kinds else b"readonly")] if first_key else []
+    categories: list[Reply] = [Status(b"@" + kind.encode()) for kind in kinds]
+    # The three empty lists would have hints, more places of keys, and subcommands.
+    return [name.lower(), arity, flags, first_key, command.last_key, step, categories, [], [], []]
+
+
+def _command_info(session: Session, words: Words) -> Local:
+    return Local([describe(word.upper()) for word in words[2:]])
+
+
+def _config_get(session: Session, words: Words) -> Work:
+    patterns = [word.decode("latin-1").lower() for word in words[2:] if len(word) <= 64]
+
+    async def work() -> Reply:
+        usage = await session.server.usage()
+        pairs: list[tuple[Reply, Reply]] = [
+            (name.encode(), value.encode())
+            for name, value in {**_CONFIG, "maxmemory": str(usage.limit if usage else 0)}.items()
+            if any(fnmatch.fnmatchcase(name, pattern) for pattern in patterns)
+        ]
+        return Map(pairs)
+
+    return Work(work)
+
+
+def _config_set(session: Session, words: Words) -> bytes | Local:
+    name, text = words[2:]
+    if name.lower() != b"maxmemory":
+        shown = name[:64].decode("latin-1")
+        return Local(ErrorReply(f"ERR '{shown}' cannot be changed here: CONFIG SET knows only 'maxmemory'"))
+    found = re.fullmatch(rb"([0-9]{1,15})([kmg]?)(b?)", text.lower())
+    if found is None:
+        return Local(ErrorReply("ERR maxmemory is a number of bytes, such as 500000000, 500mb or 2gb; 0: no limit"))
+    # As in Redis, "1k" has 1000 bytes and "1kb" 1024.
+    power = b" kmg".index(found[2] or b" ")
+    limit = int(found[1]) * (1024 if found[3] else 1000) ** power
+    return v.encode_maxmemory(min(limit, v.INT64_MAX), fixed=True)
+
+
+def _cluster(answer: Callable[[Service], Awaitable[Reply]]) -> Handler:
+    def handler(session: Session, words: Words) -> Local | Work:
+        return Work(lambda: answer(session.server)) if session.server.spread else NO_CLUSTER
+
+    return handler
+
+
+def _client_setname(session: Session, words: Words) -> Local:
+    if not _valid_name(words[2]):
+        return _BAD_NAME
+    session.set_name(words[2])
+    return LOCAL_OK
+
+
+def _client_list(session: Session, words: Words) -> Work:
+    async def work() -> Reply:
+        return b"".join([other.line() + b"\n" for other in session.server.sessions()])
+
+    return Work(work)  # the list may be long, so the server makes it only after the earlier replies
+
+
+def _client_setinfo(session: Session, words: Words) -> Local:
+    if words[2].upper() not in (b"LIB-NAME", b"LIB-VER"):
+        return Local(ErrorReply("ERR Unrecognized option for CLIENT SETINFO"))
+    return LOCAL_OK
+
+
+def _on_or_off(session: Session, words: Words) -> Local:
+    return LOCAL_OK if words[2].upper() in (b"ON", b"OFF") else SYNTAX_ERROR
+
+
+# ---- the table ----
+
+# fmt: off
+COMMANDS: Final[dict[bytes, Command]] = {
+    # strings
+    b"APPEND": Command(3, 3, "write string fast", lambda _, words: v.encode_append(words[1], words[2]), last_key=1),
+    b"DECR": Command(2, 2, "write string fast", lambda _, words: v.encode_incrby(words[1], -1), last_key=1),
+    b"DECRBY": Command(3, 3, "write string fast", _decrby, last_key=1),
+    b"GET": Command(2, 2, "read string fast", _one_key(v.OP_GET), last_key=1),
+    b"GETDEL": Command(2, 2, "write string fast", _one_key(v.OP_GETDEL), last_key=1),
+    b"GETEX": Command(2, _ANY, "write string fast", _getex, last_key=1),
+    b"GETRANGE": Command(4, 4, "read string slow", _range(v.OP_GETRANGE), last_key=1),
+    b"INCR": Command(2, 2, "write string fast", lambda _, words: v.encode_incrby(words[1], 1), last_key=1),
+    b"INCRBY": Command(3, 3, "write string fast", _incrby, last_key=1),
+    b"MGET": Command(2, _ANY, "read string fast", _many(v.OP_MGET), last_key=-1),
+    b"MSET": Command(3, _ANY, "write string slow", _mset, last_key=-1, key_step=2),
+    b"PSETEX": Command(4, 4, "write string slow", _setex(b"PX"), last_key=1),
+    b"SET": Command(3, _ANY, "write string slow", _set, last_key=1),
+    b"SETEX": Command(4, 4, "write string slow", _setex(b"EX"), last_key=1),
+    b"SETNX": Command(3, 3, "write string fast", _setnx, last_key=1),
+    b"STRLEN": Command(2, 2, "read string fast", _one_key(v.OP_STRLEN), last_key=1),
+    # lists
+    b"LLEN": Command(2, 2, "read list fast", _one_key(v.OP_LLEN), last_key=1),
+    b"LRANGE": Command(4, 4, "read list slow", _range(v.OP_LRANGE), last_key=1),
+    b"RPUSH": Command(3, _ANY, "write list fast", _many(v.OP_RPUSH), last_key=1),
+    # keys of any type
+    b"DBSIZE": Command(1, 1, "keyspace read fast", _bare(v.OP_DBSIZE)),
+    b"DEL": Command(2, _ANY, "keyspace write slow", _many(v.OP_DEL), last_key=-1),
+    b"EXISTS": Command(2, _ANY, "keyspace read fast", _many(v.OP_EXISTS), last_key=-1),
+    b"FLUSHALL": Command(1, 2, "keyspace write slow dangerous", _flush),
+    b"FLUSHDB": Command(1, 2, "keyspace write slow dangerous", _flush),
+    b"KEYS": Command(2, 2, "keyspace read slow dangerous", _keys),
+    b"SCAN": Command(2, _ANY, "keyspace read slow", _scan),
+    b"TYPE": Command(2, 2, "keyspace read fast", _one_key(v.OP_TYPE), last_key=1),
+    b"UNLINK": Command(2, _ANY, "keyspace write fast", _many(v.OP_DEL), last_key=-1),
+    # expiry
+    b"EXPIRE": Command(3, _ANY, "keyspace write fast", _expire(b"EX"), last_key=1),
+    b"EXPIREAT": Command(3, _ANY, "keyspace write fast", _expire(b"EXAT"), last_key=1),
+    b"EXPIRETIME": Command(2, 2, "keyspace read fast", _ttl(v.AT | v.TTL_SECONDS), last_key=1),
+    b"PERSIST": Command(2, 2, "keyspace write fast", _one_key(v.OP_PERSIST), last_key=1),
+    b"PEXPIRE": Command(3, _ANY, "keyspace write fast", _expire(b"PX"), last_key=1),
+    b"PEXPIREAT": Command(3, _ANY, "keyspace write fast", _expire(b"PXAT"), last_key=1),
+    b"PEXPIRETIME": Command(2, 2, "keyspace read fast", _ttl(v.AT), last_key=1),
+    b"PTTL": Command(2, 2, "keyspace read fast", _ttl(0), last_key=1),
+    b"TTL": Command(2, 2, "keyspace read fast", _ttl(v.TTL_SECONDS), last_key=1),
+    # transactions
+    b"DISCARD": Command(1, 1, "fast transaction", _discard, after_multi="runs"),
+    b"EXEC": Command(1, 1, "slow transaction", _exec, after_multi="runs"),
+    b"MULTI": Command(1, 1, "fast transaction", _multi, after_multi="refused"),
+    b"UNWATCH": Command(1, 1, "fast transaction", _unwatch),
+    b"WATCH": Command(2, _ANY, "fast transaction", _watch, last_key=-1, after_multi="refused"),
+    # the connection
+    b"AUTH": Command(2, _ANY, "fast connection", _auth, after_multi="refused", for_everybody=True),
+    b"CLIENT": Command(2, _ANY, "", _unknown_subcommand, subcommands={
+        b"GETNAME": Command(2, 2, "slow connection", lambda session, _: Local(session.name or None)),
+        b"ID": Command(2, 2, "slow connection", lambda session, _: Local(session.client_id)),
+        b"INFO": Command(2, 2, "slow connection", lambda session, _: Local(session.line() + b"\n")),
+        b"LIST": Command(2, _ANY, "admin slow dangerous connection", _client_list),
+        b"NO-EVICT": Command(3, 3, "admin slow dangerous connection", _on_or_off),
+        b"NO-TOUCH": Command(3, 3, "slow connection", _on_or_off),
+        b"SETINFO": Command(4, 4, "slow connection", _client_setinfo),
+        b"SETNAME": Command(3, 3, "slow connection", _client_setname),
+    }),
+    b"ECHO": Command(2, 2, "fast connection", lambda _, words: Local(words[1])),
+    b"HELLO": Command(1, _ANY, "fast connection", _hello, after_multi="refused", for_everybody=True),
+    b"PING": Command(1, 2, "fast connection", lambda _, words: Local(PONG if len(words) == 1 else words[1])),
+    b"QUIT": Command(1, _ANY, "fast connection", lambda *_: BYE, after_multi="runs", for_everybody=True),
+    b"READONLY": Command(1, 1, "fast connection", _ok),
+    b"READWRITE": Command(1, 1, "fast connection", _ok),
+    b"RESET": Command(1, 1, "fast connection", _reset, after_multi="runs", for_everybody=True),
+    b"SELECT": Command(2, 2, "fast connection", _select),
+    # the start of an HTTP request
+    b"HOST:": Command(1, _ANY, "", _http, after_multi="runs", for_everybody=True),
+    b"POST": Command(1, _ANY, "", _http, after_multi="runs", for_everybody=True),
+    # the server
+    b"ACL": Command(2, _ANY, "", _unknown_subcommand, subcommands={
+        b"CAT": Command(2, 3, "slow", _acl_cat),
+        b"LOAD": Command(2, 2, "admin slow dangerous", lambda session, _: Work(lambda: session.server.load_users(session))),
+        b"USERS": Command(2, 2, "admin slow dangerous", lambda session, _: Local([*sorted(session.server.access.users)])),
+        b"WHOAMI": Command(2, 2, "slow", lambda session, _: Local(session.user.name)),
+    }),
+    b"CLUSTER": Command(2, _ANY, "", _unknown_subcommand, subcommands={
+        b"INFO": Command(2, 2, "slow", _cluster(cluster.info)),
+        b"KEYSLOT": Command(3, 3, "slow", lambda _, words: Local(slot_of(words[2]))),
+        b"MYID": Command(2, 2, "slow", _cluster(cluster.my_id)),
+        b"NODES": Command(2, 2, "slow", _cluster(cluster.nodes)),
+        b"SHARDS": Command(2, 2, "slow", _cluster(cluster.shards)),
+        b"SLOTS": Command(2, 2, "slow", _cluster(cluster.slots)),
+    }),
+    b"COMMAND": Command(1, _ANY, "slow connection", lambda *_: Local([*map(describe, COMMANDS)]), subcommands={
+        b"COUNT": Command(2, _ANY, "slow connection", lambda *_: Local(len(COMMANDS))),
+        b"DOCS": Command(2, _ANY, "slow connection", lambda *_: Local(Map([]))),
+        b"INFO": Command(2, _ANY, "slow connection", _command_info),
+        b"LIST": Command(2, _ANY, "slow connection", lambda *_: Local([name.lower() for name in COMMANDS])),
+    }),
+    b"CONFIG": Command(2, 100, "", _unknown_subcommand, after_multi="refused", subcommands={
+        b"GET": Command(3, 100, "admin slow dangerous", _config_get),
+        b"SET": Command(4, 4, "admin slow dangerous", _config_set),
+    }),
+    # the commands for operators. INFO has more sections at this port, so it gets another handler
+    **{
+        name: Command(row.least, row.most, row.categories, _info if name == b"INFO" else _for_operators)
+        for name, row in operators.COMMANDS.items()
+    },
+}
+# fmt: on
+
+#: The commands and subcommands that a user can get the right to run. The name of a subcommand is ``COMMAND|SUBCOMMAND``.
+RIGHTS: Final = {name: command for name, command in COMMANDS.items() if command.categories} | {
+    name + b"|" + subname: subcommand
+    for name, command in COMMANDS.items()
+    for subname, subcommand in command.subcommands.items()
+    if subcommand.categories
+}
+
+#: The commands in each category of Redis.
+IN_CATEGORY: Final = {
+    kind.encode(): frozenset(name for name, command in RIGHTS.items() if kind in command.categories.split())
+    for kind in CATEGORIES
+}

@@ -1,0 +1,48 @@
+"""Answers the nodes that ask this member for a place, because they have the option ``join``."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+from paxos.engine._node_engine import GroupEngine
+from paxos.errors import ConfigError, MembershipRefused, PaxosError
+from paxos.logs import logger
+from paxos.members.change_requests import MembershipChanges
+from paxos.members.member_table import ChangeKind, Members, MembershipChange
+from paxos.tasks.messages import AskToJoin, JoinAnswer
+from paxos.tasks.peers import Peers
+from paxos.tasks.runner import Future, Tasks
+
+__all__ = ["admit_nodes"]
+
+#: Seconds for which a member waits for the master. The node that asks waits a little longer, and then asks again.
+WITHIN: Final = 3.0
+#: The engine sends the messages for this id to all nodes that ask to join.
+ASKING: Final = 0
+
+
+def admit_nodes(
+    engine: GroupEngine, peers: Peers, tasks: Tasks, changes: MembershipChanges, configured: Mapping[int, str]
+) -> None:
+    """Passes each question to the master, as a change of the members. ``configured`` are the addresses in ``cluster=``."""
+
+    async def answer(node: int, address: str) -> None:
+        changed: Future[Members] = Future()
+        try:
+            changes.request(changed, MembershipChange.checked(ChangeKind.JOIN, node, 0, address), WITHIN)
+            await changed.wait()
+            members = changed.result()
+        except PaxosError as error:
+            final = isinstance(error, MembershipRefused | ConfigError)
+            peers.send(ASKING, JoinAnswer(node, address, str(error).encode(), final))
+            return
+        if len(configured) == 1:
+            logger.warning(
+                "node %d joins, and cluster= names only this node. Unless this node has join=, it would form a second cluster "
+                "after the loss of its disk. Give it join= or --join with the address of another member", node,
+            )  # fmt: skip
+        addresses = {m.node_id: at for m in members.members if (at := m.address or configured.get(m.node_id))}
+        peers.send(ASKING, JoinAnswer(node, address, b"", True, engine.node.signature(), members.version, addresses))
+
+    peers.on(AskToJoin, lambda node, question: tasks.start(answer(node, question.address)))

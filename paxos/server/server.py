@@ -1,0 +1,801 @@
+"""Serves the clients of other processes: runs their calls at the node, and sends the results.
+
+A client sends commands of the Redis protocol::
+
+    CALL number group name timeout argument...
+
+An empty group stands for the first one. The reply is a list of the number and the result, or the error. For a named group,
+the id of the group follows a result. The client sends it in its next calls, after the name and a zero byte. The server
+replies as soon as a result is there. So a read need not wait for a proposal that was sent before it, and the replies may
+come in another order than the calls.
+
+Each connection has a budget for its calls under way, and one for the replies that its client has not taken. While a budget
+is used up, the connection starts no calls. Reads that are under way then are put off, and start again later. A write cannot
+start again, so its result has a larger budget.
+
+The first call is HELLO, and its result names the cluster. If the node has no cluster yet, it names the cluster later, in a reply
+with the number 0. That reply comes before all results from the cluster.
+
+:mod:`paxos.rpc.verbs` describes the calls that carry no values, :mod:`paxos.server.backups` the call BACKUP, and
+:mod:`paxos.rpc.channels` the call EVENTS.
+
+People and the command line send the commands of :mod:`paxos.server.operators`, and ``AUTH``, ``PING`` and
+``ACL LOAD``. Each call and each command needs a right of :mod:`paxos.rpc.rights`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections import deque
+from collections.abc import Callable, Sequence
+from typing import Any, Final, NamedTuple, cast
+
+import msgspec
+
+from paxos.calls.local import LocalNode
+from paxos.cluster.lookups import Reference
+from paxos.config import address_text
+from paxos.errors import (
+    AccessDenied,
+    Applied,
+    ConfigError,
+    NodeClosed,
+    PartialOutcome,
+    PaxosError,
+    ValueTooLarge,
+    error_repr,
+)
+from paxos.group.group import Group
+from paxos.logs import logger
+from paxos.node.runtime import NodeRuntime
+from paxos.rpc.addresses import give_up
+from paxos.rpc.cluster_identity import Identity
+from paxos.rpc.replies import LARGEST, VERSION, Outcomes, Raised, encode, final, size_of, unsent
+from paxos.rpc.rights import ANY_USER, EVERYBODY, FOR_PROGRAMS, READ, WRITE
+from paxos.rpc.tls_contexts import reason_of
+from paxos.rpc.verbs import VERBS, Scope, Verb
+from paxos.server._requests import ProtocolError, RequestReader
+from paxos.server.answering import Answering
+from paxos.server.backups import BackupSender
+from paxos.server.endpoint import Endpoint
+from paxos.server.listener import Listener
+from paxos.server.operators import COMMANDS, Operator, PublicNode, log_command
+from paxos.server.publishing import Channels
+from paxos.server.strangers import Stranger, takes_too_many_files
+from paxos.server.tls_transport import Handshakes, Tunnel
+from paxos.server.users import DEFAULT, NOBODY, digest_of
+from paxos.tasks.completion import Completion, Then, complete_raised
+
+__all__ = ["Server"]
+
+
+_MOST_CLIENTS: Final = 10_000
+_RECEIVED: Final = 1 << 18  # bytes that a connection receives at once
+_WARN_PERIOD: Final = 60.0  # seconds
+_AT_ONCE: Final = 1024  # calls of one connection that start before the event loop can serve other clients
+#: The budgets of one connection, in bytes: for its calls under way, and for replies that wait for the client.
+_CALL_BYTES: Final = 64 << 20
+_REPLY_BYTES: Final = 4 << 20
+#: The most bytes in one reply, and in all waiting results of the writes of one connection.
+_RESULT_BYTES: Final = 2 * LARGEST
+#: The bytes that a call counts besides its words. They pay for its objects, and for a short reply.
+_EACH_CALL: Final = 1024
+
+
+class Server:
+    """Serves one node. ``here`` says whether the event loop runs on the applying thread of the node.
+
+    The clients of ``endpoint`` wait until ``start`` is called, in the event loop that will serve them.
+    """
+
+    def __init__(self, endpoint: Endpoint, node: PublicNode, calls: LocalNode, here: bool) -> None:
+        self.node = node
+        self.calls = calls
+        self.runtime = calls.runtime
+        self.here = here
+        self.connections: set[_Connection] = set()
+        self.commands: set[asyncio.Task[None]] = set()  # the commands of operators that are under way
+        # All connections receive into one buffer. A new buffer for each call would take longer than the call itself.
+        self.buffer = memoryview(bytearray(_RECEIVED))
+        self.gate = endpoint.gate
+        self.strangers: dict[Stranger, None] = {}
+        self.handshakes = Handshakes()
+        self._renewing: asyncio.Task[None] | None = None
+        self._endpoint = endpoint
+        self._listener: Listener | None = None
+        self._warn_at = 0.0  # time of the event loop from which on the next warning is logged
+
+    async def start(self) -> None:
+        """Begins to accept clients."""
+        self.loop = asyncio.get_running_loop()
+        self._renewing = self.gate.watch(self.runtime)
+        self._listener = self._endpoint.listen(
+            lambda: _Connection(self), lambda starting: len(self.connections) + starting >= _MOST_CLIENTS, self.warn
+        )
+
+    def crowded(self) -> bool:
+        """Whether a new stranger displaces the oldest one. Strangers must not take the descriptors that the node needs."""
+        return len(self.connections) >= _MOST_CLIENTS or takes_too_many_files(self.strangers)
+
+    def warn(self, text: str) -> None:
+        """Logs a warning about clients, at most one a minute."""
+        if self.loop.time() >= self._warn_at:
+            self._warn_at = self.loop.time() + _WARN_PERIOD
+            logger.warning("%s", text)
+
+    async def stop(self) -> None:
+        """Accepts no more clients. Calls under way still get their results."""
+        self._endpoint.remove()  # first, because another process may replace a socket that does not listen
+        if self._listener is not None:
+            self._listener.close()
+        self._endpoint.socket.close()
+        if self._renewing is not None:
+            self._renewing.cancel()
+
+    async def close(self) -> None:
+        """Sends the last replies, and ends all connections. Call this after the node has ended all calls."""
+        if self.commands:
+            _, hanging = await asyncio.wait(self.commands, timeout=1)
+            for command in hanging:
+                command.cancel()
+        for connection in list(self.connections):
+            connection.end()
+        self.handshakes.close()
+        until = asyncio.get_running_loop().time() + 1
+        while self.connections and asyncio.get_running_loop().time() < until:
+            await asyncio.sleep(0.001)
+        for connection in list(self.connections):  # these clients do not take their replies
+            connection.transport.abort()
+        await asyncio.sleep(0)
+
+    def after_fork(self) -> None:
+        """Gives up all sockets in a forked child process. Otherwise clients would not notice the end of the parent."""
+        give_up([self._endpoint.socket, *[one.transport.get_extra_info("socket") for one in self.connections]])
+
+
+class _Connection(asyncio.BufferedProtocol):
+    """The connection to one client. ``answer``, ``put_off`` and ``held`` may be used on any thread."""
+
+    transport: asyncio.Transport
+
+    def __init__(self, server: Server) -> None:
+        self.server = server
+        self._reader = RequestReader(LARGEST)
+        self.owes_cluster = False  # whether the client has heard that the node has no cluster
+        self._todo: deque[list[bytes]] = deque()  # calls that have arrived or were put off, and are not under way
+        self.gone = False  # whether the connection has ended
+        self._taking = False  # whether `_take` will be called soon
+        self._reading = True
+        self.operator = Operator(server.node, _flat, server.runtime)
+        self.channels = Channels(server.runtime.tasks.background, server.here)
+        self._operating = False  # whether the command of an operator is under way
+        self.user = server.gate.first_user()
+        self._digest = b""  # the hash of the password with which the client has logged in
+        self._tunnel: Tunnel | None = None
+        self._stranger: Stranger | None = None
+        self._lock = threading.Lock()  # for the next five attributes
+        self._out: list[bytes] = []
+        self._sending = False  # whether `_flush` will be called soon
+        self._asked = 0  # bytes of the calls under way
+        self._buffered = 0  # bytes that the transport had not sent at the last look
+        self.held = 0  # bytes of replies: `_buffered`, and those in `_out`
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.transport = cast("asyncio.Transport", transport)
+        peer = transport.get_extra_info("peername")
+        self.address = address_text(*peer[:2]) if isinstance(peer, tuple) else "the local socket"
+        self.server.connections.add(self)
+        if (certificates := self.server.gate.certificates) is not None:
+            self._tunnel = Tunnel(certificates.context, self.transport)
+        self._limit_stranger(0)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self.gone = True
+        self.server.connections.discard(self)
+        self.operator.close()
+        self.channels.close()
+        self._todo.clear()
+        self.server.handshakes.discard(self)
+        self._limit_stranger(0)
+        with self._lock:
+            self.held += _RESULT_BYTES  # so the calls under way make no more replies
+
+    def resume_writing(self) -> None:
+        self.server.loop.call_soon(self._flush)  # the transport has not finished its own step
+
+    def get_buffer(self, sizehint: int) -> memoryview:
+        return self.server.buffer if self._stranger is None else self.server.buffer[: self._stranger.bytes_left]
+
+    def buffer_updated(self, nbytes: int) -> None:
+        if self._stranger is not None:
+            self._stranger.count_bytes(nbytes)
+        if (tunnel := self._tunnel) is None:
+            self._reader.feed(self.server.buffer[:nbytes])
+            self._take()
+            return
+        data = bytes(self.server.buffer[:nbytes])
+        if tunnel.open:
+            self._decrypt(tunnel, data)
+        else:
+            self._reading = False
+            self.transport.pause_reading()
+            self.server.handshakes.add(self, lambda: tunnel.shake(data), lambda: self._decrypt(tunnel, data))
+
+    def _decrypt(self, tunnel: Tunnel, data: bytes) -> None:
+        if self.transport.is_closing():
+            return
+        try:
+            self._reader.feed(tunnel.receive(data))
+        except OSError as error:
+            self._reject(f"TLS has failed: {reason_of(error)}")
+            return
+        self._take()
+        if tunnel.ended:
+            self.end()
+
+    # -- the user
+
+    def _limit_stranger(self, commands: int) -> None:
+        """Begins, enforces or ends the limits for a stranger. ``commands``: how many the client has just sent."""
+        server, stranger = self.server, self._stranger
+        known = self.user is not NOBODY and (self._tunnel is None or self._tunnel.open)
+        if known or self not in server.connections:
+            if stranger is not None:
+                stranger.leave()
+                self._stranger = None
+        elif stranger is None:
+            self._stranger = Stranger(server.strangers, server.crowded(), self._reject)
+        else:
+            stranger.count_commands(commands)
+
+    def _reject(self, why: str) -> None:
+        self.server.warn(f"{self.address} was disconnected: {why}")
+        self._drop(why)
+
+    def _drop(self, why: str) -> None:
+        """Ends the connection at once."""
+        if not (self.transport.is_closing() or self.transport.get_write_buffer_size()):
+            (self._tunnel or self.transport).write(encode(AccessDenied(why)))
+        self.transport.abort()
+        self.connection_lost(None)
+
+    def log_in(self, name: bytes, password: bytes) -> bool:
+        """Changes the user, or returns False and keeps the user."""
+        digest = digest_of(password)
+        if (user := self.server.gate.log_in(name, digest)) is None:
+            # The log does not get the name, because people type passwords in its place.
+            self.server.warn(f"{self.address} has sent a wrong user name or password")
+            return False
+        self.user, self._digest = user, digest
+        return True
+
+    def _denial(self, right: bytes) -> str | None:
+        """Returns why the client lacks a right, or None if it has the right."""
+        user = self.user
+        if right in user.unchecked or right == EVERYBODY or (right == ANY_USER and user is not NOBODY):
+            return None
+        if user is NOBODY:
+            return "this node needs a password"
+        rule = "~*" if right in user.commands else f"+{right.decode().lower()}"
+        why = f"the user {user.name.decode()} lacks the right {rule} in the ACL file of the node"
+        self.server.warn(f"{self.address} was refused: {why}")
+        return why
+
+    async def _load_users(self) -> None:
+        """Runs ``ACL LOAD``. A connection ends if it has lost its password or a right."""
+        log_command([b"ACL", b"LOAD"], self.user, self.address)
+        await self.server.gate.reload()
+        for one in list(self.server.connections):
+            one.user = self.server.gate.renewed(one.user, one._digest) or NOBODY
+            if one is self:  # it still gets the reply
+                self._limit_stranger(0)
+            elif one.user is NOBODY and one._stranger is None:
+                one._drop("the password or the rights of this user have changed: connect again")
+
+    # -- calls and commands
+
+    def _has_room(self) -> bool:
+        return self.held < _REPLY_BYTES and self._asked < _CALL_BYTES and not self._operating
+
+    def _take(self) -> None:
+        """Starts calls while the budgets allow it, and decides whether to read from the client."""
+        todo, closing = self._todo, self.transport.is_closing
+        self._taking = True
+        arrived: list[list[bytes]] = []
+        try:
+            if len(todo) < _AT_ONCE:
+                arrived = self._reader.commands(self._stranger.commands_left if self._stranger else _AT_ONCE)
+                todo.extend(arrived)
+        except ProtocolError as error:
+            self._refuse(str(error))
+        for _ in range(min(len(todo), _AT_ONCE)):
+            if closing() or not self._has_room():
+                break
+            self._run(todo.popleft())
+        self._taking = False
+        if self._stranger is not None:
+            self._limit_stranger(len(arrived))
+        if closing():
+            return
+        # Until a call has to wait, the connection goes on reading. So it notices when the client has gone.
+        reading = not (todo or self._reader.more)
+        if reading is not self._reading:
+            self._reading = reading
+            (self.transport.resume_reading if reading else self.transport.pause_reading)()
+        self._take_soon()
+
+    def _take_soon(self) -> None:
+        if (self._todo or not self._reading) and not self._taking and self._has_room():
+            self._taking = True
+            self.server.loop.call_soon(self._take)
+
+    def greet(self) -> bytes:
+        """Returns the result of HELLO."""
+        identity = _identity(self.server.runtime.first)
+        self.owes_cluster = not identity.signature
+        return msgspec.json.encode(identity)
+
+    def name_cluster(self) -> None:
+        """Sends the reply with the number 0, if the node has a cluster now. May be called on any thread."""
+        try:
+            identity = _identity(self.server.runtime.first)
+        except NodeClosed:  # a simulated engine has no status after its end
+            return
+        if identity.signature:
+            self.answer(b"*2\r\n:0\r\n%b" % encode(msgspec.json.encode(identity)), 0)
+            self.owes_cluster = False  # last, so that no reply of another thread comes first
+
+    def _refuse(self, why: str) -> None:
+        if not self.transport.is_closing():
+            self.answer(encode(PaxosError(why)), 0)
+            self.end()
+
+    def _run(self, words: list[bytes]) -> None:
+        if len(words) < 5 or words[0] != b"CALL" or words[3] not in _CALLS or not words[1].isdigit():
+            self._start_command(words)
+            return
+        cost = sum(map(len, words)) + 64 * len(words) + _EACH_CALL
+        call = _CALLS[words[3]]
+        kind = _Ordinary if call.right in (WRITE, ANY_USER) else _Reply
+        reply = _Read(self, words, cost) if words[3] == b"READ" else kind(self, words[1], cost)
+        with self._lock:
+            self._asked += cost
+        try:
+            if call.right not in self.user.unchecked and (why := self._denial(call.right)) is not None:
+                raise AccessDenied(why + (": give connect() user= and password=" if self.user is NOBODY else ""))
+            if call.right not in FOR_PROGRAMS and (words[3], words[6:]) != (b"BACKUP", [b"NEXT"]):
+                group = [b"GROUP", words[2].partition(b"\0")[0]] if words[2] else []
+                log_command([words[3], *group, *words[5:]], self.user, self.address)
+            if words[2] and call.right != EVERYBODY:  # a stranger must not learn which groups exist
+                self._call_named(reply, words)
+            else:
+                call.run(self.server.runtime.first, reply, float(words[4]), *words[5:])
+        except Exception as error:
+            reply.set_exception(error)
+
+    def _call_named(self, reply: _Reply, words: list[bytes]) -> None:
+        """Runs a call for a named group; see :mod:`paxos.cluster.lookups`."""
+        runtime, call, timeout = self.server.runtime, _CALLS[words[3]].run, float(words[4])
+        name, _, number = words[2].decode().partition("\0")
+        id_ = int(number or 0)
+        if words[3] in _LOCAL or (words[3] == b"READ" and words[7:9] == [b"stale", b""]):
+            local = runtime.groups.get(name, id_)
+            reply.tell(Reference(name, local.id))
+            call(local, reply, timeout, *words[5:])
+        elif id_ and (found := runtime.lookups.find(name, id_)) is not None:
+            call(found, reply, timeout, *words[5:])
+        else:
+
+            def begin(group: Group, completion: Completion, left: float) -> None:
+                call(group, _Attempt(self, words[1], completion), left, *words[5:])
+
+            runtime.lookups.call(reply.tell(Reference(name, id_)), reply, timeout, begin)
+
+    def _start_command(self, words: list[bytes]) -> None:
+        """Starts a command of an operator. The next command or call of the connection starts after its reply."""
+        name, command = words[0].upper(), COMMANDS.get(words[0].upper())
+        if name == b"AUTH" and 2 <= len(words) <= 3:
+            known = self.log_in(words[1] if len(words) == 3 else DEFAULT, words[-1])
+            self.answer(
+                b"+OK\r\n" if known else b"-WRONGPASS invalid username-password pair or user is disabled.\r\n", 0
+            )
+            return
+        if name == b"ACL" and len(words) == 2 and words[1].upper() == b"LOAD":
+            name = b"ACL|LOAD"
+        elif not (command.least <= len(words) <= command.most if command else name == b"PING"):
+            # The connection ends, because this may be a web page that sends commands in the body of a request.
+            self._refuse("this is a node for paxos.connect(), and it knows no such command")
+            return
+        if (why := self._denial(name)) is not None:
+            self.answer(f"-{'NOAUTH' if self.user is NOBODY else 'NOPERM'} {why}\r\n".encode(), 0)
+            return
+        if name == b"PING":
+            self.answer(b"+PONG\r\n", 0)
+            return
+        self._operating = True
+        task = self.server.loop.create_task(self._run_command(words))
+        self.server.commands.add(task)
+        task.add_done_callback(self.server.commands.discard)
+
+    async def _run_command(self, words: list[bytes]) -> None:
+        try:
+            if words[0].upper() == b"ACL":
+                await self._load_users()
+                data = b"+OK\r\n"
+            else:
+                data = encode(await self.operator.run(words, self.user, self.address))
+        except Exception as error:  # snapshot() of the state machine may raise any exception
+            data = b"-ERR " + encode(error).partition(b" ")[2]  # a person does not need the name of the class
+        self._operating = False
+        self.answer(data, 0)
+
+    def answer(self, data: bytes, cost: int) -> None:
+        """Ends a call that has counted ``cost`` bytes, and sends its reply. Replies share a write if they can."""
+        with self._lock:
+            self._asked -= cost
+            self.held += len(data)
+            self._out.append(data)
+            at_once = self.server.here and not self._asked
+            if not at_once:
+                if self._sending:
+                    return
+                self._sending = True
+        if at_once:
+            self._flush()
+        elif self.server.here:
+            self.server.loop.call_soon(self._flush)
+        else:
+            self.server.loop.call_soon_threadsafe(self._flush)
+
+    def put_off(self, words: list[bytes], cost: int) -> None:
+        """Ends a read without a reply. It starts again when the client has taken its replies."""
+        self._todo.append(words)
+        self.answer(b"", cost)
+
+    def _flush(self) -> None:
+        with self._lock:
+            self._sending = False
+            out, self._out = self._out, []
+        if self.transport.is_closing():
+            return
+        data = b"".join(out)
+        out.clear()
+        if data:
+            (self._tunnel or self.transport).write(data)
+        with self._lock:
+            before, self._buffered = self._buffered, self.transport.get_write_buffer_size()
+            self.held += self._buffered - before - len(data)
+        self._take_soon()
+
+    def end(self) -> None:
+        """Ends the connection after the last reply."""
+        self._flush()
+        if self._tunnel is not None and not self.transport.is_closing():
+            self._tunnel.close()
+        self.transport.close()
+
+
+class _Reply:
+    """Stands for the future of a call. It sends the result to the client."""
+
+    __slots__ = ("_connection", "_cost", "_ended", "_form", "_number", "_reference")
+
+    def __init__(self, connection: _Connection, number: bytes, cost: int) -> None:
+        self._connection = connection
+        self._cost = cost
+        self._number = number
+        self._ended = False
+        self._form: Callable[[Any], object] | None = None
+        self._reference: Reference | None = None
+
+    @property
+    def runtime(self) -> NodeRuntime:
+        """The node that runs the call."""
+        return self._connection.server.runtime
+
+    @property
+    def calls(self) -> LocalNode:
+        """The calls of that node."""
+        return self._connection.server.calls
+
+    @property
+    def backup(self) -> BackupSender:
+        """The backup of the connection."""
+        return self._connection.operator.backup
+
+    @property
+    def channels(self) -> Channels:
+        """The subscriptions of the connection."""
+        return self._connection.channels
+
+    @property
+    def here(self) -> bool:
+        """Whether this is the applying thread of the node."""
+        return self._connection.server.here
+
+    def log_in(self, name: bytes, password: bytes) -> bool:
+        """Changes the user of the connection, or returns False."""
+        return self._connection.log_in(name, password)
+
+    def convert_with(self, form: Callable[[Any], object]) -> None:
+        """Sends ``form(result)`` instead of the result."""
+        self._form = form
+
+    def tell(self, reference: Reference) -> Reference:
+        """Also sends the id of the group that answers the call. Returns ``reference``."""
+        self._reference = reference
+        return reference
+
+    def answer_hello(self) -> None:
+        """Names the cluster of the node."""
+        self.set_result(self._connection.greet())
+
+    def done(self) -> bool:
+        return self._ended
+
+    def set_result(self, result: object, /) -> None:
+        if type(result) is Outcomes:
+            self._send(result.encode(_RESULT_BYTES - self._connection.held))
+            return
+        if type(result) is not bytes:
+            result = final(result)
+        try:
+            if self._form is not None:
+                result = self._form(result)
+            size = size_of(result)
+            if size > _EACH_CALL and size + self._connection.held > _RESULT_BYTES:
+                result = self._too_large(size)
+            data = encode(result)
+        except (Applied, RecursionError) as error:
+            data = encode(unsent(error))
+        self._send(data)
+
+    def _too_large(self, size: int) -> PaxosError:
+        return Applied(
+            f"the node has a result of {size} bytes, but does not send it: at most {_RESULT_BYTES} bytes may wait for one "
+            "client. Have fewer such calls under way, or let them return less"
+        )
+
+    def set_exception(self, error: BaseException, /) -> None:
+        if isinstance(error, PartialOutcome):
+            self.set_result(Outcomes.of_partial(error))
+            return
+        if not isinstance(error, PaxosError | TypeError):
+            self._connection.server.warn(f"a call of {self._connection.address} has failed with {error_repr(error)}")
+        self._send(encode(error))
+
+    def set_raised(self, error: BaseException, /) -> None:
+        self._send(encode(Raised.of(error)))
+
+    def _send(self, data: bytes) -> None:
+        self._ended = True
+        cost, self._cost = self._cost, 0
+        if self._connection.owes_cluster:
+            self._connection.name_cluster()
+        if self._reference is None:
+            self._connection.answer(b"*2\r\n:%b\r\n%b" % (self._number, data), cost)
+        else:
+            self._connection.answer(b"*3\r\n:%b\r\n%b:%d\r\n" % (self._number, data, self._reference.id), cost)
+
+
+class _Ordinary(_Reply):
+    """Stands for the future of a call that is cancelled when its connection ends. A call of an operator goes on.
+
+    Otherwise each new connection could leave calls without a time limit behind, as much as its budget allows.
+    """
+
+    __slots__ = ()
+
+    def done(self) -> bool:
+        return self._ended or self._connection.gone
+
+
+class _Read(_Reply):
+    """Stands for the future of a read. The node asks ``done`` before it runs a query, and skips a read that is done."""
+
+    __slots__ = ("_words",)
+
+    def __init__(self, connection: _Connection, words: list[bytes], cost: int) -> None:
+        super().__init__(connection, words[1], cost)
+        self._words = words
+
+    def done(self) -> bool:
+        if not self._ended and self._connection.held >= _REPLY_BYTES:
+            self._ended = True
+            cost, self._cost = self._cost, 0
+            self._connection.put_off(self._words, cost)
+        return self._ended
+
+    def _too_large(self, size: int) -> PaxosError:
+        return _large_answers(size)
+
+
+def _large_answers(size: int) -> ValueTooLarge:
+    return ValueTooLarge(
+        f"the answers to this read have at least {size} bytes, and at most {_RESULT_BYTES} bytes may wait for one client. "
+        "Read less in one call"
+    )
+
+
+def _answer_limit(most: int) -> Callable[[Sequence[object]], None]:
+    """Returns a function that counts the answers of one read, and raises ValueTooLarge above ``most`` bytes."""
+    size = 0
+
+    def count(answers: Sequence[object]) -> None:
+        nonlocal size
+        size += size_of(list(answers))
+        if size > most:
+            raise _large_answers(size)
+
+    return count
+
+
+class _Attempt(_Reply):
+    """Stands for the future of a call whose group may turn out to be dropped. ``completion`` then tries another group."""
+
+    __slots__ = ("_completion",)
+
+    def __init__(self, connection: _Connection, number: bytes, completion: Completion) -> None:
+        super().__init__(connection, number, 0)
+        self._completion = completion
+
+    def done(self) -> bool:
+        return self._completion.done()
+
+    def set_result(self, result: object, /) -> None:
+        self._completion.set_result(result if self._form is None else self._form(result))
+
+    def set_exception(self, error: BaseException, /) -> None:
+        self._completion.set_exception(error)
+
+    def set_raised(self, error: BaseException, /) -> None:
+        complete_raised(self._completion, error)
+
+
+def _identity(first: Group) -> Identity:
+    node = first.engine.node
+    return Identity(node.signature(), first.agreed.epoch, first.agreed.ancestors) if node.formed() else Identity("")
+
+
+def _flat(pairs: list[tuple[object, object]]) -> list[object]:
+    """Returns names and values in turn, which is how Redis clients expect a map."""
+    return [each for pair in pairs for each in pair]
+
+
+# ---- the calls ----
+
+
+def _machine(group: Group, machine: bytes, classes: bytes, values: Sequence[bytes]) -> int:
+    """Returns the id of the state machine for a call. Raises TypeError if it does not take the calls of these classes."""
+    return group.proposals.choice.of_client(classes.decode().split(), bool(values), int(machine) if machine else None)
+
+
+def _propose(group: Group, reply: _Reply, timeout: float, machine: bytes, classes: bytes, value: bytes) -> None:
+    into = _machine(group, machine, classes, (value,))
+    group.proposals.check_commands((value,), into)  # the client may run other code
+    group.proposals.submit(reply, value, timeout, into)
+
+
+def _propose_many(group: Group, reply: _Reply, timeout: float, machine: bytes, classes: bytes, *values: bytes) -> None:
+    into = _machine(group, machine, classes, values)
+    group.proposals.check_commands(values, into)
+    group.proposals.submit_many(Then(reply, Outcomes.of_results), values, timeout, into)
+
+
+def _term(group: Group, reply: _Reply, timeout: float) -> None:
+    Answering(reply.runtime, group, reply, timeout).term()
+
+
+def _batch(
+    group: Group,
+    reply: _Reply,
+    timeout: float,
+    expiry: bytes,
+    machine: bytes,
+    classes: bytes,
+    name: bytes,
+    *values: bytes,
+) -> None:
+    into = _machine(group, machine, classes, values)
+    Answering(reply.runtime, group, reply, timeout).batch(int(expiry), into, name, values)
+
+
+def _keyed(
+    group: Group, reply: _Reply, timeout: float, expiry: bytes, machine: bytes, classes: bytes, *words: bytes
+) -> None:
+    into = _machine(group, machine, classes, words)
+    Answering(reply.runtime, group, reply, timeout).keyed(int(expiry), into, words)
+
+
+def _abandon(group: Group, reply: _Reply, timeout: float, expiry: bytes, key: bytes) -> None:
+    Answering(reply.runtime, group, reply, timeout).abandon(int(expiry), key)
+
+
+def _read(
+    group: Group,
+    reply: _Reply,
+    timeout: float,
+    machine: bytes,
+    classes: bytes,
+    consistency: bytes,
+    staleness: bytes,
+    shape: bytes,
+    *queries: bytes,
+) -> None:
+    into = _machine(group, machine, classes, queries)
+    # `shape` is 1 for one query, 0 for `read_many`, and 2 for calls that share the request. If the answers to those are large,
+    # the client asks for each alone. They then wait for room. 3 is like 0, but the cursor follows the answers.
+    most = _REPLY_BYTES if shape == b"2" else _RESULT_BYTES
+    done = Then(reply, lambda answers: [final(answers), group.publisher.cursor().encode()]) if shape == b"3" else reply
+    group.reads.submit(
+        done, queries, shape == b"1", into, consistency.decode(), float(staleness) if staleness else None,
+        timeout, reply.here and not group.applier.applying, _answer_limit(most) if len(queries) > 1 else None,
+    )  # fmt: skip
+
+
+def _events(group: Group, reply: _Reply, timeout: float, request: bytes) -> None:
+    reply.channels.call(group, reply, request)
+
+
+def _verb(verb: Verb) -> _Call:
+    """Returns the call for a row of :mod:`paxos.rpc.verbs`."""
+
+    def run(group: Group, reply: _Reply, timeout: float, arguments: bytes) -> None:
+        verb.serve(reply.calls.of(group), reply, timeout, arguments)
+
+    return _Call(verb.right, run)
+
+
+def _backup(group: Group, reply: _Reply, timeout: float, catch_up: bytes, *words: bytes) -> None:
+    def send(part: asyncio.Future[bytes]) -> None:
+        if (error := part.exception()) is None:
+            reply.set_result(part.result())
+        else:
+            reply.set_exception(error)
+
+    if group is not reply.runtime.first:
+        raise ConfigError("a backup has all groups, so the call must name none")
+    reply.backup.run(words, float(catch_up)).add_done_callback(send)
+
+
+def _hello(group: Group, reply: _Reply, timeout: float, version: bytes) -> None:
+    if int(version) != VERSION:
+        raise PaxosError(f"the client speaks version {int(version)}, and the node speaks version {VERSION}")
+    if group.closed:
+        raise group.state.gone()
+    reply.answer_hello()
+
+
+def _auth(group: Group, reply: _Reply, timeout: float, name: bytes, password: bytes) -> None:
+    if not reply.log_in(name, password):
+        raise AccessDenied("the user name or the password is wrong, or the user is disabled")
+    reply.set_result(None)
+
+
+class _Call(NamedTuple):
+    """A call, and the right that it needs; see :mod:`paxos.rpc.rights`."""
+
+    right: bytes
+    run: Callable[..., None]
+
+
+#: The calls that ask no other node for their group.
+_LOCAL: Final = frozenset(
+    {b"BACKUP", *(name.encode() for name, verb in VERBS.items() if verb.scope is not Scope.GROUP)}
+)
+_CALLS: Final[dict[bytes, _Call]] = {
+    b"PING": _Call(EVERYBODY, lambda group, reply, timeout: reply.set_result(None)),
+    b"AUTH": _Call(EVERYBODY, _auth),
+    b"HELLO": _Call(ANY_USER, _hello),
+    b"PROPOSE": _Call(WRITE, _propose),
+    b"PROPOSEMANY": _Call(WRITE, _propose_many),
+    b"TERM": _Call(WRITE, _term),
+    b"KEYED": _Call(WRITE, _keyed),
+    b"ABANDON": _Call(WRITE, _abandon),
+    b"BATCH": _Call(WRITE, _batch),
+    b"READ": _Call(READ, _read),
+    b"EVENTS": _Call(READ, _events),
+    b"BACKUP": _Call(b"BACKUP", _backup),
+    **{name.encode(): _verb(verb) for name, verb in VERBS.items()},
+}

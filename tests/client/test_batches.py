@@ -1,0 +1,528 @@
+"""The calls of a client share requests, but not their fates. Each write is applied once (rule 39)."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import math
+import os
+import threading
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+
+import paxos
+from fake_node import Fake, told
+from nodes import DEADLINE, book, until
+from paxos.client import attempts as executing
+from paxos.client import link
+from paxos.rpc.cluster_identity import Identity
+from paxos.rpc.replies import NAME, encode
+from paxos.server import server
+from paxos.tasks.completion import ThreadFuture
+from paxos.testing import SimCluster
+
+pytestmark = pytest.mark.usefixtures("patient_clients")
+
+HOUR = 3600 * 10**9
+KEYS = pytest.mark.parametrize("keys", [False, True], ids=["no keys", "keys"])
+
+
+class Till(paxos.Replicated):
+    def __init__(self) -> None:
+        self.total: int = 0
+
+    @paxos.command(raises=ValueError)
+    def add(self, amount: int) -> int:
+        if amount < 0:
+            raise ValueError(amount)
+        self.total += amount
+        return self.total
+
+    @paxos.query
+    def share(self, parts: int) -> int:
+        return self.total // parts
+
+    @paxos.query
+    def filler(self, size: int) -> bytes:
+        return bytes(size)
+
+
+class Picky(paxos.StateMachine):
+    """Returns each value. It refuses those in ``bad``."""
+
+    def __init__(self) -> None:
+        self.bad = {b"bad"}
+        self.values: list[bytes] = []
+
+    def validate(self, value: bytes) -> None:
+        if value in self.bad:
+            raise ValueError(value)
+
+    def apply(self, instance: int, value: bytes) -> object:
+        self.values.append(value)
+        return {b"dict": {}, b"error": paxos.NotAvailable("a result")}.get(value, value)
+
+    def snapshot(self, writer: paxos.SnapshotWriter) -> None:
+        writer.write(b"nothing")
+
+    def restore(self, reader: paxos.SnapshotReader) -> None:
+        reader.read()
+
+
+@pytest.fixture
+def sent(monkeypatch: pytest.MonkeyPatch) -> list[link.Call]:
+    """The calls that clients have sent, without HELLO."""
+    calls: list[link.Call] = []
+    send = link._Wire.send
+
+    def noted(wire: Any, call: link.Call, timeout: float) -> None:
+        if call.name != "HELLO":
+            calls.append(call)
+        send(wire, call, timeout)
+
+    monkeypatch.setattr(link._Wire, "send", noted)
+    monkeypatch.setattr(executing, "FIRST", DEADLINE)  # so a slow machine causes no further attempts
+    return calls
+
+
+def names(calls: list[link.Call]) -> list[str]:
+    """Returns the names of the calls, and forgets the calls."""
+    found = [call.name for call in calls]
+    calls.clear()
+    return found
+
+
+def with_node(path: Path, machine: Any, story: Callable[[Any, Any], Awaitable[None]], **options: Any) -> None:
+    """Runs ``story`` with a client, and a cluster of one node."""
+
+    async def main() -> None:
+        at = f"unix:{path}/s"
+        given: Any = {"node_id": 1, "cluster": book(1), "state_machine": machine, "mirror": False, **options}
+        async with paxos.Node.open(path / "1", serve=at, **given) as node, paxos.connect(at) as client:
+            await node.wait_ready(DEADLINE)
+            async with asyncio.timeout(DEADLINE):
+                await story(client, node)
+
+    asyncio.run(main())
+
+
+@asynccontextmanager
+async def faked(path: Path, answer: Callable[[list[bytes]], bytes | None]) -> AsyncIterator[tuple[Any, Fake]]:
+    """Yields a client and its node, which answers TERM by itself."""
+    node = Fake(path / "s", lambda words: told() if words[3] == b"TERM" else answer(words))
+    async with node, paxos.connect(node.address) as client, asyncio.timeout(DEADLINE):
+        yield client, node
+
+
+def begun(client: Any, values: Iterable[Any], keys: bool) -> list[Any]:
+    return [asyncio.ensure_future(client.execute(value, key=os.urandom(8) if keys else None)) for value in values]
+
+
+def broken(call: Any) -> Any:
+    """Returns a command or a query whose last argument is cut off."""
+    return type(call)(call.method, call.data[:-1])
+
+
+async def outcomes(calls: Iterable[Any]) -> list[object]:
+    """Returns the result of each call, or the type of its error."""
+    found = await asyncio.gather(*calls, return_exceptions=True)
+    return [type(each) if isinstance(each, BaseException) else each for each in found]
+
+
+@KEYS
+def test_calls_share_a_request_and_only_the_first_asks_for_the_terms(
+    keys: bool, tmp_path: Path, sent: list[link.Call]
+) -> None:
+    async def story(client: Any, node: Any) -> None:
+        verb = "KEYED" if keys else "BATCH"
+        assert await outcomes(begun(client, [Till.add(1)] * 500, keys)) == list(range(1, 501))
+        assert names(sent) == ["TERM", verb]
+        assert await outcomes(begun(client, [Till.add(2)], keys)) == [502]
+        assert names(sent) == [verb]
+        assert await outcomes(begun(client, [Till.add(0)] * 1500, keys)) == [502] * 1500
+        assert names(sent) == [verb, verb]
+
+    with_node(tmp_path, Till, story)
+
+
+@KEYS
+def test_the_calls_of_threads_share_a_request(keys: bool, tmp_path: Path, sent: list[link.Call]) -> None:
+    at = f"unix:{tmp_path}/s"
+    node = paxos.SyncNode.open(tmp_path / "1", node_id=1, cluster=book(1), state_machine=Till, serve=at, mirror=False)
+    with node, paxos.connect_sync(at) as client, ThreadPoolExecutor(8) as pool:
+        thread, busy, go = client._thread._make(), threading.Event(), threading.Event()
+        thread.link.loop.call_soon_threadsafe(lambda: (busy.set(), go.wait(DEADLINE)))
+        assert busy.wait(DEADLINE)
+        results = pool.map(lambda key: client.execute(Till.add(1), key=key if keys else None), "abcdefgh")
+        asyncio.run(until(lambda: len(thread._posted) == 8, "all calls"))
+        go.set()
+        assert sorted(results) == list(range(1, 9))
+        assert len(sent) == 2
+
+
+@KEYS
+def test_a_bad_command_fails_alone(keys: bool, tmp_path: Path) -> None:
+    async def story(client: Any, node: Any) -> None:
+        values = [Till.add(1), broken(Till.add(1)), Till.add(-1), b"no command", Till.add(4).data[:-1], Till.add(2)]
+        bad = paxos.InvalidValue
+        assert await outcomes(begun(client, values, keys)) == [1, bad, ValueError, bad, bad, 3]
+
+    with_node(tmp_path, Till, story)
+
+
+@KEYS
+def test_a_bad_value_or_result_fails_alone(keys: bool, tmp_path: Path) -> None:
+    async def story(client: Any, node: Any) -> None:
+        values = [b"a", b"bad", bytes(1001), b"dict", b"error", b"b"]
+        returned = paxos.ResultNotKept if keys else paxos.Applied
+        expected = [b"a", paxos.InvalidValue, paxos.ValueTooLarge, paxos.Applied, returned, b"b"]
+        assert await outcomes(begun(client, values, keys)) == expected
+        assert machine.values == [b"a", b"dict", b"error", b"b"]
+        for many in (client.execute_many, client.propose_many):
+            with pytest.raises(paxos.PartialOutcome) as raised:
+                await many([b"c", b"dict", b"error", b"d"])
+            assert list(map(type, raised.value.outcomes)) == [bytes, paxos.Applied, paxos.Applied, bytes]
+
+    machine = Picky()
+    with_node(tmp_path, lambda: machine, story, max_value=1000)
+
+
+@KEYS
+def test_a_batch_keeps_to_the_limits_of_its_node(keys: bool, tmp_path: Path) -> None:
+    async def story(client: Any, node: Any) -> None:
+        values = [b"%d" % number for number in range(300)] + [b"%900d" % number for number in range(11)]
+        assert await outcomes(begun(client, values, keys)) == values
+
+    with_node(tmp_path, Picky, story, max_value=1024, batch_bytes=4096)
+
+
+@KEYS
+def test_a_cancelled_call_or_another_timeout_leaves_the_others_alone(
+    keys: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def story() -> None:
+        async with faked(tmp_path, lambda words: requests.append(words)) as (client, node):
+            first, never, last = begun(client, [b"first", b"never", b"last"], keys)
+            hasty = asyncio.ensure_future(client.execute(b"hasty", key="k" if keys else None, timeout=0.01))
+            await asyncio.sleep(0)  # the calls have begun, but are not sent yet
+            never.cancel()
+            with pytest.raises(TypeError, match="timeout='1' must be a number"):
+                await client.execute(b"x", timeout="1")
+            with pytest.raises((paxos.OutcomeUnknown, paxos.NotAvailable)):
+                await hasty
+            await until(lambda: any(words[-2:] == [b"first", b"last"] for words in requests), "the batch")
+            first.cancel()
+            node.answer = lambda words: told(*[each for each in words if each in (b"first", b"last")])
+            for transport in node.transports:
+                transport.abort()
+            assert await last == b"last"
+            assert not any(b"never" in words for words in requests)
+
+    requests: list[list[bytes]] = []
+    monkeypatch.setattr(link, "GRACE", 0.05)
+    asyncio.run(story())
+
+
+@KEYS
+def test_a_call_that_is_not_sent_yet_ends_when_the_client_closes(keys: bool, tmp_path: Path) -> None:
+    async def story() -> None:
+        async with faked(tmp_path, lambda words: told(b"a")) as (client, node):
+            assert await outcomes(begun(client, [b"a"], keys)) == [b"a"]
+            calls = begun(client, [b"b", b"c"], keys)
+            await asyncio.sleep(0)
+            await client.close()
+            assert await outcomes(calls) == [paxos.NodeClosed] * 2
+            assert node.calls.count(b"KEYED" if keys else b"BATCH") == 1
+
+    asyncio.run(story())
+
+
+def test_a_cancelled_batch_frees_the_watermark(tmp_path: Path) -> None:
+    async def story() -> None:
+        async with faked(tmp_path, answer) as (client, _):
+            calls.extend(begun(client, [b"a"], False))
+            await asyncio.wait(calls)
+            assert [await client.execute(b"b") for _ in range(2)] == [b"ok", b"ok"]
+            assert calls[0].cancelled()
+            assert seen[-1] == (2, 2)
+
+    def answer(words: list[bytes]) -> bytes:
+        calls[0].cancel()
+        seen.append(NAME.unpack(words[8])[1:])
+        return told(b"ok")
+
+    calls: list[Any] = []
+    seen: list[tuple[int, ...]] = []
+    asyncio.run(story())
+
+
+@KEYS
+def test_all_attempts_have_one_name_and_one_expiry(keys: bool, tmp_path: Path) -> None:
+    """Other calls learn later times meanwhile."""
+
+    async def story() -> None:
+        async with faked(tmp_path, answer) as (client, node):
+            calls = begun(client, [b"a", b"b"], keys)
+            await until(lambda: attempts, "the first attempt")
+            assert await client.execute(b"other") == b"other"
+            for transport in node.transports:
+                transport.abort()
+            assert await outcomes(calls) == [b"a", b"b"]
+            assert attempts[0] == attempts[1]
+
+    def answer(words: list[bytes]) -> bytes | None:
+        if words[-1] == b"other":
+            return told(b"other", now=10**14)
+        attempts.append(words[5:])
+        return told(b"a", b"b") if len(attempts) > 1 else None
+
+    attempts: list[list[bytes]] = []
+    asyncio.run(story())
+
+
+@KEYS
+def test_a_call_that_has_certainly_expired_begins_again(keys: bool, tmp_path: Path) -> None:
+    async def story() -> None:
+        expired = paxos.NotAvailable("the call has expired")
+        replies = [told(expired) if keys else encode(expired), told(b"a")]
+        async with faked(tmp_path, lambda words: replies.pop(0)) as (client, node):
+            assert await outcomes(begun(client, [b"a"], keys)) == [b"a"]
+            assert node.calls.count(b"TERM") == 2
+
+    asyncio.run(story())
+
+
+def test_a_call_in_doubt_gets_no_new_expiry(tmp_path: Path) -> None:
+    async def story() -> None:
+        replies = [b"", encode(paxos.NotAvailable("the call has expired")), told(b"twice")]
+        async with faked(tmp_path, lambda words: replies.pop(0)) as (client, _):
+            with pytest.raises(paxos.OutcomeUnknown, match="the call has expired"):
+                await client.execute(b"a")
+
+    asyncio.run(story())
+
+
+def test_a_key_without_an_outcome_is_sent_again(tmp_path: Path) -> None:
+    async def story() -> None:
+        unknown, full = paxos.OutcomeUnknown(), paxos.Overloaded()
+        replies = [told(b"a", unknown, full, unknown), told(b"b", full)]
+        async with faked(tmp_path, lambda words: replies.pop(0)) as (client, _):
+            found = await outcomes(begun(client, [b"a", b"b", b"c", b"d"], True))
+            assert found == [b"a", b"b", paxos.Overloaded, paxos.OutcomeUnknown]
+
+    asyncio.run(story())
+
+
+def test_a_call_with_a_key_expires_within_the_lifetime(tmp_path: Path, sent: list[link.Call]) -> None:
+    async def story() -> None:
+        async with faked(tmp_path, lambda words: told(b"a", limit=10**12 + 1)) as (client, node):
+            await client.execute(b"a")
+            node.answer = lambda words: told(*[b"a"] * (words[3] != b"TERM"), limit=10**12 + 5)
+            await client.execute(b"a", key="k")
+            assert sent[-1].words[0] == 10**12 + 5
+            assert names(sent) == ["TERM", "BATCH", "TERM", "KEYED"], "the first limit has passed"
+
+    asyncio.run(story())
+
+
+@pytest.mark.parametrize("bad", [[b"b"], [b"a", b"c"]])
+def test_a_value_that_the_next_node_refuses_does_not_shift_the_results(bad: list[bytes], tmp_path: Path) -> None:
+    async def story(client: Any, node: Any) -> None:
+        await client.execute(b"first")
+        (connection,) = node._server.connections
+        connection.answer = lambda data, cost: (machine.bad.update(bad), connection.transport.abort())
+        values = [b"a", b"b", b"c"]
+        found = await outcomes(begun(client, values, False))
+        assert found == [paxos.OutcomeUnknown if value in bad else value for value in values]
+        assert machine.values == [b"first", *values]
+
+    machine = Picky()
+    with_node(tmp_path, lambda: machine, story)
+
+
+@pytest.mark.parametrize(
+    "words", [("BATCH", 0, "", NAME.pack(bytes(16), 0, 0), b"a"), ("KEYED", 0, "", b"k", b"a"), ("ABANDON", b"k")]
+)
+def test_a_node_refuses_an_expiry_that_is_far_away(words: tuple[Any, ...], tmp_path: Path) -> None:
+    async def story(client: Any, node: Any) -> None:
+        reply = asyncio.get_running_loop().create_future()
+        client._link.begin(link.Call(reply, link.Target(), words[0], DEADLINE, (3 * HOUR, *words[1:]), True))
+        with pytest.raises(paxos.NotAvailable, match="must expire within 7200 s"):
+            await reply
+        assert not machine.values
+        assert await client.execute(b"b", key="k", timeout=float("inf")) == b"b"
+        assert await client.execute(b"c", timeout=float("inf")) == b"c"
+
+    machine = Picky()
+    with_node(tmp_path, lambda: machine, story)
+
+
+@KEYS
+@pytest.mark.parametrize("error", [-HOUR, 3 * HOUR])
+def test_a_client_with_a_wrong_time_asks_again(keys: bool, error: int, tmp_path: Path, sent: list[link.Call]) -> None:
+    async def story(client: Any, node: Any) -> None:
+        await client.execute(b"first")
+        group = sent[0].group
+        assert group.heard is not None
+        terms = group.heard.terms
+        group.heard = group.heard._replace(terms=terms._replace(now=terms.now + error, limit=terms.limit + error))
+        assert await outcomes(begun(client, [b"a", b"b"], keys)) == [b"a", b"b"]
+        assert machine.values == [b"first", b"a", b"b"]
+        assert names(sent).count("TERM") == 2
+
+    machine = Picky()
+    with_node(tmp_path, lambda: machine, story)
+
+
+def test_the_terms_of_a_cluster_are_not_used_in_a_restored_one(tmp_path: Path) -> None:
+    async def story() -> None:
+        async with faked(tmp_path, lambda words: told(b"a")) as (client, node):
+            for epoch, signature, ancestor, first in ((1, "b", "a", client.execute), (2, "c", "b", client.read)):
+                await client.execute(b"a")
+                node.cluster = msgspec.json.encode(Identity(signature, epoch, (ancestor,)))
+                for transport in node.transports:
+                    transport.abort()
+                await until(lambda: not client._link.connected, "the end of the connection")
+                node.calls.clear()
+                await first(b"a")
+                assert await client.execute(b"a") == b"a"
+                assert [name for name in node.calls if name != b"READ"][:3] == [b"HELLO", b"TERM", b"BATCH"]
+
+    asyncio.run(story())
+
+
+def test_the_next_attempt_leaves_a_silent_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def story() -> None:
+        async with (
+            Fake(tmp_path / "1", lambda words: told() if words[3] == b"TERM" else None) as silent,
+            Fake(tmp_path / "2", lambda words: told() if words[3] == b"TERM" else told(b"a")) as other,
+            paxos.connect([silent.address, other.address]) as client,
+        ):
+            assert await client.execute(b"a", timeout=DEADLINE) == b"a"
+            assert b"BATCH BATCH" not in b" ".join(silent.calls)
+
+    monkeypatch.setattr(executing, "FIRST", 0.05)
+    monkeypatch.setattr(link, "GRACE", 0.05)
+    asyncio.run(story())
+
+
+def test_an_unexpected_error_of_the_node_tells_the_outcome(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, sent: list[link.Call], caplog: pytest.LogCaptureFixture
+) -> None:
+    def fail(*arguments: object) -> None:
+        raise MemoryError("none left")
+
+    async def story(client: Any, node: Any) -> None:
+        await client.execute(b"first")
+        for name in (b"BATCH", b"KEYED", b"PROPOSE", b"READ"):
+            monkeypatch.setitem(server._CALLS, name, server._CALLS[name]._replace(run=fail))
+        sent.clear()
+        calls = client.execute(b"a"), client.execute(b"a", key="k"), client.propose(b"a"), client.read(b"a")
+        assert await outcomes(calls) == [paxos.OutcomeUnknown] * 3 + [paxos.NotAvailable]
+        assert len(sent) == 4, "the next attempt would fail, too"
+        assert "has failed with MemoryError('none left')" in caplog.text
+
+    with_node(tmp_path, Picky, story)
+
+
+def test_execute_many_tells_which_values_were_executed_before_a_bad_one(tmp_path: Path) -> None:
+    async def story(client: Any, node: Any) -> None:
+        with pytest.raises(paxos.InvalidValue):
+            await client.execute_many([b"a", b"bad", *[b"b"] * 9])
+        assert not machine.values
+        with pytest.raises(paxos.PartialOutcome) as raised:
+            await client.execute_many([b"a", b"b", b"c", b"d", b"bad", b"e", b"f"])
+        unsent = paxos.NotAvailable
+        assert list(map(type, raised.value.outcomes)) == [bytes] * 3 + [unsent, paxos.InvalidValue, unsent, unsent]
+        assert machine.values == [b"a", b"b", b"c"]
+
+    machine = Picky()
+    with_node(tmp_path, lambda: machine, story, batch_values=4)
+
+
+def test_execute_many_stays_in_doubt_if_the_next_node_refuses_a_value(tmp_path: Path) -> None:
+    async def story() -> None:
+        replies = [b"", told(None, paxos.InvalidValue(), refused=True)]
+        async with faked(tmp_path, lambda words: replies.pop(0)) as (client, _):
+            with pytest.raises(paxos.OutcomeUnknown):
+                await client.execute_many([b"a", b"b"])
+
+    asyncio.run(story())
+
+
+def test_typed_reads_share_a_request_and_fail_alone(
+    tmp_path: Path, sent: list[link.Call], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def story(client: Any, node: Any) -> None:
+        await node.execute(Till.add(12))
+        assert await outcomes(client.read(Till.share(parts)) for parts in range(4)) == [ZeroDivisionError, 12, 6, 4]
+        assert names(sent) == ["READ"]
+        await outcomes(client.read(Till.share(1), consistency=each) for each in ("stale", "linearizable", "stale"))
+        assert sorted((call.words[2], len(call.words[5:])) for call in sent) == [("linearizable", 1), ("stale", 2)]
+        for bad, error in ((broken(Till.share(1)), TypeError), (Till.filler(20_000), paxos.ValueTooLarge)):
+            assert await outcomes(map(client.read, (Till.share(1), bad, Till.share(2)))) == [12, error, 6]
+        sent.clear()
+        assert await outcomes(map(client.read, [Till.filler(3000)] * 2)) == [bytes(3000)] * 2
+        assert names(sent) == ["READ"] * 3, "large answers must wait for room, each by itself"
+
+    monkeypatch.setattr(server, "_REPLY_BYTES", 5000)
+    monkeypatch.setattr(server, "_RESULT_BYTES", 10_000)
+    with_node(tmp_path, Till, story)
+
+
+def test_a_write_goes_on_however_often_the_call_for_its_terms_is_cut_off(tmp_path: Path) -> None:
+    broken = iter(range(5))
+
+    def cut_off(words: list[bytes]) -> bytes | None:
+        if words[3] != b"TERM":
+            return told(b"a")
+        return told() if next(broken, None) is None else b""
+
+    async def story() -> None:
+        async with Fake(tmp_path / "1", cut_off) as node, paxos.connect(node.address) as client:
+            assert await client.execute(b"a", timeout=DEADLINE) == b"a"
+            assert node.calls.count(b"TERM") == 6
+
+    asyncio.run(story())
+
+
+@pytest.mark.parametrize("name", ["BATCH", "KEYED", "READ", "READY"])
+@pytest.mark.parametrize("group", ["", "g"])
+def test_a_node_gives_up_the_calls_of_a_client_that_has_gone(name: str, group: str) -> None:
+    """Otherwise each new connection could leave calls behind, as much as its budget allows."""
+
+    def replies() -> int:
+        gc.collect()
+        return sum(isinstance(each, server._Reply) for each in gc.get_objects())
+
+    async def story() -> None:
+        await sim.node(1).create_group("g", kind="g")
+        client: Any = await sim.connect(1)
+        handle = client.group(group) if group else client
+        await handle.execute(b"first")
+        sim.partition([1], [2, 3])
+        await sim.sleep(5)
+        before, target = replies(), handle._calls._target
+        head = target.heard.terms.now + HOUR, "", ""
+        for number in range(30):
+            words: dict[str, Any] = {
+                "BATCH": (*head, NAME.pack(bytes(16), number, 0), b"x"),
+                "KEYED": (*head, number, b"x"),
+            }
+            words["READ"] = "", "", "linearizable", "", 1, b"x"
+            call = link.Call(ThreadFuture(), target, name, math.inf, words.get(name, (b"{}",)), True)
+            client._calls._connection.begin(call)
+        await sim.sleep(1)
+        assert replies() == before + 30
+        await client.close()
+        await sim.sleep(12)
+        assert replies() <= before + 4  # the engine still has these
+
+    with SimCluster(Picky, kinds={"g": Picky}, max_pending=4) as sim:
+        sim.run(story())

@@ -1,0 +1,269 @@
+"""All ports load and judge their certificates alike."""
+
+from __future__ import annotations
+
+import asyncio
+import queue
+import ssl
+import time
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Any, NamedTuple
+from unittest.mock import Mock
+
+import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+from cryptography.x509.oid import ExtendedKeyUsageOID
+
+import paxos
+from kv_wire import DEADLINE, until
+from nodes import book, free_port
+from paxos.kv import Access, KvServer, KvStateMachine
+from paxos.network import renewal
+from paxos.network.credentials import Credentials, Sources, read_for_clients
+from paxos.node.certificates import CertificateAlarms, NodeCertificates
+from paxos.node.overview import take_overview
+from paxos.rpc.tls_contexts import client_context
+from paxos.server import tls_transport
+
+DAY = 86_400
+
+
+class Made(NamedTuple):
+    certificate: x509.Certificate
+    key: ec.EllipticCurvePrivateKey
+
+
+def make(
+    name: str,
+    by: Made | None = None,
+    days: tuple[int, int] = (-300, 300),
+    like: Made | None = None,
+    server: bool = True,
+) -> Made:
+    """Makes the certificate of node 1 if the name is "node", and otherwise that of an authority. ``like`` gives the key."""
+    key = like.key if like else ec.generate_private_key(ec.SECP256R1())
+    subject, now = x509.Name.from_rfc4514_string(f"CN={name}"), datetime.now(UTC)
+    draft = x509.CertificateBuilder(
+        by.certificate.subject if by else subject, subject, key.public_key(), x509.random_serial_number()
+    )
+    draft = draft.not_valid_before(now + timedelta(days[0])).not_valid_after(now + timedelta(days[1]))
+    draft = draft.add_extension(x509.BasicConstraints(name != "node", None), critical=True)
+    if name == "node":
+        names = [x509.UniformResourceIdentifier("paxos://c/node/1"), x509.DNSName("localhost")]
+        uses = [ExtendedKeyUsageOID.CLIENT_AUTH, *[ExtendedKeyUsageOID.SERVER_AUTH] * server]
+        draft = draft.add_extension(x509.SubjectAlternativeName(names), critical=False)
+        draft = draft.add_extension(x509.ExtendedKeyUsage(uses), critical=False)
+    return Made(draft.sign(by.key if by else key, SHA256()), key)
+
+
+def put(folder: Path, chain: list[Made], trusted: list[Made]) -> Path:
+    folder.mkdir(exist_ok=True)
+    for name, made in (("tls.crt", chain), ("ca.crt", trusted)):
+        (folder / name).write_bytes(b"".join(one.certificate.public_bytes(Encoding.PEM) for one in made))
+    (folder / "tls.key").write_bytes(chain[0].key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
+    return folder
+
+
+class Port:
+    """The certificates of a port for nodes or for clients, without the port."""
+
+    def __init__(self, kind: str, folder: Path) -> None:
+        self._kind, self._folder = kind, folder
+        self.used = (
+            NodeCertificates(Mock(), 1, self._read())
+            if kind == "nodes"
+            else tls_transport.Certificates(folder, folder / "ca.crt", kind)
+        )
+        self.raised = Mock()
+        self._alarms = CertificateAlarms(self.raised)
+        self._alarms.ports.append(self.used)
+
+    def _read(self) -> Credentials:
+        if self._kind == "clients":
+            return read_for_clients(self._folder, self._folder / "ca.crt")
+        found = Sources(paxos.Options(tls=self._folder)).read()
+        assert found is not None
+        return found
+
+    def alarms(self) -> list[str]:
+        """Returns the alarms of three steps."""
+        self.raised.reset_mock()
+        for _ in range(3):
+            self.used.step(self._read)
+            self._alarms.check()
+        return [call.args[2] for call in self.raised.sound.call_args_list]
+
+    def days_left(self) -> int:
+        assert self.used.expiry is not None
+        return round((self.used.expiry.expires - time.time()) / DAY)
+
+
+ports = pytest.mark.parametrize("kind", ["nodes", "clients"])
+
+
+@ports
+@pytest.mark.parametrize("keep_old", [False, True])
+def test_an_authority_is_renewed_with_the_same_key(tmp_path: Path, kind: str, keep_old: bool) -> None:
+    old = make("ca", days=(-300, 20))
+    own = make("node", old)
+    port = Port(kind, put(tmp_path, [own], [old]))
+    assert ["is valid only until" in text for text in port.alarms()] == [True], "once a day"
+    assert port.days_left() == 20
+    put(tmp_path, [own], [*[old] * keep_old, make("ca", days=(-1, 200), like=old)])
+    assert (port.alarms(), port.days_left()) == ([], 200)
+    port.raised.end.assert_called_once_with("certificate")
+
+
+def test_the_alarm_stays_until_all_ports_are_mended() -> None:
+    alarms = CertificateAlarms(raised := Mock())
+    alarms.ports += [Mock(troubles=["first"]), Mock(troubles=["second"])]
+    alarms.check()
+    alarms.ports[1].troubles = []
+    alarms.check()
+    assert raised.method_calls[-1].args == ("certificate", "%s", "first")
+
+
+@pytest.mark.parametrize("same", ["name", "key"])
+def test_another_authority_does_not_replace_that_of_the_nodes(tmp_path: Path, same: str) -> None:
+    old = make("ca")
+    port = Port("nodes", put(tmp_path, [make("node", old)], [old]))
+    new = make("ca") if same == "name" else make("other", like=old)
+    put(tmp_path, [make("node", new)], [new])
+    assert ["may cut this node off" in text for text in port.alarms()] == [True]
+
+
+@ports
+@pytest.mark.parametrize(
+    "fault", ["expired", "not yet valid", "only for clients", "intermediate", "authority", "early authority"]
+)
+def test_a_good_certificate_is_not_swapped_for_a_bad_one(tmp_path: Path, kind: str, fault: str) -> None:
+    root = make("root")
+    port = Port(kind, put(tmp_path, [make("node", root, (-1, 100))], [root]))
+    context = getattr(port.used, "context", None)
+    upper = make("upper", root, (-9, -1 if fault == "intermediate" else 9))
+    lower = make("lower", upper)
+    days = {"expired": (-9, -1), "not yet valid": (1, 9)}.get(fault, (-9, 9))
+    trusted = make("root", days={"authority": (-9, -1), "early authority": (1, 9)}.get(fault, (-9, 300)), like=root)
+    put(tmp_path, [make("node", lower, days, server=fault != "only for clients"), lower, upper], [trusted])
+    assert ["goes on with what it has read before" in text for text in port.alarms()] == [True]
+    assert port.days_left() == 100
+    assert getattr(port.used, "context", None) is context
+    with pytest.raises(paxos.ConfigError, match=r"would refuse|in the past|is valid yet"):
+        Port(kind, tmp_path)
+
+
+@ports
+def test_an_expired_authority_may_stay_beside_the_present_one(tmp_path: Path, kind: str) -> None:
+    root = make("root")
+    port = Port(kind, put(tmp_path, [make("node", root)], [make("old", days=(-9, -1)), root]))
+    assert (port.alarms(), port.days_left()) == ([], 300)
+
+
+@ports
+def test_the_next_certificate_of_an_authority_may_wait_beside_the_present_one(tmp_path: Path, kind: str) -> None:
+    root = make("root", days=(-300, 20))
+    port = Port(kind, put(tmp_path, [make("node", root)], [make("root", days=(10, 200), like=root), root]))
+    assert (port.alarms(), port.days_left()) == ([], 200)
+
+
+@pytest.mark.parametrize("needed", [False, True])
+def test_the_alarm_about_an_authority_of_clients_ends_with_it_if_another_one_is_left(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, needed: bool
+) -> None:
+    root = make("root")
+    port = Port("clients", put(tmp_path, [make("node", root)], [make("old", days=(-300, 5)), *[root] * (not needed)]))
+    assert len(port.alarms()) == 1
+    monkeypatch.setattr(time, "time", lambda now=time.time: now() + 10 * DAY)
+    assert (len(port.alarms()), port.days_left()) == ((1, -5) if needed else (0, 290))
+
+
+@ports
+@pytest.mark.parametrize("soon", ["tls.crt", "ca.crt"])
+def test_the_alarm_names_the_file_that_expires(tmp_path: Path, kind: str, soon: str) -> None:
+    days = {name: (-300, 5 if name == soon else 100) for name in ("tls.crt", "ca.crt")}
+    root = make("root", days=days["ca.crt"])
+    (text,) = Port(kind, put(tmp_path, [make("node", root, days["tls.crt"])], [root])).alarms()
+    assert f"{tmp_path / soon} is valid only until" in text
+
+
+def test_files_that_change_after_they_were_judged_are_not_used(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    root, load = make("root"), tls_transport.load_identity
+
+    def swap(*arguments: Any) -> None:
+        put(tmp_path, [make("node", root, (-9, -1))], [root])
+        load(*arguments)
+
+    monkeypatch.setattr(tls_transport, "load_identity", swap)
+    with pytest.raises(paxos.ConfigError, match="changed while they were read"):
+        Port("clients", put(tmp_path, [make("node", root)], [root]))
+
+
+def test_an_intermediate_may_be_the_only_authority(tmp_path: Path) -> None:
+    middle = make("middle", make("root"))
+    Port("nodes", put(tmp_path, [make("node", middle), middle], [middle]))
+    up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
+    server = tls_transport.Certificates(tmp_path, tmp_path / "ca.crt", "clients").context.wrap_bio(
+        up, down, server_side=True
+    )
+    context = client_context(tmp_path / "ca.crt", tmp_path / "tls.crt", tmp_path / "tls.key")
+    client = context.wrap_bio(down, up, server_hostname="localhost")
+    for side in (client, server) * 3:
+        with suppress(ssl.SSLWantReadError):
+            side.do_handshake()
+    assert server.getpeercert()
+    assert client.getpeercert()
+
+
+@pytest.mark.parametrize("soon", ["tls", "serve", "redis"])
+def test_the_expiry_at_each_port_is_an_alarm_and_in_the_status(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, soon: str
+) -> None:
+    monkeypatch.setattr(renewal, "PERIOD", 0.02)
+    root = make("root")
+    for name in ("tls", "serve", "redis"):
+        put(tmp_path / name, [make("node", root, (-300, 25 if name == soon else 100))], [root])
+
+    async def story() -> None:
+        heard: list[paxos.Alarm] = []
+        async with paxos.Node.open(
+            tmp_path / "data", node_id=1, cluster=book(1), state_machine=KvStateMachine, on_alarm=heard.append,
+            tls=tmp_path / "tls", serve=f"127.0.0.1:{free_port()}", serve_tls=tmp_path / "serve", mirror=False,
+        ) as node:  # fmt: skip
+
+            def days_left() -> int:
+                return round((node.status().result().certificate_expires - time.time()) / DAY)
+
+            def shown() -> tuple[int, list[bool]]:
+                view = take_overview(node._runtime, 0)
+                assert view is not None
+                expires = view.members[0].certificate_expires or 0
+                return round((expires - time.time()) / DAY), [alarm.active for alarm in view.alarms]
+
+            server = KvServer(node, access=Access(tls=tmp_path / "redis"))
+            await server.start()
+            try:
+                await node.wait_ready(DEADLINE)
+                await until(lambda: bool(heard))
+                assert (heard[0].kind, days_left()) == ("certificate", 25)
+                assert str(tmp_path / soon / "tls.crt") in heard[0].text
+                assert shown() == (25, [True])
+                put(tmp_path / soon, [make("node", root)], [root])
+                await until(lambda: shown() == (100, [False]))
+            finally:
+                await server.close()
+
+    asyncio.run(story())
+
+
+def test_a_node_for_threads_raises_the_alarm_of_its_port(tmp_path: Path) -> None:
+    root, heard = make("root"), queue.Queue[paxos.Alarm]()
+    with paxos.SyncNode.open(
+        tmp_path / "data", node_id=1, cluster=book(1), state_machine=KvStateMachine, on_alarm=heard.put, mirror=False,
+        serve=f"127.0.0.1:{free_port()}", serve_tls=put(tmp_path / "tls", [make("node", root, (-300, 5))], [root]),
+    ):  # fmt: skip
+        assert heard.get(timeout=DEADLINE).kind == "certificate"
