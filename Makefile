@@ -1,5 +1,5 @@
 # The README's two commands are `make test` and `make demo`; each does all the set-up it needs, once.
-#   make demo         three nodes, a killed master, the proof that nothing is lost    ARGS="--json" and so on
+#   make demo         three nodes, a killed leader, the proof that nothing is lost    ARGS="--json" and so on
 #   make quick        tests of protocol and log: seconds
 #   make test         all that a contributor needs to trust a change: minutes         ARGS="-k name" picks some
 #                     the same in random order; it prints the seed                    ARGS="--random-order-bucket=global"
@@ -215,7 +215,7 @@ corruption-rounds: build
 	$(PROOF) proof.corruption --nodes 3 $(ARGS)
 	$(PROOF) proof.corruption --nodes 1 $(ARGS)
 
-# How long writes stand still when the master is killed: ten demonstrations, seconds each, and their median.
+# How long writes stand still when the leader is killed: ten demonstrations, seconds each, and their median.
 failover: build
 	@for round in 1 2 3 4 5 6 7 8 9 10; do $(PY) -m paxos demo --json; done | $(PY) -c "import json, statistics, sys; \
 	pauses = [json.loads(line)['writes_resumed_s'] for line in sys.stdin]; \

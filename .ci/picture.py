@@ -1,4 +1,4 @@
-"""Makes docs/how-to/status-page.png from a real cluster that loses its master. It takes a minute, and needs Chromium.
+"""Makes docs/how-to/status-page.png from a real cluster that loses its leader. It takes a minute, and needs Chromium.
 
 Run it after a change of the status page: ``.venv/bin/python .ci/picture.py``.
 """
@@ -32,8 +32,8 @@ async def main(folder: Path) -> None:
             )
             nodes[i] = await stack.enter_async_context(opening)
         await nodes[1].wait_ready(60)
-        master = (await nodes[1].status()).master_id
-        shown, begun = master % 3 + 1, time.monotonic()
+        leader = (await nodes[1].status()).leader_id
+        shown, begun = leader % 3 + 1, time.monotonic()
 
         async def write(until: float) -> None:
             while (now := time.monotonic() - begun) < until:
@@ -43,7 +43,7 @@ async def main(folder: Path) -> None:
                 )
 
         await write(35)
-        await nodes[master].close()
+        await nodes[leader].close()
         writing = asyncio.create_task(write(60))
         await asyncio.sleep(10)
         await asyncio.to_thread(photograph, folder, pages[shown])

@@ -1,6 +1,6 @@
 """Measures how much `paxos backup` delays writes.
 
-Three nodes of the key-value service hold data that cannot be compressed. Clients write to the master at a fixed rate. Each
+Three nodes of the key-value service hold data that cannot be compressed. Clients write to the leader at a fixed rate. Each
 latency counts from the time at which the write was due. Phases without and with a backup take turns. A backup includes a
 checkpoint. The goal: a backup at most doubles the p99.
 
@@ -78,25 +78,25 @@ async def measure(port: int, work: Awaitable[None]) -> dict[str, float]:
 
 
 def test_backup_beside_writes(report: Report, service: Service, tmp_path: Path, tiny: bool) -> None:
-    """A node that is not the master makes the backup. The reported time is the p99 of the writes during it."""
+    """A node that is not the leader makes the backup. The reported time is the p99 of the writes during it."""
     megabytes, seconds, rounds = (1, 0.02, 1) if tiny else (1000, 10.0, 3)
     file = tmp_path / "backup"
     figures: dict[str, float] = {}
 
     async def fill() -> None:
-        master = await service.master()
+        leader = await service.leader()
         for number in range(megabytes * 10**6 // VALUE):
-            await service.call(master, "SET", f"data {number}", os.urandom(VALUE))
+            await service.call(leader, "SET", f"data {number}", os.urandom(VALUE))
         if not tiny:
             for port in [*service.ports.values()] * 2:  # the first call may only wait for a checkpoint of the filling
                 await paxos("checkpoint", "--at", f"127.0.0.1:{port}")
 
     async def one_round(number: int) -> tuple[float, float]:
         """Returns the p99 without and with a backup."""
-        master, follower = service.ports[await service.master()], service.ports[await service.follower()]
-        await measure(master, asyncio.sleep(seconds * 2))  # recovery
-        nothing = await measure(master, asyncio.sleep(seconds))
-        backup = await measure(master, paxos("backup", "--at", f"127.0.0.1:{follower}", file))
+        leader, follower = service.ports[await service.leader()], service.ports[await service.follower()]
+        await measure(leader, asyncio.sleep(seconds * 2))  # recovery
+        nothing = await measure(leader, asyncio.sleep(seconds))
+        backup = await measure(leader, paxos("backup", "--at", f"127.0.0.1:{follower}", file))
         figures["bytes of the backup"] = file.stat().st_size
         file.unlink()
         for phase, found in (("nothing", nothing), ("backup", backup)):

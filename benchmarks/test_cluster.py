@@ -1,4 +1,4 @@
-"""Three nodes in three processes, on loopback and this disk. The clients run in the master's process.
+"""Three nodes in three processes, on loopback and this disk. The clients run in the leader's process.
 
 Each benchmark is one way to call the library, with values of 100 bytes. Its time is that of one value: the length of a
 window, divided by the values that were completed in it. Its counts come from ``NodeStatus``, never from a formula.
@@ -54,8 +54,8 @@ def check_one_write_per_call(windows: Windows, batch: int) -> None:
         slack = 3 + calls / 100
         for node, counts in window["counts"].items():
             assert counts["log_writes"] <= calls + slack, f"more than one log write per value on node {node}: {counts}"
-            # A follower that is late catches up by writing two values at once. The master waits for each value.
-            if node == window["master"]:
+            # A follower that is late catches up by writing two values at once. The leader waits for each value.
+            if node == window["leader"]:
                 assert counts["log_writes"] >= calls - slack, f"values without a write of their own: {counts}"
 
 
@@ -93,7 +93,7 @@ def test_propose_many_by_100(measure: Measure, start_nodes: StartNodes, outstand
 
 
 def test_propose_bytes_in_100_groups(measure: Measure, start_nodes: StartNodes, tiny: bool) -> None:
-    """1,000 clients at one node share the groups. The masters are spread over all nodes."""
+    """1,000 clients at one node share the groups. The leaders are spread over all nodes."""
     nodes = start_nodes(group_count=5 if tiny else 100)
     if not tiny:
         nodes.window(clients=1000, seconds=3, warmup=0)  # the nodes spread the busy groups meanwhile
@@ -104,7 +104,7 @@ def test_propose_bytes_in_100_groups(measure: Measure, start_nodes: StartNodes, 
 
 @pytest.mark.parametrize("outstanding", OUTSTANDING)
 def test_propose_command(measure: Measure, start_nodes: StartNodes, outstanding: int) -> None:
-    """``propose(Store.put(key, value))``: a typed command, which is not tried again after a change of the master."""
+    """``propose(Store.put(key, value))``: a typed command, which is not tried again after a change of the leader."""
     check_writes(measure(start_nodes(Store).steady_window, "propose(command)", outstanding), outstanding)
 
 

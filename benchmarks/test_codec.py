@@ -18,7 +18,7 @@ SMALL = 10  # bytes of a small value; its length takes another 4
 
 
 def accept_frame(values: list[bytes]) -> bytes:
-    """The Accept that a master sends for these values."""
+    """The Accept that a leader sends for these values."""
     trio = Trio()
     since = len(trio.effects[1])
     trio.propose(values)

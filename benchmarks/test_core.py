@@ -20,7 +20,7 @@ from harness.report import Report
 VALUE = b"v" * 100
 
 RECORD_ACCEPT = 6
-MASTER, ACCEPTOR = 1, 2
+LEADER, ACCEPTOR = 1, 2
 
 
 def timed(steps: list[Step]) -> float:
@@ -53,7 +53,7 @@ def run(report: Report, node: int, batch: int, tiny: bool) -> list[tuple[Any, ..
     state = core.state()
     recorded = trio.cores[node].state()
     assert (state["chosen"], state["chain"]) == (recorded["chosen"], recorded["chain"]), "the replay differs"
-    # An acceptor learns that a value is chosen from the next message of the master.
+    # An acceptor learns that a value is chosen from the next message of the leader.
     assert state["chosen"] - first >= values - 1
 
     now, count = trio.now, 1000 if tiny else 100_000
@@ -65,7 +65,7 @@ def run(report: Report, node: int, batch: int, tiny: bool) -> list[tuple[Any, ..
     accepts = [effect for effect in effects if effect[0] == "log" and effect[2] == RECORD_ACCEPT]
     assert len(accepts) == values, "not one record per node and instance"
     figures["records_per_value"] = len(accepts) / (values * batch)
-    if node == MASTER:
+    if node == LEADER:
         assert state["rounds"] == state["proposed"], "not one message round per value"
         figures["rtts_per_value"] = state["rounds"] / state["proposed"]
     report.times("core", times, figures)
@@ -82,9 +82,9 @@ def test_accept_on_an_acceptor(report: Report, tiny: bool) -> None:
 
 
 @pytest.mark.parametrize("batch", [1, 100])
-def test_value_through_a_master(report: Report, tiny: bool, batch: int) -> None:
-    """From the proposal until the values are chosen, at a master whose followers answer at once."""
-    effects = run(report, MASTER, batch, tiny)
+def test_value_through_a_leader(report: Report, tiny: bool, batch: int) -> None:
+    """From the proposal until the values are chosen, at a leader whose followers answer at once."""
+    effects = run(report, LEADER, batch, tiny)
     chosen = [effect for effect in effects if effect[0] == "chosen"]
     sends = [effect for effect in effects if effect[0] == "send"]
     assert [effect[3] for effect in chosen] == [batch] * len(chosen)

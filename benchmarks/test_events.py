@@ -20,7 +20,7 @@ EACH_SEAT = [f"seats/{seat}/" for seat in range(TOPICS)]
 
 
 class Cluster(NamedTuple):
-    master: Member
+    leader: Member
     follower: Member
     client: Member
 
@@ -32,14 +32,14 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     with Nodes(folder, Seats, each=serve) as nodes:
         follower = nodes.members[nodes.follower()]
         with contextlib.closing(follower.client(serve[follower.node_id]["serve"])) as client:
-            yield Cluster(nodes.members[nodes.master()], follower, client)
+            yield Cluster(nodes.members[nodes.leader()], follower, client)
 
 
 def test_from_a_write_to_its_event(report: Report, cluster: Cluster, tiny: bool) -> None:
-    """The reported time is that from the return of a write at the master to its event at the client of a follower."""
+    """The reported time is that from the return of a write at the leader to its event at the client of a follower."""
     count = 3 if tiny else 500
     cluster.client.call(events.subscribe, prefixes=["seats/"], timed=True)
-    returned = cluster.master.call(events.write_slowly, count=count, pause=0.01)
+    returned = cluster.leader.call(events.write_slowly, count=count, pause=0.01)
     arrived = cluster.client.call(events.unsubscribe, events=count, timeout=STEP)["times"]
     delays = sorted(max(after - before, 1e-6) for before, after in zip(returned, arrived, strict=True))
     report.times("events", delays, {"p50_ms": 1e3 * delays[count // 2], "p99_ms": 1e3 * delays[count * 99 // 100]})
@@ -75,7 +75,7 @@ def test_subscribers_of_one_topic(report: Report, cluster: Cluster, place: str, 
     count = 3 if tiny else 1000
     member.call(events.subscribe, prefixes=["seats/"] * TOPICS)
     began = time.monotonic()
-    cluster.master.call(events.write_slowly, count=count, pause=0)
+    cluster.leader.call(events.write_slowly, count=count, pause=0)
     counts = member.call(events.unsubscribe, events=count * TOPICS, timeout=STEP)["counts"]
     seconds = (time.monotonic() - began) / (count * TOPICS)
     assert counts == [count] * TOPICS
@@ -90,7 +90,7 @@ def test_writes_beside_subscribers(report: Report, cluster: Cluster, clients: in
     def rate(place: Member | None, prefixes: list[str], emits: bool = True) -> float:
         if place is not None:
             place.call(events.subscribe, prefixes=prefixes)
-        written = cluster.master.call(events.write, clients=clients, seconds=0.02 if tiny else 2.0, emits=emits)
+        written = cluster.leader.call(events.write, clients=clients, seconds=0.02 if tiny else 2.0, emits=emits)
         if place is not None:
             expected = written["count"] if prefixes is EACH_SEAT else 0
             assert sum(place.call(events.unsubscribe, events=expected, timeout=STEP)["counts"]) == expected
@@ -100,8 +100,8 @@ def test_writes_beside_subscribers(report: Report, cluster: Cluster, clients: in
     loads = {
         "no subscribers": (None, []),
         "no events": (None, [], False),
-        "other topics, at the master": (cluster.master, [f"rooms/{room}/" for room in range(TOPICS)]),
-        "at the master": (cluster.master, EACH_SEAT),
+        "other topics, at the leader": (cluster.leader, [f"rooms/{room}/" for room in range(TOPICS)]),
+        "at the leader": (cluster.leader, EACH_SEAT),
         "at a follower": (cluster.follower, EACH_SEAT),
         "at a client": (cluster.client, EACH_SEAT),
     }

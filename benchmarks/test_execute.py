@@ -42,7 +42,7 @@ def test_against_bytes(compare: Compare, start_nodes: Callable[..., Nodes], clie
 
 
 def test_against_one_group(compare: Compare, start_nodes: Callable[..., Nodes], tiny: bool) -> None:
-    """1,000 clients at one node share the groups. The masters are spread over all nodes."""
+    """1,000 clients at one node share the groups. The leaders are spread over all nodes."""
     clusters = {count: start_nodes(Store, group_count=count) for count in ((1, 5) if tiny else (1, 100, 1000))}
     compare({
         f"{count} groups": partial(nodes.window, "execute(command)", clients=1000) for count, nodes in clusters.items()

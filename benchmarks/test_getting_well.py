@@ -67,8 +67,8 @@ class Cluster:
         """The statuses of the nodes in this process."""
         return [node.status().result() for node in self.nodes.values()]
 
-    def master(self) -> int:
-        return next((id_ for id_, node in self.nodes.items() if (m := node.master().result()) and m.node_id == id_), 0)
+    def leader(self) -> int:
+        return next((id_ for id_, node in self.nodes.items() if (m := node.leader().result()) and m.node_id == id_), 0)
 
     async def fill(self, values: int, size: int = 100) -> None:
         """Proposes ``values`` values of ``size`` bytes, in large batches."""
@@ -76,7 +76,7 @@ class Cluster:
         under_way: set[asyncio.Future[Any]] = set()
         while values > 0 or under_way:
             while values > 0 and len(under_way) < 8:
-                node = self.nodes[self.master() or min(self.nodes)]
+                node = self.nodes[self.leader() or min(self.nodes)]
                 try:
                     under_way.add(node.propose_many(batch[:values], timeout=60))
                 except paxos.Overloaded as error:
@@ -97,7 +97,7 @@ class Cluster:
         while True:
             at += 20 / rate
             await asyncio.sleep(max(0.0, at - time.perf_counter()))
-            node = self.nodes[self.master() or min(self.nodes)]
+            node = self.nodes[self.leader() or min(self.nodes)]
             for _ in range(20):
                 begun = time.perf_counter()
                 node.propose(bytes(100), timeout=30).add_done_callback(lambda f, b=begun: self._answered(f, b))
@@ -150,7 +150,7 @@ def run(report: Report, path: Path, story: Callable[[Cluster], Awaitable[Found]]
 
 
 def follower(c: Cluster) -> int:
-    return next(id_ for id_ in (3, 2, 1) if id_ != c.master())
+    return next(id_ for id_ in (3, 2, 1) if id_ != c.leader())
 
 
 async def wiped(c: Cluster, path: Path) -> int:

@@ -30,7 +30,7 @@ def beside_large_values(nodes: Nodes, size: int, **window: float) -> dict[str, A
         {"clients": 1, "groups": nodes.groups[:-1], **window},
         {"clients": 1, "groups": nodes.groups[-1:], "size": size, "timeout": 60, **window},
     ]
-    return nodes.members[nodes.master()].call(load.run_together, loads=loads)[0]
+    return nodes.members[nodes.leader()].call(load.run_together, loads=loads)[0]
 
 
 def test_numbers_of_groups(

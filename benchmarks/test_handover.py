@@ -1,7 +1,7 @@
-"""How long writes stop when a master hands over, when it closes, and when it is killed.
+"""How long writes stop when a leader hands over, when it closes, and when it is killed.
 
 For a handover and a close, the figure is the longest time between two acknowledged writes of a steady load at all
-nodes. It is measured from just before the change until all nodes know the new master. For a killed master, it is the
+nodes. It is measured from just before the change until all nodes know the new leader. For a killed leader, it is the
 time from the kill until a write that was sent after it is acknowledged.
 """
 
@@ -72,11 +72,11 @@ class Live:
         await self.nodes.pop(i).close()
 
     async def settled(self, not_node: int = 0) -> int:
-        """Waits until all nodes know the same master, which is not ``not_node``. Returns its id."""
+        """Waits until all nodes know the same leader, which is not ``not_node``. Returns its id."""
         while True:
-            known = {await node.master() for node in self.nodes.values()}
-            if len(known) == 1 and (master := known.pop()) is not None and master.node_id != not_node:
-                return master.node_id
+            known = {await node.leader() for node in self.nodes.values()}
+            if len(known) == 1 and (leader := known.pop()) is not None and leader.node_id != not_node:
+                return leader.node_id
             await asyncio.sleep(0.002)
 
     def longest(self, begun: float) -> float:
@@ -91,7 +91,7 @@ def _figures(gaps: list[float], name: str) -> dict[str, float]:
 
 @pytest.mark.parametrize("how", ["transfer", "resign", "close"])
 def test_hand_over(report: Report, tmp_path: Path, tiny: bool, how: str) -> None:
-    """The master hands over or closes while 12 clients write. No proposal at another node fails."""
+    """The leader hands over or closes while 12 clients write. No proposal at another node fails."""
 
     async def main() -> tuple[list[float], int]:
         live = Live(tmp_path)
@@ -99,21 +99,21 @@ def test_hand_over(report: Report, tmp_path: Path, tiny: bool, how: str) -> None
         gaps = []
         try:
             for _ in range(2 if tiny else 20):
-                master = await live.settled()
+                leader = await live.settled()
                 await asyncio.sleep(0.05 if tiny else 0.5)
-                master = await live.settled()
+                leader = await live.settled()
                 begun = time.perf_counter()
                 if how == "transfer":
-                    await live.nodes[master].admin.transfer(next(i for i in live.nodes if i != master), timeout=10)
+                    await live.nodes[leader].admin.transfer(next(i for i in live.nodes if i != leader), timeout=10)
                 elif how == "resign":
-                    await live.nodes[master].admin.resign(timeout=10)
+                    await live.nodes[leader].admin.resign(timeout=10)
                 else:
-                    await live.stop(master)
-                await live.settled(master)
+                    await live.stop(leader)
+                await live.settled(leader)
                 await asyncio.sleep(0.1)
                 gaps.append(live.longest(begun))
                 if how == "close":
-                    await live.open(master)
+                    await live.open(leader)
         finally:
             for i in list(live.nodes):
                 await live.stop(i)
@@ -125,7 +125,7 @@ def test_hand_over(report: Report, tmp_path: Path, tiny: bool, how: str) -> None
 
 
 def test_killed(report: Report, tmp_path: Path, tiny: bool) -> None:
-    """The master's process is killed (``kill -9``) several times, under the load of ``paxos demo``."""
+    """The leader's process is killed (``kill -9``) several times, under the load of ``paxos demo``."""
     ports = free_ports(6)
     addresses = {i: f"127.0.0.1:{ports[i - 1]}" for i in (1, 2, 3)}
     nodes = {i: NodeProcess(i, addresses, ports[i + 2], tmp_path) for i in addresses}
@@ -141,13 +141,13 @@ def test_killed(report: Report, tmp_path: Path, tiny: bool) -> None:
             return {}
 
     async def agreed() -> int:
-        """Waits until all nodes run, know the same master, and have nearly the same watermark. Returns the master."""
+        """Waits until all nodes run, know the same leader, and have nearly the same watermark. Returns the leader."""
         while True:
             found = [await info(node) for node in nodes.values()]
-            masters = {fields.get("paxos_master_id", "0") for fields in found}
+            leaders = {fields.get("paxos_leader_id", "0") for fields in found}
             applied = [int(fields.get("paxos_applied", "-1000000")) for fields in found]
-            if len(masters) == 1 and masters != {"0"} and max(applied) - min(applied) < 1000:
-                return int(masters.pop())
+            if len(leaders) == 1 and leaders != {"0"} and max(applied) - min(applied) < 1000:
+                return int(leaders.pop())
             await asyncio.sleep(0.05)
 
     async def main() -> list[float]:
@@ -156,17 +156,17 @@ def test_killed(report: Report, tmp_path: Path, tiny: bool) -> None:
         for node in nodes.values():
             node.start(detached=False)
         try:
-            master = await agreed()
+            leader = await agreed()
             load.start()
             for _ in range(2 if tiny else 20):
                 await asyncio.sleep(0.1 if tiny else 1.0)
-                master = await agreed()
+                leader = await agreed()
                 killed = time.monotonic()
-                nodes[master].kill()
+                nodes[leader].kill()
                 while (resumed := load.first_after(killed)) is None:
                     await asyncio.sleep(0.005)
                 pauses.append(resumed - killed)
-                nodes[master].start(detached=False)
+                nodes[leader].start(detached=False)
             await load.stop()
         finally:
             for node in nodes.values():

@@ -1,6 +1,6 @@
 """Measures the cost of many idle groups, and the time until all groups take writes again.
 
-The groups lose their masters, their nodes start again, or a node loses its disk. Three nodes run in three processes.
+The groups lose their leaders, their nodes start again, or a node loses its disk. Three nodes run in three processes.
 """
 
 from __future__ import annotations
@@ -85,7 +85,7 @@ def test_idle(report: Report, nodes: Nodes, tiny: bool) -> None:
 
 @pytest.mark.long
 def test_back_to_work(report: Report, nodes: Nodes, tiny: bool) -> None:
-    """A node with a third of the masters is killed, and started again, and loses its disk while clients write.
+    """A node with a third of the leaders is killed, and started again, and loses its disk while clients write.
 
     The reported times are those from the kill until a group takes writes.
     """
@@ -93,7 +93,7 @@ def test_back_to_work(report: Report, nodes: Nodes, tiny: bool) -> None:
     first, _, last = nodes.members.values()
     first.call(groups.make, count=count)
     first.call(groups.write)
-    time.sleep(0.3 if tiny else 10)  # the nodes spread the masterships meanwhile
+    time.sleep(0.3 if tiny else 10)  # the nodes spread the leaderships meanwhile
     last.kill()
     after_kill = first.call(groups.write)
     last.start()

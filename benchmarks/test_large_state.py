@@ -154,7 +154,7 @@ def test_large_database(report: Report, tmp_path: Path, tiny: bool, pytestconfig
     size = (2 if tiny else pytestconfig.getoption("--benchmark-megabytes")) * MB
     budget = min(max(size // 4, 256 << 20), DEFAULTS.log_budget)
     try:
-        # Node 1 leads. To kill the master would cause the pause of an election, which has nothing to do with the size.
+        # Node 1 leads. To kill the leader would cause the pause of an election, which has nothing to do with the size.
         arguments = "--database", "shop", "--option", f"log_budget={budget}"
         with SqlNodes(tmp_path, *arguments, each={1: ("--option", "priority=2")}) as nodes:
             run = Run(nodes, size // (ROW * ROWS) * ROWS)
@@ -179,7 +179,7 @@ def measure(run: Run, nodes: SqlNodes, budget: int) -> None:
     run.figures |= {"load_s": time.perf_counter() - begun, "store_MB": run.size("1/group-*/state/*/*.db") / MB}
     with paxos.connect_sync(nodes.address(1)) as client:
         wait_until(
-            lambda: all(group.status().master_id == 1 for group in (client, client.group("shop"))), "node 1 leads"
+            lambda: all(group.status().leader_id == 1 for group in (client, client.group("shop"))), "node 1 leads"
         )
     with run.step("idle"):
         pass

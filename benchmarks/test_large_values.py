@@ -1,6 +1,6 @@
-"""Values of 10 MiB beside small ones: how long the small ones take, and how long a slow peer hears nothing from the master.
+"""Values of 10 MiB beside small ones: how long the small ones take, and how long a slow peer hears nothing from the leader.
 
-A listener replaces one of three nodes. The other two nodes are a majority. The master proposes large values, and the
+A listener replaces one of three nodes. The other two nodes are a majority. The leader proposes large values, and the
 follower small ones. No time decides whether the benchmark passes. It only checks that heartbeats arrive while a value is on
 its way that takes longer than the window.
 """
@@ -33,17 +33,17 @@ def test_large_beside_small(report: Report, tmp_path: Path, rate: int, tiny: boo
     with Nodes(tmp_path) as nodes:
         gone = nodes.members.pop(nodes.follower())
         gone.kill()
-        master, follower = nodes.members[nodes.master()], nodes.members[nodes.follower()]
+        leader, follower = nodes.members[nodes.leader()], nodes.members[nodes.follower()]
         host, port = nodes.cluster[gone.node_id].rsplit(":", 1)
         with contextlib.closing(Listener((host, int(port)), rate)) as listener:
             before = nodes.counters()
-            master.begin(load.run, clients=1, size=LARGE, seconds=seconds, warmup=WARMUP)
+            leader.begin(load.run, clients=1, size=LARGE, seconds=seconds, warmup=WARMUP)
             follower.begin(load.run, clients=4, seconds=seconds, warmup=WARMUP)
             time.sleep(WARMUP)
             begin, had = time.perf_counter(), listener.bytes
             time.sleep(seconds)
             end, has = time.perf_counter(), listener.bytes
-            large, small = master.result(), follower.result()
+            large, small = leader.result(), follower.result()
             elections = sum(counts["elections"] for counts in nodes.growth(before).values())
     times = [begin, *(at for at in listener.heartbeats if begin < at < end), end]
     found = {

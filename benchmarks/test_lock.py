@@ -22,14 +22,14 @@ def places(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Membe
     with Nodes(folder, Lock, each=serve) as nodes:
         follower = nodes.members[nodes.follower()]
         with contextlib.closing(follower.client(serve[follower.node_id]["serve"])) as client:
-            yield {"master": nodes.members[nodes.master()], "follower": follower, "client": client}
+            yield {"leader": nodes.members[nodes.leader()], "follower": follower, "client": client}
 
 
 def values(places: dict[str, Member]) -> int:
-    return places["master"].status("commits")["commits"]
+    return places["leader"].status("commits")["commits"]
 
 
-@pytest.mark.parametrize("place", ["master", "follower", "client"])
+@pytest.mark.parametrize("place", ["leader", "follower", "client"])
 @pytest.mark.parametrize("waited", ["briefly", "long"])
 def test_hand_overs(report: Report, places: dict[str, Member], place: str, waited: str, tiny: bool) -> None:
     """The blocks are empty. After a long wait, each waiter must confirm its turn. The reported time is that of one hand-over."""

@@ -72,7 +72,7 @@ class Turns:
         self.clients = case.clients[0] if tiny else max(case.clients, key=lambda clients: self.peak(clients)[0])
 
     def at(self) -> list[int]:
-        return list(self.nodes.members) if self.case.everywhere else [self.nodes.master()]
+        return list(self.nodes.members) if self.case.everywhere else [self.nodes.leader()]
 
     def peak(self, clients: int) -> tuple[float, int]:
         """Values a second, and the number of refused calls."""
@@ -90,7 +90,7 @@ class Turns:
             loads = self.nodes.call_at(
                 at, overload.offer, **self.calls, rate=TIMES * peak / len(at), seconds=self.seconds
             )
-            # If the master changes, calls under way may end with an unknown outcome. Such a turn does not count.
+            # If the leader changes, calls under way may end with an unknown outcome. Such a turn does not count.
             if self._elections() == before and not refused:
                 self.found.append(self._judged(peak, list(loads.values())))
                 return

@@ -1,5 +1,5 @@
 """Partial partitions, while clients that reach every node write all the time. Measures how long it takes until a node
-that reaches a majority acknowledges writes again, and how often the master changes before it stays the same.
+that reaches a majority acknowledges writes again, and how often the leader changes before it stays the same.
 
 The first three partitions are those of OmniPaxos (EuroSys 2023, section 2). In the others, links carry messages one way
 only. Each node is a real process in its own network namespace, with default options.
@@ -7,8 +7,8 @@ only. Each node is a real process in its own network namespace, with default opt
 
 The checks here hold at any speed:
 
-- Writes continue, and the master stops changing, however late.
-- The last master reaches a majority.
+- Writes continue, and the leader stops changing, however late.
+- The last leader reaches a majority.
 - Each acknowledged write was done exactly once.
 """
 
@@ -46,41 +46,41 @@ def _apart(*nodes: int) -> Links:
     return set(itertools.permutations(nodes, 2))
 
 
-def quorum_loss(master: int, others: list[int]) -> Links:
+def quorum_loss(leader: int, others: list[int]) -> Links:
     """All nodes reach one node, and no other."""
-    return _apart(master, *others[1:])
+    return _apart(leader, *others[1:])
 
 
-def constrained(master: int, others: list[int]) -> Links:
-    """Like ``quorum_loss``, but no node reaches the master."""
-    return quorum_loss(master, others) | {(master, others[0]), (others[0], master)}
+def constrained(leader: int, others: list[int]) -> Links:
+    """Like ``quorum_loss``, but no node reaches the leader."""
+    return quorum_loss(leader, others) | {(leader, others[0]), (others[0], leader)}
 
 
-def chained(master: int, others: list[int]) -> Links:
-    """The nodes form a row and reach only their neighbours. The master is at one end."""
-    row = [master, *others]
+def chained(leader: int, others: list[int]) -> Links:
+    """The nodes form a row and reach only their neighbours. The leader is at one end."""
+    row = [leader, *others]
     place = {node: i for i, node in enumerate(row)}
     return {(a, b) for a, b in _apart(*row) if abs(place[a] - place[b]) > 1}
 
 
-def master_is_not_heard(master: int, others: list[int]) -> Links:
-    """A majority does not hear the master, but the master hears all nodes."""
-    return {(master, other) for other in others[: 1 + len(others) // 2]}
+def leader_is_not_heard(leader: int, others: list[int]) -> Links:
+    """A majority does not hear the leader, but the leader hears all nodes."""
+    return {(leader, other) for other in others[: 1 + len(others) // 2]}
 
 
-def master_does_not_hear(master: int, others: list[int]) -> Links:
-    """The master does not hear a majority, but all nodes hear the master."""
-    return {(other, master) for other in others[: 1 + len(others) // 2]}
+def leader_does_not_hear(leader: int, others: list[int]) -> Links:
+    """The leader does not hear a majority, but all nodes hear the leader."""
+    return {(other, leader) for other in others[: 1 + len(others) // 2]}
 
 
-def one_link_out(master: int, others: list[int]) -> Links:
-    """One node does not hear the master."""
-    return {(master, others[0])}
+def one_link_out(leader: int, others: list[int]) -> Links:
+    """One node does not hear the leader."""
+    return {(leader, others[0])}
 
 
-def one_link_in(master: int, others: list[int]) -> Links:
-    """The master does not hear one node."""
-    return {(others[0], master)}
+def one_link_in(leader: int, others: list[int]) -> Links:
+    """The leader does not hear one node."""
+    return {(others[0], leader)}
 
 
 def connected(nodes: int, cut: Links) -> set[int]:
@@ -189,7 +189,7 @@ class Found:
     all: float  # until each such node did
     settled: float  # until the last new ballot; 0 if there was none
     ballots: int
-    masters: int  # changes of the master, as seen by the nodes that reach a majority
+    leaders: int  # changes of the leader, as seen by the nodes that reach a majority
 
 
 class Trial:
@@ -211,18 +211,18 @@ class Trial:
         return True
 
     async def calm(self, clients: Clients, *, links: bool = True) -> int:
-        """Returns the master, when all nodes know it, have caught up, and (``links``) reach each other."""
+        """Returns the leader, when all nodes know it, have caught up, and (``links``) reach each other."""
         end = time.monotonic() + DEADLINE
         before = -1
         while True:
             infos = await clients.info()
-            masters = {info["paxos_master_id"] for info in infos.values()}
+            leaders = {info["paxos_leader_id"] for info in infos.values()}
             applied = [int(info["paxos_applied"]) for info in infos.values()]
             linked = not links or (self.flows() and all("down" not in info["paxos_peers"] for info in infos.values()))
             ballots = _ballots(infos)
-            if len(masters) == 1 and "0" not in masters and max(applied) - min(applied) < 50 and linked:
+            if len(leaders) == 1 and "0" not in leaders and max(applied) - min(applied) < 50 and linked:
                 if ballots == before:
-                    return int(masters.pop())
+                    return int(leaders.pop())
                 before = ballots
             assert time.monotonic() < end, f"not calm: {infos}"
             await asyncio.sleep(0.15)
@@ -233,17 +233,17 @@ class Trial:
         clients = Clients(self.cluster.nodes, f"count{self.turn}")
         load = asyncio.create_task(clients.run())
         try:
-            master = await self.calm(clients)
-            others = [node for node in self.cluster.nodes if node != master]
+            leader = await self.calm(clients)
+            others = [node for node in self.cluster.nodes if node != leader]
             others = others[self.turn % len(others) :] + others[: self.turn % len(others)]
-            links = cut(master, others)
+            links = cut(leader, others)
             able = connected(len(self.cluster.nodes), links)
             assert able
             ballots = _ballots(await clients.info())
             begun = time.monotonic()
             await asyncio.to_thread(self.network.cut_all, links)
             cutting = time.monotonic() - begun
-            found = await self._watch(clients, able, ballots, begun, cutting, peace, master)
+            found = await self._watch(clients, able, ballots, begun, cutting, peace, leader)
             await asyncio.to_thread(self.network.heal)
             load.cancel()
             await self.calm(clients, links=False)
@@ -257,23 +257,23 @@ class Trial:
             self.network.heal()
 
     async def _watch(
-        self, clients: Clients, able: set[int], ballots: int, begun: float, cutting: float, peace: float, master: int
+        self, clients: Clients, able: set[int], ballots: int, begun: float, cutting: float, peace: float, leader: int
     ) -> Found:
         behind = begun + cutting
-        raised, last, masters, known = ballots, begun, 0, master
+        raised, last, leaders, known = ballots, begun, 0, leader
         while True:
             infos = await clients.info()
             now = time.monotonic()
             if (raised_now := _ballots(infos)) != raised:
                 raised, last = raised_now, now
-            named = {infos[node]["paxos_master_id"] for node in able}
+            named = {infos[node]["paxos_leader_id"] for node in able}
             if len(named) == 1 and "0" not in named:
                 (name,) = named
-                masters += known != int(name)
+                leaders += known != int(name)
                 known = int(name)
             served = clients.first(behind, able)
-            # A master may be handing over just now, before its successor has raised a ballot.
-            leading = [node for node, info in infos.items() if info["paxos_role"] == "master" and node in able]
+            # A leader may be handing over just now, before its successor has raised a ballot.
+            leading = [node for node, info in infos.items() if info["paxos_role"] == "leader" and node in able]
             peaceful = now - max(last, behind) >= peace and len(leading) == 1
             if peaceful and clients.first(max(last, behind), able).keys() == able:
                 break
@@ -282,12 +282,12 @@ class Trial:
                 assert served.keys() == able, (
                     f"of nodes {able} only {set(served)} acknowledge writes: {clients.outcomes}"
                 )
-                assert now - last >= peace, f"the master keeps changing: {raised - ballots} new ballots, {infos}"
-                assert len(leading) == 1, f"{leading} of {able} are masters"
-                raise AssertionError(f"the master stays the same, but not all of {able} acknowledge writes: {infos}")
+                assert now - last >= peace, f"the leader keeps changing: {raised - ballots} new ballots, {infos}"
+                assert len(leading) == 1, f"{leading} of {able} are leaders"
+                raise AssertionError(f"the leader stays the same, but not all of {able} acknowledge writes: {infos}")
             await asyncio.sleep(0.02)
         return Found(
-            cutting, min(served.values()) - begun, max(served.values()) - begun, last - begun, raised - ballots, masters
+            cutting, min(served.values()) - begun, max(served.values()) - begun, last - begun, raised - ballots, leaders
         )
 
 
@@ -323,8 +323,8 @@ CASES = [
     (5, quorum_loss),
     (5, constrained),
     (3, chained),
-    (3, master_is_not_heard),
-    (3, master_does_not_hear),
+    (3, leader_is_not_heard),
+    (3, leader_does_not_hear),
     (3, one_link_out),
     (3, one_link_in),
 ]
@@ -336,7 +336,7 @@ CASES = [
 def test_cut_in_part(report: Report, trial_of: Callable[[int], Trial], tiny: bool, size: int, cut: Cut) -> None:
     """The reported times are those until all nodes that reach a majority acknowledge writes."""
     peace, times = (0.3, 1) if tiny else (3.0, 7)
-    if tiny and cut in (constrained, master_does_not_hear, one_link_out):
+    if tiny and cut in (constrained, leader_does_not_hear, one_link_out):
         # These take seconds each, and the other cases are of the same kinds.
         report.times("partial partitions", [0.0], {})
         return
@@ -351,8 +351,8 @@ def test_cut_in_part(report: Report, trial_of: Callable[[int], Trial], tiny: boo
     ):
         figures[f"{name}: p50 ms"] = round(statistics.median(values) * 1000)
         figures[f"{name}: worst ms"] = round(max(values) * 1000)
-    figures["changes of the master: p50"] = statistics.median(one.masters for one in found)
-    figures["changes of the master: most"] = max(one.masters for one in found)
+    figures["changes of the leader: p50"] = statistics.median(one.leaders for one in found)
+    figures["changes of the leader: most"] = max(one.leaders for one in found)
     figures["ballots raised: most"] = max(one.ballots for one in found)
     figures["last ballot after the goal: times"] = sum(one.settled > GOAL for one in found)
     report.times("partial partitions", (one.all for one in found), figures)

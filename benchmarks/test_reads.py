@@ -19,7 +19,7 @@ import paxos
 from harness.nodes import STEP, TRIES, Nodes
 from harness.report import Report
 from harness.service import Service
-from nodes import cluster, master_of
+from nodes import cluster, leader_of
 from paxos import Options
 from paxos.cli.resp_client import ReplyError
 
@@ -81,11 +81,11 @@ async def service_window(service: Service, at: int, command: bytes, seconds: flo
     return {"replies_per_s": replies / spent, **{name.removeprefix("paxos_"): grown(name) for name in names}}
 
 
-@pytest.mark.parametrize("where", ["master", "follower"])
+@pytest.mark.parametrize("where", ["leader", "follower"])
 def test_get_beside_set(report: Report, service: Service, tiny: bool, where: str) -> None:
     """50 connections, each with one command under way. The reported time is that of one GET."""
     seconds, warmup, turns = (0.1, 0.3, 1) if tiny else (2.0, 0.5, 5)
-    at = asyncio.run(service.master() if where == "master" else service.follower())
+    at = asyncio.run(service.leader() if where == "leader" else service.follower())
     commands = {
         "set": hiredis.pack_command(("SET", "k", b"v" * SIZE)),
         "get": hiredis.pack_command(("GET", "k")),
@@ -122,28 +122,28 @@ def test_get_beside_set(report: Report, service: Service, tiny: bool, where: str
     report.times(f"service, {CONNECTIONS} connections", times, figures)
 
 
-@pytest.mark.parametrize("where", ["master", "follower"])
+@pytest.mark.parametrize("where", ["leader", "follower"])
 def test_one_reader(report: Report, start_nodes: Callable[..., Nodes], tiny: bool, where: str) -> None:
-    """One call at a time: ``await node.read(…)`` at a node, beside ``await node.propose(…)`` at the master."""
+    """One call at a time: ``await node.read(…)`` at a node, beside ``await node.propose(…)`` at the leader."""
     seconds, warmup, turns = (0.05, 0.0, 1) if tiny else (1.0, 0.5, 5)
     nodes = start_nodes()
     proposals, reads = [], []
     for _ in range(turns):
         proposals.append(nodes.steady_window(clients=1, seconds=seconds, warmup=warmup))
-        at = nodes.master() if where == "master" else nodes.follower()
+        at = nodes.leader() if where == "leader" else nodes.follower()
         reads.append(nodes.steady_window("read(bytes)", at=at, clients=1, seconds=seconds, warmup=warmup))
     for found in reads:
         assert found["syncs_per_value"] == 0, f"reads cost log writes: {found}"
         assert found["rtts_per_value"] < 1.5, "more than one round per read"
-        # A round goes to two followers and back. A read at another node also goes to the master and back.
-        most = 1.5 * (4 if where == "master" else 6) + BACKGROUND * found["all_seconds"] / found["all_values"]
+        # A round goes to two followers and back. A read at another node also goes to the leader and back.
+        most = 1.5 * (4 if where == "leader" else 6) + BACKGROUND * found["all_seconds"] / found["all_values"]
         assert found["messages_per_value"] < most, f"too many messages: {found}"
     beside = {f"propose_{name}": statistics.median(one[name] for one in proposals) for name in ("p50_ms", "p99_ms")}
     report.windows("three nodes, 1 outstanding", reads, **beside)
 
 
 def test_1000_readers(report: Report, start_nodes: Callable[..., Nodes], tiny: bool) -> None:
-    """Many calls at the master, which share the rounds."""
+    """Many calls at the leader, which share the rounds."""
     seconds, warmup, turns = (0.05, 0.0, 1) if tiny else (2.0, 0.5, 3)
     nodes = start_nodes()
     windows = [nodes.steady_window("read(bytes)", clients=1000, seconds=seconds, warmup=warmup) for _ in range(turns)]
@@ -167,7 +167,7 @@ class Table(paxos.StateMachine):
         return self.values.get(query)
 
 
-async def _leased_reads(master: paxos.Node, nodes: list[paxos.Node], batch: int, seconds: float) -> dict[str, float]:
+async def _leased_reads(leader: paxos.Node, nodes: list[paxos.Node], batch: int, seconds: float) -> dict[str, float]:
     """One client that reads again and again. Returns reads a second, and the growth of the counters of all nodes."""
     queries = [b"k"] * batch
     before = [await node.status() for node in nodes]
@@ -176,9 +176,9 @@ async def _leased_reads(master: paxos.Node, nodes: list[paxos.Node], batch: int,
     while now - began < seconds:
         for _ in range(max(1, 1000 // batch)):
             if batch == 1:
-                await master.read(b"k", consistency="lease")
+                await leader.read(b"k", consistency="lease")
             else:
-                await master.read_many(queries, consistency="lease")
+                await leader.read_many(queries, consistency="lease")
             calls += 1
         await asyncio.sleep(0)  # such a read never waits, so other tasks need a turn
         now = time.perf_counter()
@@ -198,20 +198,20 @@ async def _leased_reads(master: paxos.Node, nodes: list[paxos.Node], batch: int,
 
 @pytest.mark.parametrize("batch", [1, 100], ids=["read", "read_many_100"])
 def test_leased(report: Report, tmp_path: Path, tiny: bool, batch: int) -> None:
-    """Reads under a lease at the master, whose state machine looks up a key. The idle other nodes share the process."""
+    """Reads under a lease at the leader, whose state machine looks up a key. The idle other nodes share the process."""
     seconds, turns = (0.1, 1) if tiny else (2.0, 5)
     windows: list[dict[str, float]] = []
 
     async def main() -> None:
         async with cluster(tmp_path, machine=Table, check_results=False) as nodes:  # their record would be a log write
-            master = await master_of(nodes)
-            await master.propose(b"k" * SIZE)
-            await master.admin.set_lease(LEASE)
+            leader = await leader_of(nodes)
+            await leader.propose(b"k" * SIZE)
+            await leader.admin.set_lease(LEASE)
 
             async def held() -> bool:
-                before = (await master.status()).read_rounds
-                assert await master.read(b"k", consistency="lease") == b"k" * SIZE
-                return (await master.status()).read_rounds == before
+                before = (await leader.status()).read_rounds
+                assert await leader.read(b"k", consistency="lease") == b"k" * SIZE
+                return (await leader.status()).read_rounds == before
 
             def written() -> int:
                 return sum(node.status().result().log_writes for node in nodes.values())
@@ -224,7 +224,7 @@ def test_leased(report: Report, tmp_path: Path, tiny: bool, batch: int) -> None:
                 while before != (before := written()):
                     await asyncio.sleep(0.2)
             for _ in range(turns):
-                windows.append(await _leased_reads(master, list(nodes.values()), batch, seconds))
+                windows.append(await _leased_reads(leader, list(nodes.values()), batch, seconds))
 
     asyncio.run(main())
     for found in windows:

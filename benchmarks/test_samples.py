@@ -1,7 +1,7 @@
 """Measures how long a sample of a large state holds up writes. A node applies nothing while it chooses or takes a sample.
 
 The times are processor time, so that other work on the machine does not count. The reported time is choosing plus taking. Only
-the master of an idle group does both at once.
+the leader of an idle group does both at once.
 """
 
 from __future__ import annotations

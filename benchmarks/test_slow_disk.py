@@ -54,8 +54,8 @@ def test_slow_disk(
     call = "propose(bytes)" if batch == 1 else "propose_many(bytes)"
     found = slow_disks.nodes.window(call, clients=clients, batch=batch, seconds=seconds, warmup=warmup)
     report.windows(f"disk of {delay // 1000} ms a sync, {where}", [found])
-    at_master = found["counts"][found["master"]]
-    assert at_master["rounds"] == at_master["proposed_values"] or found["elections"], "not one message round per value"
+    at_leader = found["counts"][found["leader"]]
+    assert at_leader["rounds"] == at_leader["proposed_values"] or found["elections"], "not one message round per value"
     for node, microseconds in slow_disks.delays().items():
         counts = found["counts"][node]
         if microseconds and counts["log_writes"] > 1:

@@ -1,6 +1,6 @@
 """Three nodes, each in a network namespace whose link sends at a given rate (``tc``).
 
-At the master, one client proposes values of 10 MiB, and four clients propose small ones.
+At the leader, one client proposes values of 10 MiB, and four clients propose small ones.
 """
 
 from __future__ import annotations
@@ -35,9 +35,9 @@ def test_slow_links(report: Report, tmp_path: Path, tiny: bool) -> None:
                 shape = f"tc qdisc replace dev up0 root tbf rate {rate} burst 64kb latency 100ms"
                 for number in cluster:
                     subprocess.run([*network.prefixes[number], *shape.split()], check=True)
-                master, before = nodes.master(), nodes.counters()
+                leader, before = nodes.leader(), nodes.counters()
                 loads = [{"clients": 1, "size": size, **window}, {"clients": 4, **window}]
-                large, small = nodes.members[master].call(load.run_together, loads=loads)
+                large, small = nodes.members[leader].call(load.run_together, loads=loads)
                 counts = nodes.growth(before)
                 assert large["all_values"], f"no large value was chosen at {rate}: {large}"
                 figures |= {
@@ -45,7 +45,7 @@ def test_slow_links(report: Report, tmp_path: Path, tiny: bool) -> None:
                     f"{rate}: large p50 s": large["p50_ms"] / 1000,
                     f"{rate}: small p99 s": small["p99_ms"] / 1000,
                     f"{rate}: new ballots": sum(grown["elections"] for grown in counts.values()),
-                    f"{rate}: MiB sent for each large value": counts[master]["bytes_sent"] / large["all_values"] / MIB,
+                    f"{rate}: MiB sent for each large value": counts[leader]["bytes_sent"] / large["all_values"] / MIB,
                     f"{rate}: failed calls": sum(large["errors"].values()) + sum(small["errors"].values()),
                 }
     report.times("large values", [large["p50_ms"] / 1000], figures)

@@ -50,11 +50,11 @@ class Databases:
         self.name = self.nodes.groups[-1]
 
     def address(self, place: str) -> str:
-        """The address of the master of the newest database, or of a follower."""
+        """The address of the leader of the newest database, or of a follower."""
         with paxos.connect_sync(self.addresses[1], timeout=STEP) as client:
             client.group(self.name).wait_ready(STEP)
-            master = client.group(self.name).status().master_id
-        return self.addresses[master if place == "master" else max(self.addresses.keys() - {master})]
+            leader = client.group(self.name).status().leader_id
+        return self.addresses[leader if place == "leader" else max(self.addresses.keys() - {leader})]
 
     def connect(self, place: str, **arguments: object) -> contextlib.closing[paxos.sql.Connection]:
         return contextlib.closing(paxos.sql.connect(self.address(place), self.name, timeout=STEP, **arguments))
@@ -138,7 +138,7 @@ def databases(running: Databases) -> Databases:
 
 @pytest.mark.parametrize("rows", [1, 100])
 def test_one_writer(report: Report, databases: Databases, tmp_path: Path, rows: int) -> None:
-    """Inserts rows of 100 bytes. The reported time is that of one transaction at the master.
+    """Inserts rows of 100 bytes. The reported time is that of one transaction at the leader.
 
     The client of dqlite talks to the leader, and sends all rows in one prepared statement. Both systems answer after
     a majority has written the transaction with O_DIRECT and O_DSYNC.
@@ -161,10 +161,10 @@ def test_one_writer(report: Report, databases: Databases, tmp_path: Path, rows: 
         figures = repeat(insert_at_dqlite, databases.seconds)
         return figures | {"us of the nodes": 1e6 * (processor_time(client.pids) - used) / figures["calls"]}
 
-    with databases.connect("master") as db:
+    with databases.connect("leader") as db:
         db.execute(TABLE)
-    loads = {place: partial(ours, place) for place in ("master", "follower")}
-    loads["master, stale reads"] = partial(ours, "master", "stale")
+    loads = {place: partial(ours, place) for place in ("leader", "follower")}
+    loads["leader, stale reads"] = partial(ours, "leader", "stale")
     places = list(loads)
     with contextlib.ExitStack() as stack:
         if not dqlite.missing():
@@ -175,7 +175,7 @@ def test_one_writer(report: Report, databases: Databases, tmp_path: Path, rows: 
     figures: dict[str, object] = {**medians(found)}
     for place in places:
         figures[f"{place} / dqlite"] = ratio(found, place, "dqlite") if "dqlite" in found else "needs libdqlite0"
-    report.times("sql", times(found["master"]), figures)
+    report.times("sql", times(found["leader"]), figures)
     # A lone writer keeps its turn. So a transaction needs one round trip for its read, and one for its commit.
     for place in places:
         assert figures[f"{place}: log entries"] < 1.5
@@ -215,7 +215,7 @@ def test_django_workers(report: Report, databases: Databases) -> None:
     assert sorted(written) == list(range(1, len(written) + 1)), "an update was lost"
 
 
-@pytest.mark.parametrize("place", ["master", "follower"])
+@pytest.mark.parametrize("place", ["leader", "follower"])
 def test_a_query_by_key(report: Report, databases: Databases, tmp_path: Path, place: str, tiny: bool) -> None:
     """Each query is a transaction, and reads another of 10,000 rows. The reported time is that of a linearizable query."""
     count = 100 if tiny else 10_000
@@ -234,9 +234,9 @@ def test_a_query_by_key(report: Report, databases: Databases, tmp_path: Path, pl
             with db:
                 db.execute(TABLE)
                 db.executemany(INSERT, zip(texts(count)))
-        # The client reads in the first group, which must have the same master as the database.
-        if (wanted := client.group(databases.name).status().master_id) != (master := databases.nodes.master()):
-            with paxos.connect_sync(databases.addresses[master]) as first:
+        # The client reads in the first group, which must have the same leader as the database.
+        if (wanted := client.group(databases.name).status().leader_id) != (leader := databases.nodes.leader()):
+            with paxos.connect_sync(databases.addresses[leader]) as first:
                 first.admin.transfer(wanted, STEP)
         databases.nodes.wait_for_idle_logs()
         found = databases.in_turns({
@@ -271,7 +271,7 @@ def test_run_with_100_callers(report: Report, databases: Databases) -> None:
             figures["calls/s"] = figures["calls"] / (time.perf_counter() - began)
         return figures
 
-    with databases.connect("master") as db, asyncio.Runner() as runner:
+    with databases.connect("leader") as db, asyncio.Runner() as runner:
         db.execute(TABLE)
         found = databases.in_turns({"callers": lambda: runner.run(window())})
         assert db.execute("select count(*) from rows").fetchone() == (sum(each["calls"] for each in found["callers"]),)

@@ -32,9 +32,9 @@ pytestmark = pytest.mark.long
 
 @contextmanager
 def served(path: Path, count: int) -> Iterator[tuple[Nodes, list[str], str]]:
-    """Yields nodes with ``count`` named groups, the command that asks the master, and the address of its page.
+    """Yields nodes with ``count`` named groups, the command that asks the leader, and the address of its page.
 
-    The master also gets the writes, so this is the worst case.
+    The leader also gets the writes, so this is the worst case.
     """
     with tempfile.TemporaryDirectory() as folder:  # the path of a socket must be short
         each = {
@@ -44,8 +44,8 @@ def served(path: Path, count: int) -> Iterator[tuple[Nodes, list[str], str]]:
         with Nodes(path, Counting, kinds={groups.KIND: Counting}, each=each) as nodes:
             nodes.members[1].call(groups.make, count=count)
             nodes.call_at(nodes.members, groups.wait_ready, count=count, timeout=LIMIT)
-            master = each[nodes.master()]
-            yield nodes, [sys.executable, "-m", "paxos", "status", "--json", "--at", master["serve"]], master["metrics"]
+            leader = each[nodes.leader()]
+            yield nodes, [sys.executable, "-m", "paxos", "status", "--json", "--at", leader["serve"]], leader["metrics"]
 
 
 def seconds_of(command: list[str], count: int) -> float:

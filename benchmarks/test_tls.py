@@ -1,4 +1,4 @@
-"""What TLS costs, and what a stranger at the port of the master costs."""
+"""What TLS costs, and what a stranger at the port of the leader costs."""
 
 from __future__ import annotations
 
@@ -53,11 +53,11 @@ def test_stranger(report: Report, tmp_path: Path, tiny: bool, source: str) -> No
     """
     authority = Authority(tmp_path / "certs")
     rates: dict[bool, list[float]] = {True: [], False: []}
-    unchanged = ("members_version", "mastership", "alarms")
+    unchanged = ("members_version", "leadership", "alarms")
     with cluster(tmp_path, authority) as nodes:
-        master = nodes.members[nodes.master()]
-        before = master.status(*unchanged)
-        port = nodes.cluster[master.node_id].rpartition(":")[2]
+        leader = nodes.members[nodes.leader()]
+        before = leader.status(*unchanged)
+        port = nodes.cluster[leader.node_id].rpartition(":")[2]
         command = ["chrt", "--idle", "0", sys.executable, stranger.__file__, port, source, str(authority.issue(9, 1))]
         with subprocess.Popen(command, stdout=subprocess.PIPE, env=environment(), start_new_session=True) as him:
             try:
@@ -72,10 +72,10 @@ def test_stranger(report: Report, tmp_path: Path, tiny: bool, source: str) -> No
                 assert him.poll() is None
             finally:
                 him.kill()
-        assert master.status(*unchanged) == before
+        assert leader.status(*unchanged) == before
         figures = {
             "values/s with the stranger": statistics.median(rates[True]),
             "values/s without": statistics.median(rates[False]),
-            "refused connections": sum(master.status("frames_refused")["frames_refused"].values()),
+            "refused connections": sum(leader.status("frames_refused")["frames_refused"].values()),
         }
     report.times("TLS", (1 / rate for rate in rates[True]), figures)

@@ -3,9 +3,9 @@
     python examples/election.py 1        in three terminals: 1, 2 and 3
     python examples/election.py --demo   all three nodes in this process, with a handover and a close
 
-The printer is outside the cluster and cannot know which node is the master. It remembers the highest mastership version
-that it was given, and refuses a page under a lower one. The version is a fencing token. So a master that was paused,
-and does not know yet that another node is the master now, can print nothing any more. Here the printer is a file with a
+The printer is outside the cluster and cannot know which node is the leader. It remembers the highest leadership version
+that it was given, and refuses a page under a lower one. The version is a fencing token. So a leader that was paused,
+and does not know yet that another node is the leader now, can print nothing any more. Here the printer is a file with a
 lock; it could as well be a database or a device.
 """
 
@@ -57,27 +57,27 @@ class Printer:
 
 
 async def lead(node: paxos.Node, me: int, version: int, printer: Printer, every: float) -> None:
-    """The work of the master. It runs until it is cancelled."""
+    """The work of the leader. It runs until it is cancelled."""
     while True:
         page = await node.read(None) + 1
-        # The page is chosen first, then printed. If a master fails in between, a page is missing, but none comes twice.
+        # The page is chosen first, then printed. If a leader fails in between, a page is missing, but none comes twice.
         if await node.execute(b"%d" % page) and not printer.print(version, f"page {page} by node {me}"):
-            return  # another node is the master already, as the next change will show
+            return  # another node is the leader already, as the next change will show
         await asyncio.sleep(every)
 
 
 async def serve(node: paxos.Node, me: int, printer: Printer, every: float) -> None:
-    """Does the work of the master while this node is the master. Ends when the node is closed."""
+    """Does the work of the leader while this node is the leader. Ends when the node is closed."""
     leading: asyncio.Task[None] | None = None
     try:
-        async for master in node.masters():
+        async for leader in node.leaders():
             if leading is not None:
                 leading.cancel()
                 with contextlib.suppress(asyncio.CancelledError, paxos.PaxosError):
                     await leading
                 leading = None
-            if master is not None and master.node_id == me:
-                leading = asyncio.create_task(lead(node, me, master.version, printer, every))
+            if leader is not None and leader.node_id == me:
+                leading = asyncio.create_task(lead(node, me, leader.version, printer, every))
     finally:
         if leading is not None:
             leading.cancel()
@@ -97,7 +97,7 @@ async def running(me: int, data: Path, every: float = 1.0) -> AsyncIterator[paxo
 
 
 async def demo(data: Path) -> None:
-    """Three nodes: the first master hands over, the second one is closed, and printing continues."""
+    """Three nodes: the first leader hands over, the second one is closed, and printing continues."""
 
     async def pages(count: int) -> list[str]:
         while True:
@@ -112,7 +112,7 @@ async def demo(data: Path) -> None:
         for node in nodes.values():
             await node.wait_ready(30)
         await pages(5)
-        first = await nodes[1].master()
+        first = await nodes[1].leader()
         assert first is not None
         second = await nodes[first.node_id].admin.resign(timeout=30)
         await pages(len((data / "paper").read_text().splitlines()) + 5)
@@ -121,13 +121,13 @@ async def demo(data: Path) -> None:
     print("\n".join(lines))
     versions = [int(line.split()[0]) for line in lines]
     numbers = [int(line.split()[2]) for line in lines]
-    assert versions == sorted(versions), "a former master has printed"
-    assert len(set(versions)) >= 3, "fewer than three masters have printed"
+    assert versions == sorted(versions), "a former leader has printed"
+    assert len(set(versions)) >= 3, "fewer than three leaders have printed"
     assert numbers == sorted(set(numbers)), "a page is out of order or was printed twice"
 
 
 async def main() -> None:
-    parser = argparse.ArgumentParser(description="The master of a cluster prints pages.")
+    parser = argparse.ArgumentParser(description="The leader of a cluster prints pages.")
     parser.add_argument("node", type=int, nargs="?", choices=list(CLUSTER))
     parser.add_argument("--data", type=Path, default=Path(tempfile.gettempdir(), "paxos-election"))
     parser.add_argument("--demo", action="store_true", help="run all three nodes in this process for a moment")
@@ -139,8 +139,8 @@ async def main() -> None:
         parser.error("name a node: 1, 2 or 3; or use --demo")
     else:
         async with running(options.node, options.data) as node:
-            async for master in node.masters():
-                print("no master" if master is None else f"node {master.node_id} is master, version {master.version}")
+            async for leader in node.leaders():
+                print("no leader" if leader is None else f"node {leader.node_id} is leader, version {leader.version}")
 
 
 if __name__ == "__main__":

@@ -4,7 +4,7 @@
     python examples/kv.py --demo     all three nodes in this process
 
 The commands are: set NAME VALUE, get NAME, add NAME NUMBER. An "add" must not add twice. ``execute`` applies it once,
-even if the master changes meanwhile.
+even if the leader changes meanwhile.
 """
 
 from __future__ import annotations

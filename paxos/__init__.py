@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from paxos.machine.statemachine import Consistency, SnapshotReader, SnapshotWriter, StateMachine
     from paxos.members.member_table import Member, Members
     from paxos.release import __version__ as __version__
-    from paxos.status import BackupInfo, GroupInfo, Master, NodeStatus
+    from paxos.status import BackupInfo, GroupInfo, Leader, NodeStatus
     from paxos.system.outcome import Outcome
 
 _CORE = os.path.join(__path__[0], "_core")
@@ -92,7 +92,7 @@ __all__ = [
     "InvalidCursor",
     "InvalidValue",
     "KeyReused",
-    "Master",
+    "Leader",
     "Member",
     "Members",
     "MembershipRefused",
@@ -153,7 +153,7 @@ _MODULES = {
     "machine.replicated": ("Replicated",),
     "machine.statemachine": ("Consistency", "SnapshotReader", "SnapshotWriter", "StateMachine"),
     "members.membership": ("Member", "Members"),
-    "status": ("BackupInfo", "GroupInfo", "Master", "NodeStatus"),
+    "status": ("BackupInfo", "GroupInfo", "Leader", "NodeStatus"),
     "system.outcome": ("Outcome",),
 }
 

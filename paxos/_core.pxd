@@ -38,14 +38,14 @@ cdef void replica_arriving(Replica *r, int64_t now, const Frame *frame) noexcept
 # `chunk`. `seq` numbers the chunks of this process from 1 without gaps.
 # If the chunk is not chosen, EFFECT_SETTLED reports its outcome, at the latest shortly after `deadline`.
 cdef void replica_submit(Replica *r, int64_t now, uint64_t seq, Value *chunk, int64_t deadline) noexcept nogil
-# The host calls this function after each batch of events. On the master, this function proposes the submitted values.
-# On any other node, it forwards them to the master. It also starts the confirmation of waiting reads.
+# The host calls this function after each batch of events. On the leader, this function proposes the submitted values.
+# On any other node, it forwards them to the leader. It also starts the confirmation of waiting reads.
 cdef void replica_pump(Replica *r, int64_t now) noexcept nogil
-# Begins to hand the mastership over to `node`, or to the most suitable node if `node` is 0.
-# Returns False if this node is not the established master, or if the node that should take over cannot do so now.
+# Begins to hand the leadership over to `node`, or to the most suitable node if `node` is 0.
+# Returns False if this node is not the established leader, or if the node that should take over cannot do so now.
 cdef bint replica_transfer(Replica *r, int64_t now, uint32_t node) noexcept nogil
 # Proposes a new length of leases in ns. With length 0 there are no leases.
-# Returns False if this node is not the established master, or if the length is above LEASE_MAX.
+# Returns False if this node is not the established leader, or if the length is above LEASE_MAX.
 cdef bint replica_lease(Replica *r, int64_t now, uint64_t lease) noexcept nogil
 # Requests a read index: this node may answer a read after it has applied all instances below this number.
 # EFFECT_READ_INDEX brings the answer. `token` identifies the request and must be positive. A new request replaces an
@@ -58,9 +58,9 @@ cdef void replica_tick(Replica *r, int64_t now) noexcept nogil
 cdef int64_t replica_deadline(Replica *r) noexcept nogil
 # Reports that the connection to a member was made (`up`) or lost. Safety does not depend on this hint.
 cdef void replica_peer(Replica *r, int64_t now, uint32_t index, bint up) noexcept nogil
-# Tells the followers of this master, or the master of this follower, that this node is alive. Confirms nothing.
+# Tells the followers of this leader, or the leader of this follower, that this node is alive. Confirms nothing.
 cdef void replica_show(Replica *r) noexcept nogil
-# Allows or forbids this node to lead. If leading is forbidden, the node stops being master or candidate at once.
+# Allows or forbids this node to lead. If leading is forbidden, the node stops being leader or candidate at once.
 cdef void replica_allow_leading(Replica *r, int64_t now, bint may_lead) noexcept nogil
 
 # ---- steps: membership ----

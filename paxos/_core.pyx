@@ -5,34 +5,34 @@ Each step handles one event: a frame, a timeout, a durable record or a proposal.
 to send, to `replica.out`. The host executes these effects. The core never blocks, and it reads no clock, socket or
 file. Therefore a simulation can run it, too. Four roles do most of the work:
 
-    _election     elects the master: a majority promises a ballot (phase 1)
-    _proposer     proposes the values of a master (phase 2), and forwards proposals to the master
-    _acceptor     answers candidates and masters with promises and votes
+    _election     elects the leader: a majority promises a ballot (phase 1)
+    _proposer     proposes the values of a leader (phase 2), and forwards proposals to the leader
+    _acceptor     answers candidates and leaders with promises and votes
     _learner      finds out which values are chosen, and fetches missing ones
 
 The roles share one struct, `Replica`, and never call one another. `_finish` ends each step and passes the results of
-one role to the others. `_membership` and `_mastership` keep state that is the same on all nodes. `_read_index` confirms
+one role to the others. `_membership` and `_leadership` keep state that is the same on all nodes. `_read_index` confirms
 reads without a log write.
 
 docs/explanation/protocol.md explains the protocol, docs/glossary.md the terms, and docs/rules.md the safety rules. In
 the charts below, 42 is the number of an instance. Each instance gets one value. A ballot is the number under which a
 node leads.
 
-**How a value is chosen.** This costs one round trip, and one log write per node. The master sends ACCEPT before its own
+**How a value is chosen.** This costs one round trip, and one log write per node. The leader sends ACCEPT before its own
 log write, because ACCEPT depends only on the ballot, which is already durable.
 
-    master                                                                    another voter
+    leader                                                                    another voter
     proposer_pump packs proposals,      |-- ACCEPT 42 --------------------->|
     sends ACCEPT, then logs the value   |                                   | acceptor_accept logs the value
                                         |<------------------- ACCEPTED 42 --| the log record is durable
     proposer_accepted counts a quorum   |-- ACCEPT 43; chosen below 43 ---->| learner_notice: 42 is chosen
 
-**How a node becomes the master** after the old master has failed. The new master proposes reported values again,
+**How a node becomes the leader** after the old leader has failed. The new leader proposes reported values again,
 because they may have been chosen.
 
     node 2                                                                    node 3
-    election_tick: no master is heard   |-- PREVOTE ballot 8 -------------->|
-                                        |<--------- PREVOTE_REPLY: agreed --| election_prevote: no master is heard
+    election_tick: no leader is heard   |-- PREVOTE ballot 8 -------------->|
+                                        |<--------- PREVOTE_REPLY: agreed --| election_prevote: no leader is heard
     logs its own promise of ballot 8    |-- PREPARE ballot 8, from 42 on -->| acceptor_prepare logs a promise
                                         |<- PROMISE_VALUE 43: X, ballot 7 --| node 3 has accepted X at 43 before
                                         |<----- PROMISE: 1 value reported --|
@@ -48,13 +48,13 @@ because they may have been chosen.
     learner_learned                     |<------------ LEARNED 500 to 780 --|
     learner_ask                         |-- LEARN from 781 on ------------->| and so on
 
-**How a master hands over.** The next master starts its election without waiting for a timeout.
+**How a leader hands over.** The next leader starts its election without waiting for a timeout.
 
-    node 1, the master                                                        node 2
-    mastership_hand stops new values    |                                   |
+    node 1, the leader                                                        node 2
+    leadership_hand stops new values    |                                   |
     all its open instances are chosen   |-- TRANSFER ballot 8 ------------->| election_transferred:
                                         |                                   | logs its own promise of ballot 9
-    mastership_freed ends the lease     |<- PREPARE ballot 9; released: 8 --|
+    leadership_freed ends the lease     |<- PREPARE ballot 9; released: 8 --|
                                         |-- PROMISE ----------------------->|
                                         |<---------- ACCEPT: node 2 leads --|
     forwards its waiting proposals      |-- FORWARD ----------------------->|
@@ -67,8 +67,8 @@ from paxos.protocol._acceptor cimport acceptor_accept, acceptor_prepare
 from paxos.protocol._membership_changes cimport changes_ask, changes_join
 from paxos.protocol._codec cimport out_clear, out_free, value_check, value_copy, value_of_frame
 from paxos.protocol._election cimport (
-    election_collects, election_extend, election_give_up, election_has_quorum, election_leaps, election_master_heard,
-    election_master_lost, election_prevote, election_prevote_reply, election_promise, election_promise_value,
+    election_collects, election_extend, election_give_up, election_has_quorum, election_leaps, election_leader_heard,
+    election_leader_lost, election_prevote, election_prevote_reply, election_promise, election_promise_value,
     election_relieved, election_report_arriving, election_start, election_tick, election_transferred, election_won,
 )
 from paxos.protocol._learner cimport (
@@ -77,13 +77,13 @@ from paxos.protocol._learner cimport (
     learner_restore_base, learner_restore_value, learner_serve, learner_serve_expected, learner_tick, learner_watermark,
     learner_wonder,
 )
-from paxos.protocol._mastership cimport (
-    mastership_answered, mastership_best, mastership_bound, mastership_fit, mastership_freed, mastership_grant,
-    mastership_hand, mastership_now, mastership_leave, mastership_tell,
+from paxos.protocol._leadership cimport (
+    leadership_answered, leadership_best, leadership_bound, leadership_fit, leadership_freed, leadership_grant,
+    leadership_hand, leadership_now, leadership_leave, leadership_tell,
 )
 from paxos.protocol._membership cimport (
     membership_advance, membership_first, membership_has, membership_install, membership_place, membership_self,
-    remote_master, votes,
+    remote_leader, votes,
 )
 from paxos.protocol._proposer cimport (
     proposer_accepted, proposer_deadline, proposer_durable, proposer_elected, proposer_forward_again,
@@ -96,8 +96,8 @@ from paxos.protocol._read_index cimport (
 )
 from paxos.protocol._sleep cimport sleep_asked, sleep_asks, sleep_disturbed, sleep_due, sleep_end, sleep_ends
 from paxos.protocol._replica cimport (
-    Chunk, LITTLE_ROOM, Options, Pending, ROLE_FOLLOWER, ROLE_MASTER, ROLE_PREPARING, ROOM, Replica, Slot, frame_begin,
-    frame_end, in_ring, others, send_reject, set_master, slot_free, slot_take,
+    Chunk, LITTLE_ROOM, Options, Pending, ROLE_FOLLOWER, ROLE_LEADER, ROLE_PREPARING, ROOM, Replica, Slot, frame_begin,
+    frame_end, in_ring, others, send_reject, set_leader, slot_free, slot_take,
 )
 from paxos.protocol._types cimport (
     ALPHA, Accept, Accepted, Ballot, FRAME_ACCEPT, FRAME_ACCEPTED, FRAME_FORWARD, FRAME_FORWARD_REFUSED,
@@ -162,7 +162,7 @@ cdef void replica_free(Replica *r) noexcept nogil:
 
 cdef void _now(Replica *r, int64_t now) noexcept nogil:
     r.now = now
-    mastership_now(r)
+    leadership_now(r)
 
 
 cdef void _wake(Replica *r, int64_t now) noexcept nogil:
@@ -174,35 +174,35 @@ cdef void _wake(Replica *r, int64_t now) noexcept nogil:
 
 cdef void _step_down(Replica *r) noexcept nogil:
     cdef Ballot none
-    cdef bint was_master = r.role == ROLE_MASTER
+    cdef bint was_leader = r.role == ROLE_LEADER
     r.role = ROLE_FOLLOWER
     r.hand_to = 0
-    if was_master:
-        r.election_deadline = r.now + r.options.election_max    # the next master needs time to win
+    if was_leader:
+        r.election_deadline = r.now + r.options.election_max    # the next leader needs time to win
         proposer_step_down(r)
         read_index_step_down(r)
         memset(&none, 0, sizeof(Ballot))
-        set_master(r, 0, &none, False)
+        set_leader(r, 0, &none, False)
 
 
 cdef void _follow(Replica *r, const Ballot *ballot, bint settled) noexcept nogil:
-    """Follows the master of `ballot`, after a message from that master. This node must not have promised a higher
+    """Follows the leader of `ballot`, after a message from that leader. This node must not have promised a higher
     ballot."""
-    cdef bint changed = ballot_compare(&r.master_ballot, ballot) != 0 or r.master != ballot.node
+    cdef bint changed = ballot_compare(&r.leader_ballot, ballot) != 0 or r.leader != ballot.node
     if r.role != ROLE_FOLLOWER:
         _step_down(r)
     if changed:
-        r.pending_scan = r.pending_first    # the new master may take chunks that an older master refused
+        r.pending_scan = r.pending_first    # the new leader may take chunks that an older leader refused
         r.read_due = r.now
         r.settle_old = True
-    set_master(r, ballot.node, ballot, settled or (r.master_settled and not changed))
-    election_master_heard(r, ballot)
+    set_leader(r, ballot.node, ballot, settled or (r.leader_settled and not changed))
+    election_leader_heard(r, ballot)
 
 
 cdef void _receive_prepare(Replica *r, uint32_t index, const Prepare *body) noexcept nogil:
-    if mastership_bound(r, &body.ballot, &body.released):
+    if leadership_bound(r, &body.ballot, &body.released):
         return                      # a lease forbids the promise; the candidate will ask again
-    mastership_freed(r, &body.released)
+    leadership_freed(r, &body.released)
     if ballot_compare(&body.ballot, &r.promised) > 0:
         _step_down(r)
         r.election_deadline = r.now + r.options.election_max        # the candidate needs time to win
@@ -221,15 +221,15 @@ cdef void _prepare_owed(Replica *r) noexcept nogil:
 
 
 cdef void _answer_heartbeat(Replica *r, uint32_t to, const Ballot *ballot, uint64_t sent_at) noexcept nogil:
-    cdef uint64_t lease = mastership_grant(r, ballot) if sent_at != 0 else 0
+    cdef uint64_t lease = leadership_grant(r, ballot) if sent_at != 0 else 0
     cdef HeartbeatReply *reply = <HeartbeatReply *>frame_begin(r, FRAME_HEARTBEAT_REPLY, to, 0, sizeof(HeartbeatReply))
     reply.ballot = ballot[0]
     # A node without a vote must not confirm reads, because its earlier incarnation may have promised a higher ballot
     # (rules 10 and 20).
     reply.sent_at = sent_at if votes(r) else 0
     reply.lease = lease
-    # While another master may hold a lease from this node, this node cannot take over. So it reports priority 0.
-    reply.priority = r.options.priority if r.may_lead and not mastership_bound(r, ballot, ballot) else 0
+    # While another leader may hold a lease from this node, this node cannot take over. So it reports priority 0.
+    reply.priority = r.options.priority if r.may_lead and not leadership_bound(r, ballot, ballot) else 0
     reply.full = r.disk_full
     frame_end(r, NULL)
 
@@ -237,33 +237,33 @@ cdef void _answer_heartbeat(Replica *r, uint32_t to, const Ballot *ballot, uint6
 cdef void _finish(Replica *r) noexcept nogil:
     """Ends each step: passes the results of one role to the roles that depend on them."""
     learner_advance(r)
-    # A node that was replaced or removed stops being master or candidate.
+    # A node that was replaced or removed stops being leader or candidate.
     if r.role != ROLE_FOLLOWER and not votes(r):
-        if r.role == ROLE_MASTER:
+        if r.role == ROLE_LEADER:
             proposer_heartbeat(r, others(r), False)     # tells the others what is chosen
         _step_down(r)
         r.election_deadline = r.now + r.options.heartbeat
     if r.owed and votes(r):
         _prepare_owed(r)
-    # The master sent an Accept before this node was allowed to vote on it (rule 23). Now this node may vote. This
-    # answer makes the master send the Accept again.
+    # The leader sent an Accept before this node was allowed to vote on it (rule 23). Now this node may vote. This
+    # answer makes the leader send the Accept again.
     if r.late and r.chosen >= r.members.in_force and r.late_at < r.chosen + r.alpha:
-        _answer_heartbeat(r, r.late, &r.master_ballot, 0)
+        _answer_heartbeat(r, r.late, &r.leader_ballot, 0)
         r.late = 0
-    if r.role == ROLE_MASTER:
+    if r.role == ROLE_LEADER:
         election_extend(r)
-        mastership_leave(r)
+        leadership_leave(r)
         if r.next_instance < r.chosen:
-            # This master has learned from other nodes that later instances are already chosen. So it continues after
+            # This leader has learned from other nodes that later instances are already chosen. So it continues after
             # these instances.
             r.next_instance = r.chosen
             if r.takeover_end < r.chosen:
                 r.takeover_end = r.chosen
-        # A master is established when a value that it proposed under its own ballot is chosen. Fetched values do not
+        # A leader is established when a value that it proposed under its own ballot is chosen. Fetched values do not
         # count, because _fetched raises own_from above their instances.
-        if r.chosen > r.takeover_end and r.chosen > r.own_from and not r.master_settled:
-            set_master(r, r.options.node, &r.ballot, True)
-            r.master_settled_at = r.takeover_end + 1
+        if r.chosen > r.takeover_end and r.chosen > r.own_from and not r.leader_settled:
+            set_leader(r, r.options.node, &r.ballot, True)
+            r.leader_settled_at = r.takeover_end + 1
             proposer_heartbeat(r, others(r), True)
     if r.expecting:
         learner_serve_expected(r)
@@ -272,7 +272,7 @@ cdef void _finish(Replica *r) noexcept nogil:
         proposer_elected(r)
         read_index_elected(r)
         r.settle_old = True
-    if r.settle_old and r.master_settled and r.chosen >= r.master_settled_at:
+    if r.settle_old and r.leader_settled and r.chosen >= r.leader_settled_at:
         r.settle_old = False
         proposer_settle_old(r, True)
 
@@ -316,10 +316,10 @@ cdef void _receive_heartbeat(Replica *r, uint32_t index, const Frame *frame, con
     if ballot_compare(&body.ballot, &r.promised) < 0:
         send_reject(r, index, &body.ballot)
         return
-    r.master_every = <int64_t>min(body.every, <uint64_t>HEARTBEAT_MAX)
+    r.leader_every = <int64_t>min(body.every, <uint64_t>HEARTBEAT_MAX)
     _follow(r, &body.ballot, body.settled != 0)
     if body.settled != 0:
-        r.master_settled_at = body.settled
+        r.leader_settled_at = body.settled
     learner_notice(r, &body.ballot, body.own_from, frame.chosen)
     if body.sent_at != 0:
         _answer_heartbeat(r, bit(index), &body.ballot, body.sent_at)
@@ -327,8 +327,8 @@ cdef void _receive_heartbeat(Replica *r, uint32_t index, const Frame *frame, con
 
 cdef void _receive_heartbeat_reply(Replica *r, uint32_t index, const Frame *frame,
                                    const HeartbeatReply *body) noexcept nogil:
-    if r.role == ROLE_MASTER and ballot_compare(&body.ballot, &r.ballot) == 0:
-        mastership_answered(r, index, frame, body)
+    if r.role == ROLE_LEADER and ballot_compare(&body.ballot, &r.ballot) == 0:
+        leadership_answered(r, index, frame, body)
         read_index_answered(r, index, body)
 
 
@@ -388,8 +388,8 @@ cdef void replica_receive(Replica *r, int64_t now, const Frame *frame) noexcept 
         learner_log_truncated(r, index, <const LogTruncated *>data)
     elif frame.type == FRAME_PREVOTE:
         election_prevote(r, index, frame, <const Prevote *>data)
-        if r.role == ROLE_MASTER:
-            proposer_heartbeat(r, bit(index), False)        # the sender does not hear this master
+        if r.role == ROLE_LEADER:
+            proposer_heartbeat(r, bit(index), False)        # the sender does not hear this leader
     elif frame.type == FRAME_PREVOTE_REPLY:
         election_prevote_reply(r, index, <const PrevoteReply *>data)
     elif frame.type == FRAME_PREPARE:
@@ -402,10 +402,10 @@ cdef void replica_receive(Replica *r, int64_t now, const Frame *frame) noexcept 
         election_promise(r, index, frame, <const Promise *>data)
     elif frame.type == FRAME_RELIEVE:
         if election_relieved(r, index, <const Relieve *>data):
-            mastership_hand(r, index)
-        elif (r.members.members[index].node == r.master
-              and ballot_compare(&(<const Relieve *>data).ballot, &r.master_ballot) == 0):
-            election_master_lost(r, index)          # the master says that it steps down
+            leadership_hand(r, index)
+        elif (r.members.members[index].node == r.leader
+              and ballot_compare(&(<const Relieve *>data).ballot, &r.leader_ballot) == 0):
+            election_leader_lost(r, index)          # the leader says that it steps down
     elif frame.type == FRAME_TRANSFER:
         election_transferred(r, index, <const Transfer *>data)
     elif frame.type == FRAME_SLEEP:
@@ -419,7 +419,7 @@ cdef void replica_receive(Replica *r, int64_t now, const Frame *frame) noexcept 
                  and r.known[index] + r.alpha < r.next_instance <= frame.chosen + r.alpha))
     learner_heard(r, index, frame)
     _finish(r)
-    if level and r.role == ROLE_MASTER:
+    if level and r.role == ROLE_LEADER:
         proposer_resend(r, bit(index), 0)
 
 
@@ -473,21 +473,21 @@ cdef void replica_durable(Replica *r, int64_t now, uint64_t logged) noexcept nog
 
 cdef void replica_tick(Replica *r, int64_t now) noexcept nogil:
     _now(r, now)
-    if r.role == ROLE_MASTER and now >= r.heartbeat_due and not election_has_quorum(r):
+    if r.role == ROLE_LEADER and now >= r.heartbeat_due and not election_has_quorum(r):
         election_give_up(r)
         _step_down(r)
         election_start(r)
-    if r.role == ROLE_MASTER and r.hand_to != 0 and now >= r.hand_until:
-        # No node has taken over in time. If this master has sent a Transfer, the receiver may still take over later. In
-        # this case, the master must never hold a lease under its present ballot again.
+    if r.role == ROLE_LEADER and r.hand_to != 0 and now >= r.hand_until:
+        # No node has taken over in time. If this leader has sent a Transfer, the receiver may still take over later. In
+        # this case, the leader must never hold a lease under its present ballot again.
         r.hand_to = 0
         r.released = r.told
-    if r.role == ROLE_MASTER and r.released and r.hand_to == 0 and r.members.lease != 0:
-        _step_down(r)               # without a new election, this master could never hold a lease again
+    if r.role == ROLE_LEADER and r.released and r.hand_to == 0 and r.members.lease != 0:
+        _step_down(r)               # without a new election, this leader could never hold a lease again
         r.election_deadline = now
     if r.role == ROLE_FOLLOWER and now >= r.election_deadline and sleep_asks(r):
         learner_wonder(r)
-    if r.role == ROLE_MASTER and now >= r.heartbeat_due and sleep_due(r):
+    if r.role == ROLE_LEADER and now >= r.heartbeat_due and sleep_due(r):
         return
     election_tick(r)
     proposer_tick(r)
@@ -499,7 +499,7 @@ cdef int64_t replica_deadline(Replica *r) noexcept nogil:
     cdef int64_t due = proposer_deadline(r)
     if r.asleep:
         return INT64_MAX
-    if r.role != ROLE_MASTER:
+    if r.role != ROLE_LEADER:
         due = min(due, r.election_deadline)
     if election_collects(r):
         due = min(due, r.prepare_sent + r.options.resend)
@@ -518,33 +518,33 @@ cdef void replica_peer(Replica *r, int64_t now, uint32_t index, bint up) noexcep
         r.down |= bit(index)
         if r.settle_due != 0:
             proposer_settle_old(r, True)        # do not wait for refusals from the lost member
-        election_master_lost(r, index)
+        election_leader_lost(r, index)
         _finish(r)
         return
     r.down &= ~bit(index)
-    if r.role == ROLE_MASTER:
+    if r.role == ROLE_LEADER:
         proposer_resend(r, bit(index), 0)
         proposer_heartbeat(r, bit(index), True)
-    elif r.master == r.members.members[index].node:
+    elif r.leader == r.members.members[index].node:
         proposer_forward_again(r)
     _finish(r)
 
 
 cdef void replica_show(Replica *r) noexcept nogil:
-    if r.role == ROLE_MASTER:
+    if r.role == ROLE_LEADER:
         proposer_heartbeat(r, others(r), False)
-    elif r.role == ROLE_FOLLOWER and remote_master(r) != NOWHERE:
-        _answer_heartbeat(r, bit(remote_master(r)), &r.master_ballot, 0)
+    elif r.role == ROLE_FOLLOWER and remote_leader(r) != NOWHERE:
+        _answer_heartbeat(r, bit(remote_leader(r)), &r.leader_ballot, 0)
 
 
 cdef void replica_allow_leading(Replica *r, int64_t now, bint may_lead) noexcept nogil:
     _wake(r, now)
     r.may_lead = may_lead
     if not may_lead and r.role != ROLE_FOLLOWER:
-        if r.role == ROLE_MASTER and r.master_settled and mastership_best(r) != NOWHERE:
+        if r.role == ROLE_LEADER and r.leader_settled and leadership_best(r) != NOWHERE:
             # This node must stop leading at once. So it hands over without waiting until its open instances are chosen.
-            mastership_hand(r, mastership_best(r))
-            mastership_tell(r)
+            leadership_hand(r, leadership_best(r))
+            leadership_tell(r)
         _step_down(r)
     _finish(r)
 
@@ -553,15 +553,15 @@ cdef bint replica_transfer(Replica *r, int64_t now, uint32_t node) noexcept nogi
     cdef uint32_t index
     cdef int64_t until
     _wake(r, now)
-    index = mastership_best(r) if node == 0 else membership_place(&r.members, node)
-    if r.role != ROLE_MASTER or not r.master_settled or index == NOWHERE:
+    index = leadership_best(r) if node == 0 else membership_place(&r.members, node)
+    if r.role != ROLE_LEADER or not r.leader_settled or index == NOWHERE:
         return False
     if r.hand_to != 0 and (node == 0 or r.hand_to == index + 1):
         return True
-    if not mastership_fit(r, index):
+    if not leadership_fit(r, index):
         return False
     until = r.hand_until if r.hand_to != 0 else 0
-    mastership_hand(r, index)
+    leadership_hand(r, index)
     if until != 0:
         r.hand_until = until        # keep the old time limit, because new values wait during a hand-over
     return True
@@ -569,7 +569,7 @@ cdef bint replica_transfer(Replica *r, int64_t now, uint32_t node) noexcept nogi
 
 cdef bint replica_lease(Replica *r, int64_t now, uint64_t lease) noexcept nogil:
     _wake(r, now)
-    if r.role != ROLE_MASTER or not r.master_settled or lease > LEASE_MAX:
+    if r.role != ROLE_LEADER or not r.leader_settled or lease > LEASE_MAX:
         return False
     r.lease_wanted = lease + 1
     return True
@@ -608,8 +608,8 @@ cdef void replica_install(Replica *r, int64_t now, uint64_t instance, uint32_t c
     _now(r, now)
     if instance <= r.chosen:
         return
-    if r.role == ROLE_MASTER:
-        _step_down(r)               # other nodes have chosen values without this master
+    if r.role == ROLE_LEADER:
+        _step_down(r)               # other nodes have chosen values without this leader
     learner_install(r, instance, chain, members)
     learner_base(r, instance, chain)
     _finish(r)
@@ -657,7 +657,7 @@ cdef int replica_restore(Replica *r, uint8_t type, uint64_t instance, const uint
             return -1
         if ballot_compare(&promise.ballot, &r.promised) >= 0:
             r.promised = promise.ballot
-            # Only the master of this ballot can hold a lease from this node: see mastership_bound.
+            # Only the leader of this ballot can hold a lease from this node: see leadership_bound.
             r.grant = promise.ballot
     elif type == RECORD_WATERMARK:
         if size != sizeof(RecordWatermark):
@@ -672,8 +672,8 @@ cdef int replica_restore(Replica *r, uint8_t type, uint64_t instance, const uint
             return -1
         if ballot_compare(&accept.ballot, &r.promised) > 0:
             r.promised = accept.ballot
-            # A node may accept a value while another master holds a lease from it. So this record does not show which
-            # master holds the lease.
+            # A node may accept a value while another leader holds a lease from it. So this record does not show which
+            # leader holds the lease.
             memset(&r.grant, 0, sizeof(Ballot))
         if r.before_base and instance < r.first_kept:
             return 0

@@ -46,7 +46,7 @@ MAX_MEMBERS = 31
 MAX_ID = (1 << 32) - 2  # the largest node id
 MAX_HOST = 247  # maximum number of characters in a host, so that HOST:PORT fits into a membership
 SECRET_BYTES = 32
-#: Seconds within which each group of a backup must find its master and catch up, by default.
+#: Seconds within which each group of a backup must find its leader and catch up, by default.
 CATCH_UP: Final = 30.0
 #: The files in the folder of ``tls=``. Kubernetes and cert-manager use the same names.
 AUTHORITIES = "ca.crt"
@@ -105,23 +105,23 @@ class Options:
     """
 
     window: int = _number(8, Bounds(1, 64))
-    """Number of instances that the master proposes at the same time."""
+    """Number of instances that the leader proposes at the same time."""
     batch_bytes: int = _number(1 << 20, Bounds(1, 16 << 20, "bytes"))
     """Largest total size of the values in one instance. A larger value gets an instance of its own."""
     batch_values: int = _number(4096, Bounds(1, 1 << 20))
     """Largest number of values in one instance."""
     heartbeat: float = _number(0.05, Bounds(0.001, 20, "seconds"))
-    """Time between two heartbeats while this node is the master. The other nodes adapt to it."""
+    """Time between two heartbeats while this node is the leader. The other nodes adapt to it."""
     election_timeout: float = _number(0.3, Bounds(0.01, 60, "seconds"))
-    """If a node receives no message from a master for a random time, it asks for an election. The random time is
+    """If a node receives no message from a leader for a random time, it asks for an election. The random time is
     between ``election_timeout`` and twice ``election_timeout``. This option must be at least three times
-    ``heartbeat``. If the master has a longer ``heartbeat``, this node waits longer."""
+    ``heartbeat``. If the leader has a longer ``heartbeat``, this node waits longer."""
     priority: int = _number(1, Bounds(0, 1000))
-    """Nodes with a higher priority are preferred as the master. If a node with a higher priority stays caught up for
-    some time, the master hands over to it. This time is four times ``election_timeout`` at first, and longer after
-    repeated hand-overs. 0: this node votes, but never becomes the master."""
+    """Nodes with a higher priority are preferred as the leader. If a node with a higher priority stays caught up for
+    some time, the leader hands over to it. This time is four times ``election_timeout`` at first, and longer after
+    repeated hand-overs. 0: this node votes, but never becomes the leader."""
     stuck_limit: float = _number(10.0, Bounds(0.1, 3600, "seconds"))
-    """A master gives up the mastership if new chosen values wait for its Python code for longer than this time."""
+    """A leader gives up the leadership if new chosen values wait for its Python code for longer than this time."""
     stop_delay: float = _number(0.0, Bounds(0, 3600, "seconds"))
     """At its stop, the node first is not ready, and serves as before for this time, so that load balancers notice it. It then
     waits up to 2 s for the calls under way, and hands over. 0: the node stops at once. See docs/how-to/deploy.md."""
@@ -184,7 +184,7 @@ class Options:
     False, the node starts with the same log again."""
     check_results: bool = True
     """Compare checksums of the results and of the state with those of the other nodes, of the mirror, and of each replay. A node
-    that differs stops applying values. A node without this option is not compared. While such a node is the master, the log gets
+    that differs stops applying values. A node without this option is not compared. While such a node is the leader, the log gets
     no checksums."""
     results_revision: int = _number(0, Bounds(0, 0xFFFF_FFFF, ""))
     """Raise this number together with a harmless change of your code that gives old values other results, or another
@@ -194,7 +194,7 @@ class Options:
     apply values. If this option is False, or if another process cannot import the state machine, the node calls
     ``snapshot()`` itself. It applies no values until ``snapshot()`` returns."""
     auto_upgrade: bool = False
-    """While this node is the master, it calls ``upgrade`` as soon as all members know a newer version of the rules, or a newer
+    """While this node is the leader, it calls ``upgrade`` as soon as all members know a newer version of the rules, or a newer
     format. Then you cannot go back to the old code after the last node has got the new one."""
     require_mount: str | None = None
     """Mount point of the volume that holds the data directory. If nothing is mounted there, the node refuses to start.
@@ -205,7 +205,7 @@ class Options:
     ``/readyz``, such as ``127.0.0.1:9464``. The pages need no password. They show the names of groups, but no values.
     The option needs the extra ``cypaxos[metrics]``."""
     follow: Sequence[int] = ()
-    """Ids of at most 8 nodes. If this node has no vote, for example because it is a follower, it learns the chosen
+    """Ids of at most 8 nodes. If this node has no vote, for example because it is an observer, it learns the chosen
     values from one of them: the first in the list that answers. If none answers or the list is empty, the node chooses
     a source itself."""
     join: str | None = None
@@ -292,7 +292,7 @@ class Options:
         if self.election_timeout < 3 * self.heartbeat:
             raise ConfigError(
                 f"option election_timeout={self.election_timeout} s must be at least three times "
-                f"heartbeat={self.heartbeat} s. Otherwise nodes ask for elections while the master is up"
+                f"heartbeat={self.heartbeat} s. Otherwise nodes ask for elections while the leader is up"
             )
         if self.segment_bytes % 4096:
             raise ConfigError(f"option segment_bytes={self.segment_bytes} must be a multiple of 4096")

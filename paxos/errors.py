@@ -75,7 +75,7 @@ class Refused(PaxosError):
 
 
 class NotAvailable(Refused):
-    """The node could not complete the request in time. For example, there was no master, or no majority could be
+    """The node could not complete the request in time. For example, there was no leader, or no majority could be
     reached.
 
     A proposal that ends with this error was not executed.

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-__all__ = ["BackupInfo", "GroupInfo", "Master", "NodeStatus"]
+__all__ = ["BackupInfo", "GroupInfo", "Leader", "NodeStatus"]
 
 
 @dataclass(frozen=True, slots=True)
-class Master:
-    """A master, and the version of its mastership.
+class Leader:
+    """A leader, and the version of its leadership.
 
-    ``version`` counts how often a master has taken over since the cluster was formed. It is the same number on all
+    ``version`` counts how often a leader has taken over since the cluster was formed. It is the same number on all
     nodes and is never used twice. So it can serve as a fencing token: a service that has seen a higher version refuses
     requests with a lower one.
     """
@@ -22,7 +22,7 @@ class Master:
 
 @dataclass(frozen=True, slots=True)
 class GroupInfo:
-    """A group, as one node sees it. If the group does not run on this node, ``master``, ``instance`` and ``size`` are
+    """A group, as one node sees it. If the group does not run on this node, ``leader``, ``instance`` and ``size`` are
     None."""
 
     name: str
@@ -30,8 +30,8 @@ class GroupInfo:
     id: int
     """The number of the group in the log, as for ``paxos log --group``."""
     voters: tuple[int, ...]
-    master: Master | None = None
-    """The present master, or None if this node knows none."""
+    leader: Leader | None = None
+    """The present leader, or None if this node knows none."""
     instance: int | None = None
     """The number of instances that this node has applied."""
     size: int | None = None
@@ -58,21 +58,21 @@ class NodeStatus:
     role: str
     """One of these:
 
-    - ``follower``: the node follows a master, or waits for one.
+    - ``follower``: the node follows a leader, or waits for one.
     - ``asking``: it asks the other nodes whether they would agree to an election.
-    - ``preparing``: it asks for promises, to become the master.
-    - ``master``: it is the master, or is taking over.
+    - ``preparing``: it asks for promises, to become the leader.
+    - ``leader``: it is the leader, or is taking over.
     """
-    master_id: int
-    """Id of the present master. 0: this node knows no master."""
-    mastership: int
-    """Version of the mastership. It counts how often a master has taken over, as far as this node knows."""
+    leader_id: int
+    """Id of the present leader. 0: this node knows no leader."""
+    leadership: int
+    """Version of the leadership. It counts how often a leader has taken over, as far as this node knows."""
     lease: float
     """The length of leases in seconds. 0: leases are off."""
     members_version: int
     """Number of membership changes since the cluster was formed."""
     member_role: str
-    """The role of this node as a member: ``voter``, ``learner``, ``follower`` or ``leaving``. ``none``: this node is
+    """The role of this node as a member: ``voter``, ``learner``, ``observer`` or ``leaving``. ``none``: this node is
     not a member."""
     formed: bool
     """Whether the cluster has been formed."""
@@ -98,7 +98,7 @@ class NodeStatus:
     """How the log is written: with ``O_DIRECT|O_DSYNC``, or with fdatasync. For fdatasync, the text also gives the
     reason."""
     elections: int
-    """Number of times that this node has raised its ballot to become the master."""
+    """Number of times that this node has raised its ballot to become the leader."""
     rounds: int
     """Sum of the message rounds that the values in ``proposed_values`` needed until they were chosen."""
     proposed_values: int
@@ -120,7 +120,7 @@ class NodeStatus:
     log_segments: int
     """Number of segments that the log uses. Spare segments are not counted, although they take disk space."""
     disk_full: bool
-    """Whether the disk has no room for another segment of the log. A node with a full disk is not the master and takes
+    """Whether the disk has no room for another segment of the log. A node with a full disk is not the leader and takes
     no proposals. It votes until its prepared segments are full."""
     checkpoint: int
     """Number of instances that the newest checkpoint on this node holds. 0: there is no checkpoint."""
@@ -142,7 +142,7 @@ class NodeStatus:
     reads: int
     """Number of reads that this node has answered."""
     read_rounds: int
-    """Number of message rounds that this node has sent as the master to confirm reads. One round confirms all reads
+    """Number of message rounds that this node has sent as the leader to confirm reads. One round confirms all reads
     that are waiting on any node."""
     pending: int
     """Number of proposals of this node that are under way. If ``propose_many`` puts several values into the same

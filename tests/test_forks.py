@@ -21,8 +21,8 @@ class Machine(paxos.StateMachine):
 def calls(node):
     admin = node.admin
     return {
-        "master": node.master, "masters": node.masters, "members": node.members, "status": node.status,
-        "on_master_change": lambda: node.on_master_change(print), "wait_ready": node.wait_ready,
+        "leader": node.leader, "leaders": node.leaders, "members": node.members, "status": node.status,
+        "on_leader_change": lambda: node.on_leader_change(print), "wait_ready": node.wait_ready,
         "propose": lambda: node.propose(b"x"), "propose_many": lambda: node.propose_many([b"x"]),
         "execute": lambda: node.execute(b"x"), "execute_many": lambda: node.execute_many([b"x"]),
         "abandon": lambda: node.abandon("k"), "read": lambda: node.read(1), "read_many": lambda: node.read_many([1]),
@@ -46,12 +46,12 @@ def ended(call):
     if asyncio.iscoroutine(result):
         result.send(None)
 
-def child(node, masters):
+def child(node, leaders):
     made = calls(node)
     public = {name for name in dir(node) + dir(node.admin) if name[0] != "_"} - {"open", "close", "admin", "in_process"}
     assert public == set(made), public ^ set(made)
-    if masters is not None:
-        made["next"] = lambda: next(masters)
+    if leaders is not None:
+        made["next"] = lambda: next(leaders)
     for name, call in made.items():
         try:
             ended(call)
@@ -79,18 +79,18 @@ def forked(run):
 def threads():
     with paxos.SyncNode.open(sys.argv[1], node_id=1, cluster={1: sys.argv[2]}, state_machine=Machine) as node:
         node.propose(b"a", timeout=30)
-        masters = node.masters()
-        next(masters)
+        leaders = node.leaders()
+        next(leaders)
         def run():
-            child(node, masters)
-            del masters_of[:]
+            child(node, leaders)
+            del leaders_of[:]
             node.close()
             with node:
                 pass
-        masters_of = [masters]
+        leaders_of = [leaders]
         forked(run)
         assert node.propose(b"b", timeout=30) == b"b"
-        assert node.master().node_id == 1
+        assert node.leader().node_id == 1
 
 async def loop():
     async with await paxos.Node.open(sys.argv[1], node_id=1, cluster={1: sys.argv[2]}, state_machine=Machine) as node:

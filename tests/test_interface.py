@@ -103,7 +103,7 @@ def test_common_mistakes_get_the_same_advice_at_a_node_and_at_a_client() -> None
                 (partial(shop.read, add), "give it to execute"),
                 (partial(shop.propose, add, timeout=None), "must be a number of seconds"),
                 (partial(first.execute, add), r"without state_machine=.*node.group\(name\)"),
-                (partial(shop.on_master_change, later), "must be a plain function"),
+                (partial(shop.on_leader_change, later), "must be a plain function"),
                 (partial(first.admin.on_members_change, None), "must be a plain function"),
             ]:
                 with pytest.raises(TypeError, match=words):
@@ -124,7 +124,7 @@ def test_a_new_group_makes_a_checkpoint_at_once() -> None:
         sim.run(main(sim))
 
 
-def test_ctrl_c_before_the_question_to_the_master_holds_up_no_later_read(tmp_path: Path) -> None:
+def test_ctrl_c_before_the_question_to_the_leader_holds_up_no_later_read(tmp_path: Path) -> None:
     def interrupted() -> Iterator[int]:
         raise KeyboardInterrupt
         yield
@@ -147,6 +147,6 @@ def test_a_thread_whose_time_is_over_still_waits_for_the_node() -> None:
 
 
 def test_help_shows_the_results_that_threads_get() -> None:
-    methods = paxos.SyncNode.members, paxos.SyncNode.masters, paxos.SyncNode.create_group
+    methods = paxos.SyncNode.members, paxos.SyncNode.leaders, paxos.SyncNode.create_group
     shown = [inspect.signature(method).return_annotation for method in methods]
-    assert shown == ["Members", "Iterator[Master | None]", "SyncGroup"]
+    assert shown == ["Members", "Iterator[Leader | None]", "SyncGroup"]

@@ -65,7 +65,7 @@ with LogStore(sys.argv[1] + "/log", 1, segment_size=1 << 16) as log:
     assert "portable" in log.mode, log.mode
 c = Engines(pathlib.Path(sys.argv[1]))
 c.start()
-c.propose(c.wait_master(), b"value")
+c.propose(c.wait_leader(), b"value")
 c.wait_level()
 print(c.values(1), [fd for fd in os.listdir("/proc/self/fd") if "[event" in os.path.realpath(f"/proc/self/fd/{fd}")])
 c.stop()

@@ -34,7 +34,7 @@ def test_each_record_names_its_node_if_a_process_has_several(tmp_path: Path, cap
         async with cluster(tmp_path, machine=recipes.Counter) as nodes:
             await nodes[2].propose(recipes.Counter.add("a", 1), timeout=DEADLINE)
             await nodes[2].admin.checkpoint()  # its files are written by other threads
-            await until(lambda: named(caplog, "master is node") == {1, 2, 3}, "all know the master")
+            await until(lambda: named(caplog, "leader is node") == {1, 2, 3}, "all know the leader")
 
     asyncio.run(main())
     assert named(caplog, "the cluster is formed") == {1, 2, 3}
@@ -51,7 +51,7 @@ def test_the_thread_of_a_node_names_it(tmp_path: Path, caplog: pytest.LogCapture
         node.wait_ready(DEADLINE)
     for node in nodes:
         node.close()
-    assert named(caplog, "master is node") == {1, 2}
+    assert named(caplog, "leader is node") == {1, 2}
 
 
 def test_a_configuration_that_does_not_name_the_logger_leaves_it_on() -> None:

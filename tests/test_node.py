@@ -15,7 +15,7 @@ import pytest
 
 import paxos
 from handles import leads
-from nodes import DEADLINE, Journal, book, cluster, master_of, until
+from nodes import DEADLINE, Journal, book, cluster, leader_of, until
 from ports import free_port
 
 
@@ -71,12 +71,12 @@ def test_propose_many_keeps_the_order_of_values(tmp_path: Path) -> None:
 
 def test_a_value_costs_one_round_and_one_log_write_per_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Measures it: one round trip, and one log write and one sync per node, for each value."""
-    # After some seconds, the master would propose the checksums of its results.
+    # After some seconds, the leader would propose the checksums of its results.
     monkeypatch.setattr("paxos.node.comparisons.Comparisons.check_results", lambda *_: None)
 
     async def main() -> None:
         async with cluster(tmp_path) as nodes:
-            node = await master_of(nodes)
+            node = await leader_of(nodes)
             await node.propose(b"first", timeout=DEADLINE)
             await until(
                 lambda: len({n.status().result().applied for n in nodes.values()}) == 1, "all nodes have caught up"
@@ -165,7 +165,7 @@ def test_each_state_machine_of_a_group_sees_every_instance(tmp_path: Path) -> No
 
 
 def test_a_node_still_votes_after_its_state_machine_raises(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    """Rule 17: the node stops applying and gives up the mastership, but continues to vote and to log."""
+    """Rule 17: the node stops applying and gives up the leadership, but continues to vote and to log."""
 
     class Poisoned(Journal):
         def apply_batch(self, instance: int, values: Sequence[bytes]) -> Sequence[object]:
@@ -191,7 +191,7 @@ def test_a_node_still_votes_after_its_state_machine_raises(tmp_path: Path, caplo
             assert "cannot digest" in ((await nodes[1].status()).state_machine_error or "")
             with pytest.raises(paxos.NotAvailable, match="has failed"):
                 await nodes[1].propose(b"more")
-            await until(lambda: any(leads(nodes[i]) for i in (2, 3)), "another node is master")
+            await until(lambda: any(leads(nodes[i]) for i in (2, 3)), "another node is leader")
             chosen = (await nodes[1].status()).chosen
             await nodes[2].propose(b"goes on", timeout=DEADLINE)
             await until(lambda: nodes[1].status().result().chosen > chosen, "the node still votes and learns")
@@ -228,7 +228,7 @@ def test_a_proposal_without_a_quorum_fails_at_its_timeout(tmp_path: Path) -> Non
             assert await nodes[3].propose(b"before", timeout=DEADLINE) == 0
             await nodes.pop(1).close()
             await nodes.pop(2).close()
-            await until(lambda: nodes[3].status().result().master_id == 0, "node 3 knows that it is alone")
+            await until(lambda: nodes[3].status().result().leader_id == 0, "node 3 knows that it is alone")
             with pytest.raises(paxos.NotAvailable):
                 await nodes[3].propose(b"alone", timeout=0.05)
             with pytest.raises(paxos.PartialOutcome) as many:
@@ -244,16 +244,16 @@ def test_a_proposal_without_a_quorum_fails_at_its_timeout(tmp_path: Path) -> Non
     asyncio.run(main())
 
 
-def test_pending_proposals_are_unknown_when_the_master_loses_its_quorum(tmp_path: Path) -> None:
+def test_pending_proposals_are_unknown_when_the_leader_loses_its_quorum(tmp_path: Path) -> None:
     async def main() -> None:
         async with cluster(tmp_path) as nodes:
-            master = await master_of(nodes)
-            await master.propose(b"x", timeout=DEADLINE)
+            leader = await leader_of(nodes)
+            await leader.propose(b"x", timeout=DEADLINE)
             for node in nodes.values():
-                if node is not master:
+                if node is not leader:
                     await node.close()
             with pytest.raises(paxos.OutcomeUnknown):
-                await master.propose(b"under way", timeout=0.1)
+                await leader.propose(b"under way", timeout=0.1)
 
     asyncio.run(main())
 
@@ -347,7 +347,7 @@ def test_impossible_options_are_refused(tmp_path: Path, change: dict[str, Any], 
         ("192.0.2.1 192.0.2.2 192.0.2.3", {"bind": "127.0.0.1"}, "listens only on 127.0.0.1"),
         ("192.0.2.1 192.0.2.2", {"bind": "127.0.0.1"}, "stops when 1 of them are down"),
         ("192.0.2.1", {"bind": "127.0.0.1"}, "names only this node"),
-        ("127.0.0.1", {"priority": 0}, "alone, and priority=0 keeps it from becoming the master"),
+        ("127.0.0.1", {"priority": 0}, "alone, and priority=0 keeps it from becoming the leader"),
         ("127.0.0.1", {"path": "/dev/shm"}, "is in memory"),
     ],
 )
@@ -403,10 +403,10 @@ def test_a_data_directory_that_cannot_be_created_is_an_error(tmp_path: Path) -> 
         asyncio.run(main())
 
 
-def test_wait_ready_fails_without_a_master(tmp_path: Path) -> None:
+def test_wait_ready_fails_without_a_leader(tmp_path: Path) -> None:
     async def main() -> None:
         node = await paxos.Node.open(tmp_path / "1", node_id=1, cluster=book(3), state_machine=Journal)
-        with pytest.raises(paxos.NotAvailable, match="no master within"):
+        with pytest.raises(paxos.NotAvailable, match="no leader within"):
             await node.wait_ready(0.05)
         await node.close()
         with pytest.raises(paxos.NodeClosed):
@@ -438,7 +438,7 @@ def test_every_node_reads_all_acknowledged_values(tmp_path: Path) -> None:
 def test_reads_write_no_log_and_share_rounds(tmp_path: Path) -> None:
     async def main() -> None:
         async with cluster(tmp_path, machine=Register) as nodes:
-            await (await master_of(nodes)).propose(b"x", timeout=DEADLINE)
+            await (await leader_of(nodes)).propose(b"x", timeout=DEADLINE)
             await until(
                 lambda: len({n.status().result().applied for n in nodes.values()}) == 1, "all nodes have caught up"
             )
@@ -467,15 +467,15 @@ def test_a_single_node_reads_without_a_round(tmp_path: Path) -> None:
     asyncio.run(main())
 
 
-def test_reads_wait_for_a_new_master_and_need_a_quorum(tmp_path: Path) -> None:
+def test_reads_wait_for_a_new_leader_and_need_a_quorum(tmp_path: Path) -> None:
     async def main() -> None:
         async with cluster(tmp_path, machine=Register) as nodes:
-            master = await master_of(nodes)
-            await master.propose(b"x", timeout=DEADLINE)
-            gone = (await master.status()).node_id
+            leader = await leader_of(nodes)
+            await leader.propose(b"x", timeout=DEADLINE)
+            gone = (await leader.status()).node_id
             left = [node for i, node in nodes.items() if i != gone]
-            await master.close()
-            # There is no master now, so these reads wait for the next one.
+            await leader.close()
+            # There is no leader now, so these reads wait for the next one.
             assert await asyncio.gather(*(node.read(0, timeout=DEADLINE) for node in left)) == [b"x"] * 2
             await left[0].close()
             alone = left[1]

@@ -82,7 +82,7 @@ def test_threads_read_values_written_by_other_threads(tmp_path: Path) -> None:
     try:
         for (
             node
-        ) in nodes:  # the first master may lose its place at once, and its proposals would end with OutcomeUnknown
+        ) in nodes:  # the first leader may lose its place at once, and its proposals would end with OutcomeUnknown
             node.wait_ready(DEADLINE)
         with ThreadPoolExecutor(16) as pool:
             assert list(pool.map(write_and_read, range(150))) == [[True, True, False]] * 150
@@ -115,10 +115,10 @@ def test_a_read_without_a_cluster_ends_at_its_timeout_or_close(tmp_path: Path) -
     assert not thread.is_alive()
 
 
-def test_masters_yields_the_present_master_and_ends_at_close(tmp_path: Path) -> None:
+def test_leaders_yields_the_present_leader_and_ends_at_close(tmp_path: Path) -> None:
     with paxos.SyncNode.open(tmp_path / "1", node_id=1, cluster=book(1), state_machine=Journal) as node:
-        assert next(master for master in node.masters() if master is not None) == paxos.Master(1, 1)
-        closed = node.masters()
+        assert next(leader for leader in node.leaders() if leader is not None) == paxos.Leader(1, 1)
+        closed = node.leaders()
     assert list(closed) == []
 
 

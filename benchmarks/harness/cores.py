@@ -19,7 +19,7 @@ Step = tuple[Callable[..., Any], tuple[Any, ...]]
 
 
 class Trio:
-    """Cores 1 to 3, with core 1 as the established master. ``calls[n]`` holds every call made on core n, in order."""
+    """Cores 1 to 3, with core 1 as the established leader. ``calls[n]`` holds every call made on core n, in order."""
 
     def __init__(self) -> None:
         self.now = 1000 * SECOND
@@ -32,11 +32,11 @@ class Trio:
         self.now += 10 * SECOND  # beyond every election timeout
         self._run(1, "tick", self.now)
         state = self.cores[1].state()
-        assert state["role"] == "master", f"core 1 was not elected: {state}"
+        assert state["role"] == "leader", f"core 1 was not elected: {state}"
         assert state["settled"], f"core 1 has not taken over: {state}"
 
     def propose(self, values: list[bytes]) -> None:
-        """Makes one proposal at the master, and runs the cores until no message or write is left."""
+        """Makes one proposal at the leader, and runs the cores until no message or write is left."""
         self.now += SECOND // 10_000
         self._seq += 1
         self._run(1, "submit", self.now, self._seq, values, self.now + 5 * SECOND)

@@ -1,6 +1,6 @@
 """A listener that takes the place of a node behind a slow link.
 
-The listener answers each HELLO as that node would, and then only reads. It reads the master's stream at a given rate,
+The listener answers each HELLO as that node would, and then only reads. It reads the leader's stream at a given rate,
 which has the same effect on the sender as a slow link. It notes when each heartbeat comes out of the stream.
 """
 

@@ -64,7 +64,7 @@ class Clients:
 
     def __init__(self, calls: list[Callable[[], Any]]) -> None:
         self.calls = calls
-        # The choice is random, because every n-th client could be in a group with the same master.
+        # The choice is random, because every n-th client could be in a group with the same leader.
         self.timed = set(random.Random(0).sample(range(len(calls)), min(TIMED, len(calls))))
         self.completed = [0] * len(calls)  # each client has its own count, so threads need no lock
         self.samples = array("d")
@@ -122,9 +122,9 @@ class Clients:
 
 
 async def led_first(node: Any, groups: Sequence[str]) -> list[str]:
-    """Sorts the groups, so that a single client calls at a master, as it does without groups."""
+    """Sorts the groups, so that a single client calls at a leader, as it does without groups."""
     own = (await resolved(node.status())).node_id
-    led = {row.name for row in await resolved(node.groups()) if row.master is not None and row.master.node_id == own}
+    led = {row.name for row in await resolved(node.groups()) if row.leader is not None and row.leader.node_id == own}
     return sorted(groups, key=lambda name: name not in led)
 
 

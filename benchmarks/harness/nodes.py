@@ -146,7 +146,7 @@ class Nodes:
                 member.result()
             self.call_at(self.members, probes.wait_ready, timeout=STEP)
             if self.groups:
-                self.members[self.master()].call(groups.make, count=len(self.groups))
+                self.members[self.leader()].call(groups.make, count=len(self.groups))
                 self.call_at(self.members, groups.wait_ready, count=len(self.groups), timeout=STEP)
         except BaseException:
             self.__exit__()
@@ -164,19 +164,19 @@ class Nodes:
             member.begin(function, **arguments)
         return {member.node_id: member.result() for member in called}
 
-    def master(self) -> int:
-        """Waits until all nodes name the same master of the first group, and returns its id."""
+    def leader(self) -> int:
+        """Waits until all nodes name the same leader of the first group, and returns its id."""
         end = time.monotonic() + STEP
         while True:
-            found = self.call_at(self.members, probes.status, names=["master_id"])
-            named = {status["master_id"] for status in found.values()}
+            found = self.call_at(self.members, probes.status, names=["leader_id"])
+            named = {status["leader_id"] for status in found.values()}
             if len(named) == 1 and named <= self.members.keys():
                 return named.pop()
-            assert time.monotonic() < end, f"no master within {STEP:.0f} s: {found}"
+            assert time.monotonic() < end, f"no leader within {STEP:.0f} s: {found}"
             time.sleep(0.01)
 
     def follower(self) -> int:
-        return max(self.members.keys() - {self.master()})
+        return max(self.members.keys() - {self.leader()})
 
     def counters(self) -> dict[int, dict[str, float]]:
         return self.call_at(self.members, probes.counters, groups=self.groups)
@@ -195,7 +195,7 @@ class Nodes:
             time.sleep(LAST_WRITE)
 
     def window(self, call: str = "propose(bytes)", *, at: int = 0, **arguments: Any) -> dict[str, Any]:
-        """Runs a load at the node ``at``, or at the master. ``arguments`` are those of :func:`load.run`.
+        """Runs a load at the node ``at``, or at the leader. ``arguments`` are those of :func:`load.run`.
 
         Returns the figures of the load, and its costs for each value. A cost is the growth of the nodes' own counters,
         divided by the number of values that the clients have got an answer for. No call is under way while the counters
@@ -204,9 +204,9 @@ class Nodes:
         reads = call.startswith("read")
         if reads:
             self.wait_for_idle_logs()
-        master = self.master()
+        leader = self.leader()
         began, before = time.perf_counter(), self.counters()
-        found = self.members[at or master].call(load.run, call=call, groups=self.groups, **arguments)
+        found = self.members[at or leader].call(load.run, call=call, groups=self.groups, **arguments)
         assert found["values"], f"no call was completed: {found}"
         counts = self.growth(before)
 
@@ -224,7 +224,7 @@ class Nodes:
             "log_bytes_per_value": per_value("log_bytes") / len(counts),
             "elections": elections,
             "steady": not elections and not found["errors"],
-            "master": master,
+            "leader": leader,
             "all_seconds": time.perf_counter() - began,
             "counts": counts,
         }

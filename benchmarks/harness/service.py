@@ -32,19 +32,19 @@ class Service:
                 found[node] = await client.info()
         return found
 
-    async def master(self) -> int:
-        """Waits until all nodes name the same master, and that master takes a write. Returns its id."""
+    async def leader(self) -> int:
+        """Waits until all nodes name the same leader, and that leader takes a write. Returns its id."""
         async with asyncio.timeout(STEP):
             while True:
                 with contextlib.suppress(OSError, ReplyError):  # a node does not listen yet, or is not ready
-                    named = {int(fields["paxos_master_id"]) for fields in (await self.info()).values()}
-                    if len(named) == 1 and (master := named.pop()):
-                        await self.call(master, "SET", "ready", "yes")
-                        return master
+                    named = {int(fields["paxos_leader_id"]) for fields in (await self.info()).values()}
+                    if len(named) == 1 and (leader := named.pop()):
+                        await self.call(leader, "SET", "ready", "yes")
+                        return leader
                 await asyncio.sleep(0.05)
 
     async def follower(self) -> int:
-        return min(self.ports.keys() - {await self.master()})
+        return min(self.ports.keys() - {await self.leader()})
 
 
 @contextlib.contextmanager

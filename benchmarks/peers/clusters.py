@@ -20,7 +20,7 @@ from harness.load import fill, run, run_long
 from harness.machines import Length
 from harness.store import Store
 from harness.worker import client_settings, request, settings
-from paxos.cli.bench import STEP, BenchFailed, Worker, find_master
+from paxos.cli.bench import STEP, BenchFailed, Worker, find_leader
 from paxos.cli.bench_load import LoadOptions
 from paxos.cli.processes import free_ports
 from paxos.cli.resp_client import RespClient
@@ -84,7 +84,7 @@ async def kill(process: asyncio.subprocess.Process) -> None:
 
 
 class Embedded(Cluster):
-    """Three nodes that understand the messages of ``paxos.cli.bench_worker``. The load runs in the master's process."""
+    """Three nodes that understand the messages of ``paxos.cli.bench_worker``. The load runs in the leader's process."""
 
     async def start(self) -> None:
         cluster = addresses()
@@ -96,14 +96,14 @@ class Embedded(Cluster):
             await worker.hear("open")
 
     async def window(self, load: Load, seconds: float, warmup: float) -> dict[str, float]:
-        master = self._workers[await find_master(self._workers)]
-        master.tell(do="load", options=asdict(LoadOptions(load.clients, load.size, 1, seconds, warmup)))
-        await master.hear("opened", warmup + STEP)
+        leader = self._workers[await find_leader(self._workers)]
+        leader.tell(do="load", options=asdict(LoadOptions(load.clients, load.size, 1, seconds, warmup)))
+        await leader.hear("opened", warmup + STEP)
         before, _ = self.usage()
-        master.tell(do="measure")
-        await master.hear("closed", seconds + STEP)
+        leader.tell(do="measure")
+        await leader.hear("closed", seconds + STEP)
         after, memory = self.usage()
-        result = (await master.hear("result"))["result"]
+        result = (await leader.hear("result"))["result"]
         figures = {"values_per_s": result["values"] / result["seconds"], "memory_mb": memory}
         # A window in which the system stood still has no latency and no cost per value.
         if result["values"]:
@@ -113,7 +113,7 @@ class Embedded(Cluster):
 
 class Harness(Cluster):
     """Three nodes of ``harness.worker``. With ``typed``, they execute commands on a state of 100,000 keys. Otherwise they
-    propose bytes. The load runs in the master's process, or in a client of the master."""
+    propose bytes. The load runs in the leader's process, or in a client of the leader."""
 
     def __init__(self, command: Sequence[str], directory: Path, *, typed: bool, **options: object) -> None:
         super().__init__(command, directory, **options)
@@ -136,7 +136,7 @@ class Harness(Cluster):
         for node in self._nodes.values():
             await self._call(node, 2 * STEP, probes.wait_ready, timeout=STEP)
         if machine is Store:
-            await self._call(self._nodes[await self._master()], STEP, fill)
+            await self._call(self._nodes[await self._leader()], STEP, fill)
 
     async def stop(self) -> None:
         with self._sockets:
@@ -157,14 +157,14 @@ class Harness(Cluster):
         process.stdin.write(request(function, **arguments))
         return await self._result(process, limit)
 
-    async def _master(self) -> int:
+    async def _leader(self) -> int:
         for _ in range(int(STEP / 0.05)):
-            found = [await self._call(node, STEP, probes.status, names=["master_id"]) for node in self._nodes.values()]
-            named = {status["master_id"] for status in found}
+            found = [await self._call(node, STEP, probes.status, names=["leader_id"]) for node in self._nodes.values()]
+            named = {status["leader_id"] for status in found}
             if len(named) == 1 and named <= self._nodes.keys():
                 return named.pop()
             await asyncio.sleep(0.05)
-        raise BenchFailed(f"no master within {STEP:.0f} s")
+        raise BenchFailed(f"no leader within {STEP:.0f} s")
 
     async def _load(
         self, process: asyncio.subprocess.Process, function: Callable[..., object], load: Load, **arguments: Any
@@ -182,8 +182,8 @@ class Harness(Cluster):
         return result
 
     async def window(self, load: Load, seconds: float, warmup: float) -> dict[str, float]:
-        master = await self._master()
-        caller = self._nodes[master]
+        leader = await self._leader()
+        caller = self._nodes[leader]
         if load.groups:
             await self._call(caller, 4 * STEP, groups.make, count=load.groups)
             for node in self._nodes.values():
@@ -191,7 +191,7 @@ class Harness(Cluster):
             # The first call in a group takes longer, and the warm-up may be too short for the first calls of all groups.
             await self._load(caller, run, load, seconds=0, warmup=0, groups=groups.names(load.groups))
         if load.remote:
-            caller = await self.spawn(client_settings(self._address(master)))
+            caller = await self.spawn(client_settings(self._address(leader)))
             await self._result(caller, STEP)
         before, _ = self.usage()
         result = await self._load(caller, run, load, seconds=seconds, warmup=warmup, groups=groups.names(load.groups))
@@ -202,8 +202,8 @@ class Harness(Cluster):
 
     async def long_run(self, load: Load, seconds: float, warmup: float) -> dict[str, float]:
         """The memory at the start and at the end is the median of a tenth of the run."""
-        master = self._nodes[await self._master()]
-        running = asyncio.create_task(self._load(master, run_long, load, seconds=seconds, warmup=warmup))
+        leader = self._nodes[await self._leader()]
+        running = asyncio.create_task(self._load(leader, run_long, load, seconds=seconds, warmup=warmup))
         memory = []
         try:
             while not running.done():
@@ -222,19 +222,19 @@ class RedisPort(Cluster):
 
     ports: list[int]
 
-    async def _master(self) -> int:
-        """Waits until all servers answer and agree on a master. Returns its port."""
+    async def _leader(self) -> int:
+        """Waits until all servers answer and agree on a leader. Returns its port."""
         for _ in range(int(STEP / 0.05)):
             named = set()
             with contextlib.suppress(ConnectionError):  # a server does not listen yet
                 for port in self.ports:
                     with contextlib.closing(await RespClient.connect(port)) as client:
                         info = await asyncio.wait_for(client.info(), STEP)
-                    named.add(int(info["paxos_master_id"]) if len(self.ports) > 1 else 1)
+                    named.add(int(info["paxos_leader_id"]) if len(self.ports) > 1 else 1)
                 if len(named) == 1 and 0 not in named:
                     return self.ports[named.pop() - 1]
             await asyncio.sleep(0.05)
-        raise BenchFailed(f"no master within {STEP:.0f} s")
+        raise BenchFailed(f"no leader within {STEP:.0f} s")
 
     async def _send(self, port: int, load: Load, count: int, seconds: float) -> dict[str, float]:
         arguments = f"-p {port} -t set -r 100000 -d {load.size} -c {load.clients} -P {load.pipeline} -n {count} --csv"
@@ -257,7 +257,7 @@ class RedisPort(Cluster):
 
     async def window(self, load: Load, seconds: float, warmup: float) -> dict[str, float]:
         # redis-benchmark takes a count instead of a time. So each run gives the count for the next one.
-        port = await self._master()
+        port = await self._leader()
         wave = load.clients * load.pipeline
         result = await self._send(port, load, 10 * wave, 0)
         for length in (warmup, seconds):

@@ -82,7 +82,7 @@ def main(node_id: int, cluster: dict[str, str], data: str, **_: object) -> None:
             run_load(node, **message["options"])
         else:
             leader = ids.get(str(node.getStatus()["leader"]), 0)
-            say("status", status={"master_id": leader, "role": "master" if leader == node_id else "follower"})
+            say("status", status={"leader_id": leader, "role": "leader" if leader == node_id else "follower"})
 
 
 if __name__ == "__main__":

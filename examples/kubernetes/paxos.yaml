@@ -80,7 +80,7 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 30
-          resources:  # The data may take a quarter of the memory. A CPU limit would pause the master.
+          resources:  # The data may take a quarter of the memory. A CPU limit would pause the leader.
             requests: {cpu: "1", memory: 2Gi}
             limits: {memory: 2Gi}
           securityContext:

@@ -31,12 +31,12 @@ groups:
         annotations:
           summary: "Node {{ $labels.node_id }} is not ready. Its page /readyz says why."
 
-      - alert: PaxosNoMaster
-        expr: paxos_groups{state="no_master"} > 0
+      - alert: PaxosNoLeader
+        expr: paxos_groups{state="no_leader"} > 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "Node {{ $labels.node_id }} knows no master in {{ $value }} of its groups."
+          summary: "Node {{ $labels.node_id }} knows no leader in {{ $value }} of its groups."
 
       - alert: PaxosPeerDisconnected
         expr: paxos_peer_connected == 0
@@ -46,10 +46,10 @@ groups:
           summary: "Node {{ $labels.node_id }} has no connection to node {{ $labels.peer }}."
 
       - alert: PaxosFrequentElections
-        expr: changes(paxos_mastership{group=""}[15m]) > 5
+        expr: changes(paxos_leadership{group=""}[15m]) > 5
         labels: {severity: warning}
         annotations:
-          summary: "Node {{ $labels.node_id }} has seen {{ $value }} changes of the master in 15 minutes."
+          summary: "Node {{ $labels.node_id }} has seen {{ $value }} changes of the leader in 15 minutes."
 
       - alert: PaxosApplyStopped
         expr: paxos_groups{state="failed"} > 0

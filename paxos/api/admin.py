@@ -12,7 +12,7 @@ from paxos.api.backend import GroupCalls, NodeCalls
 from paxos.api.waiting import Waiter, blocking, blocking_iterator, changes, unchanged
 from paxos.errors import ConfigError, NotAvailable
 from paxos.members.member_table import ChangeKind, Members, MembershipChange
-from paxos.status import BackupInfo, GroupInfo, Master
+from paxos.status import BackupInfo, GroupInfo, Leader
 from paxos.tasks.subscriptions import checked_callback
 
 __all__ = ["Admin", "SyncAdmin"]
@@ -41,11 +41,11 @@ class _Admin:
         members: Members = await done
         return members
 
-    async def _transfer(self, node_id: int, timeout: float) -> Master:
+    async def _transfer(self, node_id: int, timeout: float) -> Leader:
         done = self._waiter.expect(timeout, NotAvailable)
         self._group.transfer(done, node_id, timeout)
-        master: Master = await done
-        return master
+        leader: Leader = await done
+        return leader
 
 
 class Admin(_Admin):
@@ -95,42 +95,42 @@ class Admin(_Admin):
         self._group.skip(done, instance, place, checksum, timeout)
         await done
 
-    async def transfer(self, node_id: int, timeout: float = 5.0) -> Master:
-        """Hands the mastership over to another node, and returns the new master after it has taken over.
+    async def transfer(self, node_id: int, timeout: float = 5.0) -> Leader:
+        """Hands the leadership over to another node, and returns the new leader after it has taken over.
 
-        Call this method on the master. The new master takes over without waiting for an election timeout. Proposals
-        that arrive in the meantime do not fail, but wait for the new master.
+        Call this method on the leader. The new leader takes over without waiting for an election timeout. Proposals
+        that arrive in the meantime do not fail, but wait for the new leader.
 
-        :raises NotAvailable: this node is not the master, or the other node does not answer, or it has not taken over in
-            time. If a third node has become the master instead, the error names it.
+        :raises NotAvailable: this node is not the leader, or the other node does not answer, or it has not taken over in
+            time. If a third node has become the leader instead, the error names it.
         :raises ConfigError: the other node has no vote, or is this node.
         """
         return await self._transfer(node_id, timeout)
 
-    async def resign(self, timeout: float = 5.0) -> Master:
-        """Hands the mastership over to the node with the highest priority; see :meth:`transfer`.
+    async def resign(self, timeout: float = 5.0) -> Leader:
+        """Hands the leadership over to the node with the highest priority; see :meth:`transfer`.
 
-        If several nodes have this priority, the node that knows the most chosen instances becomes the master.
+        If several nodes have this priority, the node that knows the most chosen instances becomes the leader.
         """
         return await self._transfer(0, timeout)
 
     async def set_lease(self, seconds: float, timeout: float = 5.0) -> None:
         """Sets the length of leases in this group, on all nodes. The setting also survives restarts.
 
-        Call this method on the master. While a master holds a lease, no other node becomes the master. So the master
+        Call this method on the leader. While a leader holds a lease, no other node becomes the leader. So the leader
         can answer ``read(consistency="lease")`` without messages. Leases have two costs:
 
         - The clocks of the nodes must run equally fast, within 0.7 %. Otherwise a read with a lease may return old
           data.
-        - After a master has died, other nodes must wait until its lease has ended. A node that starts must also wait
+        - After a leader has died, other nodes must wait until its lease has ended. A node that starts must also wait
           for the length of a lease before it votes. A lease of half the ``election_timeout`` does not delay an
           election.
 
         :param seconds: the length, at most 60. 0 switches leases off.
         :raises ConfigError: the length is not valid.
-        :raises NotAvailable: this node is not the master.
-        :raises OutcomeUnknown: the new length was not chosen in time, another node has become the master, or the node
-            was closed. The new length may still be chosen later. To be sure, call this method again on the master.
+        :raises NotAvailable: this node is not the leader.
+        :raises OutcomeUnknown: the new length was not chosen in time, another node has become the leader, or the node
+            was closed. The new length may still be chosen later. To be sure, call this method again on the leader.
         """
         done = self._waiter.expect(timeout)
         self._group.set_lease(done, seconds, timeout)
@@ -179,7 +179,7 @@ class Admin(_Admin):
 
     # -- the members
 
-    async def add(self, node_id: int, address: str, *, follower: bool = False, timeout: float = 10.0) -> Members:
+    async def add(self, node_id: int, address: str, *, observer: bool = False, timeout: float = 10.0) -> Members:
         """Adds a node to the cluster, and returns the new members. Call it at any node.
 
         The new node is a learner first, and becomes a voter after it has caught up. This method returns earlier. To
@@ -190,7 +190,7 @@ class Admin(_Admin):
         not cancel the change. All methods that change the members work in this way.
 
         :param address: ``HOST:PORT`` at which the other nodes reach the new node.
-        :param follower: add the node as a follower. A follower never votes, and delays no write. It applies values,
+        :param observer: add the node as an observer. An observer never votes, and delays no write. It applies values,
             answers reads and takes proposals.
         :raises MembershipRefused: another member has this address, the member with this id has another address, or
             there are 31 members already.
@@ -201,7 +201,7 @@ class Admin(_Admin):
         :raises OutcomeUnknown: the change was not made in time, or this node was closed or removed. The change may
             still happen: check the members, or repeat the call.
         """
-        kind = ChangeKind.ADD_FOLLOWER if follower else ChangeKind.ADD
+        kind = ChangeKind.ADD_OBSERVER if observer else ChangeKind.ADD
         return await self._change(MembershipChange.checked(kind, node_id, 0, address), timeout)
 
     async def remove(
@@ -210,7 +210,7 @@ class Admin(_Admin):
         """Removes a member. Returns the new members after the removal has taken effect. Call it at any node.
 
         A removed voter continues to vote until 64 more instances are chosen, which takes milliseconds. If the member is
-        the master, it first hands the mastership over to another node. The removed node raises the alarm ``removed``,
+        the leader, it first hands the leadership over to another node. The removed node raises the alarm ``removed``,
         and then stays open, but refuses all work. For other errors, see :meth:`add`.
 
         The removal waits until each named group does without the node, also with ``force``. If a group cannot, the error at
@@ -218,9 +218,9 @@ class Admin(_Admin):
 
         :param give_up: the names of groups for which the removal does not wait. They may lose their majority, or all
             their data.
-        :param force: remove the node even if the master has no connection to a majority of the remaining voters. If
+        :param force: remove the node even if the leader has no connection to a majority of the remaining voters. If
             these voters never return, the cluster cannot choose values any more.
-        :raises MembershipRefused: the node is no member, or it is the only voter, or the master has no connection to a
+        :raises MembershipRefused: the node is no member, or it is the only voter, or the leader has no connection to a
             majority of the remaining voters (then the message names the missing nodes).
         """
         kind = ChangeKind.REMOVE_FORCED if force else ChangeKind.REMOVE
@@ -241,9 +241,9 @@ class Admin(_Admin):
         return await self._change(MembershipChange.checked(ChangeKind.REPLACE, new, old, address), timeout)
 
     async def promote(self, node_id: int, *, timeout: float = 10.0) -> Members:
-        """Makes a follower a voter, or keeps a member that groups have kept from leaving. Call it at any node.
+        """Makes an observer a voter, or keeps a member that groups have kept from leaving. Call it at any node.
 
-        The follower first becomes a learner, and then a voter after it has caught up. This method returns the members
+        The observer first becomes a learner, and then a voter after it has caught up. This method returns the members
         as soon as the node is a learner. For other errors, see :meth:`add`.
 
         :raises MembershipRefused: the node is no member, or is being removed.
@@ -260,7 +260,7 @@ class Admin(_Admin):
         return await self._change(MembershipChange.checked(ChangeKind.MOVE, node_id, 0, address), timeout)
 
     def memberships(self) -> AsyncIterator[Members]:
-        """Yields the present members, and then the new members after each change; see :meth:`Group.masters`."""
+        """Yields the present members, and then the new members after each change; see :meth:`Group.leaders`."""
         return changes(self._waiter, self._node.memberships())
 
     def group_changes(self) -> AsyncIterator[int]:
@@ -271,7 +271,7 @@ class Admin(_Admin):
         return changes(self._waiter, self._node.group_changes())
 
     def on_members_change(self, call: Callable[[Members], object]) -> Callable[[], None]:
-        """Calls ``call`` with the new members each time this node learns of a change; see :meth:`Group.on_master_change`."""
+        """Calls ``call`` with the new members each time this node learns of a change; see :meth:`Group.on_leader_change`."""
         return self._node.on_members_change(checked_callback(call))
 
     # -- all groups
@@ -295,7 +295,7 @@ class Admin(_Admin):
         return info
 
     async def transfer_all(self, node_id: int = 0, *, timeout: float = 30.0) -> None:
-        """Hands over the masterships of all groups that this node leads, also that of the first group.
+        """Hands over the leaderships of all groups that this node leads, also that of the first group.
 
         For the next minute, the other nodes spread the groups only among themselves. Priorities still hold.
 
@@ -337,7 +337,7 @@ class Admin(_Admin):
             and durable, and only its owner can read it. The stream stays open. With asyncio, another thread writes to it.
         :param partial: leave out the groups that this node cannot save, such as those that only other nodes hold.
             ``missing`` of the result names them.
-        :param timeout: the time within which each group must find its master and catch up. The copy has no time limit.
+        :param timeout: the time within which each group must find its leader and catch up. The copy has no time limit.
         :raises ConfigError: the file exists, or its directory does not.
         :raises BackupFailed: a group is not on this node, has no majority, or cannot make a checkpoint. Or the file cannot
             be written.

@@ -15,7 +15,7 @@ from paxos.machine.commands import Command, Query
 from paxos.machine.replicated import Replicated
 from paxos.machine.statemachine import Consistency
 from paxos.members.member_table import Members
-from paxos.status import GroupInfo, Master, NodeStatus
+from paxos.status import GroupInfo, Leader, NodeStatus
 from paxos.system.outcome import Outcome
 from paxos.tasks._pending import Pending, pending
 from paxos.tasks.subscriptions import checked_callback
@@ -27,7 +27,7 @@ R = TypeVar("R")
 
 
 class Group:
-    """A group, for asyncio: its own values, state machine, master and checkpoints. :meth:`Node.group` returns it.
+    """A group, for asyncio: its own values, state machine, leader and checkpoints. :meth:`Node.group` returns it.
 
     A :class:`Node` and a :class:`Client` are groups, too: they stand for the first group of the cluster. The methods work
     alike, whether the node is in this process or in another one. In the text below, "this node" is the node that is in use.
@@ -74,7 +74,7 @@ class Group:
         """Applies a command of a :class:`Replicated`, or a value in bytes, exactly once. Returns its result.
 
         When the call returns, the value is on the disks of a majority, and applied on this node. The call tries again after
-        a change of the master. A client also continues at its next node. Calls that begin together share one write to the
+        a change of the leader. A client also continues at its next node. Calls that begin together share one write to the
         log. Their order is not defined; :meth:`execute_many` keeps an order. Cancelling a call does not take its value back.
 
         If a command raises an exception that it declares, this call raises it. asyncio cannot pass on ``StopIteration``,
@@ -150,7 +150,7 @@ class Group:
         take it, too. Cancelling it does not cancel the attempt. For the parameters and other errors, see :meth:`execute`.
 
         :raises NotAvailable, Overloaded, DiskFull: the value was not executed, and never will be.
-        :raises OutcomeUnknown: the value may have been executed, or may be executed later. A change of the master is enough
+        :raises OutcomeUnknown: the value may have been executed, or may be executed later. A change of the leader is enough
             to cause this. If you propose the value again, it may be applied twice.
         :raises Applied: the value was executed, but its result cannot be delivered.
         """
@@ -172,7 +172,7 @@ class Group:
         """Proposes values of one state machine, and gives one result for each; see :meth:`propose`.
 
         Values that fit into one instance are applied in order. More values are spread over several instances. Other proposals
-        may come between these instances, and a change of the master may swap them. :meth:`execute_many` always keeps the order.
+        may come between these instances, and a change of the leader may swap them. :meth:`execute_many` always keeps the order.
         A client sends up to 64 MiB in one call.
 
         :raises PartialOutcome: some values have no result. ``outcomes`` has the result or the error of each value.
@@ -241,11 +241,11 @@ class Group:
 
         A read writes nothing to the log. ``consistency`` is one of these:
 
-        - ``"linearizable"``: the answer shows every value that was acknowledged anywhere before this call. The master
-          sends one round of messages to a majority, to confirm that it is still the master. One round is enough for all
-          reads that are waiting. On other nodes, a read must first ask the master, which takes another round trip.
-        - ``"lease"``: the same guarantee, but a master with a lease answers without sending messages. The lease is safe
-          only if the clocks of all nodes run equally fast; see :meth:`Admin.set_lease`. Other nodes, and a master without a
+        - ``"linearizable"``: the answer shows every value that was acknowledged anywhere before this call. The leader
+          sends one round of messages to a majority, to confirm that it is still the leader. One round is enough for all
+          reads that are waiting. On other nodes, a read must first ask the leader, which takes another round trip.
+        - ``"lease"``: the same guarantee, but a leader with a lease answers without sending messages. The lease is safe
+          only if the clocks of all nodes run equally fast; see :meth:`Admin.set_lease`. Other nodes, and a leader without a
           lease, read as with ``"linearizable"``.
         - ``"stale"``: the answer shows the present state of this node, which may be old. No other node is needed. With
           ``max_staleness``, the node checks whether its state may be older than this limit. If so, it reads as with
@@ -330,7 +330,7 @@ class Group:
         :param after: a cursor of this group, from any node: that of an :class:`Event`, of a subscription, or of a read with
             ``with_cursor=True``. None: the subscription has the events of all commands that begin after it has begun. At a
             node, it also has those of the node's own commands that begin after this call. It may have a few earlier events.
-        :param timeout: the time for which the subscription may be without a node that has a master. ``math.inf``: it waits for
+        :param timeout: the time for which the subscription may be without a node that has a leader. ``math.inf``: it waits for
             ever. A quiet topic is no reason for an error.
         :param machine: the id or the class of a state machine, to get only its events. None: those of all in the group.
         :raises EventsLost: the group no longer has the next event, or the cursor is of another epoch, or an event was refused.
@@ -341,14 +341,14 @@ class Group:
         """
         return self._subscription(self._calls, self._waiter, prefix, after, timeout, machine)
 
-    # -- the master, and the state of the node
+    # -- the leader, and the state of the node
 
     async def wait_ready(self, timeout: float | None = None) -> None:
-        """Waits until this node knows a master that has taken over. Returns at once if the state machine of this node
+        """Waits until this node knows a leader that has taken over. Returns at once if the state machine of this node
         has failed.
 
         :param timeout: the longest time to wait. None: no limit.
-        :raises NotAvailable: no master has taken over within ``timeout``. The message names the nodes to which this node
+        :raises NotAvailable: no leader has taken over within ``timeout``. The message names the nodes to which this node
             has no connection. A new cluster waits for all its nodes.
         :raises NodeClosed: the node was closed.
         """
@@ -360,7 +360,7 @@ class Group:
         """Gives the present state and the counters of this node, for this group.
 
         A node in this process answers at once, on any thread. So asyncio code that cannot await may write
-        ``node.status().result()``. This also holds for :meth:`master`, :meth:`Node.members` and :meth:`Node.groups`.
+        ``node.status().result()``. This also holds for :meth:`leader`, :meth:`Node.members` and :meth:`Node.groups`.
 
         :raises NotAvailable: only other nodes hold the group, or a client has reached no node within ``timeout``.
         """
@@ -368,33 +368,33 @@ class Group:
         self._calls.status(done, timeout)
         return pending(done)
 
-    def master(self, *, timeout: float = 5.0) -> Pending[Master | None]:
-        """Gives the present master and the version of its mastership, or None if this node knows none; see :meth:`status`.
+    def leader(self, *, timeout: float = 5.0) -> Pending[Leader | None]:
+        """Gives the present leader and the version of its leadership, or None if this node knows none; see :meth:`status`.
 
         Another node may already have taken over. So use the answer only to save time, never to protect data.
         """
         done = self._waiter.expect_fact(timeout)
-        self._calls.master(done, timeout)
+        self._calls.leader(done, timeout)
         return pending(done)
 
-    def masters(self) -> AsyncIterator[Master | None]:
-        """Yields the present master, and then each new master that this node learns of. ``None``: no master is known.
+    def leaders(self) -> AsyncIterator[Leader | None]:
+        """Yields the present leader, and then each new leader that this node learns of. ``None``: no leader is known.
 
         The iteration ends when the node or the client is closed, or when the group is dropped. If the caller is too slow,
-        some masters are skipped, but never the latest one.
+        some leaders are skipped, but never the latest one.
         """
-        return changes(self._waiter, self._calls.masters())
+        return changes(self._waiter, self._calls.leaders())
 
-    def on_master_change(self, call: Callable[[Master | None], object]) -> Callable[[], None]:
-        """Calls ``call`` with the new master each time this node learns of one, and with None if it no longer knows one.
+    def on_leader_change(self, call: Callable[[Leader | None], object]) -> Callable[[], None]:
+        """Calls ``call`` with the new leader each time this node learns of one, and with None if it no longer knows one.
 
         To end these calls, call the function that this method returns. ``call`` must not block. With asyncio it runs in the
         event loop, and otherwise on a thread of the library. If it raises an exception, a node raises the alarm
         ``callback-failed``, and a client logs the exception. Both continue.
 
-        :raises TypeError: ``call`` is an ``async def`` function. Use :meth:`masters` in its place.
+        :raises TypeError: ``call`` is an ``async def`` function. Use :meth:`leaders` in its place.
         """
-        return self._calls.on_master_change(checked_callback(call))
+        return self._calls.on_leader_change(checked_callback(call))
 
 
 class FirstGroup(Group):
@@ -428,7 +428,7 @@ class FirstGroup(Group):
         """Makes a group on all nodes, and returns it. If the group exists already with this kind, only returns it. If the
         cluster is not formed yet, waits for it.
 
-        The group has its own values, state machine and master. All groups share the log, the connections and the thread
+        The group has its own values, state machine and leader. All groups share the log, the connections and the thread
         of their node, so a group costs little.
 
         :param name: the name of the group: up to 128 bytes of printable text.
@@ -616,9 +616,9 @@ class SyncGroup:
     events = _subscribe(Group.events)
     wait_ready = blocking(Group.wait_ready)
     status = blocking(Group.status)
-    master = blocking(Group.master)
-    masters = blocking_iterator(Group.masters)
-    on_master_change = unchanged(Group.on_master_change)
+    leader = blocking(Group.leader)
+    leaders = blocking_iterator(Group.leaders)
+    on_leader_change = unchanged(Group.on_leader_change)
 
 
 class SyncFirstGroup(SyncGroup):

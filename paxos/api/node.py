@@ -122,7 +122,7 @@ class Node(FirstGroup, AnyNode):
 
         Await the call to get the node, or write ``async with Node.open(...) as node:`` to close the node at the end. This
         method returns as soon as the node runs, even if no other node can be reached. Use :meth:`wait_ready` to
-        wait for a master. If the name of this machine does not resolve yet, the method waits for it, and logs this.
+        wait for a leader. If the name of this machine does not resolve yet, the method waits for it, and logs this.
         With the option ``join``, a node without a place waits in the same way until a member answers.
         If all groups in the node's checkpoint were dropped, as after ``paxos recover``, it first applies the node's log.
 
@@ -211,7 +211,7 @@ class Node(FirstGroup, AnyNode):
         return node
 
     async def close(self) -> None:
-        """Closes the node. A master first hands its mastership over. Proposals under way end with OutcomeUnknown. You
+        """Closes the node. A leader first hands its leadership over. Proposals under way end with OutcomeUnknown. You
         may call this method again. In a forked child process, it does nothing.
 
         With the option ``stop_delay``, the node first serves for the rest of this delay, and answers the calls under way. If

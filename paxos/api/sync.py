@@ -115,7 +115,7 @@ class SyncNode(SyncFirstGroup, AnyNode):
             self._runtime.do_regular_work()
 
     def close(self, timeout: float = 30.0) -> None:
-        """Closes the node. If this node is the master, it first hands over the mastership. Proposals under way end with
+        """Closes the node. If this node is the leader, it first hands over the leadership. Proposals under way end with
         OutcomeUnknown. You may call this method again. In a forked child process, it does nothing.
 
         With the option ``stop_delay``, the node first serves for the rest of this delay, and answers the calls under way. After

@@ -21,7 +21,7 @@ from paxos.errors import NodeClosed, NotAvailable, PaxosError, UnknownGroup
 from paxos.group.group import Group
 from paxos.group.leader_calls import hand_over, set_lease
 from paxos.machine.commands import Command, Query, method_for, value_bytes
-from paxos.members.known_leader import Master, lease_not_chosen, no_master, not_taken_over
+from paxos.members.known_leader import Leader, lease_not_chosen, no_leader, not_taken_over
 from paxos.members.member_table import Members, MembershipChange
 from paxos.node.runtime import NodeRuntime
 from paxos.system.group_names import FIND_GROUP, checked_name
@@ -259,26 +259,26 @@ class LocalGroup:
 
         self._call(Attaching(feed), feed.timeout, begin)
 
-    # -- the master, and the state of the node
+    # -- the leader, and the state of the node
 
     def wait_ready(self, done: Completion, timeout: float | None) -> None:
         engine, seconds = self._runtime.engine, math.inf if timeout is None else timeout
         nanoseconds(seconds)
         self._call(done, seconds, lambda group, done, _: group.ready(done))
-        self._end_after(done, seconds, lambda: no_master(timeout, engine.formed(), engine.peers()))
+        self._end_after(done, seconds, lambda: no_leader(timeout, engine.formed(), engine.peers()))
 
     def status(self, done: Completion, timeout: float) -> None:
         _tell(done, self._runtime.status(self.group), timeout)
 
-    def master(self, done: Completion, timeout: float) -> None:
-        _tell(done, self.group.mastership.now, timeout)
+    def leader(self, done: Completion, timeout: float) -> None:
+        _tell(done, self.group.leadership.now, timeout)
 
-    def on_master_change(self, call: Callable[[Master | None], object]) -> Callable[[], None]:
-        return self.group.mastership.watch(call)
+    def on_leader_change(self, call: Callable[[Leader | None], object]) -> Callable[[], None]:
+        return self.group.leadership.watch(call)
 
-    def masters(self) -> NextChange:
+    def leaders(self) -> NextChange:
         group = self.group
-        return partial(self._next_change, group, group.mastership.watch, lambda: group.mastership.now)
+        return partial(self._next_change, group, group.leadership.watch, lambda: group.leadership.now)
 
     def _next_change(
         self,

@@ -65,9 +65,9 @@ CHECK_EVERY: Final = 0.05
 FETCH_AGAIN: Final = 2.0
 #: Seconds until a checkpoint that seems damaged is read again.
 READ_AGAIN: Final = 2.0
-#: A node that needs a checkpoint asks all other nodes repeatedly. The master ignores the first requests, so that
+#: A node that needs a checkpoint asks all other nodes repeatedly. The leader ignores the first requests, so that
 #: another node can make a new checkpoint. This is the number of ignored requests.
-MASTER_WAITS: Final = 2
+LEADER_WAITS: Final = 2
 #: Seconds until the next attempt, if a checkpoint could not be made.
 MAKE_AGAIN: Final = 60.0
 
@@ -708,7 +708,7 @@ class CheckpointManager:
         needed = self._state.applied + 1 if applies else self._engine.chosen()
         if self._progress.running and (self._state.hangs or self._maker.pinned):
             needed = max(needed, self._state.applied + 2)  # a snapshot that hangs occupies the files of its instance
-        for _ in range(MASTER_WAITS + 2):
+        for _ in range(LEADER_WAITS + 2):
             if self.newest >= needed or await self._fetch(lambda: needed):
                 break
             await self._tasks.sleep(FETCH_AGAIN)
@@ -847,11 +847,11 @@ class CheckpointManager:
         self._kept.server.withdraw()
 
     def _offer(self, node: int, question: AskOffer) -> None:
-        master = self._engine.master_id() == self._engine.node.node_id
-        others = master and any(up for peer, up in self._engine.node.peers().items() if peer != node)
+        leader = self._engine.leader_id() == self._engine.node.node_id
+        others = leader and any(up for peer, up in self._engine.node.peers().items() if peer != node)
         if (
             self._kept.server.newest < question.needed <= self._state.applied + 1
-            and question.number > (MASTER_WAITS if others else 0)
+            and question.number > (LEADER_WAITS if others else 0)
             and self.able
             and self.may_make()
         ):
@@ -863,9 +863,9 @@ class CheckpointManager:
         table = self._engine.membership() if copied > newest and not self._state.differs else b""
         # The other node votes only when it has all instances up to these members. So this node must be able to send them.
         if table and true_from(table) <= chosen:
-            self._peers.send(node, Offer(question, master, newest, copied, table))
+            self._peers.send(node, Offer(question, leader, newest, copied, table))
         else:
-            self._peers.send(node, Offer(question, master, newest))
+            self._peers.send(node, Offer(question, leader, newest))
 
     def _send_copy(self, node: int, question: AskCopy) -> None:
         if not self._state.differs:

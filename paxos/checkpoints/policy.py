@@ -23,7 +23,7 @@ class CheckpointPolicy(Struct, frozen=True):
 
     budget: int
     """The largest desired size of the log, in bytes. A checkpoint is due at about half of this size. The nodes make
-    their checkpoints one after another, and the master is the last. On a small volume the limit is lower: see
+    their checkpoints one after another, and the leader is the last. On a small volume the limit is lower: see
     :meth:`Schedule.budget`."""
     instances: int = DEFAULTS.checkpoint_instances
     """A checkpoint is due when this number of instances was applied after the last checkpoint. 0: this rule is off."""
@@ -170,12 +170,12 @@ class Schedule:
     def _lateness(self) -> float:
         """Returns the factor for the limits of this node.
 
-        The nodes make their checkpoints one after another, so that not all nodes are busy at once. The master is the
-        last, because a busy master delays all nodes.
+        The nodes make their checkpoints one after another, so that not all nodes are busy at once. The leader is the
+        last, because a busy leader delays all nodes.
         """
         node = self._engine.node
         nodes = sorted([node.node_id, *node.peers()])
-        rank = len(nodes) if self._engine.master_id() == node.node_id else nodes.index(node.node_id)
+        rank = len(nodes) if self._engine.leader_id() == node.node_id else nodes.index(node.node_id)
         return 1 + rank / (2 * len(nodes))
 
     def must_free_log(self) -> bool:
@@ -185,7 +185,7 @@ class Schedule:
         if used * 2 < budget or used * 2 < budget * self._lateness():
             return False
         # A node that has heard nobody may have an old copy of its log. Such a log must not grow by itself (rule 31).
-        heard = oldest is not None or self._engine.master_id() != 0
+        heard = oldest is not None or self._engine.leader_id() != 0
         grown = node.log_written() - (self._log_bytes or 0) - extra
         if self._log_bytes is None and heard:
             grown = max(grown, used)

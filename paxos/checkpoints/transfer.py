@@ -226,9 +226,9 @@ class Fetch:
                 return None
             if useful <= failed:
                 failed.clear()
-            # The newest checkpoint is the best. The master comes last, because a busy master delays all nodes.
+            # The newest checkpoint is the best. The leader comes last, because a busy leader delays all nodes.
             instance, _, source = max(
-                (offers[node].instance, not offers[node].master, node) for node in useful - failed
+                (offers[node].instance, not offers[node].leader, node) for node in useful - failed
             )
             try:
                 return await self._fetch_from(source, instance)

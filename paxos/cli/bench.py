@@ -137,33 +137,33 @@ async def _measure(options: BenchOptions, directory: Path) -> dict[str, Any]:
             workers[number] = await Worker.start(number, cluster, directory, options.loop, window=options.window)
         for worker in workers.values():
             await worker.hear("open")
-        master = await find_master(workers)
-        at = next((number for number in workers if number != master), master) if options.remote else master
+        leader = await find_leader(workers)
+        at = next((number for number in workers if number != leader), leader) if options.remote else leader
         if options.groups:
             await make_groups(workers, at, options.groups)
         load = LoadOptions(options.clients, options.value_size, options.batch, options.seconds, options.warmup)
         measured, before, after = await run_window(workers, at, load)
-        return summarise(measured, before, after, master) | {"loop": measured["loop"], "groups": measured["groups"]}
+        return summarise(measured, before, after, leader) | {"loop": measured["loop"], "groups": measured["groups"]}
     finally:
         await asyncio.gather(*(worker.stop() for worker in workers.values()))
 
 
 async def make_groups(workers: Mapping[int, Worker], at: int, count: int) -> None:
-    """Makes ``count`` groups at the node ``at``. Their masters are spread over all nodes."""
+    """Makes ``count`` groups at the node ``at``. Their leaders are spread over all nodes."""
     workers[at].tell(do="groups", count=count)
     await workers[at].hear("groups", STEP + count)
 
 
-async def find_master(workers: Mapping[int, Worker]) -> int:
-    """Waits until all nodes report the same master, and returns its id."""
+async def find_leader(workers: Mapping[int, Worker]) -> int:
+    """Waits until all nodes report the same leader, and returns its id."""
     end = asyncio.get_running_loop().time() + STEP
     while True:
         statuses = {number: await worker.status() for number, worker in workers.items()}
-        named = {status["master_id"] for status in statuses.values()}
-        if len(named) == 1 and (master := named.pop()) and statuses[master]["role"] == "master":
-            return int(master)
+        named = {status["leader_id"] for status in statuses.values()}
+        if len(named) == 1 and (leader := named.pop()) and statuses[leader]["role"] == "leader":
+            return int(leader)
         if asyncio.get_running_loop().time() > end:
-            raise BenchFailed(f"no master within {STEP:.0f} s")
+            raise BenchFailed(f"no leader within {STEP:.0f} s")
         await asyncio.sleep(0.01)
 
 
@@ -191,7 +191,7 @@ async def run_window(
 
 
 def summarise(
-    measured: dict[str, Any], before: dict[int, dict[str, Any]], after: dict[int, dict[str, Any]], master: int
+    measured: dict[str, Any], before: dict[int, dict[str, Any]], after: dict[int, dict[str, Any]], leader: int
 ) -> dict[str, Any]:
     """Calculates the results, from the measurements of the load and from two statuses of each node."""
 
@@ -209,7 +209,7 @@ def summarise(
     def total(name: str) -> int:
         return sum(after[number][name] - then[name] for number, then in before.items())
 
-    proposed, rounds = total("proposed_values"), total("rounds")  # with several groups, each node may be a master
+    proposed, rounds = total("proposed_values"), total("rounds")  # with several groups, each node may be a leader
     return {
         "values_per_s": measured["values"] / measured["seconds"],
         "p50_ms": measured["p50_ms"],
@@ -224,7 +224,7 @@ def summarise(
         "seconds": measured["seconds"],
         "refused": measured["refused"],
         "elections": total("elections"),
-        "log_mode": after[master]["log_mode"],
+        "log_mode": after[leader]["log_mode"],
     }
 
 
@@ -264,13 +264,13 @@ Examples:
               help="Spread the clients over N groups, led by all nodes.  [default: only the first group]")  # fmt: skip
 @click.option("--loop", type=click.Choice(["asyncio", "uvloop"]), default="asyncio", show_default=True,
               help="The event loop of the nodes and their clients.")  # fmt: skip
-@click.option("--remote", is_flag=True, help="Propose at another node instead of the master.")
+@click.option("--remote", is_flag=True, help="Propose at another node instead of the leader.")
 @click.option("--data", type=click.Path(file_okay=False, path_type=Path),
               help="A directory on the disk to measure.  [default: a temporary one]")  # fmt: skip
 @json_option
 def command(**given: Any) -> None:
     """Measure a cluster on this machine: values per second, latency, and the messages and disk writes for each value.
 
-    The clients run in the process of the master and use the asyncio API. At most 32 of them measure the latency.
+    The clients run in the process of the leader and use the asyncio API. At most 32 of them measure the latency.
     """
     asyncio.run(bench(BenchOptions(**given)))

@@ -70,8 +70,8 @@ async def run_load(
     argument = value if options.batch == 1 else [value] * options.batch
     method = ("read" if options.read else "propose") + ("" if options.batch == 1 else "_many")
     own = (await node.status()).node_id
-    # A single client calls at the master, as it does without groups.
-    rows = sorted(await node.groups(), key=lambda row: row.master is None or row.master.node_id != own)
+    # A single client calls at the leader, as it does without groups.
+    rows = sorted(await node.groups(), key=lambda row: row.leader is None or row.leader.node_id != own)
     groups = [node.group(row.name) for row in rows] or [node]
     calls = [getattr(group, method) for group in groups]
     clock = time.perf_counter
@@ -79,7 +79,7 @@ async def run_load(
     measuring = stopping = False
     refused = ended = 0
 
-    # The choice is random, because every n-th client could be in a group with the same master.
+    # The choice is random, because every n-th client could be in a group with the same leader.
     timed = random.Random(0).sample(range(options.clients), min(TIMED, options.clients))
 
     async def client(call: Callable[[Any], Awaitable[object]], is_timed: bool) -> None:

@@ -1,4 +1,4 @@
-"""``paxos demo``: starts three nodes, writes, kills the master, and checks that no write was lost."""
+"""``paxos demo``: starts three nodes, writes, kills the leader, and checks that no write was lost."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ class Report:
     missing: int = 0
     wrong: int = 0
     killed_node: int = 0
-    new_master: int = 0
+    new_leader: int = 0
     writes_resumed_s: float = 0.0
     aligned_s: float = 0.0
     writes_per_s: int = 0
@@ -132,7 +132,7 @@ class Load:
                             self.unknown += 1
                         else:
                             raise
-                        # Try another node, which may know a master. Wait first, because a node may refuse without any
+                        # Try another node, which may know a leader. Wait first, because a node may refuse without any
                         # delay.
                         await asyncio.sleep(0.01)
                     except (OSError, TimeoutError):
@@ -151,7 +151,7 @@ class Load:
 def nodes_table(status: dict[int, dict[str, str]]) -> Table:
     """Returns a table of the nodes. A node without an entry in ``status`` is down."""
     table = Table()
-    for name in ("node", "role", "master", "chosen", "applied", "commits", "log writes"):
+    for name in ("node", "role", "leader", "chosen", "applied", "commits", "log writes"):
         table.add_column(name, justify="left" if name == "role" else "right", no_wrap=True)
     for number in range(1, NODES + 1):
         fields = status.get(number)
@@ -160,7 +160,7 @@ def nodes_table(status: dict[int, dict[str, str]]) -> Table:
             continue
         counts = [f"{int(fields[f'paxos_{name}']):,}" for name in ("chosen", "applied", "commits", "log_writes")]
         role = fields["paxos_role"]
-        table.add_row(str(number), role, fields["paxos_master_id"], *counts, style="green" if role == "master" else "")
+        table.add_row(str(number), role, fields["paxos_leader_id"], *counts, style="green" if role == "leader" else "")
     return table
 
 
@@ -193,32 +193,32 @@ class Demo:
         self._say("starting three nodes")
         for node in self.nodes.values():
             node.start(detached=self.options.keep)
-        master = await self._until("a master is elected", self._master)
-        self._say(f"node {master} is master; writing through {self.options.writers} connections")
+        leader = await self._until("a leader is elected", self._leader)
+        self._say(f"node {leader} is leader; writing through {self.options.writers} connections")
         load.start()
         try:
             await self._phase()
             if not load.acknowledged:
                 raise DemoFailed(f"no write was acknowledged within {self.options.seconds} s")
             report.writes_per_s = round(len(load.acknowledged) / self.options.seconds)
-            master = await self._until("a master is known", self._master)
-            self._down = report.killed_node = master
+            leader = await self._until("a leader is known", self._leader)
+            self._down = report.killed_node = leader
             killed = time.monotonic()
-            self.nodes[master].kill()
-            self._say(f"killed the master, node {master}, after {len(load.acknowledged):,} writes")
+            self.nodes[leader].kill()
+            self._say(f"killed the leader, node {leader}, after {len(load.acknowledged):,} writes")
             resumed = await self._until("writes go on", lambda: load.first_after(killed))
             report.writes_resumed_s = round(resumed - killed, 3)
             self._say(f"writes continue after {report.writes_resumed_s:.3f} s")
             await self._phase()
-            report.new_master = await self._until("the others name their master", self._master)
-            applied = max(self._applied(number) for number in self.nodes if number != master)
+            report.new_leader = await self._until("the others name their leader", self._leader)
+            applied = max(self._applied(number) for number in self.nodes if number != leader)
             started = time.monotonic()
-            self.nodes[master].start(detached=self.options.keep)
+            self.nodes[leader].start(detached=self.options.keep)
             self._down = 0
-            self._say(f"node {report.new_master} is master; restarting node {master}")
-            await self._until(f"node {master} has caught up", lambda: self._applied(master) >= applied)
+            self._say(f"node {report.new_leader} is leader; restarting node {leader}")
+            await self._until(f"node {leader} has caught up", lambda: self._applied(leader) >= applied)
             report.aligned_s = round(time.monotonic() - started, 3)
-            self._say(f"node {master} has caught up with {applied:,} instances after {report.aligned_s:.3f} s")
+            self._say(f"node {leader} has caught up with {applied:,} instances after {report.aligned_s:.3f} s")
             await self._phase()
         finally:
             await load.stop()
@@ -280,19 +280,19 @@ class Demo:
             if found:
                 return found
             if time.monotonic() > end:
-                state = {number: status.get("paxos_master_id") for number, status in sorted(self.status.items())}
+                state = {number: status.get("paxos_leader_id") for number, status in sorted(self.status.items())}
                 raise DemoFailed(
-                    f"not within {_STEP:.0f} s: {what} (the master that each answering node names: {state})"
+                    f"not within {_STEP:.0f} s: {what} (the leader that each answering node names: {state})"
                 )
             await asyncio.sleep(0.02)
 
     def _applied(self, number: int) -> int:
         return int(self.status[number]["paxos_applied"]) if number in self.status else 0
 
-    def _master(self) -> int | None:
-        """Returns the master if all running nodes report the same one, and otherwise None."""
+    def _leader(self) -> int | None:
+        """Returns the leader if all running nodes report the same one, and otherwise None."""
         running = [number for number, node in self.nodes.items() if node.running]
-        named = {int(self.status[number]["paxos_master_id"]) if number in self.status else 0 for number in running}
+        named = {int(self.status[number]["paxos_leader_id"]) if number in self.status else 0 for number in running}
         return named.pop() or None if len(named) == 1 else None
 
     def _level(self) -> bool:
@@ -383,7 +383,7 @@ def _print_result(run: Demo, directory: Path, problem: str | None) -> None:
         print(f"acknowledged writes: {report.acknowledged:,}: {verdict}")
         print(f"chain checksums over {max(report.applied.values()):,} instances on three nodes: {same}", end=" ")
         print(f"({', '.join(report.checksums.values())})")
-        print(f"no writes for {report.writes_resumed_s:.3f} s after the master was killed")
+        print(f"no writes for {report.writes_resumed_s:.3f} s after the leader was killed")
         print(f"{'passed' if report.ok else 'FAILED'} in {report.seconds} s")
     if problem is not None:
         print(f"paxos demo: {problem}; the nodes' logs are in {directory}", file=sys.stderr)
@@ -412,7 +412,7 @@ Examples:
 @click.option("--data", type=click.Path(file_okay=False, path_type=Path),
               help="An empty directory for the three nodes.  [default: a temporary one]")  # fmt: skip
 def command(**given: Any) -> None:
-    """Start three nodes, write, kill the master, restart it, and check that no write was lost.
+    """Start three nodes, write, kill the leader, restart it, and check that no write was lost.
 
     The exit status is 0 only if every acknowledged write can be read, and all three nodes have the same values.
     """

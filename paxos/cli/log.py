@@ -144,8 +144,8 @@ def _lines(system: System, outcome: str, newest: int | None) -> Iterator[str]:
     if system.chosen < system.as_of:
         yield f"                all instances below {system.as_of} are chosen, but this log does not have all of them"
     leases = f"leases of {system.lease_ns / 1e9:g} s" if system.lease_ns else "no leases"
-    master = f"node {system.master}, version {system.mastership}; {leases}" if system.master else "none yet"
-    yield f"master        {master}"
+    leader = f"node {system.leader}, version {system.leadership}; {leases}" if system.leader else "none yet"
+    yield f"leader        {leader}"
     promise = "none" if system.promised is None else f"round {system.promised[0]} of node {system.promised[1]}"
     yield f"promise       {promise}"
     yield f"watermark     {system.chosen} instances known to be chosen, chain checksum {system.chain:08x}"
@@ -271,8 +271,8 @@ def _instance(node: StoppedNode, options: LogOptions, instance: int) -> bool:
         change = _change(value) if value is not None and value.kind == "change" else None
         if change is not None:
             fields["change"] = change
-        if value is not None and value.kind == "master":
-            fields["master"] = value.master()
+        if value is not None and value.kind == "leader":
+            fields["leader"] = value.leader()
         if options.as_json:
             click.echo(json.dumps(fields))
             continue
@@ -285,10 +285,10 @@ def _instance(node: StoppedNode, options: LogOptions, instance: int) -> bool:
                 click.echo(f"    {_member(member)}")
         elif change is not None:
             click.echo(f"  {change}")
-        if "master" in fields:
-            click.echo(f"  {fields['master']}")
+        if "leader" in fields:
+            click.echo(f"  {fields['leader']}")
         for at, (origin, machine, data) in enumerate(values):
-            whose = f"value of node {origin}" if origin else "added by the master"
+            whose = f"value of node {origin}" if origin else "added by the leader"
             shown = f": {data.hex()}" if options.as_hex else ""
             click.echo(
                 f"  place {at}, checksum {value_checksum(data)}: {whose}, state machine {machine}, {len(data)} bytes{shown}"

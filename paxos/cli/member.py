@@ -23,7 +23,7 @@ _MAYBE: Final = "The change may still happen"
 
 EXAMPLES: Final = """\
 paxos member add 4 10.0.0.4:7101 --at 10.0.0.1:6379
-paxos member add 6 10.0.0.6:7101 --follower --at 10.0.0.1:6379
+paxos member add 6 10.0.0.6:7101 --observer --at 10.0.0.1:6379
 paxos member replace 2 5 10.0.0.5:7101 --at 10.0.0.1:6379      # the machine of node 2 is lost
 paxos member remove 1 --at 10.0.0.3:6379
 paxos member remove 1 --force --at 10.0.0.3:6379               # even if no majority of the others is up
@@ -129,13 +129,13 @@ def command() -> None:
 @_change
 @click.argument("id_", metavar="ID", type=node_id)
 @click.argument("address", metavar="HOST:PORT", callback=parsed(check_address))
-@click.option("--follower", is_flag=True, help="The node learns, but never votes.")
-def add(id_: int, address: str, follower: bool) -> tuple[object, ...]:
+@click.option("--observer", is_flag=True, help="The node learns, but never votes.")
+def add(id_: int, address: str, observer: bool) -> tuple[object, ...]:
     """Add a node to the cluster. HOST:PORT is where the other nodes find it.
 
     Start the node before or after this command, with an empty directory. It votes as soon as it has caught up.
     """
-    return "ADD", id_, address, *(["FOLLOWER"] if follower else [])
+    return "ADD", id_, address, *(["OBSERVER"] if observer else [])
 
 
 @_change
@@ -146,7 +146,7 @@ def add(id_: int, address: str, follower: bool) -> tuple[object, ...]:
 @click.option("--give-up", "groups", metavar="GROUP", multiple=True,
               help="Do not wait for this group. It may lose its majority, or all its data. May be repeated.")  # fmt: skip
 def remove(id_: int, force: bool, groups: tuple[str, ...]) -> tuple[object, ...]:
-    """Remove a member, and wait until the removal is in force. If the member is the master, it hands over first.
+    """Remove a member, and wait until the removal is in force. If the member is the leader, it hands over first.
 
     The removal waits until each group does without the member, also with --force.
     """
@@ -169,7 +169,7 @@ def replace(old: int, new: int, address: str) -> tuple[object, ...]:
 @_change
 @click.argument("id_", metavar="ID", type=node_id)
 def promote(id_: int) -> tuple[object, ...]:
-    """Make a follower a voter, as soon as it has caught up."""
+    """Make an observer a voter, as soon as it has caught up."""
     return "PROMOTE", id_
 
 

@@ -32,7 +32,7 @@ Service: TypeAlias = Callable[[Say, asyncio.Event], Coroutine[Any, Any, None]]
 
 #: Seconds between two checks of the node.
 WATCH_PERIOD: Final = 1.0
-#: Seconds without a master before the first warning.
+#: Seconds without a leader before the first warning.
 _LONELY: Final = 3.0
 #: Seconds until a removed node with ``--join`` asks again.
 _ASK_AGAIN: Final = 2.0
@@ -218,27 +218,27 @@ def _watch_stdin(loop: asyncio.AbstractEventLoop, stop: asyncio.Event) -> None:
 
 
 async def _watch(node: paxos.Node, options: NodeArguments) -> None:
-    """Logs a warning while there is no master. The node itself logs alarms, and each change of the master and of the
+    """Logs a warning while there is no leader. The node itself logs alarms, and each change of the leader and of the
     connections."""
     loop = asyncio.get_running_loop()
     since = loop.time()
     patience = _LONELY
     while True:
         status = await node.status()
-        if status.master_id:
+        if status.leader_id:
             since = loop.time()
             patience = _LONELY
         elif loop.time() - since > patience:
             down = [f"{peer} ({options.cluster.get(peer, '?')})" for peer, up in sorted(status.peers.items()) if not up]
             if down:
                 text = (
-                    "no master, and no connection to node %s. It may not run, its address in --cluster may be wrong, "
+                    "no leader, and no connection to node %s. It may not run, its address in --cluster may be wrong, "
                     "or it refuses this node; a message above says so then"
                 )
                 logger.warning(text, ", ".join(down))
             else:
                 logger.warning(
-                    "no master, although this node reaches all others. If it has a new address, name this address in "
+                    "no leader, although this node reaches all others. If it has a new address, name this address in "
                     "--cluster of all nodes, or move it: paxos member move %d HOST:PORT", options.node_id,
                 )  # fmt: skip
             # The time between two warnings doubles.

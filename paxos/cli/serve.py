@@ -32,7 +32,7 @@ from paxos.cli.running import (
 from paxos.config import DEFAULTS, address_text, own_name_known, parse_address, reachable_from
 from paxos.kv import Access, KvServer, KvStateMachine, offer_memory
 from paxos.kv.cluster import offer_address
-from paxos.kv.groups import KIND, key_groups, number_of_groups, wait_for_masters
+from paxos.kv.groups import KIND, key_groups, number_of_groups, wait_for_leaders
 from paxos.kv.server import MAX_CLIENTS
 from paxos.server.listener import listen
 
@@ -42,8 +42,8 @@ logger = logging.getLogger("paxos")
 #: node.
 _OWN_FILES: Final = 40
 _FILES_PER_NODE: Final = 2
-#: Seconds that a node waits for the masters of all groups before it serves clients.
-_MASTERS_WITHIN: Final = 5.0
+#: Seconds that a node waits for the leaders of all groups before it serves clients.
+_LEADERS_WITHIN: Final = 5.0
 
 
 @dataclass(frozen=True)
@@ -134,7 +134,7 @@ async def _groups(node: paxos.Node, wanted: int) -> Sequence[paxos.Group]:
     groups = await key_groups(node, wanted)
     if len(groups) != wanted:
         _warn_of_groups(wanted, len(groups))
-    await wait_for_masters(groups, _MASTERS_WITHIN)
+    await wait_for_leaders(groups, _LEADERS_WITHIN)
     return groups
 
 
@@ -196,16 +196,16 @@ async def _serve(
 
 
 async def _set_lease(node: paxos.Group, seconds: float) -> None:
-    """Whenever this node becomes the master, sets the length of leases to ``seconds``, unless it already has this
+    """Whenever this node becomes the leader, sets the length of leases to ``seconds``, unless it already has this
     value.
 
-    So the options of the master decide, and no lease of earlier options remains.
+    So the options of the leader decide, and no lease of earlier options remains.
     """
     own = (await node.status()).node_id
-    async for master in node.masters():
-        if master is None or master.node_id != own:
+    async for leader in node.leaders():
+        if leader is None or leader.node_id != own:
             continue
-        while await node.master() == master and (old := (await node.status()).lease) != seconds:
+        while await node.leader() == leader and (old := (await node.status()).lease) != seconds:
             try:
                 await node.admin.set_lease(seconds)
             except paxos.PaxosError as error:
@@ -213,7 +213,7 @@ async def _set_lease(node: paxos.Group, seconds: float) -> None:
                 await asyncio.sleep(WATCH_PERIOD)
             else:
                 logger.info(
-                    "leases last %g s now, as --reads and --lease of this master say (before: %g s)", seconds, old
+                    "leases last %g s now, as --reads and --lease of this leader say (before: %g s)", seconds, old
                 )
                 break
 
@@ -243,7 +243,7 @@ Example, on each of three machines with its own --id:
 @click.option("--timeout", type=click.FloatRange(0.001, 600), default=5.0, show_default=True,
               help="Seconds until a command that is not finished gets an error.")  # fmt: skip
 @click.option("--groups", type=click.IntRange(1, 1024), default=1, show_default=True, metavar="N",
-              help="Spread the keys of a new cluster over N groups. Each has its own master, so large values delay fewer "
+              help="Spread the keys of a new cluster over N groups. Each has its own leader, so large values delay fewer "
               "keys. Commands and transactions with several keys then need keys with the same {tag}. An existing cluster "
               "keeps its number.")  # fmt: skip
 @click.option(
@@ -252,12 +252,12 @@ Example, on each of three machines with its own --id:
     default="linearizable",
     show_default=True,
     help="Consistency of commands that only read. linearizable: they see all acknowledged writes, and cost a round of "
-    "messages. lease: the same, but the master needs no messages. The clocks of the nodes must run equally fast. "
+    "messages. lease: the same, but the leader needs no messages. The clocks of the nodes must run equally fast. "
     "stale: they see the data of this node, which may be old.",
 )
 @click.option("--lease", type=click.FloatRange(min=0.1, max=60), metavar="SECONDS",
-              help="Length of leases, for --reads lease. The options of the master apply to the whole cluster. After a "
-              "master has died, the other nodes must wait for the end of its lease.  [default: 0.25]")  # fmt: skip
+              help="Length of leases, for --reads lease. The options of the leader apply to the whole cluster. After a "
+              "leader has died, the other nodes must wait for the end of its lease.  [default: 0.25]")  # fmt: skip
 def command(**given: Any) -> None:
     """Run one node of the key-value service until SIGTERM or Ctrl-C.
 

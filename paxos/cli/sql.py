@@ -60,7 +60,7 @@ def create(database: str, at: Target) -> None:
 def list_(at: Target, as_json: bool) -> None:
     """Print the names of the databases that a node knows: its groups of the kind sql.
 
-    `paxos status --all` shows their masters and voters.
+    `paxos status --all` shows their leaders and voters.
     """
     with paxos.connect_sync(str(at), **at.login()) as client:
         names = sorted(group.name for group in client.groups() if group.kind == sql_node.KIND)

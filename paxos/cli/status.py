@@ -77,7 +77,7 @@ def _members(told: dict[str, Any]) -> list[str]:
     ]
     for member in told["members"]:
         row = member_cells(member)
-        row[1] += ", master" if member["node_id"] == told["master"] else ""
+        row[1] += ", leader" if member["node_id"] == told["leader"] else ""
         if member["answers"]:
             write, expires = member["log_write"], member["certificate_expires"]
             left = expires and expires - time.time()
@@ -112,13 +112,13 @@ def _groups(told: dict[str, Any], most: int | None) -> Iterator[str]:
     yield f"groups besides the first one: {told['group_count']}, of which need attention: {told['attention']}"
     rows = [
         (
-            group["name"], str(group["master"] or "none") if group["here"] else "ask a voter",
+            group["name"], str(group["leader"] or "none") if group["here"] else "ask a voter",
             ",".join(map(str, group["voters"])), "; ".join(group["problems"] + group["changes"]),
         )
         for group in told["groups"][:most]
     ]  # fmt: skip
     if rows:
-        yield from columns([("group", "master", "voters", "attention"), *rows])
+        yield from columns([("group", "leader", "voters", "attention"), *rows])
     if most is not None and told["attention"] > len(rows):
         yield f"… and {told['attention'] - len(rows)} more: paxos status --all shows them"
 
@@ -157,7 +157,7 @@ Examples:
   paxos status --at 10.0.0.1:6379
   paxos status --at unix:/run/app/paxos.sock --watch
   paxos status --at 10.0.0.1:6379 --json | jq '.members[] | {node_id, lag}'
-  paxos status --at 10.0.0.1:6379 --json --all | jq '.groups[] | select(.master == 2) | .name'
+  paxos status --at 10.0.0.1:6379 --json --all | jq '.groups[] | select(.leader == 2) | .name'
 """,
 )
 @at_option
@@ -173,9 +173,9 @@ def command(at: Target, every: bool, watch: bool, as_json: bool) -> int:
 
     \b
     Roles:
-      voter     votes, and may become the master
+      voter     votes, and may become the leader
       learner   becomes a voter as soon as it has caught up
-      follower  learns and answers reads, but never votes
+      observer  learns and answers reads, but never votes
       leaving   is being removed, and may still vote in groups: keep it until it is no member
 
     \b

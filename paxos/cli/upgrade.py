@@ -41,7 +41,7 @@ def command(group: str | None, at: Target) -> None:
     click.echo(f"the cluster: format {told['format']}{_change(told['format_before'], told['format'])}")
     if any(row["kind"] and row["groups"] and row["before"] != row["version"] for row in kinds):
         click.echo(
-            "All groups of a kind follow its version, each with its next instance. A group needs a master for this"
+            "All groups of a kind follow its version, each with its next instance. A group needs a leader for this"
         )
 
 

@@ -1,4 +1,4 @@
-"""The client's side of :mod:`paxos.rpc.verbs`: single calls, and the wait for changes of the master or the members."""
+"""The client's side of :mod:`paxos.rpc.verbs`: single calls, and the wait for changes of the leader or the members."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from paxos.logs import logger
 from paxos.members.member_table import Members
 from paxos.rpc.rights import FOR_PROGRAMS
 from paxos.rpc.verbs import VERBS, Effect
-from paxos.status import Master
+from paxos.status import Leader
 from paxos.tasks.completion import NOBODY, Completion, Then, complete, complete_with
 from paxos.tasks.subscriptions import ENDED
 
@@ -21,7 +21,7 @@ __all__ = ["Post", "Watch", "ask"]
 #: ``post(begin, done, *arguments)`` calls ``begin(link, done, *arguments)`` in the event loop of a link.
 Post = Callable[..., None]
 
-#: Seconds within which a watch must reach a node. Afterwards the client knows no master.
+#: Seconds within which a watch must reach a node. Afterwards the client knows no leader.
 _REACH: Final = 1.0
 #: Seconds before a watch asks again, after no node could answer.
 _PAUSE: Final = 0.25
@@ -42,9 +42,9 @@ def ask(link: Link, done: Completion, group: Target, name: str, timeout: float, 
 
 
 class Watch:
-    """Follows the master, the members or the groups, for one iteration or callback. The call ``name`` waits for a change.
+    """Follows the leader, the members or the groups, for one iteration or callback. The call ``name`` waits for a change.
 
-    While no node answers, the master is None, and the members stay as they are.
+    While no node answers, the leader is None, and the members stay as they are.
     """
 
     def __init__(self, group: Target, name: str) -> None:
@@ -53,7 +53,7 @@ class Watch:
 
     def next_change(self, post: Post, done: Completion, known: object) -> Callable[[], None]:
         """Is a :data:`paxos.tasks.subscriptions.NextChange`, once it has ``post``."""
-        return _Wait(self, done, [known] if isinstance(known, Master | Members | int | None) else []).start(post)
+        return _Wait(self, done, [known] if isinstance(known, Leader | Members | int | None) else []).start(post)
 
     def on_change(self, post: Post, call: Callable[[Any], object]) -> Callable[[], None]:
         """Calls ``call`` after each change, in the event loop of the link. Returns a function that ends these calls."""
@@ -67,7 +67,7 @@ class Watch:
             Then(done, verb.decode), self._group, self._name, _REACH, words, False, hold=verb.hold, watches=True
         )
 
-    def taken(self, value: Master | Members | int | None, moves: int) -> list[object]:
+    def taken(self, value: Leader | Members | int | None, moves: int) -> list[object]:
         """Returns a list with the value for the caller, or an empty one. ``value`` is None if no node has told one.
 
         The next node of a client may lag behind, but the versions of one cluster must not go back.
@@ -77,7 +77,7 @@ class Watch:
         if value is not None and (moves, value.version) >= self._newest:
             self._newest = moves, value.version
             return [value]
-        return [None] if self._name == "NEXTMASTER" else []
+        return [None] if self._name == "NEXTLEADER" else []
 
 
 class _Wait:
@@ -132,7 +132,7 @@ class _Wait:
         """Whether an iteration cannot begin, as at a node that does not hold the group."""
         return call.refused and not self._known and not isinstance(error, NodeClosed)
 
-    def _hear(self, link: Link, value: Master | Members | int | None) -> None:
+    def _hear(self, link: Link, value: Leader | Members | int | None) -> None:
         if (taken := self._watch.taken(value, link.home.moves)) and taken != self._known:
             self._tell(taken[0])
 

@@ -20,7 +20,7 @@ from paxos.members.member_table import Members, MembershipChange
 from paxos.rpc.replies import LARGEST
 from paxos.rpc.verbs import VERBS
 from paxos.server.backups import FetchedBackup
-from paxos.status import Master
+from paxos.status import Leader
 from paxos.system.group_names import FIND_GROUP, checked_name
 from paxos.system.outcome import Outcome, required_key
 from paxos.tasks.completion import Completion, Then, ThenEach, nanoseconds
@@ -204,7 +204,7 @@ class RemoteGroup:
     def subscribe(self, feed: Feed) -> None:
         self._post(subscribe, Attaching(feed), self._target, feed)
 
-    # -- the master, and the state of the node
+    # -- the leader, and the state of the node
 
     def _ask(self, done: Completion, name: str, timeout: float, /, **arguments: object) -> None:
         """Begins a call of :mod:`paxos.rpc.verbs`."""
@@ -217,14 +217,14 @@ class RemoteGroup:
     def status(self, done: Completion, timeout: float) -> None:
         self._ask(done, "STATUS", timeout)
 
-    def master(self, done: Completion, timeout: float) -> None:
-        self._ask(done, "MASTER", timeout)
+    def leader(self, done: Completion, timeout: float) -> None:
+        self._ask(done, "LEADER", timeout)
 
-    def on_master_change(self, call: Callable[[Master | None], object]) -> Callable[[], None]:
-        return Watch(self._target, "NEXTMASTER").on_change(self._post, call)
+    def on_leader_change(self, call: Callable[[Leader | None], object]) -> Callable[[], None]:
+        return Watch(self._target, "NEXTLEADER").on_change(self._post, call)
 
-    def masters(self) -> NextChange:
-        return self._changes("NEXTMASTER")
+    def leaders(self) -> NextChange:
+        return self._changes("NEXTLEADER")
 
     def _changes(self, name: str) -> NextChange:
         watch = Watch(self._target, name)

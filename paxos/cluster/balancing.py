@@ -1,4 +1,4 @@
-"""Spreads the masterships of the groups over the nodes.
+"""Spreads the leaderships of the groups over the nodes.
 
 Each node hands over only groups that it leads itself, and never to a node with a lower priority. First the busy groups are
 spread. Then the others even out the number of all groups. Only groups with the same voters are counted together. A node does
@@ -42,7 +42,7 @@ class Balancer:
         self._first = first
         self._table = table
         self._groups = groups
-        self._balanced_for: list[int] | None = None  # the candidates when the masterships were last found well spread
+        self._balanced_for: list[int] | None = None  # the candidates when the leaderships were last found well spread
         # For the busy or other groups of some voters, by node: how many it led before it was to take over some, and when.
         self._given: dict[tuple[tuple[int, ...], bool], dict[int, tuple[int, int]]] = {}
         self._spared: dict[int, int] = {}  # by node: until when it wants no groups
@@ -52,7 +52,7 @@ class Balancer:
         first.peers.on(SpareMe, lambda node, message: self._spared.update({node: engine.now() + SPARED}))
 
     def balance(self, active: bool) -> None:
-        """Call this every second. ``active`` says whether a mastership may have changed."""
+        """Call this every second. ``active`` says whether a leadership may have changed."""
         now = self._engine.now()
         if now >= self._measure_at:
             self._measure_at = now + PERIOD
@@ -81,7 +81,7 @@ class Balancer:
         """Hands some groups over to the voter that leads the fewest, if this node leads clearly more. Returns whether it did."""
         now, me = self._engine.now(), self._first.node_id
         counted = {id_: group for id_, group in pool.items() if id_ in self._busy or not busy}
-        led = Counter(master.node_id for group in counted.values() if (master := group.mastership.now) is not None)
+        led = Counter(leader.node_id for group in counted.values() if (leader := group.leadership.now) is not None)
         mine = [group for id_, group in counted.items() if (id_ in self._busy) == busy and group.leads()]
         # Some nodes take no groups, for example because of their priority. Others get the groups meanwhile.
         given = self._given.setdefault((voters, busy), {})
@@ -103,13 +103,13 @@ class Balancer:
         return [node for node, connected in peers.items() if connected and now >= self._spared.get(node, 0)]
 
     def transfer_all(self, completion: Completion, node_id: int, timeout: float) -> None:
-        """Hands over all masterships of this node; see :meth:`paxos.Admin.transfer_all`. May be called on any thread."""
+        """Hands over all leaderships of this node; see :meth:`paxos.Admin.transfer_all`. May be called on any thread."""
         deadline = self._tasks.now() + nanoseconds(timeout)
         if self._first.closed:
             raise self._first.state.gone()
         others = [voter for voter in self._first.members.present().voters if voter != self._first.node_id]
         if type(node_id) is bool or not isinstance(node_id, int) or node_id not in (0, *others):
-            raise ConfigError(f"node_id={node_id!r}: the masterships can be handed over to the nodes {others}")
+            raise ConfigError(f"node_id={node_id!r}: the leaderships can be handed over to the nodes {others}")
         for node in others:
             self._first.peers.send(node, SpareMe())
         self._tasks.start(self._transfer_all(node_id, deadline), completion)

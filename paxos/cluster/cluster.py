@@ -81,10 +81,10 @@ class Cluster:
         self.survey = Survey(groups, self.missing_voters, self.certificates, wall, free_space)
         self._lost_majorities = LostMajorities(first, groups.table, groups.running)
         self.place = place = OwnPlace(
-            first.engine, first.alarms, first.members, first.mastership, first.state.set_outside
+            first.engine, first.alarms, first.members, first.leadership, first.state.set_outside
         )
         self.changes = MembershipChanges(
-            first.engine, first.peers, first.tasks, tasks, first.mastership, first.members, place, self.steps,
+            first.engine, first.peers, first.tasks, tasks, first.leadership, first.members, place, self.steps,
             addresses, lambda: first.error is not None,
         )  # fmt: skip
         #: The addresses in ``cluster=``, by node.
@@ -151,7 +151,7 @@ class Cluster:
             self._lost_majorities.check()
         if self._table.rows or self._table.leaving or self._first.members.now.leaving:
             for node in self.steps.follow_cluster(active):
-                self.changes.remove_as_master(node)
+                self.changes.remove_as_leader(node)
 
     # -- the kinds of this node
 
@@ -159,7 +159,7 @@ class Cluster:
         """Whether the table needs the kinds of this node. A cluster without groups needs none, so ``kinds=`` is free there."""
         known = self._table.kinds.get(self._first.node_id) == self.kinds
         # The versions come first, because the first group of a kind begins with the highest one that its nodes know.
-        return not known and self.steps.any() and self._first.mastership.settled and self.versions.reported
+        return not known and self.steps.any() and self._first.leadership.settled and self.versions.reported
 
     async def _report_kinds(self) -> None:
         while self._must_report_kinds():
@@ -238,7 +238,7 @@ class Cluster:
                     obstacle = self._not_formed()
                     continue
                 seen = first.applier.table_applied
-                early = table.newest == 0 and first.mastership.master_id not in table.kinds
+                early = table.newest == 0 and first.leadership.leader_id not in table.kinds
                 asked = self._first_voters(name, voters)
                 leaving = self._leaving(asked, kind)
                 members = [member for member in asked if member[0] not in leaving]
@@ -246,8 +246,8 @@ class Cluster:
                 if not members or removed.intersection(voters or ()):
                     obstacle = GroupRefused(f"group {name!r}: the nodes {leaving} are leaving the cluster")
                 elif early:
-                    # Until the master has reported its kinds, it may begin such a change at any moment.
-                    obstacle = NotAvailable("no master has answered in time")
+                    # Until the leader has reported its kinds, it may begin such a change at any moment.
+                    obstacle = NotAvailable("no leader has answered in time")
                 elif (hindrance := self._check_first_of_kind(name, kind, members)) is not None:
                     obstacle = hindrance
                 else:

@@ -370,17 +370,17 @@ class Groups:
         return [self._info(row, staying, everywhere if row.everywhere else row.wanted) for row in rows]
 
     def _info(self, row: GroupRow, staying: Iterable[int], count: int) -> GroupInfo:
-        master = instance = size = None
+        leader = instance = size = None
         failed, hangs = row.id in self._failed, False
         if (group := self.running.get(row.id)) is not None:
-            master, instance, size = group.mastership.now, group.applied + 1, group.checkpoints.size
+            leader, instance, size = group.leadership.now, group.applied + 1, group.checkpoints.size
             failed, hangs = group.error is not None, group.state.hangs
         wanted = {node for node in staying if row.everywhere or node in row.hosts}
         joining = tuple(sorted(wanted.difference(row.voters)))
         leaving = tuple(sorted({*row.voters, *self.table.joining.get(row.id, ())} - wanted))
         dropping = row.id in self.table.dropping
         return GroupInfo(
-            row.name, row.kind, row.id, row.voters, master, instance, size, joining, leaving, dropping, count,
+            row.name, row.kind, row.id, row.voters, leader, instance, size, joining, leaving, dropping, count,
             failed, hangs,
         )  # fmt: skip
 

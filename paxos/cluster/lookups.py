@@ -14,7 +14,7 @@ from paxos.cluster.groups import Groups
 from paxos.errors import NotAvailable, OutcomeUnknown, Overloaded, StateMachineFailed, UnknownGroup
 from paxos.group._reads import MAX_WAITING
 from paxos.group.group import Group
-from paxos.members.known_leader import no_master
+from paxos.members.known_leader import no_leader
 from paxos.system.records import EMPTY
 from paxos.tasks.completion import Completion, complete, complete_raised, complete_with, nanoseconds
 from paxos.tasks.runner import Future, Tasks
@@ -185,9 +185,9 @@ class Lookups:
             await answer
         except (NotAvailable, OutcomeUnknown, StateMachineFailed) as error:
             refusal = None if first.state.follows_cluster else first.state.refusal(None, "call")
-            why = refusal or "no master has answered in time. Try again, or try another node"
+            why = refusal or "no leader has answered in time. Try again, or try another node"
             if not refusal and not first.engine.node.formed():
-                why = f"there was {no_master(round(seconds, 1), False, first.engine.node.peers())}"
+                why = f"there was {no_leader(round(seconds, 1), False, first.engine.node.peers())}"
             raise NotAvailable(
                 f"this node must ask the first group which group has the name {call.reference.name!r}, but {why}"
             ) from error

@@ -1,4 +1,4 @@
-"""Finds the groups that can never elect a master again, for the alarm ``majority-lost``.
+"""Finds the groups that can never elect a leader again, for the alarm ``majority-lost``.
 
 A voter that has lost its disk gets its vote back only from a majority of the group (rule 10). So does the successor of a
 removed voter. A group without such a majority has all its nodes running, and its errors alone would not tell the cause.
@@ -64,9 +64,9 @@ class LostMajorities:
         others = set(self._first.members.now.ids) - {group.node_id}
         return (
             row is not None
-            and self._first.mastership.now is not None
+            and self._first.leadership.now is not None
             and group.state.outside is None
-            and (group.mastership.now is None or group.leads())
+            and (group.leadership.now is None or group.leads())
             and group.members.now.version >= self._table.versions.get(group.id, 0)
             and all(up.get(node) for node in others.intersection(row.voters))
         )

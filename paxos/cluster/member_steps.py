@@ -11,8 +11,8 @@ from paxos.errors import PaxosError, listed
 from paxos.group.group import Group
 from paxos.members.group_members import (
     dispensable,
-    followers,
     next_members,
+    observers,
     staying_voters,
     wanted_hosts,
     wanted_voters,
@@ -57,7 +57,7 @@ class MemberSteps:
         self._questions = 0  # counts the questions for the members of groups
         self._expected = False  # whether the program has asked this node for a group
         self._down_since: dict[int, int] = {}  # the members without a connection, and since when
-        self._leaves_since: dict[int, int] = {}  # on the master: the node whose turn it is to leave, and since when
+        self._leaves_since: dict[int, int] = {}  # on the leader: the node whose turn it is to leave, and since when
 
     def expect_groups(self) -> None:
         """Notes that the program asks for a group. May be called on any thread."""
@@ -80,7 +80,7 @@ class MemberSteps:
     def follow_cluster(self, active: Mapping[int, None]) -> list[int]:
         """Does the next steps of the groups that this node leads, so that their members fit those of the cluster.
 
-        The groups ``active`` have had events. Returns the nodes that this node, as the master, must now remove from the cluster.
+        The groups ``active`` have had events. Returns the nodes that this node, as the leader, must now remove from the cluster.
         """
         cluster, _ = self._first.members.read()
         state = (cluster.version, tuple(self._table.leaving.items()))
@@ -92,7 +92,7 @@ class MemberSteps:
         leaving = dict.fromkeys(cluster.departing, 0) | self._table.leaving
         staying = staying_voters(cluster.members(0), leaving)
         rows, groups = self._table.rows, self._running
-        # When this node becomes the master of another group, an event will say so. While a group applies, events wait.
+        # When this node becomes the leader of another group, an event will say so. While a group applies, events wait.
         there = [id_ for id_ in self._unfit if id_ in rows and id_ in groups]
         self._unfit = {id_: None for id_ in there if groups[id_].leads() or groups[id_].applier.applying}
         for id_ in [id_ for id_ in self._unfit if groups[id_].leads()][:MOST_CHECKED]:
@@ -107,7 +107,7 @@ class MemberSteps:
                 changes += 1
                 continue
             spare = dispensable(members.voters, leaving, down) if members.learners <= down else 0
-            after = next_members(members, cluster, wanted, followers(cluster) if row.everywhere else None, spare, down)
+            after = next_members(members, cluster, wanted, observers(cluster) if row.everywhere else None, spare, down)
             if members.pending(chosen):
                 continue
             joining = self._table.joining.get(id_, {})
@@ -162,7 +162,7 @@ class MemberSteps:
         return None
 
     def _removable(self, cluster: Table, now: int) -> list[int]:
-        """Does the next step for the nodes that leave. Returns the node that this node, as the master, must now remove."""
+        """Does the next step for the nodes that leave. Returns the node that this node, as the leader, must now remove."""
         leaving = self._table.leaving if self._first.leads() else {}
         ready = [node for node, instead in leaving.items() if not instead or instead in cluster.voters]
         self._leaves_since = {node: self._leaves_since.get(node, now) for node in ready}

@@ -31,7 +31,7 @@ from paxos.tasks.runner import Tasks
 
 __all__ = ["SchemaChecks"]
 
-#: Seconds for which the master alone tries to bind the first schema, and the time limit of one attempt.
+#: Seconds for which the leader alone tries to bind the first schema, and the time limit of one attempt.
 AGAIN: Final = 0.5
 #: Seconds between two attempts.
 PAUSE: Final = 0.02

@@ -1,6 +1,6 @@
 """Tells the engine the wall clock and the version for its stamps, and proposes a batch if an idle group needs a stamp.
 
-Every node does this for all its groups, so a new master stamps its first batch without waiting for Python (rule 37).
+Every node does this for all its groups, so a new leader stamps its first batch without waiting for Python (rule 37).
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import Final, NamedTuple, Protocol
 from paxos.errors import PaxosError, how_to_name
 from paxos.group.group import Group
 from paxos.machine.inspection import UNVERSIONED
-from paxos.members.known_leader import Master
+from paxos.members.known_leader import Leader
 from paxos.system.records import EMPTY
 from paxos.tasks.completion import NOBODY
 from paxos.tasks.runner import Tasks
@@ -39,11 +39,11 @@ NO_VERSION: Final = (0, False)
 
 
 class _Seen(NamedTuple):
-    """The newest steady time of a group with a timer. This node has noticed it at ``at`` (ns), under this ``master``."""
+    """The newest steady time of a group with a timer. This node has noticed it at ``at`` (ns), under this ``leader``."""
 
     steady: int
     at: int
-    master: Master | None
+    leader: Leader | None
 
 
 class Rules(Protocol):
@@ -149,7 +149,7 @@ class Stamps:
         if agreed.due is None:
             self._seen.pop(group.id, None)
         elif (seen := self._seen.get(group.id)) is None or seen.steady != agreed.times.steady:
-            self._seen[group.id] = _Seen(agreed.times.steady, self._tasks.now(), group.mastership.now)
+            self._seen[group.id] = _Seen(agreed.times.steady, self._tasks.now(), group.leadership.now)
         if (left := self._left(group)) is not None:
             self._set_timer(group, max(min(left, LONGEST), least))
 
@@ -162,8 +162,8 @@ class Stamps:
             return 0
         if agreed.due is None or seen is None:
             return None
-        if group.leads() and group.mastership.now != seen.master:
-            return 0  # a new master writes down what it has measured, because a restart would lose that
+        if group.leads() and group.leadership.now != seen.leader:
+            return 0  # a new leader writes down what it has measured, because a restart would lose that
         return ((agreed.due - seen.steady) / RATE - (self._tasks.now() - seen.at)) / 1e9
 
     def _set_timer(self, group: Group, seconds: float) -> None:

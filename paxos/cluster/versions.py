@@ -151,7 +151,7 @@ class Versions:
         if not self.formed and first.members.now.members and self._engine.node.formed():
             self.formed = True
             self._update(first)
-        if self._goal is None and first.mastership.settled:
+        if self._goal is None and first.leadership.settled:
             heard_chosen, _, _ = self._engine.backlog()
             self._goal = max(self._engine.chosen(), heard_chosen)
         if self.formed and self._goal is not None and (first.applied + 1 >= self._goal or first.error is not None):
@@ -200,7 +200,7 @@ class Versions:
 
     def notice(self, group: Group) -> None:
         """Call this after a group has handled events. Its agreed state may have changed."""
-        # A new master of a group with a timer has work to do, too.
+        # A new leader of a group with a timer has work to do, too.
         if (group.agreed.news or group.agreed.due is not None) and not group.applier.applying:
             group.agreed.clear_news()
             self._update(group)
@@ -228,7 +228,7 @@ class Versions:
     def reported(self) -> bool:
         """Whether the first group has the row of this node, or needs none."""
         agreed, own = self._first.agreed, self._first.members.now.get(self._first.node_id)
-        # The first group gets its first schema without rows. But the master must know the schemas of a learner.
+        # The first group gets its first schema without rows. But the leader must know the schemas of a learner.
         learns = bool(agreed.schemas.bound) and own is not None and own.role == "learner"
         typed_kinds = any(kind != FIRST and each for kind, each in self._row.schemas.items())
         if not (agreed.rows or learns or typed_kinds) and set(self.known.values()) == {UNVERSIONED}:
@@ -304,7 +304,7 @@ class Versions:
 
     async def _raise_format(self, deadline: int) -> None:
         if not await self._poll(lambda: not self.starting, deadline):
-            raise NotAvailable("this node has not caught up with a master in time, so nothing was upgraded")
+            raise NotAvailable("this node has not caught up with a leader in time, so nothing was upgraded")
         await self._commit(EMPTY, deadline)  # afterwards this node knows the newest members, rows and format
         agreed = self._first.agreed
         if agreed.format < (newest := agreed.newest_format):
@@ -354,7 +354,7 @@ class Versions:
                 where = f" for the kind {kind!r}" if kind else ""
                 logger.warning("version %d of the rules is in force%s", agreed.version_of(kind), where)
             if agreed.kinds != kinds:
-                await self._wait_for_masters(deadline)
+                await self._wait_for_leaders(deadline)
         if nodes:
             held = [kind for kind in sorted(self._all_kinds()) if only in (None, kind) and self.held_back([kind])]
             raise VersionRefused(
@@ -368,7 +368,7 @@ class Versions:
                 "nodes the same code. Then upgrade again"
             )
 
-    async def _wait_for_masters(self, deadline: int) -> None:
+    async def _wait_for_leaders(self, deadline: int) -> None:
         """Waits until the other nodes know the new versions. Their stamps bring the versions to the groups that they lead."""
         applied = self._first.applied
         await self._await_reports(lambda report: report.applied >= applied, deadline)

@@ -15,7 +15,7 @@ The rate is measured in windows of 100 ms. There are two cases:
   only if it is higher than a rate measured earlier.
 
 A measured rate may be out of date. Therefore proposals are refused only after the oldest pending proposal has waited
-for a quarter of `max_wait`. While no proposal is finished, for example because there is no master, the rates do not
+for a quarter of `max_wait`. While no proposal is finished, for example because there is no leader, the rates do not
 change. The old rates still limit the number of admitted proposals.
 """
 from libc.stdint cimport int64_t, uint64_t

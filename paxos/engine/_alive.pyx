@@ -1,21 +1,21 @@
 # cython: language_level=3
 """Shows the other nodes that this node is alive, and finds nodes that have failed without notice.
 
-The first group notices such a failure by itself, because its master sends frequent heartbeats. The masters of the other
+The first group notices such a failure by itself, because its leader sends frequent heartbeats. The leaders of the other
 groups send few heartbeats, and none while their group sleeps (protocol/_sleep). Instead, each node with such groups
 sends ALIVE to all other nodes. If a node falls silent, the others treat this like a lost connection: each group that it
-has led elects a new master. And a sleeping master that no longer hears a majority wakes, so that it steps down.
+has led elects a new leader. And a sleeping leader that no longer hears a majority wakes, so that it steps down.
 
 ALIVE only says that the process lives, and not that it still leads a certain group. If another node has taken over a
 group, that node sends heartbeats, and these heartbeats end the sleep of the group. They may not arrive. So a sleeping
-master also wakes from time to time while one of its members is silent, and when that member is back.
+leader also wakes from time to time while one of its members is silent, and when that member is back.
 
 ALIVE also carries the wall clock of its sender; see _walls. For this purpose, a node with only one group sends ALIVE, too,
 but only once in a second.
 
 **Long log writes.** On a slow disk, the log write of a large value takes longer than an election timeout. During the
-write, the engine's thread neither reads nor handles frames. The other nodes would elect another master, and the new
-master would have to write the same value again.
+write, the engine's thread neither reads nor handles frames. The other nodes would elect another leader, and the new
+leader would have to write the same value again.
 
 So the log divides a long write into pieces, and calls long_write_pause after each piece. This function
 
@@ -37,11 +37,11 @@ from paxos.protocol._codec cimport crc32c, out_free
 from paxos.protocol._election cimport election_deaf
 from paxos.protocol._formation cimport formation_admits
 from paxos.protocol._membership cimport membership_place
-from paxos.protocol._replica cimport ROLE_MASTER
+from paxos.protocol._replica cimport ROLE_LEADER
 from paxos.protocol._types cimport Alive, EFFECT_SEND, Effect, FRAME_ALIVE, HEARTBEAT_MAX, NOWHERE, Outbox, bit, is_quorum
 
 cdef int64_t WALL_EVERY = 1000000000    # ns between two ALIVE frames of a node with only one group
-cdef uint32_t DOUBT_EVERY = 40          # heartbeats between two checks of a sleeping master that misses a member
+cdef uint32_t DOUBT_EVERY = 40          # heartbeats between two checks of a sleeping leader that misses a member
 cdef uint32_t DOUBTS_AT_ONCE = 8        # with many groups, the checks are rarer: about so many in each heartbeat
 
 
@@ -72,14 +72,14 @@ cdef void _send(Host *h, uint32_t peers, bint asks) noexcept nogil:
 
 
 cdef void _rouse(Host *h, Group *g, uint32_t place) noexcept nogil:
-    """Makes a sleeping master talk to a member, as after a new connection. One of the two may have missed an election."""
-    if place != NOWHERE and g.replica.asleep and g.replica.role == ROLE_MASTER:
+    """Makes a sleeping leader talk to a member, as after a new connection. One of the two may have missed an election."""
+    if place != NOWHERE and g.replica.asleep and g.replica.role == ROLE_LEADER:
         replica_peer(g.replica, h.now, place, True)
         execute_effects(h, &g.replica.out, g)
 
 
 cdef void _doubt(Host *h) noexcept nogil:
-    """Wakes a few sleeping masters that do not hear all their members. A silent member may have taken over with the others."""
+    """Wakes a few sleeping leaders that do not hear all their members. A silent member may have taken over with the others."""
     cdef uint32_t turns = max(DOUBT_EVERY, h.group_count // DOUBTS_AT_ONCE)
     cdef uint32_t k = <uint32_t>(h.now // _period(h) % turns) + 1
     cdef uint32_t i, heard
@@ -123,9 +123,9 @@ cdef void alive_heard(Host *h, const Frame *frame) noexcept nogil:
 
 
 cdef void _check_majority(Host *h, Group *g) noexcept nogil:
-    """Reports the silent members to a master, if the others are no majority. In its sleep it would not notice that it is cut off.
+    """Reports the silent members to a leader, if the others are no majority. In its sleep it would not notice that it is cut off.
 
-    A master that is still awake must know it, too. Otherwise it may fall asleep before its own timeout.
+    A leader that is still awake must know it, too. Otherwise it may fall asleep before its own timeout.
     """
     cdef uint32_t i, silent = 0
     for i in range(g.replica.members.count):
@@ -144,10 +144,10 @@ cdef void _lost(Host *h, uint32_t index) noexcept nogil:
     for i in range(1, h.group_count):
         g = h.groups[i]
         place = group_place(g, index)
-        if place != NOWHERE and g.replica.master == h.formation.members.members[index].node:
+        if place != NOWHERE and g.replica.leader == h.formation.members.members[index].node:
             replica_peer(g.replica, h.now, place, False)
             execute_effects(h, &g.replica.out, g)
-        elif place != NOWHERE and g.replica.role == ROLE_MASTER:
+        elif place != NOWHERE and g.replica.role == ROLE_LEADER:
             _check_majority(h, g)
 
 
@@ -155,7 +155,7 @@ cdef void alive_check(Host *h) noexcept nogil:
     cdef uint32_t i
     cdef uint32_t up = h.link.connected(h.link.context) if h.wall_known and _tells(h) else 0
     if up & ~h.alive_peers:
-        _send(h, up & ~h.alive_peers, True)     # a new master should know all wall clocks before its first batch
+        _send(h, up & ~h.alive_peers, True)     # a new leader should know all wall clocks before its first batch
     h.alive_peers = up
     if h.walls_wanted and h.now - h.walls_asked >= h.options.heartbeat:
         h.walls_asked = h.now

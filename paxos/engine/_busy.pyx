@@ -3,7 +3,7 @@
 from libc.stdint cimport int64_t, uint32_t
 from paxos.engine._ids cimport ids_put, ids_remove
 from paxos.engine._state cimport Group, Host
-from paxos.protocol._replica cimport ROLE_MASTER, Replica
+from paxos.protocol._replica cimport ROLE_LEADER, Replica
 from paxos.protocol._types cimport xrealloc
 
 cdef enum:
@@ -130,7 +130,7 @@ cdef void busy_unsealed(Host *h, Group *g) noexcept nogil:
 
 cdef void busy_delay_election(Host *h, Group *g) noexcept nogil:
     cdef Replica *r = g.replica
-    if g.id == 0 or r.asleep or r.role == ROLE_MASTER or h.now < r.election_deadline:
+    if g.id == 0 or r.asleep or r.role == ROLE_LEADER or h.now < r.election_deadline:
         return
     if g.turn + h.options.election_min < h.now:     # the group has no time for its election, or has not used that time
         g.turn = h.next_turn = max(h.next_turn, h.now)

@@ -16,17 +16,17 @@ from paxos._core cimport (
 )
 from paxos.engine._busy cimport busy_wake
 from paxos.engine._queues cimport (
-    EVENT_BEHIND, EVENT_DIVERGED, EVENT_FORMED, EVENT_MASTER, EVENT_MASTERSHIP, EVENT_MEMBERSHIP, EVENT_READ_INDEX,
+    EVENT_BEHIND, EVENT_DIVERGED, EVENT_FORMED, EVENT_LEADER, EVENT_LEADERSHIP, EVENT_MEMBERSHIP, EVENT_READ_INDEX,
     EVENT_SETTLED, Event, Submission, clock_now, queues_event, queues_lease, queues_members,
 )
 from paxos.engine._chosen_cache cimport cache_chosen, cache_jump
-from paxos.protocol._mastership cimport mastership_lease
+from paxos.protocol._leadership cimport leadership_lease
 from paxos.protocol._membership cimport membership_place, membership_size, membership_write
 from paxos.engine._state cimport HeldSend, ReadJob, group_of, may_stand
 from paxos.protocol._replica cimport Replica
 from paxos.log._store cimport highs_note, index_set, index_set_chain
 from paxos.protocol._types cimport (
-    EFFECT_BEHIND, EFFECT_CHOSEN, EFFECT_DIVERGED, EFFECT_FORMED, EFFECT_LOG, EFFECT_MASTER, EFFECT_MASTERSHIP,
+    EFFECT_BEHIND, EFFECT_CHOSEN, EFFECT_DIVERGED, EFFECT_FORMED, EFFECT_LOG, EFFECT_LEADER, EFFECT_LEADERSHIP,
     EFFECT_MEMBERSHIP, EFFECT_READ, EFFECT_READ_INDEX, EFFECT_SEND, EFFECT_SETTLED, SETTLE_NOT_AVAILABLE, BLOCK,
     ChunkHead, Effect, Frame, NOWHERE, Outbox, RECORD_ACCEPT, RECORD_BASE, RECORD_LEARN, VALUE_BATCH, Value, bit,
     value_ref, value_unref, xalloc, xrealloc,
@@ -101,9 +101,9 @@ cdef void held_free(HeldQueue *q) noexcept nogil:
 
 # ---- effects ----
 
-cdef void tell_master(Host *h, uint32_t group, uint32_t master, uint64_t round, bint settled) noexcept nogil:
-    cdef Event *event = queues_event(&h.queues, EVENT_MASTER, group)
-    event.a = master
+cdef void tell_leader(Host *h, uint32_t group, uint32_t leader, uint64_t round, bint settled) noexcept nogil:
+    cdef Event *event = queues_event(&h.queues, EVENT_LEADER, group)
+    event.a = leader
     event.instance = round
     event.b = settled
 
@@ -168,10 +168,10 @@ cdef void execute_effects(Host *h, Outbox *out, Group *g) noexcept nogil:
             event = queues_event(&h.queues, EVENT_SETTLED, group)
             event.instance = e.instance
             event.a = e.code
-        elif e.type == EFFECT_MASTER:
-            tell_master(h, group, e.code, e.instance, e.end != 0)
+        elif e.type == EFFECT_LEADER:
+            tell_leader(h, group, e.code, e.instance, e.end != 0)
             if group == 0:
-                h.met_at = h.now        # after a change of the master, this node waits before it believes strangers
+                h.met_at = h.now        # after a change of the leader, this node waits before it believes strangers
         elif e.type == EFFECT_DIVERGED:
             event = queues_event(&h.queues, EVENT_DIVERGED, group)
             event.instance = e.instance
@@ -184,9 +184,9 @@ cdef void execute_effects(Host *h, Outbox *out, Group *g) noexcept nogil:
             event = queues_event(&h.queues, EVENT_BEHIND, group)
             event.instance = e.instance
             event.a = e.code
-        elif e.type == EFFECT_MASTERSHIP:
+        elif e.type == EFFECT_LEADERSHIP:
             members_changed(h, g)
-            event = queues_event(&h.queues, EVENT_MASTERSHIP, group)
+            event = queues_event(&h.queues, EVENT_LEADERSHIP, group)
             event.a = e.code
             event.b = e.instance
             event.instance = e.end
@@ -203,7 +203,7 @@ cdef void execute_effects(Host *h, Outbox *out, Group *g) noexcept nogil:
 
 
 cdef void tell_lease(Host *h, Group *g) noexcept nogil:
-    cdef int64_t until = mastership_lease(g.replica)
+    cdef int64_t until = leadership_lease(g.replica)
     g.leased = until != 0
     queues_lease(&h.queues, g.id, g.replica.chosen, until)
 
@@ -236,9 +236,9 @@ cdef void _find_places(Host *h, Group *g) noexcept nogil:
         g.places[i] = membership_place(&h.formation.members, g.replica.members.members[i].node)
 
 
-cdef void _without_master(Host *h, Group *g) noexcept nogil:
-    """Ends the sleep of a group whose master is no member of the first group any more. No other message would do so."""
-    cdef uint32_t place = membership_place(&g.replica.members, g.replica.master)
+cdef void _without_leader(Host *h, Group *g) noexcept nogil:
+    """Ends the sleep of a group whose leader is no member of the first group any more. No other message would do so."""
+    cdef uint32_t place = membership_place(&g.replica.members, g.replica.leader)
     if place != NOWHERE and place != g.replica.self and g.places[place] == NOWHERE:
         replica_peer(g.replica, h.now, place, False)
         execute_effects(h, &g.replica.out, g)
@@ -266,9 +266,9 @@ cdef void members_changed(Host *h, Group *g) noexcept nogil:
         if moved:
             memset(h.alive, 0, sizeof(h.alive))
         for i in range(1, h.group_count if moved else 1):
-            busy_wake(h, h.groups[i])           # a sleeping group names the place of its master
+            busy_wake(h, h.groups[i])           # a sleeping group names the place of its leader
             _find_places(h, h.groups[i])
-            _without_master(h, h.groups[i])
+            _without_leader(h, h.groups[i])
         return
     _find_places(h, g)
     outside = r.outsider and not r.was_member and r.self != NOWHERE
@@ -332,14 +332,14 @@ cdef void begin_delivery(Host *h, Group *g, uint64_t instance) noexcept nogil:
     cdef Event *event
     g.delivers = True
     cache_jump(h, g, instance)
-    if r.members.mastered:
-        # Tell Python which node is the master according to the log. If this node still leads, no later event says so.
-        event = queues_event(&h.queues, EVENT_MASTERSHIP, g.id)
-        event.a = r.members.master
-        event.b = r.members.mastership
+    if r.members.leader_as_of:
+        # Tell Python which node is the leader according to the log. If this node still leads, no later event says so.
+        event = queues_event(&h.queues, EVENT_LEADERSHIP, g.id)
+        event.a = r.members.leader
+        event.b = r.members.leadership
         event.instance = r.members.lease
-    if r.master != 0:
-        tell_master(h, g.id, r.master, r.master_ballot.round, r.master_settled)
+    if r.leader != 0:
+        tell_leader(h, g.id, r.leader, r.leader_ballot.round, r.leader_settled)
     if g.cursor < r.first_kept:
         queues_event(&h.queues, EVENT_BEHIND, g.id).instance = r.first_kept
 

@@ -89,7 +89,7 @@ cdef void groups_make(Host *h, uint32_t id, const Value *members) noexcept nogil
     g.base_segment = segment
     begin(h, g)
     # All nodes make the group at the same moment. If two of them stood for election, the first winner would soon lose the
-    # mastership, and the outcome of its first values would be unknown. So the nodes stand one after the other,
+    # leadership, and the outcome of its first values would be unknown. So the nodes stand one after the other,
     # in another order for each group.
     g.replica.election_deadline += (<uint64_t>g.replica.self + id) % m.count * h.options.election_min
 

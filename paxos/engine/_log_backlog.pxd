@@ -19,7 +19,7 @@ cdef void log_record(Host *h, uint32_t group, const Effect *e, const uint8_t *he
 # Returns whether the log has room for records of `size` bytes. The room that a checkpoint needs to free old segments
 # does not count.
 cdef bint log_takes(Host *h, size_t size) noexcept nogil
-# Returns whether the log has room for the values that a master would propose next.
+# Returns whether the log has room for the values that a leader would propose next.
 cdef bint log_takes_queue(Host *h, const Replica *r) noexcept nogil
 # Writes the records of the backlog to the log while there is room.
 cdef void log_backlog(Host *h) noexcept nogil

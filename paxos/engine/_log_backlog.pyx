@@ -13,7 +13,7 @@ waiting records ignores frames that could create more records (_round.round_fram
 records would use the room that a checkpoint needs to free old segments. So only these records can wait:
 
 - The records of the step during which the log became full. Such a step writes a ballot, a seal, the values of one
-  LEARNED frame or, on a master, one window of values. A master has its window of values in memory anyway, and the size
+  LEARNED frame or, on a leader, one window of values. A leader has its window of values in memory anyway, and the size
   of a LEARNED frame is limited.
 - A ballot or a seal that was due in the same round.
 - The records of the formation. There are at most two while the process runs.

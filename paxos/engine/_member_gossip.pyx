@@ -10,12 +10,12 @@ from paxos.engine._queues cimport ALARM_NEWER_MEMBERS, queues_alarm
 from paxos.protocol._formation cimport formation_newer
 from paxos.protocol._membership cimport membership_alone, membership_has, membership_place, membership_rows
 from paxos.engine._state cimport group_of
-from paxos.protocol._replica cimport ROLE_MASTER, Replica
+from paxos.protocol._replica cimport ROLE_LEADER, Replica
 from paxos.protocol._starts cimport starts_answered, starts_newest
 from paxos.protocol._types cimport Change, Member, Membership, NOWHERE, Start, bit
 
 cdef enum:
-    ALONE = 10                      # least number of seconds without a master until this node believes an unknown node
+    ALONE = 10                      # least number of seconds without a leader until this node believes an unknown node
 
 
 cdef void members_join(Host *h, const Frame *frame) noexcept nogil:
@@ -33,17 +33,17 @@ cdef void members_join(Host *h, const Frame *frame) noexcept nogil:
 
 
 cdef bint _is_alone(const Host *h, const Replica *r) noexcept nogil:
-    """Whether this node has known no master for some time. The members that it knows may all have been removed.
+    """Whether this node has known no leader for some time. The members that it knows may all have been removed.
 
     A node that is the only voter has chosen its members itself, so that node believes no other node.
     """
-    cdef int64_t since = max(h.awake, max(h.met_at, r.heard_master))
-    cdef int64_t patience = max(ALONE * <int64_t>1000000000, max(2 * h.options.election_max, 3 * r.master_every))
-    return r.role != ROLE_MASTER and not membership_alone(r) and h.now - since >= patience
+    cdef int64_t since = max(h.awake, max(h.met_at, r.heard_leader))
+    cdef int64_t patience = max(ALONE * <int64_t>1000000000, max(2 * h.options.election_max, 3 * r.leader_every))
+    return r.role != ROLE_LEADER and not membership_alone(r) and h.now - since >= patience
 
 
 cdef void members_met(Host *h) noexcept nogil:
-    """Notes when this node reached a member after a long time without one. That member may soon name a master.
+    """Notes when this node reached a member after a long time without one. That member may soon name a leader.
 
     A short break counts for nothing: a node that was removed accepts each connection, and ends it at once.
     """
@@ -75,7 +75,7 @@ cdef void members_told(Host *h, const Frame *frame, bint answers) noexcept nogil
 
     Without this message, a node could not learn the present members if all members that it knows were removed while the
     node was stopped. But the sender may also be a copy that runs elsewhere, and may have chosen other members together with
-    other copies (rule 31). So this node believes an unknown sender only while this node finds no master. This node
+    other copies (rule 31). So this node believes an unknown sender only while this node finds no leader. This node
     believes a member only if that member answers at its address.
     """
     cdef Membership members

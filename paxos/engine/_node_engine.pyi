@@ -62,7 +62,7 @@ class NodeEngine:
         """Returns the next events in order, until they contain about ``max_values`` values. Never blocks.
 
         fileno() stays readable while more events are left. Each call also shows the engine that the Python side is
-        alive. If events wait for ``stuck_limit_ns`` without a call, the node gives up the mastership.
+        alive. If events wait for ``stuck_limit_ns`` without a call, the node gives up the leadership.
         """
     def drain_groups(
         self,
@@ -95,7 +95,7 @@ class NodeEngine:
     def stop_voting(self) -> None:
         """Takes this node out of the decisions of all groups, until the node restarts (rule 28).
 
-        The node gives up the mastership. Then the node neither votes nor answers other nodes.
+        The node gives up the leadership. Then the node neither votes nor answers other nodes.
         """
     def set_wall_clock(self, offset: int) -> None:
         """Says that the wall clock shows ``now() + offset``, in ns. From the first call on, each new batch gets a stamp."""
@@ -202,9 +202,9 @@ class GroupEngine:
         ``version``: this version of the rules; 0: none. ``wait``: this node proposes no new batches.
         """
 
-    # -- reads and the mastership
+    # -- reads and the leadership
     def ask_read(self, token: int) -> None:
-        """Asks the master for the read index of a read. ``token`` is the number of the read, and must not be 0.
+        """Asks the leader for the read index of a read. ``token`` is the number of the read, and must not be 0.
 
         A ReadAnswer event brings the answer, but the answer may never come. A new request replaces an earlier one that has no
         answer yet.
@@ -212,9 +212,9 @@ class GroupEngine:
     def lease(self) -> int:
         """Returns the chosen watermark if this node holds the lease now, else -1. May be called on any thread."""
     def transfer(self, node: int, any_priority: bool = True) -> None:
-        """Asks the engine to hand the mastership over to ``node``, or to the most suitable node if ``node`` is 0.
+        """Asks the engine to hand the leadership over to ``node``, or to the most suitable node if ``node`` is 0.
 
-        Events report the result. Without ``any_priority``, a node with a lower priority does not get the mastership.
+        Events report the result. Without ``any_priority``, a node with a lower priority does not get the leadership.
         """
     def set_lease(self, lease_ns: int) -> None:
         """Asks the cluster to change the length of leases; 0 switches leases off. An event reports the chosen
@@ -225,7 +225,7 @@ class GroupEngine:
     def allow_leading(self, may_lead: bool) -> None:
         """Sets whether this node may lead this group.
 
-        After a call with False, the node gives up the mastership, and does not stand for election. After a call with
+        After a call with False, the node gives up the leadership, and does not stand for election. After a call with
         True, the node may lead again.
         """
 
@@ -242,7 +242,7 @@ class GroupEngine:
     def report_checkpoint(self, wait: bool, troubled: bool, budget: int = 0) -> None:
         """Reports on the checkpoints of this node.
 
-        ``wait``: if the log has reached its budget, a master proposes no new values. ``troubled``: this node cannot
+        ``wait``: if the log has reached its budget, a leader proposes no new values. ``troubled``: this node cannot
         make checkpoints now, so it leads this group only if no other node can take over. ``budget``: the present budget
         of the log; 0: unchanged. ``wait`` and ``budget`` concern all groups.
         """
@@ -271,7 +271,7 @@ class GroupEngine:
         """Asks for a new table of members. ``table`` is encoded as in a value that changes the membership.
 
         The table also names the version of the membership that it replaces. Nothing happens if the present membership
-        has another version, or if this node is not the master. Otherwise an event reports that the membership has
+        has another version, or if this node is not the leader. Otherwise an event reports that the membership has
         changed.
         """
     def learn_members(self, membership: bytes) -> None:
@@ -292,8 +292,8 @@ class GroupEngine:
         """Returns the chosen watermark."""
     def first_kept(self) -> int:
         """Returns the first instance of this group in the log."""
-    def master_id(self) -> int:
-        """Returns the id of the master that this node follows, or 0."""
+    def leader_id(self) -> int:
+        """Returns the id of the leader that this node follows, or 0."""
     def replaced(self) -> bool:
         """Returns whether this node was a member, but was removed or replaced by another incarnation."""
     def backlog(self) -> tuple[int, int, int]:

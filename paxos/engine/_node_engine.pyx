@@ -47,7 +47,7 @@ from paxos.errors import ConfigError, DamagedLog, DiskFull, NodeClosed, NotAvail
 
 logger = logging.getLogger("paxos")
 
-cdef tuple ROLES = ("follower", "asking", "preparing", "master")
+cdef tuple ROLES = ("follower", "asking", "preparing", "leader")
 cdef tuple REASON_NAMES = (
     "magic", "version", "length", "crc", "type", "body", "not_for_me", "other_cluster", "not_member",
     "other_incarnation", "other_config", "no_common_version", "old_copy", "no_hello", "sender", "not_admitted",
@@ -392,7 +392,7 @@ cdef class NodeEngine:
             raise NotAvailable(f"group {id} cannot be made here before the cluster is formed")
         memset(&m, 0, sizeof(Membership))
         if (membership_read(&m, <const uint8_t *><const char *>membership, len(membership)) != 0 or m.version != 1
-                or m.voters != m.present or m.before != m.voters or m.in_force or m.as_of or m.mastered):
+                or m.voters != m.present or m.before != m.voters or m.in_force or m.as_of or m.leader_as_of):
             raise ConfigError(f"these bytes are not the first membership of group {id}")
         for i in range(m.count):
             if m.members[i].inc_hi == 0 and m.members[i].inc_lo == 0:
@@ -604,7 +604,7 @@ cdef class GroupEngine:
         if not self.node.stopped:
             self.order(ORDER_STAMPS, wait, 0, version, NULL)
 
-    # -- reads and the mastership
+    # -- reads and the leadership
 
     def ask_read(self, uint64_t token):
         if not self.node.stopped:
@@ -744,10 +744,10 @@ cdef class GroupEngine:
         self.read_status(&s)
         return s.group.first_kept
 
-    def master_id(self):
+    def leader_id(self):
         cdef Status s
         self.read_status(&s)
-        return s.group.master
+        return s.group.leader
 
     def replaced(self):
         cdef Status s
@@ -780,10 +780,10 @@ cdef class GroupEngine:
         q = proposals_queue(&h.queues, self.id)[0]
         self.members(&m)
         return EngineStatus(
-            group=self.id, role=ROLES[g.role], master_id=g.master, master_round=g.master_round,
+            group=self.id, role=ROLES[g.role], leader_id=g.leader, leader_round=g.leader_round,
             established=bool(g.established), chosen=g.chosen, heard_chosen=g.heard_chosen, chain=g.chain,
             delivered=g.delivered, first_kept=g.first_kept, outsider=bool(g.outsider), votes=bool(g.votes),
-            replaced=bool(g.replaced), membership_version=m.version, mastership=(m.master, m.mastership),
+            replaced=bool(g.replaced), membership_version=m.version, leadership=(m.leader, m.leadership),
             lease_ns=m.lease, commits=g.chosen_values, core_refused=g.core_refused, read_rounds=g.read_rounds,
             rounds=g.rounds, proposed_values=g.proposed_values, elections=g.elections,
             pending_chunks=q.pending_chunks, pending_bytes=q.pending_bytes,

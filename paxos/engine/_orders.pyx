@@ -135,7 +135,7 @@ cdef void _for_group(Host *h, Group *g, const Order *o) noexcept nogil:
         replica_read(g.replica, h.now, o.instance)
     elif o.type == ORDER_TRANSFER:
         # If the handover cannot begin, nothing changes, and the call in Python ends with a timeout.
-        # With chain 0, a node with a lower priority is left out, because that node would hand the mastership back.
+        # With chain 0, a node with a lower priority is left out, because that node would hand the leadership back.
         place = membership_place(&g.replica.members, o.node)
         if o.chain or (place != NOWHERE and g.replica.priority[place] >= g.replica.options.priority):
             replica_transfer(g.replica, h.now, o.node)
@@ -149,7 +149,7 @@ cdef void _for_group(Host *h, Group *g, const Order *o) noexcept nogil:
     elif o.type == ORDER_MEMBERS:
         members = g.replica.members
         if membership_read(&members, o.value.data, o.value.size) == 0:      # GroupEngine.learn_members() checked the bytes
-            members.mastered = 0    # this node learns the mastership from the log
+            members.leader_as_of = 0    # this node learns the leadership from the log
             replica_members(g.replica, h.now, &members)
             execute_effects(h, &g.replica.out, g)
     elif o.type == ORDER_INSTALL:

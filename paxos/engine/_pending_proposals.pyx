@@ -16,7 +16,7 @@ from paxos.engine._admission cimport (
     admission_begin, admission_done, admission_refuses, admission_settled, admission_take,
 )
 from paxos.engine._queues cimport (
-    EVENT_AHEAD, EVENT_BEHIND, EVENT_CHAIN, EVENT_CHOSEN, EVENT_FORMED, EVENT_LOG, EVENT_MASTER, EVENT_MASTERSHIP,
+    EVENT_AHEAD, EVENT_BEHIND, EVENT_CHAIN, EVENT_CHOSEN, EVENT_FORMED, EVENT_LOG, EVENT_LEADER, EVENT_LEADERSHIP,
     EVENT_MEMBERSHIP, EVENT_PEER_MESSAGE, EVENT_READ_INDEX, EVENT_SETTLED, EVENT_STEP, Event, GroupQueue,
     PendingProposal, Queues, Step, clock_now, queues_group, queues_pop, queues_put,
 )
@@ -28,8 +28,8 @@ from paxos.log._values cimport chunk_head, chunk_values
 
 from paxos.alarm import text_of_peer
 from paxos.engine.engine_events import (
-    AppliedAhead, ChainAnswer, ChainsDiffer, Chosen, ChunkFailed, ClusterFormed, FellBehind, LogLine, MasterChanged,
-    MastershipChosen, MembershipChanged, PeerMessage, ReadAnswer,
+    AppliedAhead, ChainAnswer, ChainsDiffer, Chosen, ChunkFailed, ClusterFormed, FellBehind, LogLine, LeaderChanged,
+    LeadershipChosen, MembershipChanged, PeerMessage, ReadAnswer,
 )
 from paxos.errors import NodeClosed, Overloaded, ValueTooLarge
 
@@ -235,8 +235,8 @@ cdef object to_python(Queues *d, const Event *e):
     if e.type == EVENT_SETTLED:
         # Python gets one outcome for each chunk. The result None means: Python already knows that the chunk was chosen.
         return ChunkFailed(e.group, e.instance, e.a) if settle(d, queues_group(d, e.group), e.instance) else None
-    if e.type == EVENT_MASTER:
-        return MasterChanged(e.group, e.a, e.instance, e.b != 0)
+    if e.type == EVENT_LEADER:
+        return LeaderChanged(e.group, e.a, e.instance, e.b != 0)
     if e.type == EVENT_LOG:
         return LogLine(<int>e.a, text_of_peer(<bytes>e.text), ALARMS[<int>e.b])
     if e.type == EVENT_FORMED:
@@ -251,8 +251,8 @@ cdef object to_python(Queues *d, const Event *e):
         return MembershipChanged(e.group, e.a)
     if e.type == EVENT_CHAIN:
         return ChainAnswer(e.group, e.instance, e.a, e.b)
-    if e.type == EVENT_MASTERSHIP:
-        return MastershipChosen(e.group, e.a, e.b, e.instance)
+    if e.type == EVENT_LEADERSHIP:
+        return LeadershipChosen(e.group, e.a, e.b, e.instance)
     if e.type == EVENT_READ_INDEX:
         return ReadAnswer(e.group, e.instance, e.a)
     if e.type == EVENT_STEP:

@@ -21,8 +21,8 @@ log is intact again. If the damaged segment is still being written, the log firs
 covers all instances of this group, prune_idle_groups writes these records again. Otherwise the group must make a
 checkpoint.
 
-The log of a master may reach its budget while a checkpoint is being made. If the disk has little room beyond the budget,
-the master then proposes no new values until the checkpoint is complete.
+The log of a leader may reach its budget while a checkpoint is being made. If the disk has little room beyond the budget,
+the leader then proposes no new values until the checkpoint is complete.
 """
 from libc.stdint cimport uint32_t, uint64_t
 

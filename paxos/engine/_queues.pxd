@@ -22,7 +22,7 @@ cdef extern from "<pthread.h>" nogil:
 cdef enum EventType:                # the kinds of events for Python
     EVENT_CHOSEN = 0
     EVENT_SETTLED = 1
-    EVENT_MASTER = 2
+    EVENT_LEADER = 2
     EVENT_LOG = 3
     EVENT_FORMED = 4
     EVENT_DIVERGED = 5
@@ -31,7 +31,7 @@ cdef enum EventType:                # the kinds of events for Python
     EVENT_PEER_MESSAGE = 8          # value: bytes that the Python side of node `a` has sent
     EVENT_MEMBERSHIP = 9            # the membership has changed. a: the new version
     EVENT_CHAIN = 10                # a: the chain checksum after `instance`; 0: this node does not know it
-    EVENT_MASTERSHIP = 12           # a mastership was chosen. a: master; b: version; instance: length of leases in ns
+    EVENT_LEADERSHIP = 12           # a leadership was chosen. a: leader; b: version; instance: length of leases in ns
     EVENT_READ_INDEX = 11           # the answer to ORDER_READ. a: token of the read; instance: the read index
     EVENT_STEP = 13                 # a line of the debug log. value: a Step; a: number of lines lost before this line
 
@@ -80,7 +80,7 @@ cdef enum OrderType:
     ORDER_CHAIN = 6                 # report the chain checksum after `instance`, with EVENT_CHAIN
     ORDER_STOP_VOTING = 7           # stop voting, and stop answering other nodes
     ORDER_READ = 8                  # get the read index for the read with token `instance`
-    ORDER_TRANSFER = 9              # hand the mastership over to node `node`; 0: to the most suitable node
+    ORDER_TRANSFER = 9              # hand the leadership over to node `node`; 0: to the most suitable node
     ORDER_LEASE = 10                # propose `instance` ns as the new length of leases
     ORDER_CHANGE = 11               # propose a new table of members. value: the table
     ORDER_STEP_LOG = 12             # switch the debug log on (instance: 1) or off (0)
@@ -110,10 +110,10 @@ cdef struct PendingProposal:        # a submitted chunk whose outcome Python doe
     int64_t at                      # time when submit() was called
 
 cdef struct GroupStatus:            # the state of one group on this node
-    bint others_full                # true if this node is the master, and the disks of too many voters are full
+    bint others_full                # true if this node is the leader, and the disks of too many voters are full
     int role
-    uint32_t master
-    uint64_t master_round
+    uint32_t leader
+    uint64_t leader_round
     bint established
     uint64_t chosen
     uint64_t heard_chosen           # the highest chosen watermark that any member has sent
@@ -192,7 +192,7 @@ cdef struct Queues:
     uint64_t head
     uint64_t tail
     uint64_t bytes                  # size of the queued values, plus EVENT_WEIGHT for each value
-    uint64_t master_mark            # 1 + position of the newest EVENT_MASTER in the ring; 0: there is none
+    uint64_t leader_mark            # 1 + position of the newest EVENT_LEADER in the ring; 0: there is none
     uint64_t oldest_segment         # see Status.oldest
     bint signalled                  # true while wake_python is readable
     bint sleeping                   # true while the engine sleeps; writing wake_engine wakes it

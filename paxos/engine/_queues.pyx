@@ -33,7 +33,7 @@ cdef enum:
     MAX_CONTROL = 65536             # if more events than this are queued, new log lines are dropped and counted
     ORDER_BYTES = 16777216          # maximum bytes of queued orders. A full queue drops messages to other nodes
     GATHER_BYTES = 131072           # this many bytes are worth a log write of their own
-    COALESCE = 4096                 # if more events than this are queued, a new EVENT_MASTER replaces the previous one
+    COALESCE = 4096                 # if more events than this are queued, a new EVENT_LEADER replaces the previous one
 
 
 cdef int64_t _boottime(void *context) noexcept nogil:
@@ -225,13 +225,13 @@ cdef void push(Queues *d, const Event *e) noexcept nogil:
         value_unref(e.value)
         d.steps_lost += 1
         return
-    if e.type == EVENT_MASTER:
-        # While Python is stuck, many elections may happen. Python needs only the newest master.
-        if d.tail - d.head >= COALESCE and d.master_mark > d.head:
-            if d.ring[(d.master_mark - 1) & (d.ring_size - 1)].group == e.group:
-                d.ring[(d.master_mark - 1) & (d.ring_size - 1)] = e[0]
+    if e.type == EVENT_LEADER:
+        # While Python is stuck, many elections may happen. Python needs only the newest leader.
+        if d.tail - d.head >= COALESCE and d.leader_mark > d.head:
+            if d.ring[(d.leader_mark - 1) & (d.ring_size - 1)].group == e.group:
+                d.ring[(d.leader_mark - 1) & (d.ring_size - 1)] = e[0]
                 return
-        d.master_mark = d.tail + 1
+        d.leader_mark = d.tail + 1
     if d.tail - d.head == d.ring_size:
         ring = <Event *>xalloc(d.ring_size * 2 * sizeof(Event))
         n = d.head

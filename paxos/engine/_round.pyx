@@ -51,13 +51,13 @@ from paxos.protocol._formation cimport (
     formation_outside, formation_receive, formation_restore, formation_start, formation_tick,
 )
 from paxos.engine._chosen_cache cimport cache_behind, cache_free, cache_refill, cache_serve
-from paxos.protocol._mastership cimport mastership_best
+from paxos.protocol._leadership cimport leadership_best
 from paxos.engine._member_gossip cimport members_heard, members_join, members_met, members_told
 from paxos.protocol._proposer cimport proposer_crowded
 from paxos.engine._old_copies cimport copies_hello, copies_log, copies_restore, copies_tell, copies_told
 from paxos.engine._prune cimport prune_full, prune_idle_groups, prune_next, prune_rotates
 from paxos.engine._state cimport PEER_BACKLOG, Group, Host, arrays_ahead, busy_ahead, group_ahead, group_of
-from paxos.protocol._replica cimport ROLE_MASTER, Replica
+from paxos.protocol._replica cimport ROLE_LEADER, Replica
 from paxos.protocol._starts cimport starts_heard, starts_newest
 from paxos.log._store cimport (
     STORE_NO_ROOM, store_flush, store_full, store_pending, store_recycle, store_rotate,
@@ -78,7 +78,7 @@ cdef enum:
     MILLISECOND = 1000000
     FORMATION_TICK = 100            # ms between two calls of formation_tick()
     SEAL_AFTER = 100                # the log is sealed after this many ms without a write
-    STAYS = 500                     # maximum ms that a stopping master waits for a new master
+    STAYS = 500                     # maximum ms that a stopping leader waits for a new leader
     NOTICE_SHARE = 200000           # each busy group lets the notices of all groups but the first wait for this many ns
     PING_AFTER = 1                  # after this many s without a drain(), the engine asks Python to call drain()
     GAP = 3                         # s. A longer pause between two rounds means that the whole process was probably
@@ -245,7 +245,7 @@ cdef void round_peer(Host *h, uint32_t index, bint up) noexcept nogil:
 
 
 cdef void watch_python(Host *h) noexcept nogil:
-    """Checks that Python takes the chosen values. A master whose Python side is stuck gives up the mastership."""
+    """Checks that Python takes the chosen values. A leader whose Python side is stuck gives up the leadership."""
     cdef char text[256]
     cdef int64_t last = h.queues.seen_drain
     if h.stuck_since:
@@ -264,7 +264,7 @@ cdef void watch_python(Host *h) noexcept nogil:
         return
     h.stuck_since = h.now
     snprintf(text, sizeof(text), "the Python side has taken nothing for %.1f s (stuck_limit): this node gives up the "
-             "mastership, and does not stand for election until Python continues", <double>(h.now - last) / SECOND)
+             "leadership, and does not stand for election until Python continues", <double>(h.now - last) / SECOND)
     queues_log(&h.queues, 40, text)
     groups_stand(h)
 
@@ -297,7 +297,7 @@ cdef void watch_disk(Host *h) noexcept nogil:
         h.disk_full = True
         h.pruning = h.pruning or h.group_count > 1
         snprintf(text, sizeof(text), "the log in %.400s has no room for another segment of %llu bytes (%s): this node "
-                 "gives up the mastership and takes no proposals. It continues by itself when there is room. Until "
+                 "gives up the leadership and takes no proposals. It continues by itself when there is room. Until "
                  "then it votes as long as its spare segments last",
                  h.store.where, <unsigned long long>h.store.spares.least, strerror(error))
         queues_alarm(&h.queues, ALARM_DISK_FULL, 40, text)
@@ -323,9 +323,9 @@ cdef void fill_group(const Host *h, const Group *g, GroupStatus *s) noexcept nog
     s.delivered = g.cursor
     if g.replica != NULL:
         s.role = g.replica.role
-        s.master = g.replica.master
-        s.master_round = g.replica.master_ballot.round
-        s.established = g.replica.master_settled
+        s.leader = g.replica.leader
+        s.leader_round = g.replica.leader_ballot.round
+        s.established = g.replica.leader_settled
         s.chosen = g.replica.chosen
         s.heard_chosen = max(g.replica.heard_chosen, g.replica.chosen)
         s.chain = g.replica.chain
@@ -416,9 +416,9 @@ cdef void publish(Host *h, bint blocked) noexcept nogil:
 # ---- the log ----
 
 cdef void time_trip(Host *h, Group *g, uint64_t before) noexcept nogil:
-    """Times one instance of a master at a time. The instances from `before` on were proposed just now."""
+    """Times one instance of a leader at a time. The instances from `before` on were proposed just now."""
     cdef const Replica *r = g.replica
-    if r.role != ROLE_MASTER:
+    if r.role != ROLE_LEADER:
         g.trip_end = 0
         return
     if g.trip_end and r.chosen >= g.trip_end:
@@ -539,10 +539,10 @@ cdef void round_begin(Host *h, int64_t now) noexcept nogil:
 
 
 cdef void stopping(Host *h) noexcept nogil:
-    """Begins to stop this node. A master first hands over to the most suitable node, so that there is no long election.
+    """Begins to stop this node. A leader first hands over to the most suitable node, so that there is no long election.
 
-    The old master keeps running until the new one leads, because the election may need the vote of the old master.
-    After that, the old master runs a little longer, to refuse proposals that still arrive. Without a refusal, the
+    The old leader keeps running until the new one leads, because the election may need the vote of the old leader.
+    After that, the old leader runs a little longer, to refuse proposals that still arrive. Without a refusal, the
     outcome of these proposals would be unknown.
     """
     cdef uint32_t i
@@ -550,8 +550,8 @@ cdef void stopping(Host *h) noexcept nogil:
     h.stop_at = h.now
     for i in range(h.group_count):
         r = h.groups[i].replica
-        if (r != NULL and r.role == ROLE_MASTER and r.master_settled
-                and (r.asleep or mastership_best(r) != NOWHERE)):
+        if (r != NULL and r.role == ROLE_LEADER and r.leader_settled
+                and (r.asleep or leadership_best(r) != NOWHERE)):
             h.stop_at = h.now + min(h.options.election_min, STAYS * <int64_t>MILLISECOND)
     h.may_lead = False
     groups_stand(h)
@@ -563,7 +563,7 @@ cdef bint stopped(Host *h) noexcept nogil:
     cdef bint succeeded = True
     for i in range(0 if h.succeeded else h.group_count):
         r = h.groups[i].replica
-        succeeded = succeeded and r != NULL and r.master not in (0, h.options.node) and r.master_settled
+        succeeded = succeeded and r != NULL and r.leader not in (0, h.options.node) and r.leader_settled
     if succeeded and not h.succeeded:
         h.succeeded = True
         h.stop_at = min(h.stop_at, h.now + h.options.heartbeat)

@@ -52,7 +52,7 @@ cdef struct ReadJob:                # a peer's request for chosen values. A newe
 
 cdef struct Told:                   # the replica's state as last reported in the debug log, see _step_log
     int role
-    uint32_t master
+    uint32_t leader
     uint32_t version                # version of the membership
     bint in_force                   # true after the debug log has reported that this membership is in force
     Ballot promised
@@ -212,7 +212,7 @@ cdef struct Host:
     uint64_t hold                   # the log keeps this many instances below a checkpoint for other nodes
     uint64_t budget                 # bytes; a log above this size keeps no instances for other nodes
     int64_t contact_at              # time when a connection to a member was last opened
-    int64_t met_at                  # time when this node last reached a member after a long time, or last changed its master
+    int64_t met_at                  # time when this node last reached a member after a long time, or last changed its leader
     int64_t awake                   # time when the node started, or continued after its last long pause
     int64_t paused_at               # time of the last pause in a long log write; see _alive
     int64_t shown_at                # time when this node last told the others, during a long write, that it is alive
@@ -221,7 +221,7 @@ cdef struct Host:
     int64_t stuck_since             # time when the engine noticed that Python is stuck; 0: Python is not stuck
     bint may_lead                   # false if no replica of this node may lead any more, because the node stops
     int64_t stop_at                 # latest time at which this node stops; 0: the node was not told to stop
-    bint succeeded                  # true after another node has taken over as master while this node stops
+    bint succeeded                  # true after another node has taken over as leader while this node stops
     bint disk_full                  # true while the disk has no room for another segment
     bint silent                     # true while the log has no room for records. Most frames are then ignored
     LogBacklog backlog

@@ -12,9 +12,9 @@ from libc.string cimport memset
 from paxos.engine._queues cimport Queues, Step, queues_step
 from paxos.engine._state cimport Group, Host
 from paxos.protocol._membership cimport membership_place, votes
-from paxos.protocol._replica cimport ROLE_ASKING, ROLE_MASTER, ROLE_PREPARING, Replica
+from paxos.protocol._replica cimport ROLE_ASKING, ROLE_LEADER, ROLE_PREPARING, Replica
 from paxos.protocol._types cimport (
-    Ballot, EFFECT_MASTER, EFFECT_SEND, Effect, FRAME_PREPARE, FRAME_PREVOTE, FRAME_PREVOTE_REPLY, FRAME_PROMISE,
+    Ballot, EFFECT_LEADER, EFFECT_SEND, Effect, FRAME_PREPARE, FRAME_PREVOTE, FRAME_PREVOTE_REPLY, FRAME_PROMISE,
     FRAME_REJECT, FRAME_RELIEVE, FRAME_TRANSFER, Frame, Prepare, Prevote, PrevoteReply, Promise, Reject, ballot_compare,
     bit, is_quorum,
 )
@@ -27,7 +27,7 @@ cdef enum What:
     LEASE
     FOLLOWS
     TAKEN_OVER
-    NO_MASTER
+    NO_LEADER
     ASKS
     AGREES
     DISAGREES
@@ -36,18 +36,18 @@ cdef enum What:
     REFUSES
     HANDS_OVER
     # changes of the role, with their reasons
-    CANDIDATE_SILENCE               # `nodes` is the master whose heartbeats no longer arrive
-    CANDIDATE_CUT_OFF               # `nodes` is the master; the connection to it was lost
-    CANDIDATE_NO_MASTER
+    CANDIDATE_SILENCE               # `nodes` is the leader whose heartbeats no longer arrive
+    CANDIDATE_CUT_OFF               # `nodes` is the leader; the connection to it was lost
+    CANDIDATE_NO_LEADER
     CANDIDATE_NO_PROMISES
     PREPARING_AGREED
     PREPARING_HANDED_OVER
     PREPARING_FORCED
-    MASTER_ELECTED
+    LEADER_ELECTED
     FOLLOWER_NO_VOTE
     FOLLOWER_MAY_NOT_LEAD
     FOLLOWER_PROMISED
-    FOLLOWER_HEARS_MASTER
+    FOLLOWER_HEARS_LEADER
     FOLLOWER_NO_QUORUM
     FOLLOWER_NO_LEASE
     FOLLOWER_REFUSED
@@ -59,29 +59,29 @@ cdef tuple TEXTS = (
     "a membership is chosen, in force from instance %(number)d on; its voters are %(nodes)s",
     "a membership is in force; its voters are %(nodes)s",
     "grants %(nodes)s a lease of %(number)d ms under ballot %(ballot)s, and renews it with each heartbeat",
-    "follows %(nodes)s, the master under ballot %(ballot)s",
-    "%(nodes)s has taken over as master under ballot %(ballot)s",
-    "knows of no master any more",
+    "follows %(nodes)s, the leader under ballot %(ballot)s",
+    "%(nodes)s has taken over as leader under ballot %(ballot)s",
+    "knows of no leader any more",
     "asks %(nodes)s to agree to ballot %(ballot)s",
     "agrees to ballot %(ballot)s of %(nodes)s",
     "does not agree to ballot %(ballot)s of %(nodes)s",
     "asks %(nodes)s to promise ballot %(ballot)s",
     "promises ballot %(ballot)s to %(nodes)s",
     "refuses ballot %(ballot)s of %(nodes)s: ballot %(other)s is promised",
-    "hands the mastership over to %(nodes)s",
-    "becomes a candidate: the master, %(nodes)s, is not heard any more",
-    "becomes a candidate: the connection to the master, %(nodes)s, is lost",
-    "becomes a candidate: no master is known",
+    "hands the leadership over to %(nodes)s",
+    "becomes a candidate: the leader, %(nodes)s, is not heard any more",
+    "becomes a candidate: the connection to the leader, %(nodes)s, is lost",
+    "becomes a candidate: no leader is known",
     "becomes a candidate again: too few nodes promised in time",
     "stands for election: %(nodes)s agreed",
-    "stands for election: the master has handed over",
-    "stands for election: a majority answers, but it hears a master that this node does not hear",
-    "becomes master under ballot %(ballot)s: %(nodes)s promised",
+    "stands for election: the leader has handed over",
+    "stands for election: a majority answers, but it hears a leader that this node does not hear",
+    "becomes leader under ballot %(ballot)s: %(nodes)s promised",
     "becomes a follower: it has no vote",
     "becomes a follower: it must not lead (it is closing, its disk is full, its Python side is stuck, or its priority "
     "is 0)",
     "becomes a follower: it has promised the higher ballot %(ballot)s",
-    "becomes a follower: it hears %(nodes)s, the master under ballot %(ballot)s",
+    "becomes a follower: it hears %(nodes)s, the leader under ballot %(ballot)s",
     "becomes a follower: it does not hear a majority",
     "becomes a follower: it has given up its lease, and no other node took over",
     "becomes a follower: another node refused its ballot, because it has promised a higher one",
@@ -127,14 +127,14 @@ cdef bint sends(const Replica *r, uint32_t type) noexcept nogil:
 
 cdef void tell_role(Host *h, Group *g) noexcept nogil:
     cdef const Replica *r = g.replica
-    cdef uint32_t master = place(r, g.told.master)
+    cdef uint32_t leader = place(r, g.told.leader)
     if r.role == ROLE_ASKING:
         if g.told.role == ROLE_PREPARING:
             tell(h, g, CANDIDATE_NO_PROMISES, 0, NULL, NULL, 0)
-        elif master == 0:
-            tell(h, g, CANDIDATE_NO_MASTER, 0, NULL, NULL, 0)
+        elif leader == 0:
+            tell(h, g, CANDIDATE_NO_LEADER, 0, NULL, NULL, 0)
         else:
-            tell(h, g, CANDIDATE_CUT_OFF if r.down & master else CANDIDATE_SILENCE, master, NULL, NULL, 0)
+            tell(h, g, CANDIDATE_CUT_OFF if r.down & leader else CANDIDATE_SILENCE, leader, NULL, NULL, 0)
     elif r.role == ROLE_PREPARING:
         if r.released_by.round != 0:
             tell(h, g, PREPARING_HANDED_OVER, 0, NULL, NULL, 0)
@@ -142,19 +142,19 @@ cdef void tell_role(Host *h, Group *g) noexcept nogil:
             tell(h, g, PREPARING_AGREED, r.granted, NULL, NULL, 0)
         else:
             tell(h, g, PREPARING_FORCED, 0, NULL, NULL, 0)
-    elif r.role == ROLE_MASTER:
-        tell(h, g, MASTER_ELECTED, r.promises | bit(r.self), &r.ballot, NULL, 0)
+    elif r.role == ROLE_LEADER:
+        tell(h, g, LEADER_ELECTED, r.promises | bit(r.self), &r.ballot, NULL, 0)
     elif not votes(r):
         tell(h, g, FOLLOWER_NO_VOTE, 0, NULL, NULL, 0)
     elif not r.may_lead or r.options.priority == 0:
         tell(h, g, FOLLOWER_MAY_NOT_LEAD, 0, NULL, NULL, 0)
-    elif r.master != 0:
-        tell(h, g, FOLLOWER_HEARS_MASTER, place(r, r.master), &r.master_ballot, NULL, 0)
+    elif r.leader != 0:
+        tell(h, g, FOLLOWER_HEARS_LEADER, place(r, r.leader), &r.leader_ballot, NULL, 0)
     elif ballot_compare(&r.promised, &g.told.promised) != 0:
         tell(h, g, FOLLOWER_PROMISED, 0, &r.promised, NULL, 0)
     elif sends(r, FRAME_RELIEVE):
         tell(h, g, FOLLOWER_NO_QUORUM, 0, NULL, NULL, 0)
-    elif g.told.role == ROLE_MASTER and r.released:
+    elif g.told.role == ROLE_LEADER and r.released:
         tell(h, g, FOLLOWER_NO_LEASE, 0, NULL, NULL, 0)
     else:
         tell(h, g, FOLLOWER_REFUSED, 0, NULL, NULL, 0)
@@ -180,15 +180,15 @@ cdef void tell_frame(Host *h, Group *g, const Effect *e) noexcept nogil:
         tell(h, g, HANDS_OVER, e.peers, NULL, NULL, 0)
 
 
-cdef void tell_master(Host *h, Group *g, const Effect *e) noexcept nogil:
+cdef void tell_leader(Host *h, Group *g, const Effect *e) noexcept nogil:
     cdef const Replica *r = g.replica
     if e.code == 0:
-        if g.told.role == r.role:   # otherwise the line about the new role covers the loss of the master
-            tell(h, g, NO_MASTER, 0, NULL, NULL, 0)
+        if g.told.role == r.role:   # otherwise the line about the new role covers the loss of the leader
+            tell(h, g, NO_LEADER, 0, NULL, NULL, 0)
     elif e.end:
-        tell(h, g, TAKEN_OVER, place(r, e.code), &r.master_ballot, NULL, 0)
+        tell(h, g, TAKEN_OVER, place(r, e.code), &r.leader_ballot, NULL, 0)
     elif e.code != r.options.node:
-        tell(h, g, FOLLOWS, place(r, e.code), &r.master_ballot, NULL, 0)
+        tell(h, g, FOLLOWS, place(r, e.code), &r.leader_ballot, NULL, 0)
 
 
 cdef void step_log(Host *h, Group *g) noexcept nogil:
@@ -201,8 +201,8 @@ cdef void step_log(Host *h, Group *g) noexcept nogil:
     for i in range(r.out.count):
         if r.out.effects[i].type == EFFECT_SEND:
             tell_frame(h, g, &r.out.effects[i])
-        elif r.out.effects[i].type == EFFECT_MASTER:
-            tell_master(h, g, &r.out.effects[i])
+        elif r.out.effects[i].type == EFFECT_LEADER:
+            tell_leader(h, g, &r.out.effects[i])
     if r.grant_lease != 0 and r.grant.round != 0 and (
             ballot_compare(&r.grant, &g.told.grant) != 0 or r.grant_lease != g.told.lease):
         tell(h, g, LEASE, place(r, r.grant.node), &r.grant, NULL, r.grant_lease // 1000000)
@@ -218,7 +218,7 @@ cdef void step_log(Host *h, Group *g) noexcept nogil:
 cdef void note(Group *g) noexcept nogil:
     """Stores the present state of the replica, so that its state after the next step can be compared with it."""
     g.told.role = g.replica.role
-    g.told.master = g.replica.master
+    g.told.leader = g.replica.leader
     g.told.promised = g.replica.promised
     g.told.grant = g.replica.grant
     g.told.lease = g.replica.grant_lease

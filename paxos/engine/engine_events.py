@@ -43,21 +43,21 @@ class ChunkFailed(GroupEvent):
     code: int
 
 
-class MasterChanged(GroupEvent):
-    """This node follows another master or another ballot, or the master has finished its takeover."""
+class LeaderChanged(GroupEvent):
+    """This node follows another leader or another ballot, or the leader has finished its takeover."""
 
-    #: The id of the master. 0: this node knows no master.
-    master: int
-    #: The round of the master's ballot.
+    #: The id of the leader. 0: this node knows no leader.
+    leader: int
+    #: The round of the leader's ballot.
     round: int
-    #: True after the master has taken over.
+    #: True after the leader has taken over.
     established: bool
 
 
-class MastershipChosen(GroupEvent):
-    """The group has chosen a mastership."""
+class LeadershipChosen(GroupEvent):
+    """The group has chosen a leadership."""
 
-    master: int
+    leader: int
     version: int
     lease_ns: int
 

@@ -25,9 +25,9 @@ class EngineStatus(Struct, frozen=True, kw_only=True):
     # -- the group
     group: int
     role: str
-    master_id: int
-    master_round: int
-    #: True after the master has taken over.
+    leader_id: int
+    leader_round: int
+    #: True after the leader has taken over.
     established: bool
     chosen: int
     #: The highest chosen watermark that any member has reported.
@@ -42,8 +42,8 @@ class EngineStatus(Struct, frozen=True, kw_only=True):
     #: True if this node was a member, but was removed or replaced by another incarnation.
     replaced: bool
     membership_version: int
-    #: The id of the master according to the log, and the version of the mastership.
-    mastership: tuple[int, int]
+    #: The id of the leader according to the log, and the version of the leadership.
+    leadership: tuple[int, int]
     lease_ns: int
     commits: int
     #: The number of frames that the replica has refused.

@@ -28,7 +28,7 @@ from paxos.protocol._codec import checksum
 __all__ = ["COPY", "Others", "copy_in", "decide", "keep", "newest", "others_of", "owner_of", "save", "signature_of"]
 
 COPY: Final = "members"
-#: The fields of a table before its rows. They change with each master, and the rows do not.
+#: The fields of a table before its rows. They change with each leader, and the rows do not.
 ROWS_AT: Final = 56
 #: The part of a manifest before its membership: see docs/reference/checkpoint-format.md.
 MANIFEST: Final = struct.Struct("<4sIIB3sQIIII16s")

@@ -1,4 +1,4 @@
-"""Accepts reads, and answers them. :class:`paxos.group.reads.Reads` adds the questions to the master, and the time limits."""
+"""Accepts reads, and answers them. :class:`paxos.group.reads.Reads` adds the questions to the leader, and the time limits."""
 
 import threading
 from collections import deque
@@ -53,7 +53,7 @@ class WaitingReads:
     _state: GroupState
     #: Protects the queues of reads.
     _lock: threading.Lock
-    #: The reads that wait for the next question to the master.
+    #: The reads that wait for the next question to the leader.
     _new: list[Read]
     #: The reads that wait for the answer to the present question.
     _asked: list[Read]

@@ -99,7 +99,7 @@ class Applier(Receiver):
         self._claimed = max(last.values())
         self.applied = min(last.values())
         # None after the replay has passed all checksums; see `unproven`. Else: the instances that the log had at the start,
-        # those that the first master has reported, and the time until which the group waits for the latter.
+        # those that the first leader has reported, and the time until which the group waits for the latter.
         self._proof: tuple[int, float, int] | None = None
         #: How often the state machines were restored from a checkpoint.
         self.restores = 0
@@ -586,7 +586,7 @@ class Applier(Receiver):
         which, way_out = advice(value, self.state.name)
         self._alarms.sound(
             "apply-failed",
-            "the state machine raised at instance %d%s. This node stops applying and gives up the mastership, but "
+            "the state machine raised at instance %d%s. This node stops applying and gives up the leadership, but "
             "still votes. Correct the state machine (or give the node the memory or disk space that it lacks), and restart the "
             "node: it continues with instance %d. If another node has a later checkpoint, this node continues with that "
             "checkpoint by itself%s",
@@ -653,8 +653,8 @@ class Applier(Receiver):
     def unproven(self) -> bool:
         """Returns whether the replay may still reach checksums that prove its state wrong (rule 19). Any thread may ask.
 
-        After a crash, the log may not say that its last record was chosen. A master knows. But stale reads and checkpoints need
-        no other node, so they wait for a master only for ``GRACE``.
+        After a crash, the log may not say that its last record was chosen. A leader knows. But stale reads and checkpoints need
+        no other node, so they wait for a leader only for ``GRACE``.
         """
         if self.marked is not None and self._lacks_goal():
             return True
@@ -703,8 +703,8 @@ class Applier(Receiver):
             orderly = results.tail_end == chosen
             self._proof = chosen, chosen if orderly else math.inf, self._engine.now() + int(GRACE * 1e9)
 
-    def master_found(self) -> None:
-        """Call this when a master has taken over."""
+    def leader_found(self) -> None:
+        """Call this when a leader has taken over."""
         if (proof := self._proof) is not None and proof[1] == math.inf:
             self._proof = proof[0], max(self._engine.chosen(), self._engine.backlog()[0]), proof[2]
 

@@ -1,7 +1,7 @@
 """Lets the nodes of a group agree on the checksums of their results and states, and writes them into the log (rule 19).
 
-The master sends its checksums to all members. Each member sends its own for the same ranges to all others. So each node finds
-out by itself whether it differs from the majority. The master then proposes a record with the checksums on which a majority of
+The leader sends its checksums to all members. Each member sends its own for the same ranges to all others. So each node finds
+out by itself whether it differs from the majority. The leader then proposes a record with the checksums on which a majority of
 the voters agrees. :mod:`paxos.system.results` applies this record.
 
 - In a busy group, no two nodes are at the same instance. There a record ends a range, and the next record has its checksums.
@@ -54,15 +54,15 @@ class _Round:
     """The progress of a comparison whose checksums are not in the log yet. An idle group has no such object."""
 
     def __init__(self, first: int, applied: int, now: int) -> None:
-        #: The beginning of the open range, and the time at which the master has noticed it.
+        #: The beginning of the open range, and the time at which the leader has noticed it.
         self.first, self.begun = first, now
-        #: The last applied instance, and the time at which the master has noticed it.
+        #: The last applied instance, and the time at which the leader has noticed it.
         self.applied, self.moved = applied, now
         #: The newest checksums of each other node, by their keys.
         self.heard: dict[int, dict[tuple[int, int, int], Checksums]] = {}
-        #: The question of the master that has not led to a record yet.
+        #: The question of the leader that has not led to a record yet.
         self.asked: AskResults | None = None
-        #: The outcome of the record, after the master has made one.
+        #: The outcome of the record, after the leader has made one.
         self.proposed: Future[Any] | None = None
         #: The number of questions in a row after which the nodes differed, but no majority agreed.
         self.undecided = 0
@@ -98,7 +98,7 @@ class Checks:
             self._round = _Round(self._results.first, self._applier.applied, self._engine.now())
         return self._round
 
-    # -- the master
+    # -- the leader
 
     def step(self, leads: bool) -> bool:
         """Call this about once in a second after the group had events. Returns whether another step must follow."""
@@ -201,7 +201,7 @@ class Checks:
             return
         work = partial(applier.machines.checksums, question.end, question.samples)
         if question.samples:
-            applier.run(work, lambda checksums, error: then() if error is None else None)  # the master asks again
+            applier.run(work, lambda checksums, error: then() if error is None else None)  # the leader asks again
         else:
             work()
             then()
@@ -243,7 +243,7 @@ class Checks:
         return {node: heard[own.key] for node, heard in round_.heard.items() if node in nodes and own.key in heard}
 
     def _judge(self, round_: _Round, *, asked: bool = False) -> None:
-        """Stops this node if it is wrong, or if no majority agrees. Otherwise a master may make its record."""
+        """Stops this node if it is wrong, or if no majority agrees. Otherwise a leader may make its record."""
         if self._applier.stopped or self._applier.state.closed or self._results.revision is None:
             return
         voters, votes = electorate(self._engine)
@@ -298,7 +298,7 @@ class Checks:
         objections[node] = None if what is None else OtherResults(what, first)
         voters, votes = electorate(self._engine)
         against = voters & objections.keys()
-        # Often only the master has applied the last values. So one of these nodes is enough to show a difference.
+        # Often only the leader has applied the last values. So one of these nodes is enough to show a difference.
         errors = [error for each in sorted(against) if isinstance(error := objections[each], OtherResults)]
         if errors and 2 * len(against) > len(voters) + votes and not self._applier.stopped:
             self._applier.diverge(errors[0].instance, self._applier.explain(errors[0]))

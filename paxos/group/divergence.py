@@ -8,7 +8,7 @@ answer for the same instance.
 The majority of the voters decides which node is wrong (rule 19). Members without a vote are compared as well, but do
 not count for the majority. A node that differs from the majority takes these steps:
 
-- It stops applying values, and gives up the mastership.
+- It stops applying values, and gives up the leadership.
 - It stops voting (rule 28). Its log holds values that were not chosen, so its promises and accepted values are not
   reliable either. At its next start, the node sets the log aside and joins again.
 - At its next start it does not trust its checkpoints either, except those that hold only instances in which it agreed

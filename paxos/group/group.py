@@ -23,9 +23,9 @@ from paxos.engine.engine_events import (
     ClusterFormed,
     Event,
     FellBehind,
+    LeaderChanged,
+    LeadershipChosen,
     LogLine,
-    MasterChanged,
-    MastershipChosen,
     MembershipChanged,
     PeerMessage,
     ReadAnswer,
@@ -44,7 +44,7 @@ from paxos.group.skip_vote import Skipping
 from paxos.group.state import GroupState, State, dropped, node_closed
 from paxos.logs import logger
 from paxos.members.known import KnownMembers
-from paxos.members.known_leader import Master, Mastership
+from paxos.members.known_leader import Leader, Leadership
 from paxos.system.agreed import Agreed
 from paxos.system.answers import Runs
 from paxos.system.records import SKIPS, Seal
@@ -84,7 +84,7 @@ class Group:
     proposals: Proposals
     applier: Applier
     reads: Reads
-    mastership: Mastership
+    leadership: Leadership
     members: KnownMembers
     checkpoints: CheckpointManager
     divergence: Divergence
@@ -96,7 +96,7 @@ class Group:
     publisher: Publisher
     #: The events that the engine has delivered, but that are not handled yet.
     _events: deque[Event] = field(default_factory=deque, init=False)
-    #: Notified when a master has taken over, or the group has failed.
+    #: Notified when a leader has taken over, or the group has failed.
     _readiness: Signal = field(default_factory=Signal, init=False)
     #: The time of the next search for proposals that are late.
     _late_at: int = field(default=0, init=False)
@@ -133,8 +133,8 @@ class Group:
         return self.state.closed
 
     def leads(self) -> bool:
-        """Returns whether this node is the master of the group, as far as it knows."""
-        return self.mastership.now is not None and self.mastership.now.node_id == self.state.node_id
+        """Returns whether this node is the leader of the group, as far as it knows."""
+        return self.leadership.now is not None and self.leadership.now.node_id == self.state.node_id
 
     def waits(self) -> bool:
         """Returns whether time limits must be watched, although there may be no events."""
@@ -234,7 +234,7 @@ class Group:
         return [event for event in new if type(event) is not Chosen] if self.applier.suspended else new
 
     def _handle_during_hang(self, new: Sequence[Event]) -> None:
-        """Handles the events that need no state machine. So the group keeps a master, and follows its members."""
+        """Handles the events that need no state machine. So the group keeps a leader, and follows its members."""
         self._events += new
         while self._events:
             event = self._events.popleft()
@@ -244,7 +244,7 @@ class Group:
                 self.proposals.settle(event.number, event.code)
             elif type(event) is PeerMessage:  # the other nodes repeat the messages that are dropped here
                 self.guard(self.peers.receive, event.node, event.data, WITHOUT_STATE)
-            elif type(event) in (MasterChanged, MastershipChosen, MembershipChanged, FellBehind, LogLine):
+            elif type(event) in (LeaderChanged, LeadershipChosen, MembershipChanged, FellBehind, LogLine):
                 self._handle_event(event)
             else:
                 self.applier.keep(event)
@@ -299,10 +299,10 @@ class Group:
             self.reads.readable(event.index, event.token)
         elif type(event) is PeerMessage:
             self.guard(self.peers.receive, event.node, event.data)
-        elif type(event) is MasterChanged:
-            self._on_master(event.master, event.established)
-        elif type(event) is MastershipChosen:
-            self.mastership.chosen(Master(event.master, event.version), event.lease_ns)
+        elif type(event) is LeaderChanged:
+            self._on_leader(event.leader, event.established)
+        elif type(event) is LeadershipChosen:
+            self.leadership.chosen(Leader(event.leader, event.version), event.lease_ns)
         elif type(event) is MembershipChanged:
             self.members.mark_changed()
         elif type(event) is LogLine:
@@ -338,20 +338,20 @@ class Group:
         elif type(event) is ChainAnswer:
             self.divergence.known(event.instance, event.chain)
 
-    def _on_master(self, master_id: int, settled: bool) -> None:
-        if master_id != self.mastership.master_id:
+    def _on_leader(self, leader_id: int, settled: bool) -> None:
+        if leader_id != self.leadership.leader_id:
             where = f"group {self.name!r}: " if self.name else ""
-            logger.info("%s%s", where, f"master is node {master_id}" if master_id else "no master is known")
-        self.mastership.heard(master_id, settled)
+            logger.info("%s%s", where, f"leader is node {leader_id}" if leader_id else "no leader is known")
+        self.leadership.heard(leader_id, settled)
         self.last_resort.follow_changes()
         if not settled:
             return
-        self.applier.master_found()
+        self.applier.leader_found()
         self.checks.send_objection()
-        # A node that has taken over as master knows all instances that were chosen before it took over. So if this node
-        # is the master, its watermark can prove the claims of the state machine wrong. The watermark of another master
-        # proves nothing, because that master may have been replaced in the meantime.
-        if master_id == self.node_id:
+        # A node that has taken over as leader knows all instances that were chosen before it took over. So if this node
+        # is the leader, its watermark can prove the claims of the state machine wrong. The watermark of another leader
+        # proves nothing, because that leader may have been replaced in the meantime.
+        if leader_id == self.node_id:
             heard_chosen, _, _ = self.engine.backlog()
             self.applier.check_watermark(heard_chosen)
         self._readiness.notify()
@@ -398,17 +398,17 @@ class Group:
             self.rescue.begin()
 
     async def _object(self) -> None:
-        """The other nodes may be starting, too. They should hear the objection before they have a master."""
+        """The other nodes may be starting, too. They should hear the objection before they have a leader."""
         async for _ in self.tasks.attempts(self.engine.now() + 2 * 10**9, first=0.005, most=0.1):
             self.checks.send_objection()
 
     # -- calls of the program
 
     def ready(self, completion: Completion) -> None:
-        """``completion`` gets its result when this node knows a master that has taken over, or when the group has failed."""
+        """``completion`` gets its result when this node knows a leader that has taken over, or when the group has failed."""
 
         def is_ready() -> bool:
-            return self.mastership.settled or self.state.error is not None
+            return self.leadership.settled or self.state.error is not None
 
         async def wait() -> None:
             # A task ends only in a step. So it wakes in each second, in case its caller has given up.
@@ -439,7 +439,7 @@ class Group:
             ended.set_result(None)
 
         async def make() -> None:
-            # A named group may be new. It has no state until its first master has taken over.
+            # A named group may be new. It has no state until its first leader has taken over.
             until = self.engine.now() + FIRST_STATE
             while self.name and self.applied < 0 and self.state.serves and (now := self.engine.now()) < until:
                 await self._readiness.wait(min(now + FIRST_STATE // 100, until))
@@ -470,9 +470,9 @@ class Group:
         self.proposals.close()
         self.reads.end()
         self.publisher.end()
-        if gone is not node_closed:  # the node runs on, so nobody else wakes those who wait for the next master
-            self.mastership.heard(0, False)
-        self.mastership.end()
+        if gone is not node_closed:  # the node runs on, so nobody else wakes those who wait for the next leader
+            self.leadership.heard(0, False)
+        self.leadership.end()
         self.members.close()
         self.tasks.close(self.state.gone)
         self.upkeep.close(self.state.gone)

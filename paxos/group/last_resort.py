@@ -1,7 +1,7 @@
 """Lets a node whose state machine has failed or hangs lead its group, as long as no other node does (rule 17).
 
-A group needs a master for the records of the library, too: to change its members, to skip a value, and to be dropped. The
-protocol does not need the state machine of the master. So the preference for other nodes is only a matter of service.
+A group needs a leader for the records of the library, too: to change its members, to skip a value, and to be dropped. The
+protocol does not need the state machine of the leader. So the preference for other nodes is only a matter of service.
 """
 
 from __future__ import annotations
@@ -10,13 +10,13 @@ from typing import Final
 
 from paxos.engine._node_engine import GroupEngine
 from paxos.group.state import GroupState
-from paxos.members.known_leader import Mastership
+from paxos.members.known_leader import Leadership
 from paxos.tasks.completion import nanoseconds
 from paxos.tasks.runner import Signal, Task, Tasks
 
 __all__ = ["LastResort"]
 
-#: A failed node waits this many election timeouts for another master. The other nodes stand within two of them.
+#: A failed node waits this many election timeouts for another leader. The other nodes stand within two of them.
 PATIENCE: Final = 3
 
 
@@ -26,42 +26,42 @@ class LastResort:
     ``election_timeout`` is in seconds. The steps of ``tasks`` must not wait for the state machines.
     """
 
-    __slots__ = ("_changed", "_engine", "_mastership", "_patience", "_state", "_task", "_tasks")
+    __slots__ = ("_changed", "_engine", "_leadership", "_patience", "_state", "_task", "_tasks")
 
     def __init__(
-        self, engine: GroupEngine, state: GroupState, mastership: Mastership, tasks: Tasks, election_timeout: float
+        self, engine: GroupEngine, state: GroupState, leadership: Leadership, tasks: Tasks, election_timeout: float
     ) -> None:
         self._engine = engine
         self._state = state
-        self._mastership = mastership
+        self._leadership = leadership
         self._tasks = tasks
         self._patience = nanoseconds(PATIENCE * election_timeout)
         self._changed = Signal()
         self._task: Task | None = None
 
     def follow_changes(self) -> None:
-        """Call this after the state of the group, or its master, has changed."""
+        """Call this after the state of the group, or its leader, has changed."""
         if self._task is not None and not self._task.done():
             self._changed.notify()
         elif self._failed():
-            self._task = self._tasks.start(self._stand_in_for_masters())
+            self._task = self._tasks.start(self._stand_in_for_leaders())
 
     def _failed(self) -> bool:
         # A node that differs from the others must not spread its values, and must not add any to a foreign state.
         state = self._state
         return (state.error is not None or state.hangs) and not state.differs and not state.closed
 
-    async def _stays(self, master: int, patience: int | None = None) -> bool:
-        """Returns whether ``master`` stays for ``patience`` ns, and this node stays failed. The master 0 is no master."""
+    async def _stays(self, leader: int, patience: int | None = None) -> bool:
+        """Returns whether ``leader`` stays for ``patience`` ns, and this node stays failed. The leader 0 is no leader."""
         deadline = None if patience is None else self._engine.now() + patience
         return not await self._changed.until(
-            lambda: self._mastership.master_id != master or not self._failed(), deadline
+            lambda: self._leadership.leader_id != leader or not self._failed(), deadline
         )
 
-    async def _stand_in_for_masters(self) -> None:
+    async def _stand_in_for_leaders(self) -> None:
         while self._failed():
-            if master := self._mastership.master_id:
-                await self._stays(master)
+            if leader := self._leadership.leader_id:
+                await self._stays(leader)
             elif await self._stays(0, self._patience):
                 self._state.lead_as_last_resort(True)
                 await self._stays(0)

@@ -291,7 +291,7 @@ class ThreadApplier(Applier):
         self._alarms.sound(
             "stuck",
             "a method of the state machine has not returned for %.1f s (stuck_limit): this node gives up the "
-            "mastership of the group until it returns, unless no other node can lead. Other groups go on", waited / 1e9,
+            "leadership of the group until it returns, unless no other node can lead. Other groups go on", waited / 1e9,
         )  # fmt: skip
         self.state.set_hanging(True)
         self.suspend()

@@ -37,12 +37,12 @@ __all__ = ["LATE", "SKIPPED", "Proposals"]
 SKIPPED: Final = -1
 #: The errors of proposals that have ended without results, by the code in their event.
 SETTLED: Final[dict[int, tuple[type[PaxosError], str]]] = {
-    1: (NotAvailable, "no master could be reached in time; the proposal was not executed"),
-    2: (Overloaded, "the master's queue is full; the proposal was not executed"),
+    1: (NotAvailable, "no leader could be reached in time; the proposal was not executed"),
+    2: (Overloaded, "the leader's queue is full; the proposal was not executed"),
     4: (DiskFull, "the disks of too many nodes are full; the proposal was not executed"),
     UNKNOWN: (
         OutcomeUnknown,
-        "the time limit passed or the master changed while the proposal was under way; it may have been chosen",
+        "the time limit passed or the leader changed while the proposal was under way; it may have been chosen",
     ),
     SKIPPED: (
         OutcomeUnknown,

@@ -4,7 +4,7 @@ A feed begins after a linearizable read. So this node has reached the cursor of 
 feed first gets the events that the log keeps, and then each new one. New events do not go through the log. So a feed of a
 quiet topic is never too late, however much the other topics get.
 
-A group with waiting subscribers sends no message. It relies on the check that its master is alive.
+A group with waiting subscribers sends no message. It relies on the check that its leader is alive.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from paxos.group.applier import Applier
 from paxos.group.reads import Reads
 from paxos.group.state import GroupState
 from paxos.machine.choice import Choice
-from paxos.members.known_leader import Mastership
+from paxos.members.known_leader import Leadership
 from paxos.tasks.background import Background
 from paxos.tasks.completion import Completion, complete, complete_with
 from paxos.tasks.cursors import cursor_text, origin_of, same_group
@@ -63,8 +63,24 @@ class Publisher:
 
     # A node may have thousands of groups, and most of them have no subscribers.
     __slots__ = (
-        "_applier", "_background", "_by_prefix", "_choice", "_engine", "_history", "_late", "_lengths", "_log",
-        "_mastership", "_origin", "_reads", "_seen", "_stalled_since", "_state", "checks", "feeds", "number",
+        "_applier",
+        "_background",
+        "_by_prefix",
+        "_choice",
+        "_engine",
+        "_history",
+        "_late",
+        "_leadership",
+        "_lengths",
+        "_log",
+        "_origin",
+        "_reads",
+        "_seen",
+        "_stalled_since",
+        "_state",
+        "checks",
+        "feeds",
+        "number",
     )  # fmt: skip
 
     def __init__(
@@ -72,11 +88,11 @@ class Publisher:
         engine: GroupEngine,
         applier: Applier,
         reads: Reads,
-        mastership: Mastership,
+        leadership: Leadership,
         choice: Choice,
         background: Background,
     ) -> None:
-        self._engine, self._applier, self._reads, self._mastership = engine, applier, reads, mastership
+        self._engine, self._applier, self._reads, self._leadership = engine, applier, reads, leadership
         self._choice, self._background = choice, background
         self._state: GroupState = applier.state
         self._log = applier.machines.system.events
@@ -146,7 +162,7 @@ class Publisher:
     def _cut_off(self) -> PaxosError:
         return self._state.explain(
             NotAvailable(
-                "this node has no master, or does not catch up with it. So it cannot tell the next event. No event was "
+                "this node has no leader, or does not catch up with it. So it cannot tell the next event. No event was "
                 "lost: go on with this subscription, or subscribe at another node after its cursor"
             )
         )
@@ -309,8 +325,8 @@ class Publisher:
     def check(self) -> None:
         """Call this once in a second while there are feeds. It removes closed ones, and notices that this node is cut off."""
         now, applied = self._engine.now(), self._applier.applied
-        follows_master = self._mastership.now is not None and self._engine.backlog()[0] <= applied + 1
-        if follows_master or applied != self._seen:
+        follows_leader = self._leadership.now is not None and self._engine.backlog()[0] <= applied + 1
+        if follows_leader or applied != self._seen:
             self._stalled_since = None
         elif self._stalled_since is None:
             self._stalled_since = now

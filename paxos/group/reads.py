@@ -1,10 +1,10 @@
 """Answers reads from the state machine of this node, without writing to the log.
 
 A linearizable read may be answered after this node has applied all instances that were chosen when the read arrived.
-This node asks the master for the number of these instances, the read index. Before the master answers, it confirms with
-a quorum that it is still the master. See ``protocol/_read_index.pyx``.
+This node asks the leader for the number of these instances, the read index. Before the leader answers, it confirms with
+a quorum that it is still the leader. See ``protocol/_read_index.pyx``.
 
-A node sends only one question to the master at a time. Each question serves all reads that arrived before it. Later
+A node sends only one question to the leader at a time. Each question serves all reads that arrived before it. Later
 reads wait for the next question. So with more load, each question serves more reads, and the number of questions does
 not grow.
 
@@ -33,8 +33,8 @@ if TYPE_CHECKING:
 
 __all__ = ["GRACE", "Reads"]
 
-GRACE = 2.0  # seconds after a crash for which stale reads wait for a master; see `Applier.unproven`
-#: Cancelled reads are forgotten after at most this many ns. Without a time limit, they would take room until a master returns.
+GRACE = 2.0  # seconds after a crash for which stale reads wait for a leader; see `Applier.unproven`
+#: Cancelled reads are forgotten after at most this many ns. Without a time limit, they would take room until a leader returns.
 LOOK = 10 * 10**9
 
 
@@ -44,8 +44,8 @@ class Reads(WaitingReads):
     ``submit`` may be called on any thread. Use all other methods on the applying thread only.
 
     ``known()`` returns the number of instances that this node has applied. The timers of ``background`` must also run during
-    a slow ``apply``. ``tokens`` numbers the questions to the master. These numbers must rise as long as the process runs, also
-    if the group moves away and returns. The master ignores a lower number, and gives its old answer to an equal one (rule 20).
+    a slow ``apply``. ``tokens`` numbers the questions to the leader. These numbers must rise as long as the process runs, also
+    if the group moves away and returns. The leader ignores a lower number, and gives its old answer to an equal one (rule 20).
 
     While ``unproven()``, stale reads wait, because the next instances may show that the state is wrong (rule 19). All other
     reads wait for these instances anyway.
@@ -71,7 +71,7 @@ class Reads(WaitingReads):
         self._failed = failed
         self._token = 0  # of the present question, which was sent at `_asked_at`
         self._asked_at = 0
-        self._poked = False  # whether a timer ends the wait for a master
+        self._poked = False  # whether a timer ends the wait for a leader
 
     @property
     def waiting(self) -> int:
@@ -79,13 +79,13 @@ class Reads(WaitingReads):
         return self._waiting
 
     def _hold(self) -> None:
-        """Makes sure that stale reads do not wait for a master for ever. The caller must hold the lock."""
+        """Makes sure that stale reads do not wait for a leader for ever. The caller must hold the lock."""
         if not self._poked:
             self._poked = True
             self._background.later(GRACE, self._engine.poke)
 
     def _ask(self) -> None:
-        """Asks the master for a read index. The caller must hold the lock."""
+        """Asks the leader for a read index. The caller must hold the lock."""
         self._asked_at = self._engine.now()
         self._token = next(self._tokens)
         self._engine.ask_read(self._token)
@@ -95,13 +95,13 @@ class Reads(WaitingReads):
         )  # last, or after Ctrl-C all reads would wait for a question that was never sent
 
     def again(self) -> None:
-        """Repeats the question to the master. Call this when the cluster is formed: no node could answer earlier."""
+        """Repeats the question to the leader. Call this when the cluster is formed: no node could answer earlier."""
         with self._lock:
             if self._asked:
                 self._engine.ask_read(self._token)
 
     def readable(self, index: int, token: int) -> None:
-        """Handles the master's answer to question ``token``.
+        """Handles the leader's answer to question ``token``.
 
         The reads that wait for this answer can be answered after this node has applied all instances below ``index``.
         """
@@ -128,7 +128,7 @@ class Reads(WaitingReads):
         self._background.later(max(at - now, 0) / 1e9, lambda: self._expire(at))
 
     def _behind(self) -> list[Read]:
-        """Returns the reads that wait for the master, or for chosen values. The caller must hold the lock."""
+        """Returns the reads that wait for the leader, or for chosen values. The caller must hold the lock."""
         return [*self._new, *self._asked, *(read for _, _, reads in self._ready for read in reads)]
 
     def _expire(self, timer: int) -> None:
@@ -166,7 +166,7 @@ class Reads(WaitingReads):
                 read.completion,
                 self._state.explain(
                     NotAvailable(
-                        "no master has confirmed the read in time, or this node has not caught up; nothing was read. Try "
+                        "no leader has confirmed the read in time, or this node has not caught up; nothing was read. Try "
                         "again, or try another node. A read with consistency='stale' needs no other node"
                     )
                 ),

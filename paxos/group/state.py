@@ -84,7 +84,7 @@ class GroupState:
         self.diverged = False
         #: Why this node is no member any more. None: this node is a member.
         self.outside: str | None = None
-        #: Says that the group can never elect a master again. None: nothing of this kind is known.
+        #: Says that the group can never elect a leader again. None: nothing of this kind is known.
         self.lost_majority: str | None = None
         #: Says what the group needs before it applies more values. None: nothing of this kind is known.
         self.waits_for: str | None = None
@@ -156,7 +156,7 @@ class GroupState:
             self._change(State.NEEDS_CHECKPOINT if needed else State.RUNNING)
 
     def fail(self, error: BaseException, text: str, *, differs: bool = False) -> None:
-        """Stops applying values, and gives up the mastership. Waiting proposals end with an error that says ``text``.
+        """Stops applying values, and gives up the leadership. Waiting proposals end with an error that says ``text``.
 
         If the group has failed already, its first error stays.
         """
@@ -181,7 +181,7 @@ class GroupState:
             self._change(State.RUNNING if why is None else State.OUTSIDE)
 
     def note_lost_majority(self, text: str | None) -> None:
-        """Sets ``lost_majority``, for the errors of calls that find no master."""
+        """Sets ``lost_majority``, for the errors of calls that find no leader."""
         self.lost_majority = text
 
     def note_waiting(self, text: str | None) -> None:

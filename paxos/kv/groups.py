@@ -103,8 +103,8 @@ async def key_groups(node: Node, count: int) -> Sequence[Group]:
         await asyncio.sleep(_AGAIN)
 
 
-async def wait_for_masters(groups: Sequence[Group], timeout: float) -> None:
-    """Waits until all groups have a master, but at most ``timeout`` seconds."""
+async def wait_for_leaders(groups: Sequence[Group], timeout: float) -> None:
+    """Waits until all groups have a leader, but at most ``timeout`` seconds."""
     found = await asyncio.gather(*(group.wait_ready(timeout) for group in groups), return_exceptions=True)
     if missing := sum(1 for error in found if error is not None):
-        logger.warning("%d of %d groups of keys have no master yet", missing, len(groups))
+        logger.warning("%d of %d groups of keys have no leader yet", missing, len(groups))

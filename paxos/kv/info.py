@@ -54,7 +54,7 @@ def wanted_sections(words: Collection[str]) -> Collection[str]:
 
 
 def _line(group: NodeStatus, slots: range) -> str:
-    fields = {name: int(getattr(group, name)) for name in ("master_id", "chosen", "applied", "checksum", "votes")}
+    fields = {name: int(getattr(group, name)) for name in ("leader_id", "chosen", "applied", "checksum", "votes")}
     return ",".join([*(f"{name}={value}" for name, value in fields.items()), f"slots={slots[0]}-{slots[-1]}"])
 
 

@@ -19,7 +19,7 @@ call.
 If the disk has no room for a long spare, the pool makes shorter ones. If the disk is full, no spare can be made, but no
 data is lost. The pool removes the unfinished file, so that the file
 does not use up the remaining space. The next attempt follows after one second. Until an attempt succeeds, the log uses
-the spares that are ready. A master steps down before the last spare is used. Without a spare, the node stops logging.
+the spares that are ready. A leader steps down before the last spare is used. Without a spare, the node stops logging.
 """
 from libc.errno cimport EDQUOT, ENOSPC, EOPNOTSUPP
 from libc.stdint cimport int64_t, uint8_t, uint64_t

@@ -249,7 +249,7 @@ class StateMachine:
     def wake(self) -> None:
         """Changes the state because the time of :meth:`wake_at` has come. It should make ``wake_at`` return a later time.
 
-        All nodes call this method at the same instance, before ``apply_batch``. If nobody proposes a value, the master
+        All nodes call this method at the same instance, before ``apply_batch``. If nobody proposes a value, the leader
         proposes an empty instance. The rules for ``apply`` hold for this method, too. Its changes belong to the
         transaction of the instance, which :meth:`commit_instance` ends.
         """

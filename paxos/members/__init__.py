@@ -1,1 +1,1 @@
-"""The members and the master of a group."""
+"""The members and the leader of a group."""

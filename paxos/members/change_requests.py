@@ -1,6 +1,6 @@
 """Handles requests to change the members of the cluster.
 
-A program may make a request at any node. The node sends the request to the master. The Python side of the master then
+A program may make a request at any node. The node sends the request to the leader. The Python side of the leader then
 takes these steps:
 
 1. It checks the request against the present table, see :func:`paxos.members.member_table.judge`.
@@ -8,7 +8,7 @@ takes these steps:
 3. After each change of the table, it checks the request again, until the table contains the requested change.
 
 So a repeated request does no harm. A node repeats a request until it gets an answer, or until the time limit has
-passed. A master that steps down forgets all requests.
+passed. A leader that steps down forgets all requests.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from paxos.errors import (
 )
 from paxos.logs import logger
 from paxos.members.known import KnownMembers
-from paxos.members.known_leader import Master, Mastership
+from paxos.members.known_leader import Leader, Leadership
 from paxos.members.member_table import (
     ChangeKind,
     ClusterView,
@@ -51,12 +51,12 @@ from paxos.tasks.runner import Signal, Task, Tasks
 __all__ = ["MembershipChanges"]
 
 
-#: Seconds between two checks of the master's requests. The other groups do not report their progress.
+#: Seconds between two checks of the leader's requests. The other groups do not report their progress.
 EVERY: Final = 0.05
 #: Seconds after which a node sends an unanswered request again, or gives the engine an unchosen change again.
 AGAIN: Final = 0.25
 SECOND: Final = 1_000_000_000
-#: Maximum number of unfinished requests made at this node. Further requests are refused. A master also stores at most
+#: Maximum number of unfinished requests made at this node. Further requests are refused. A leader also stores at most
 #: this many requests. It ignores further requests from other nodes, and these nodes send them again.
 MOST: Final = 1024
 LONGEST: Final = 4_294_967  # maximum timeout of a request in seconds: a message has 32 bits for the milliseconds
@@ -70,13 +70,13 @@ class _OwnRequest:
     change: MembershipChange
     timeout: float
     deadline: int
-    answer: Members | MembershipRefused | None = None  # the first answer of a master
-    news: Signal = field(default_factory=Signal)  # notified after an answer, new members, or a new master
+    answer: Members | MembershipRefused | None = None  # the first answer of a leader
+    news: Signal = field(default_factory=Signal)  # notified after an answer, new members, or a new leader
 
 
 @dataclass(slots=True)
 class _AcceptedRequest:
-    """A request that this node must carry out, because it is the master."""
+    """A request that this node must carry out, because it is the leader."""
 
     change: MembershipChange
     deadline: int
@@ -124,7 +124,7 @@ class MembershipChanges:
         peers: Peers,
         tasks: Tasks,
         node_tasks: Tasks,
-        mastership: Mastership,
+        leadership: Leadership,
         members: KnownMembers,
         place: OwnPlace,
         groups: OtherGroups,
@@ -135,7 +135,7 @@ class MembershipChanges:
         self._peers = peers
         self._tasks = tasks
         self._node_tasks = node_tasks  # these keep the time limits, also while `apply` runs on its own thread
-        self._mastership = mastership
+        self._leadership = leadership
         self._members = members
         self._place = place
         self._groups = groups
@@ -148,11 +148,11 @@ class MembershipChanges:
         self._own: dict[int, _OwnRequest] = {}
         self._accepted: dict[tuple[int, int], _AcceptedRequest] = {}  # by node and number
         self._carrying_out: Task | None = None
-        self._news = Signal()  # notified after an accepted request, new members, or a new master
+        self._news = Signal()  # notified after an accepted request, new members, or a new leader
         self._ordered: tuple[bytes, int] | None = None  # newest change given to the engine, and when
-        self._handing = 0  # time when this node last asked the engine to hand over the mastership
+        self._handing = 0  # time when this node last asked the engine to hand over the leadership
         members.after_each_read(self._wake_tasks)
-        mastership.watch(lambda master: self._wake_tasks())
+        leadership.watch(lambda leader: self._wake_tasks())
         peers.on(RequestChange, self._on_request)
         peers.on(ChangeDone, self._on_answer)
         peers.on(ChangeRefused, self._on_answer)
@@ -192,7 +192,7 @@ class MembershipChanges:
     async def _change(self, number: int, request: _OwnRequest) -> Members:
         change, place = request.change, self._place
         try:
-            await self._ask_master(number, request)
+            await self._ask_leader(number, request)
             answer = request.answer
             if isinstance(answer, MembershipRefused):
                 raise answer
@@ -210,26 +210,26 @@ class MembershipChanges:
             with self._lock:
                 self._own.pop(number, None)
 
-    async def _ask_master(self, number: int, request: _OwnRequest) -> None:
-        """Sends a request to each new master, and repeats it. Returns when the request has an answer, when its time limit
+    async def _ask_leader(self, number: int, request: _OwnRequest) -> None:
+        """Sends a request to each new leader, and repeats it. Returns when the request has an answer, when its time limit
         has passed, or when this node has left the cluster."""
         change, seen = request.change, False
-        asked: Master | None = None
+        asked: Leader | None = None
         ask_at = 0
         while request.answer is None and self._place.outside is None and (now := self._engine.now()) < request.deadline:
             seen = seen or self._members.now.get(change.goes) is not None
-            master = self._mastership.now
-            if master != asked or now >= ask_at:
-                asked, ask_at = master, now + nanoseconds(AGAIN)
+            leader = self._leadership.now
+            if leader != asked or now >= ask_at:
+                asked, ask_at = leader, now + nanoseconds(AGAIN)
                 if self._leads():
                     self._accept(self._node_id, number, change, request.deadline, seen)
-                elif master is not None:
+                elif leader is not None:
                     left = (request.deadline - now) // 1_000_000
                     message = RequestChange(
                         number, left, change.kind, seen, change.node_id, change.other, change.address,
                         sorted(change.given_up),
                     )  # fmt: skip
-                    self._peers.send(master.node_id, message)
+                    self._peers.send(leader.node_id, message)
             await request.news.wait(min(ask_at, request.deadline))
 
     def _on_answer(self, node: int, answer: ChangeDone | ChangeRefused) -> None:
@@ -246,7 +246,7 @@ class MembershipChanges:
         request.news.notify()
 
     def _knows(self, change: MembershipChange, answer: Members) -> bool:
-        """Returns whether the members at this node are as new as the master's answer, and lack a node that was removed."""
+        """Returns whether the members at this node are as new as the leader's answer, and lack a node that was removed."""
         members = self._members.now
         gone = not change.removes or members.get(change.node_id) is None
         return members.version >= answer.version and gone
@@ -259,20 +259,20 @@ class MembershipChanges:
         raise OutcomeUnknown(f"{self._place.outside}: ask another node for the outcome of {change}")
 
     def _timeout_error(self, request: _OwnRequest) -> OutcomeUnknown:
-        change, master = request.change, self._mastership.now
-        where = "no master is known" if master is None else f"the master is node {master.node_id}"
+        change, leader = request.change, self._leadership.now
+        where = "no leader is known" if leader is None else f"the leader is node {leader.node_id}"
         reasons = "; ".join([where, *self._groups.waits_for(change.goes, change.given_up)])
         return OutcomeUnknown(
             f"{change} was not finished within {request.timeout:g} s, but may still happen: {reasons}. Look at the "
             "members before you ask again"
         )
 
-    # -- the work of the master
+    # -- the work of the leader
 
-    def remove_as_master(self, node: int) -> None:
-        """Tries for a second to remove a node, as long as this node is the master.
+    def remove_as_leader(self, node: int) -> None:
+        """Tries for a second to remove a node, as long as this node is the leader.
 
-        This request never goes to the next master. There it could remove a new member with the same id.
+        This request never goes to the next leader. There it could remove a new member with the same id.
         """
         change = MembershipChange.checked(ChangeKind.REMOVE, node, 0, "")
         self._accept(
@@ -303,14 +303,14 @@ class MembershipChanges:
             self._carrying_out = self._tasks.start(self._carry_out_requests())
 
     def _leads(self) -> bool:
-        master = self._mastership.now
-        return master is not None and master.node_id == self._node_id and self._place.outside is None
+        leader = self._leadership.now
+        return leader is not None and leader.node_id == self._node_id and self._place.outside is None
 
     async def _carry_out_requests(self) -> None:
         while self._accepted and self._leads():
             self._check_requests(self._engine.now())
             await self._news.wait(self._engine.now() + nanoseconds(EVERY))
-        self._accepted.clear()  # the nodes send their requests again, to the next master
+        self._accepted.clear()  # the nodes send their requests again, to the next leader
 
     def _check_requests(self, now: int) -> None:
         """Answers the requests that are done or refused. Gives the first possible change to the engine."""
@@ -368,7 +368,7 @@ class MembershipChanges:
         if change.removes and change.node_id == self._node_id and not self._failed():
             if now - self._handing >= SECOND:
                 self._handing = now
-                logger.info("this node is the master and will be removed: it first hands over the mastership")
+                logger.info("this node is the leader and will be removed: it first hands over the leadership")
                 self._engine.transfer(0)
             return
         table = wanted.change()

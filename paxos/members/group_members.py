@@ -1,11 +1,11 @@
 """The members of a group follow the members of the cluster.
 
 An operator adds, removes and replaces nodes once, in the first group. The votes in each other group change only by a
-value in its own log (rule 7). So the master of each group compares the members of its group with those of the cluster,
+value in its own log (rule 7). So the leader of each group compares the members of its group with those of the cluster,
 and proposes the next step, until they fit. A new incarnation of a member needs no step here: it asks for its place itself
 (rule 10).
 
-The table of groups learns of a new voter only after its promotion. So the master of a group announces each learner in the
+The table of groups learns of a new voter only after its promotion. So the leader of a group announces each learner in the
 table before it adds the learner. The removal of a node waits for all groups that have announced it.
 """
 
@@ -14,12 +14,12 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import Final
 
-from paxos.members.member_table import FOLLOWER, LEARNER, VOTER, Members, Row, Table
+from paxos.members.member_table import LEARNER, OBSERVER, VOTER, Members, Row, Table
 
 __all__ = [
     "dispensable",
-    "followers",
     "next_members",
+    "observers",
     "staying_voters",
     "wanted_everywhere",
     "wanted_hosts",
@@ -84,9 +84,9 @@ def dispensable(voters: Collection[int], leaving: Mapping[int, int], down: Colle
     return next((node for node in voters if leaving.get(node) == 0 and node in down), 0)
 
 
-def followers(table: Table) -> frozenset[int]:
-    """Returns the ids of the followers that have joined."""
-    return frozenset(row.node for row in table.rows if row.public_role == "follower" and (row.inc_hi or row.inc_lo))
+def observers(table: Table) -> frozenset[int]:
+    """Returns the ids of the observers that have joined."""
+    return frozenset(row.node for row in table.rows if row.public_role == "observer" and (row.inc_hi or row.inc_lo))
 
 
 def _keeps_majority(group: Table, cluster: Table, gone: int, down: Collection[int]) -> bool:
@@ -114,25 +114,25 @@ def next_members(
     spare: int = 0,
     down: Collection[int] = (),
 ) -> Table | None:
-    """Returns the next table of members of a group, or None if the group has the ``wanted`` voters and the followers
-    ``following``. If ``following`` is None, the group must have no followers.
+    """Returns the next table of members of a group, or None if the group has the ``wanted`` voters and the observers
+    ``following``. If ``following`` is None, the group must have no observers.
 
     New voters come first, each in place of a voter that must go. So the group never has fewer voters than before.
     The voter ``spare`` does not wait for its successor: see :func:`dispensable`. A voter stays as long as the others are no
     majority without the nodes that are ``down``.
     """
-    # Nodes without a vote that have left the cluster go before all others come, because the table may be full. A follower
+    # Nodes without a vote that have left the cluster go before all others come, because the table may be full. An observer
     # that is being promoted has another role in the cluster for a while. It stays until the group promotes it.
     for row in group.rows:
-        if row.node and row.role in (FOLLOWER, LEARNER) and cluster.find(row.node) is None:
+        if row.node and row.role in (OBSERVER, LEARNER) and cluster.find(row.node) is None:
             return group.without(row.node)
-        if row.role == FOLLOWER and following is None and row.node not in wanted:
+        if row.role == OBSERVER and following is None and row.node not in wanted:
             return group.without(row.node)
     unwanted = [row for row in group.rows if row.node and row.role in (VOTER, LEARNER) and row.node not in wanted]
     replaced = {row.instead for row in group.rows if row.instead}
     for node in sorted(wanted):
         there, known = group.find(node), cluster.find(node)
-        if (there is None or there.role == FOLLOWER) and known is not None and (known.inc_hi or known.inc_lo):
+        if (there is None or there.role == OBSERVER) and known is not None and (known.inc_hi or known.inc_lo):
             instead = next((row.node for row in unwanted if row.role == VOTER and row.node not in replaced), 0)
             return group.put(Row(node, LEARNER, known.inc_hi, known.inc_lo, instead=instead))
     if needless := group.learners.difference(wanted):  # their removal must not wait for a learner that is down
@@ -148,5 +148,5 @@ def next_members(
             return group.without(row.node)
     for node in sorted(set(following or ()) - {row.node for row in group.rows}):
         if (known := cluster.find(node)) is not None:
-            return group.put(Row(node, FOLLOWER, known.inc_hi, known.inc_lo))
+            return group.put(Row(node, OBSERVER, known.inc_hi, known.inc_lo))
     return None

@@ -16,7 +16,7 @@ from paxos.tasks.runner import Future, Tasks
 
 __all__ = ["admit_nodes"]
 
-#: Seconds for which a member waits for the master. The node that asks waits a little longer, and then asks again.
+#: Seconds for which a member waits for the leader. The node that asks waits a little longer, and then asks again.
 WITHIN: Final = 3.0
 #: The engine sends the messages for this id to all nodes that ask to join.
 ASKING: Final = 0
@@ -25,7 +25,7 @@ ASKING: Final = 0
 def admit_nodes(
     engine: GroupEngine, peers: Peers, tasks: Tasks, changes: MembershipChanges, configured: Mapping[int, str]
 ) -> None:
-    """Passes each question to the master, as a change of the members. ``configured`` are the addresses in ``cluster=``."""
+    """Passes each question to the leader, as a change of the members. ``configured`` are the addresses in ``cluster=``."""
 
     async def answer(node: int, address: str) -> None:
         changed: Future[Members] = Future()

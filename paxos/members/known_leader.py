@@ -1,6 +1,6 @@
-"""Tracks which node is the master, as far as this node knows.
+"""Tracks which node is the leader, as far as this node knows.
 
-A node counts as the master only if two sources name it: the newest chosen mastership, and the heartbeats that arrive at
+A node counts as the leader only if two sources name it: the newest chosen leadership, and the heartbeats that arrive at
 this node.
 """
 
@@ -14,58 +14,58 @@ from msgspec import Struct
 
 from paxos.alarm import Alarms
 from paxos.errors import NotAvailable, OutcomeUnknown, PaxosError
-from paxos.status import Master
+from paxos.status import Leader
 from paxos.tasks.completion import Completion, complete, complete_with
 from paxos.tasks.subscriptions import Subscriptions
 
-__all__ = ["LEASE_MAX", "Master", "Mastership", "ask", "lease_not_chosen", "no_master", "not_taken_over"]
+__all__ = ["LEASE_MAX", "Leader", "Leadership", "ask", "lease_not_chosen", "no_leader", "not_taken_over"]
 
 LEASE_MAX: Final = 60.0  # maximum length of a lease in seconds; the core refuses longer leases
 
 
 class _Wait(Struct, frozen=True):
-    """A caller of ``Mastership.wait``."""
+    """A caller of ``Leadership.wait``."""
 
     completion: Completion
-    master: Master
-    reached: Callable[[Mastership], bool]
-    ended: Callable[[Master], PaxosError]
+    leader: Leader
+    reached: Callable[[Leadership], bool]
+    ended: Callable[[Leader], PaxosError]
 
 
-class Mastership:
-    """The present master, and the callers that wait for a change of the mastership.
+class Leadership:
+    """The present leader, and the callers that wait for a change of the leadership.
 
-    ``now`` is the present master, or None if no master is known. ``watch`` and ``wait`` may be called on any thread.
+    ``now`` is the present leader, or None if no leader is known. ``watch`` and ``wait`` may be called on any thread.
     Use all other methods on the applying thread only.
     """
 
     def __init__(self, alarms: Alarms) -> None:
-        self.now: Master | None = None
+        self.now: Leader | None = None
         self.lease_ns = 0
-        self._chosen: Master | None = None
+        self._chosen: Leader | None = None
         #: The node whose heartbeats arrive here; 0: none.
-        self.master_id = 0
+        self.leader_id = 0
         #: Whether that node has completed its takeover.
         self.settled = False
         self._lock = threading.Lock()
-        self._subscriptions: Subscriptions[Master | None] = Subscriptions("master", alarms)
+        self._subscriptions: Subscriptions[Leader | None] = Subscriptions("leader", alarms)
         self._waits: list[_Wait] = []
 
-    def chosen(self, master: Master, lease_ns: int) -> None:
-        """Call this after a mastership was chosen. ``lease_ns`` is the length of leases in nanoseconds."""
-        self._chosen = master
+    def chosen(self, leader: Leader, lease_ns: int) -> None:
+        """Call this after a leadership was chosen. ``lease_ns`` is the length of leases in nanoseconds."""
+        self._chosen = leader
         self.lease_ns = lease_ns
         self._update()
 
     def heard(self, node_id: int, settled: bool) -> None:
-        """Sets the master that sends heartbeats to this node, and whether it has taken over. ``node_id`` 0: none."""
-        self.master_id, self.settled = node_id, settled
+        """Sets the leader that sends heartbeats to this node, and whether it has taken over. ``node_id`` 0: none."""
+        self.leader_id, self.settled = node_id, settled
         self._update()
 
     def _update(self) -> None:
-        # The chosen mastership and the heartbeats must name the same node. Otherwise the version could belong to
-        # another master.
-        heard = self.master_id if self.settled else 0
+        # The chosen leadership and the heartbeats must name the same node. Otherwise the version could belong to
+        # another leader.
+        heard = self.leader_id if self.settled else 0
         now = self._chosen if self._chosen is not None and self._chosen.node_id == heard != 0 else None
         changed = now != self.now
         self.now = now
@@ -77,36 +77,36 @@ class Mastership:
         if changed:
             self._subscriptions.tell(now)
 
-    def watch(self, call: Callable[[Master | None], object], ended: Callable[[], object] = bool) -> Callable[[], None]:
-        """Calls ``call`` with the new master after every change; see :meth:`Subscriptions.add`."""
+    def watch(self, call: Callable[[Leader | None], object], ended: Callable[[], object] = bool) -> Callable[[], None]:
+        """Calls ``call`` with the new leader after every change; see :meth:`Subscriptions.add`."""
         return self._subscriptions.add(call, ended)
 
     def _answer(self, wait: _Wait) -> bool:
         """Returns whether the caller has its answer, or does not wait any more."""
         if wait.reached(self):
             complete(wait.completion, self.now)
-        elif self.now is not None and self.now != wait.master:
+        elif self.now is not None and self.now != wait.leader:
             complete_with(wait.completion, wait.ended(self.now))
         return wait.completion.done()
 
     def wait(
         self,
         completion: Completion,
-        master: Master,
-        reached: Callable[[Mastership], bool],
-        ended: Callable[[Master], PaxosError],
+        leader: Leader,
+        reached: Callable[[Leadership], bool],
+        ended: Callable[[Leader], PaxosError],
     ) -> None:
-        """Calls ``reached`` after every change of the mastership, until it returns True. ``completion`` then receives the
-        present master.
+        """Calls ``reached`` after every change of the leadership, until it returns True. ``completion`` then receives the
+        present leader.
 
-        Only ``master`` can do what the caller wants. So if there is a new master before that, ``completion`` receives the
-        error that ``ended`` returns for the new master.
+        Only ``leader`` can do what the caller wants. So if there is a new leader before that, ``completion`` receives the
+        error that ``ended`` returns for the new leader.
         """
-        wait = _Wait(completion, master, reached, ended)
+        wait = _Wait(completion, leader, reached, ended)
         with self._lock:
             self._waits = [entry for entry in self._waits if not entry.completion.done()]
             self._waits.append(wait)
-        if self.now not in (None, master):  # another thread has handled the change before this call
+        if self.now not in (None, leader):  # another thread has handled the change before this call
             self._answer(wait)
 
     def end(self) -> None:
@@ -118,18 +118,18 @@ class Mastership:
             complete_with(wait.completion, OutcomeUnknown("the node was closed; the change may still happen"))
 
 
-def ask(now: Master, before: Master) -> str:
-    """Says where to repeat a call at the master ``before`` that ended because ``now`` has taken over."""
+def ask(now: Leader, before: Leader) -> str:
+    """Says where to repeat a call at the leader ``before`` that ended because ``now`` has taken over."""
     if now.node_id == before.node_id:
-        return "This node has lost the mastership in the meantime, and is the master again: call this again"
-    return f"Node {now.node_id} has become the master: call this on node {now.node_id}"
+        return "This node has lost the leadership in the meantime, and is the leader again: call this again"
+    return f"Node {now.node_id} has become the leader: call this on node {now.node_id}"
 
 
 def not_taken_over(node_id: int, timeout: float) -> NotAvailable:
     """Returns the error for a handover that did not happen in time."""
     who = f"node {node_id} has not" if node_id else "no other node has"
     return NotAvailable(
-        f"{who} taken over within {timeout} s. The new master must be connected and must have caught up. It cannot "
+        f"{who} taken over within {timeout} s. The new leader must be connected and must have caught up. It cannot "
         "lead with option priority=0, a full disk or a failed state machine"
     )
 
@@ -141,7 +141,7 @@ def lease_not_chosen(timeout: float) -> OutcomeUnknown:
     )
 
 
-def no_master(timeout: float | None, formed: bool = True, peers: Mapping[int, bool] | None = None) -> NotAvailable:
+def no_leader(timeout: float | None, formed: bool = True, peers: Mapping[int, bool] | None = None) -> NotAvailable:
     """Returns the error that ``wait_ready()`` raises after its timeout.
 
     ``formed`` says whether the node has formed or joined a cluster. ``peers`` says which other nodes are connected.
@@ -155,4 +155,4 @@ def no_master(timeout: float | None, formed: bool = True, peers: Mapping[int, bo
             "majority: start each node that cluster= names, with the same cluster="
         )
     who = f". This node has no connection to the nodes {missing}" if missing else ""
-    return NotAvailable(f"no master within {timeout} s. {advice}{who}")
+    return NotAvailable(f"no leader within {timeout} s. {advice}{who}")

@@ -37,10 +37,10 @@ __all__ = [
 ]
 
 #: The role of a member: see :class:`Member`.
-Role = Literal["voter", "learner", "follower", "leaving"]
+Role = Literal["voter", "learner", "observer", "leaving"]
 
-ROLES: Final[tuple[Role, ...]] = ("voter", "learner", "follower", "leaving")
-VOTER, LEARNER, FOLLOWER, LEAVING = range(4)
+ROLES: Final[tuple[Role, ...]] = ("voter", "learner", "observer", "leaving")
+VOTER, LEARNER, OBSERVER, LEAVING = range(4)
 
 #: A change of the voters is in force after this many instances (rule 7).
 ALPHA: Final = 64
@@ -50,7 +50,7 @@ MAX_NAME: Final = 128
 MOST_GIVEN_UP: Final = 4096
 
 #: The fields of an encoded membership that come before its rows: version, number of places, alpha (0: ALPHA),
-#: mastership, mastered, lease, in force, as of, master, before.
+#: leadership, leader_as_of, lease, in force, as of, leader, before.
 HEAD: Final = struct.Struct("<IHHQQQQQII")
 #: The fields of a row: node, role, incarnation (two halves), since, instead, size of the address. The address follows.
 ROW: Final = struct.Struct("<IIQQQII")
@@ -68,7 +68,7 @@ class Member:
 
     - ``voter``: the member votes.
     - ``learner``: the member becomes a voter as soon as it has caught up.
-    - ``follower``: the member learns all values, but never votes.
+    - ``observer``: the member learns all values, but never votes.
     - ``leaving``: the member is being removed. It votes in each group until that group does without it, so keep the node
       and its data until it is no member any more.
     """
@@ -117,9 +117,9 @@ class Members:
         return self._of("learner")
 
     @property
-    def followers(self) -> tuple[int, ...]:
-        """The ids of the followers, which never vote."""
-        return self._of("follower")
+    def observers(self) -> tuple[int, ...]:
+        """The ids of the observers, which never vote."""
+        return self._of("observer")
 
     @property
     def leaving(self) -> tuple[int, ...]:
@@ -141,7 +141,7 @@ class Row(Struct, frozen=True):
     @property
     def departing(self) -> bool:
         """Whether the member has given up its vote here, and stays only for other groups in which it still votes."""
-        return self.role == FOLLOWER and self.instead == self.node
+        return self.role == OBSERVER and self.instead == self.node
 
     @property
     def public_role(self) -> Role:
@@ -269,9 +269,9 @@ class Table(Struct, frozen=True):
     def with_departing(self, row: Row) -> Table:
         """Returns the table in which a member has no vote, but stays connected, because other groups still need it.
 
-        For the engine, the member is a follower. Its own id in ``instead`` marks that it is to be removed.
+        For the engine, the member is an observer. Its own id in ``instead`` marks that it is to be removed.
         """
-        return self.put(replace(row, role=FOLLOWER, instead=row.node))
+        return self.put(replace(row, role=OBSERVER, instead=row.node))
 
 
 def true_from(data: bytes) -> int:
@@ -290,7 +290,7 @@ class ChangeKind(enum.IntEnum):
     """The kinds of changes. Their numbers are part of the messages between nodes."""
 
     ADD = 1
-    ADD_FOLLOWER = 2
+    ADD_OBSERVER = 2
     REMOVE = 3
     REMOVE_FORCED = 4
     REPLACE = 5
@@ -328,7 +328,7 @@ class MembershipChange(Struct, frozen=True):
             ChangeKind.MOVE: "moving",
             ChangeKind.ADD: "adding",
             ChangeKind.JOIN: "adding",
-            ChangeKind.ADD_FOLLOWER: "adding",
+            ChangeKind.ADD_OBSERVER: "adding",
         }
         return f"{word.get(self.kind, 'removing')} node {self.node_id}"
 
@@ -376,19 +376,19 @@ def member_address(address: str) -> str:
 
 
 class ClusterView(Struct, frozen=True):
-    """The facts that the master needs to judge a change, in addition to the table."""
+    """The facts that the leader needs to judge a change, in addition to the table."""
 
     addresses: Mapping[int, str]
-    """The addresses in the master's own ``cluster=``, by node."""
+    """The addresses in the leader's own ``cluster=``, by node."""
     reached: Collection[int]
-    """The master itself, and all nodes that are connected to it."""
+    """The leader itself, and all nodes that are connected to it."""
     seen: bool = False
-    """True if the master or the requesting node knows that the node to be removed was a member."""
+    """True if the leader or the requesting node knows that the node to be removed was a member."""
     removed: Collection[int] = ()
     """The ids that were removed at any time."""
 
     def address(self, row: Row) -> str:
-        """Returns the address at which the master looks for a member, or ""."""
+        """Returns the address at which the leader looks for a member, or ""."""
         return row.address or self.addresses.get(row.node, "")
 
 
@@ -450,7 +450,7 @@ def _reach(address: str) -> str:
 def _at_the_address(row: Row, address: str, situation: ClusterView) -> None:
     there = situation.address(row)
     if there != address:
-        at = f"at {there}" if there else "at an address that the master does not know"
+        at = f"at {there}" if there else "at an address that the leader does not know"
         raise MembershipRefused(
             f"node {row.node} is a member already, {at}, not at {address}: use move to change its address. Another "
             "node needs another id"
@@ -463,11 +463,11 @@ def _room(table: Table) -> None:
 
 
 def _add(table: Table, change: MembershipChange, situation: ClusterView) -> Table | None:
-    follower = change.kind is ChangeKind.ADD_FOLLOWER
+    observer = change.kind is ChangeKind.ADD_OBSERVER
     row = table.find(change.node_id)
     if row is None:
         _room(table)
-        return table.put(Row(change.node_id, FOLLOWER if follower else LEARNER, address=change.address))
+        return table.put(Row(change.node_id, OBSERVER if observer else LEARNER, address=change.address))
     if row.departing:
         raise MembershipRefused(
             f"node {row.node} is leaving, but still votes in other groups: keep its data directory, and use promote to "
@@ -476,13 +476,13 @@ def _add(table: Table, change: MembershipChange, situation: ClusterView) -> Tabl
     _at_the_address(row, change.address, situation)
     if row.role == LEAVING:
         return table  # the request waits until the node has left the table; then the node can be added again
-    if follower and row.role != FOLLOWER:
+    if observer and row.role != OBSERVER:
         raise MembershipRefused(
-            f"node {row.node} is {called(ROLES[row.role])} already, no follower: remove it first, then add it again "
+            f"node {row.node} is {called(ROLES[row.role])} already, no observer: remove it first, then add it again "
             "with a new directory, and keep the old one until the node votes"
         )
-    if not follower and row.role == FOLLOWER:
-        raise MembershipRefused(f"node {row.node} is a follower: use promote to give it a vote")
+    if not observer and row.role == OBSERVER:
+        raise MembershipRefused(f"node {row.node} is an observer: use promote to give it a vote")
     return None
 
 
@@ -518,7 +518,7 @@ def _remove(table: Table, change: MembershipChange, situation: ClusterView) -> T
         missing = left - frozenset(situation.reached)
         if change.kind is not ChangeKind.REMOVE_FORCED and 2 * (len(left) - len(missing)) <= len(left):
             raise MembershipRefused(
-                f"without node {row.node}, a majority of {node_names(left)} must be up, but the master has no connection "
+                f"without node {row.node}, a majority of {node_names(left)} must be up, but the leader has no connection "
                 f"to {node_names(missing)}: nothing could be chosen any more. Start the missing nodes, or remove them "
                 f"first. Node {row.node} can be removed now only with force"
             )
@@ -532,9 +532,9 @@ def _replace(table: Table, change: MembershipChange, situation: ClusterView) -> 
         gone = old.public_role == "leaving" if old is not None else situation.seen
         if new.instead == change.other or (gone and new.role in (VOTER, LEARNER)):
             return None
-        if gone and new.role == FOLLOWER:
+        if gone and new.role == OBSERVER:
             raise MembershipRefused(
-                f"node {change.other} has no vote any more, and node {new.node} is a follower: use promote to give it "
+                f"node {change.other} has no vote any more, and node {new.node} is an observer: use promote to give it "
                 "a vote"
             )
     if old is None:
@@ -567,7 +567,7 @@ def _promote(table: Table, change: MembershipChange) -> Table | None:
             f"node {row.node} is being removed: after it has left, add it again with a new directory, and keep the old "
             "one until the node votes"
         )
-    return table.put(replace(row, role=LEARNER, instead=0)) if row.role == FOLLOWER else None
+    return table.put(replace(row, role=LEARNER, instead=0)) if row.role == OBSERVER else None
 
 
 def _move(table: Table, change: MembershipChange, situation: ClusterView) -> Table | None:

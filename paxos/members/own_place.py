@@ -9,11 +9,11 @@ from paxos.alarm import Alarms
 from paxos.engine._node_engine import GroupEngine
 from paxos.log.quarantine_mark import NONE_WRONG
 from paxos.members.known import KnownMembers
-from paxos.members.known_leader import Master, Mastership
+from paxos.members.known_leader import Leader, Leadership
 
 __all__ = ["OwnPlace"]
 
-#: After this many ns with a master, another process that replaces this node cannot be an earlier one.
+#: After this many ns with a leader, another process that replaces this node cannot be an earlier one.
 SERVED: Final = 2 * 10**9
 
 
@@ -28,7 +28,7 @@ class OwnPlace:
         engine: GroupEngine,
         alarms: Alarms,
         members: KnownMembers,
-        mastership: Mastership,
+        leadership: Leadership,
         leave: Callable[[str], object],
     ) -> None:
         self._engine = engine
@@ -36,17 +36,17 @@ class OwnPlace:
         self._members = members
         self._leave = leave
         self._node_id, self._incarnation = engine.node.node_id, engine.node.incarnation
-        self._led_since: int | None = None  # time since when this process has followed a master without a break
+        self._led_since: int | None = None  # time since when this process has followed a leader without a break
         self._served = False  # whether this process was a member for some time, so another one has replaced it now
         #: Why this node no longer belongs to the cluster. None: the node still belongs to the cluster.
         self.outside: str | None = None
         self.removed = False
         members.after_each_read(self._check)
-        mastership.watch(self._note_master)
+        leadership.watch(self._note_leader)
 
-    def _note_master(self, master: Master | None) -> None:
+    def _note_leader(self, leader: Leader | None) -> None:
         self._note_service()
-        if master is None:
+        if leader is None:
             self._led_since = None
         elif self._led_since is None:
             self._led_since = self._engine.now()

@@ -45,8 +45,8 @@ def group_waits_for(group: GroupInfo, reached: Collection[int]) -> str:
     """Returns why a group has not finished the change of its voters."""
     if down := _missing_majority(group.voters, reached):
         return f"no majority without {node_names(down)}, to which there is no connection"
-    if group.instance is not None and group.master is None:
-        return "no master"
+    if group.instance is not None and group.leader is None:
+        return "no leader"
     if down := [node for node in group.joining if node not in reached]:
         return f"waiting for {node_names(down)}, to which there is no connection"
     if group.joining:

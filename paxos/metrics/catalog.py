@@ -18,7 +18,7 @@ OF_NODE: Final = {
     "pending_proposals": "Proposals at this node that are under way.",
     "pending_bytes": "Size of the proposals at this node that are under way.",
     "proposal_duration_seconds": "Time from a proposal at this node to its result. Proposals with errors are left out.",
-    "round_trip_duration_seconds": "Time from an ACCEPT of this master until a majority has the instance on disk. Each "
+    "round_trip_duration_seconds": "Time from an ACCEPT of this leader until a majority has the instance on disk. Each "
     "group times one instance at a time.",
     "log_write_duration_seconds": "Time to make the log records of one round durable.",
     "apply_duration_seconds": "Time in which the state machines apply all values of one instance.",
@@ -35,20 +35,20 @@ OF_NODE: Final = {
     "network_received_bytes_total": "Bytes received from other nodes.",
     "refused_frames_total": "Refused frames and connections, by `reason`.",
     "certificate_expiry_time_seconds": "First end of a certificate of any port, in seconds since the epoch. 0: none.",
-    "groups": "Groups on this node, with the first one, by `state`: failed, no_master, behind, checkpoint_failed or ok. "
+    "groups": "Groups on this node, with the first one, by `state`: failed, no_leader, behind, checkpoint_failed or ok. "
     "Each group counts for the first state that applies.",
     "groups_missing_voters": "Groups of the cluster that have fewer voters than they want.",
-    "led_groups": "Groups whose master is this node.",
+    "led_groups": "Groups whose leader is this node.",
     "omitted_groups": "Groups that have no series of their own, because the node has too many.",
     "max_lag_instances": "The largest lag of any group on this node.",
 }
 
 #: The metrics with the label ``group``.
 OF_GROUP: Final = {
-    "role": "1 for the present `role` of this node: follower, asking, preparing or master.",
-    "master_id": "Id of the master. 0: this node knows none.",
-    "ballot_round": "Round of the ballot of the master.",
-    "mastership": "Version of the mastership. It rises each time a master takes over.",
+    "role": "1 for the present `role` of this node: follower, asking, preparing or leader.",
+    "leader_id": "Id of the leader. 0: this node knows none.",
+    "ballot_round": "Round of the ballot of the leader.",
+    "leadership": "Version of the leadership. It rises each time a leader takes over.",
     "votes": "1 if this node has a vote.",
     "missing_voters": "Voters that the group wants, but does not have.",
     "chosen_instances": "Instances that this node knows to be chosen.",

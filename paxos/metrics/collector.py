@@ -26,8 +26,8 @@ _OUTCOMES: Final = {
     DiskFull: "disk_full", Overloaded: "overloaded", NotAvailable: "unavailable", StateMachineFailed: "failed",
     OutcomeUnknown: "unknown", BaseException: "refused",
 }  # fmt: skip
-_STATES: Final = ("failed", "no_master", "behind", "checkpoint_failed", "ok")
-_ROLES: Final = ("follower", "asking", "preparing", "master")
+_STATES: Final = ("failed", "no_leader", "behind", "checkpoint_failed", "ok")
+_ROLES: Final = ("follower", "asking", "preparing", "leader")
 
 
 class Collector:
@@ -158,8 +158,8 @@ def _add_groups(samples: _Samples, groups: dict[int, GroupSnapshot], missing: di
 def _state(group: GroupSnapshot) -> str:
     if group.failed:
         return "failed"
-    if not group.has_master and not group.outside:  # a group that has moved away needs no master here
-        return "no_master"
+    if not group.has_leader and not group.outside:  # a group that has moved away needs no leader here
+        return "no_leader"
     if group.lag > MAX_LAG or group.needs_checkpoint:
         return "behind"
     return "checkpoint_failed" if group.checkpoint_failed else "ok"
@@ -175,9 +175,9 @@ def _add_group(samples: _Samples, group: GroupSnapshot, missing_voters: int) -> 
     for name, value in group.figures().items():
         samples.where(figure=name).add(state_figure=value)
     samples.add(
-        master_id=status.master_id,
-        ballot_round=status.master_round,
-        mastership=status.mastership[1],
+        leader_id=status.leader_id,
+        ballot_round=status.leader_round,
+        leadership=status.leadership[1],
         votes=status.votes,
         missing_voters=missing_voters,
         chosen_instances=status.chosen,

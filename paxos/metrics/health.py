@@ -57,7 +57,7 @@ def health_in(snapshot: NodeSnapshot | None, runtime: NodeRuntime) -> Health:
 
 
 class _Start:
-    """Waits once for the groups of a node. They get their masters and votes seconds after the first group."""
+    """Waits once for the groups of a node. They get their leaders and votes seconds after the first group."""
 
     def __init__(self) -> None:
         self._chosen: int | None = None  # the instances below this one may make groups
@@ -94,7 +94,7 @@ def _is_awaited(group: GroupSnapshot) -> bool:
     if group.failed or group.outside:
         return False
     try:
-        return not group.has_master or bool(_why_not_ready(group))
+        return not group.has_leader or bool(_why_not_ready(group))
     except NodeClosed:
         return False  # another thread has just dropped the group
 
@@ -109,13 +109,13 @@ def _why_not_ready(group: GroupSnapshot) -> str:
         return "this node has not formed or joined a cluster yet"
     if group.outside:
         return "this node is not a member of the cluster"
-    if not status.master_id or not status.established:
+    if not status.leader_id or not status.established:
         down = sorted(peer for peer, up in status.peers.items() if not up)
-        return "this node knows no master" + (f", and has no connection to the nodes {down}" if down else "")
+        return "this node knows no leader" + (f", and has no connection to the nodes {down}" if down else "")
     if group.lag > MAX_LAG or group.needs_checkpoint:
         return f"this node is catching up: it is {group.lag} instances behind"
     # A rolling restart stops the next node as soon as this one is ready. The majority then needs the vote of this node.
     own = group.members.get(status.node_id)
-    if not status.votes and (own is None or own.role != "follower"):
+    if not status.votes and (own is None or own.role != "observer"):
         return "this node has no vote yet"
     return ""

@@ -70,16 +70,16 @@ function headline(tone, text, summary) {
 }
 
 let last = null; // the newest facts, and their time
-let master = null, handover = "";
+let leader = null, handover = "";
 
 function draw(facts) {
   last = { node: facts.node_id, at: new Date(Date.now() - 1000 * facts.age) };
-  if (master && facts.master && facts.master !== master) {
-    handover = `It took over from node ${master}, seen at ${last.at.toLocaleTimeString()}.`;
+  if (leader && facts.leader && facts.leader !== leader) {
+    handover = `It took over from node ${leader}, seen at ${last.at.toLocaleTimeString()}.`;
   }
-  master = facts.master ?? master;
+  leader = facts.leader ?? leader;
   headline(facts.health, `The cluster is ${facts.health}`, [
-    facts.master ? `Node ${facts.master} is the master. ${handover}` : "There is no known master.",
+    facts.leader ? `Node ${facts.leader} is the leader. ${handover}` : "There is no known leader.",
     facts.group_count && `The cluster has ${plural(facts.group_count, "named group")}.`,
     `This is the view of node ${facts.node_id}.`,
     facts.age > 2 && `These facts are ${duration(facts.age)} old.`,
@@ -93,7 +93,7 @@ function draw(facts) {
     "Node": (m) => make("b", {}, m.node_id),
     "State": (m) => (m.answers ? bold("healthy", "up") : bold("down", m.connected ? "silent" : "unreachable")),
     "Role": (m) => make("span", {},
-      m.node_id === facts.master ? make("b", {}, m.role === "voter" ? "master" : `${m.role}, master`) : m.role,
+      m.node_id === facts.leader ? make("b", {}, m.role === "voter" ? "leader" : `${m.role}, leader`) : m.role,
       m.replaces === null ? "" : `, for node ${m.replaces}`),
     "Address": (m) => m.address || NONE,
     "Data directory": (m) => m.incarnation.slice(0, 8) || "not joined yet",
@@ -113,7 +113,7 @@ function draw(facts) {
   fill("groups", table(facts.groups, {
     "Group": (g) => make("b", {}, g.name),
     "Kind": (g) => g.kind,
-    "Master": (g) => (g.here ? String(g.master ?? "none") : "ask a voter"),
+    "Leader": (g) => (g.here ? String(g.leader ?? "none") : "ask a voter"),
     "Voters": (g) => g.voters.join(", "),
     "Problems": (g) => (g.problems.length ? bold("degraded", g.problems.join("; ")) : NONE),
     "Changes": (g) => g.changes.join("; ") || NONE,

@@ -176,6 +176,6 @@ cdef int options(Net *net, int fd) noexcept nogil:
     cdef TcpLimits limits = TcpLimits(UNACKNOWLEDGED, PROBE_EVERY, PROBES, UNSENT)
     # A peer that lost its power acknowledges nothing. Without UNACKNOWLEDGED, the connection would hang for 15 minutes.
     # A heartbeat must wait for all data in the kernel's buffer. Without UNSENT, the buffer would hold megabytes.
-    # Two followers send each other nothing until the master fails. Without probes, a firewall would forget their
+    # Two followers send each other nothing until the leader fails. Without probes, a firewall would forget their
     # connection, and the next election would have to wait until they notice it.
     return errno if tcp_limit(fd, &limits) != 0 else 0

@@ -159,7 +159,7 @@ cdef class Engine(NodeEngine):
         cdef Net *net = &self.native.net
         cdef uint32_t i
         # The queue of a peer has room for at least one window of the largest values of this node, and for any single
-        # frame. These values need no extra memory, because a master keeps them in memory anyway.
+        # frame. These values need no extra memory, because a leader keeps them in memory anyway.
         cdef uint64_t most = max(max(<uint64_t>MAX_OUT, <uint64_t>h.options.max_frame),
                                  h.options.window * (h.queues.max_chunk + FRAME_ROOM))
         listening = sock.getsockname()[0]
@@ -186,7 +186,7 @@ cdef class Engine(NodeEngine):
             text = said.encode()
             queues_log(&h.queues, 30, text)
         if len(members) == 1 and h.options.priority == 0:
-            queues_log(&h.queues, 30, b"this node is alone, and priority=0 keeps it from becoming the master. So it "
+            queues_log(&h.queues, 30, b"this node is alone, and priority=0 keeps it from becoming the leader. So it "
                        b"accepts no values")
         if members != list(book):
             # The option cluster= may name only some of the members. If it names a node that is not a member, the

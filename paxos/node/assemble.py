@@ -35,7 +35,7 @@ from paxos.group.slow import SlowCalls
 from paxos.group.state import GroupState
 from paxos.machine.statemachine import StateMachineFactory, has_marks, stores_state
 from paxos.members.known import KnownMembers
-from paxos.members.known_leader import Mastership
+from paxos.members.known_leader import Leadership
 from paxos.node.checkpoint_scheduler import CheckpointTurns
 from paxos.node.hangs import Hangs
 from paxos.node.log_budget import LogBudget
@@ -180,7 +180,7 @@ class _GroupBuilder:
 
         # Most other parts use the state machines. So their callbacks wait while a method of a state machine runs.
         tasks, peers = Tasks(Shared(platform.background, applier.when_idle), engine.now, guard.report), Peers(engine)
-        # The checkpoints free the log, and the last resort gives the group a master. Both must work during a hang.
+        # The checkpoints free the log, and the last resort gives the group a leader. Both must work during a hang.
         upkeep = Tasks(Shared(platform.background, call), engine.now, guard.report) if applier.restores_apart else tasks
         members = KnownMembers(engine, peers, alarms, self._own)
         store = CheckpointStore(engine.files())
@@ -194,11 +194,11 @@ class _GroupBuilder:
         # Each node has the first group, so its comparison is the one that never rests. An idle named group has no timer.
         divergence = Divergence(engine, peers, tasks, alarms, diverged, heal=options.heal_divergence, timed=not id_)
         skip_vote = Skipping(engine, peers, tasks, alarms, applier, proposals, members, checkpoints, diverged)
-        mastership = Mastership(alarms)
-        last_resort = LastResort(engine, state, mastership, upkeep, options.election_timeout)
+        leadership = Leadership(alarms)
+        last_resort = LastResort(engine, state, leadership, upkeep, options.election_timeout)
         return Group(
-            id_, kind, engine, state, alarms, guard, tasks, upkeep, peers, proposals, applier, reads, mastership, members,
+            id_, kind, engine, state, alarms, guard, tasks, upkeep, peers, proposals, applier, reads, leadership, members,
             checkpoints, divergence, Checks(engine, peers, applier, proposals), skip_vote, last_resort,
             Rescue(engine, tasks, applier, checkpoints), Replay(engine, applier, checkpoints),
-            Publisher(engine, applier, reads, mastership, proposals.choice, tasks.background),
+            Publisher(engine, applier, reads, leadership, proposals.choice, tasks.background),
         )  # fmt: skip

@@ -13,7 +13,7 @@ __all__ = ["Comparisons"]
 
 #: The largest number of groups that begin a comparison in one second.
 MOST: Final = 50
-#: The largest number of groups whose master does a step of the check of results in one second. A record takes two or three.
+#: The largest number of groups whose leader does a step of the check of results in one second. A record takes two or three.
 MOST_STEPS: Final = 200
 
 

@@ -33,8 +33,8 @@ class GroupSnapshot:
         self.applied = group.applied + 1
         self.heard_chosen, self.pending, self.pending_bytes = group.engine.backlog()
         self.lag = max(self.heard_chosen - self.applied, 0)
-        self.leads = group.mastership.master_id == group.node_id
-        self.has_master = group.mastership.settled
+        self.leads = group.leadership.leader_id == group.node_id
+        self.has_leader = group.leadership.settled
         self.failed = group.error is not None
         self.outside = group.state.outside is not None
         self.needs_checkpoint = group.state.needs_checkpoint

@@ -59,8 +59,8 @@ class GroupView(Struct, frozen=True):
     name: str
     kind: str
     id: int
-    here: bool  #: whether the group runs on the node that has made the overview; only then is its master known
-    master: int | None
+    here: bool  #: whether the group runs on the node that has made the overview; only then is its leader known
+    leader: int | None
     voters: tuple[int, ...]
     problems: list[str]  #: such as "has failed on node 2"
     changes: list[str]  #: such as "node 4 joins"
@@ -90,7 +90,7 @@ class Overview(Struct, frozen=True):
 
     health: Literal["healthy", "degraded", "down"]
     node_id: int
-    master: int | None  #: of the first group
+    leader: int | None  #: of the first group
     version: int  #: of the members
     pending: bool  #: whether a change of the voters is not in force yet
     members: list[MemberView]
@@ -125,7 +125,7 @@ def _take(runtime: NodeRuntime, wait: float, every_group: bool) -> Overview:
     reached = {own, *(node for node, up in status.peers.items() if up)}
     facts = {node: told for node, told in answers.items() if node in reached and now - told.asked < FRESH}
     facts = dict(sorted({**facts, own: runtime.cluster.survey.own_facts(now)}.items()))
-    master = status.master_id if status.established and status.master_id in reached else None
+    leader = status.leader_id if status.established and status.leader_id in reached else None
     configured = runtime.cluster.addresses
     views = [
         _member(member, configured.get(member.node_id, ""), member.node_id in reached, facts.get(member.node_id))
@@ -137,7 +137,7 @@ def _take(runtime: NodeRuntime, wait: float, every_group: bool) -> Overview:
         sum(bool(group.problems or group.changes) for group in groups),
         *(told.troubled - (0 in told.troubles) for told in facts.values()),
     )
-    outages = list(_outages(runtime, master, facts, reached, native))
+    outages = list(_outages(runtime, leader, facts, reached, native))
     problems = outages + list(_problems(own, views, facts, native, python))
     alarms = sorted(_alarms(facts), key=lambda alarm: (not alarm.active, alarm.age))
     # Only an option can cause the alarm `insecure`, so the operator has chosen it.
@@ -146,7 +146,7 @@ def _take(runtime: NodeRuntime, wait: float, every_group: bool) -> Overview:
     waiting = list(waits_for(members, infos, reached)) if members.members else []
     waiting += runtime.cluster.versions.waits_for(kinds)
     return Overview(
-        "down" if outages else "degraded" if degraded else "healthy", own, master, members.version, members.pending,
+        "down" if outages else "degraded" if degraded else "healthy", own, leader, members.version, members.pending,
         views, problems, alarms, [*map(printable, waiting)],
         len(runtime.groups.table.rows), attention, groups if every_group else groups[:MOST_FACTS], _slow(facts),
     )  # fmt: skip
@@ -186,12 +186,12 @@ def _alarms(facts: dict[int, Facts]) -> Iterator[AlarmView]:
 
 
 def _outages(
-    runtime: NodeRuntime, master: int | None, facts: dict[int, Facts], reached: Collection[int], stuck: bool
+    runtime: NodeRuntime, leader: int | None, facts: dict[int, Facts], reached: Collection[int], stuck: bool
 ) -> Iterator[Problem]:
     """Yields the reason why the first group takes no writes, as far as this node can tell."""
     own, voters = runtime.engine.node_id, runtime.first.members.now.voters
     lost = [node for node in voters if node not in reached]
-    if stuck:  # this node is as good as cut off, and its knowledge of the master and of its connections is old
+    if stuck:  # this node is as good as cut off, and its knowledge of the leader and of its connections is old
         yield Problem(
             f"the native thread of node {own} stands still", "Check its disk. Ask another node about the rest"
         )
@@ -211,16 +211,16 @@ def _outages(
         yield Problem(
             f"the cluster takes no writes, because the disk is full on {node_names(full)}", ADVICE["disk-full"]
         )
-    elif master is None:
+    elif leader is None:
         yield Problem(
-            f"node {own} knows no master", "An election takes seconds. If this stays, mend the other problems"
+            f"node {own} knows no leader", "An election takes seconds. If this stays, mend the other problems"
         )
     elif all(node in facts and facts[node].troubles.get(0) in (FAILED, HANGS) for node in voters if node in reached):
         yield Problem("no voter applies the values of the first group", "Follow the alarms")
 
 
 def _too_many_full(voters: Collection[int], facts: dict[int, Facts]) -> list[int]:
-    """Returns the voters whose disk is full, if the other voters are no majority. A master refuses values then."""
+    """Returns the voters whose disk is full, if the other voters are no majority. A leader refuses values then."""
     full = [node for node in voters if node in facts and facts[node].disk_full]
     return full if 2 * len(full) >= len(voters) else []
 
@@ -308,7 +308,7 @@ def _groups(infos: list[GroupInfo], facts: dict[int, Facts], reached: Collection
     views = [
         GroupView(
             printable(info.name), printable(info.kind), info.id, info.instance is not None,
-            None if info.master is None else info.master.node_id, info.voters,
+            None if info.leader is None else info.leader.node_id, info.voters,
             [f"{what} on {node_names(nodes)}" for what, nodes in troubles.get(info.id, {}).items()]
             + _shortages(info, facts, reached),
             _changes(info),

@@ -240,7 +240,7 @@ class NodeRuntime:
             self.first.applier.when_idle(self._tend_groups)  # the table of groups is a state machine of the first group
 
     def _tend_groups(self) -> None:
-        """Compares the values of the named groups, and adapts their members and masters."""
+        """Compares the values of the named groups, and adapts their members and leaders."""
         active, written = self._active | self.groups.take_changed(), self._written
         self._active, self._written = {}, {}
         self._comparisons.check_results(self.first)
@@ -262,7 +262,7 @@ class NodeRuntime:
         members, checkpoints, agreed = group.members.now, group.checkpoints, group.agreed
         own, events = members.get(group.node_id), group.applier.machines.system.events
         return NodeStatus(
-            node_id=s.node_id, role=s.role, master_id=s.master_id, mastership=s.mastership[1],
+            node_id=s.node_id, role=s.role, leader_id=s.leader_id, leadership=s.leadership[1],
             lease=s.lease_ns / 1e9, formed=s.formed, chosen=s.chosen, members_version=members.version,
             member_role=own.role if own is not None and group.state.outside is None else "none",
             applied=group.applied + 1, commits=s.commits, checksum=group.applier.checksum,
@@ -316,7 +316,7 @@ class NodeRuntime:
 
         Waits up to ``seconds`` for the state machines that run on their own threads.
         """
-        self.first.checkpoints.store.files.hurry()  # a master hands over only after this method
+        self.first.checkpoints.store.files.hurry()  # a leader hands over only after this method
         groups = self.groups.snapshot().values()
         for group in groups:
             group.stop()

@@ -123,16 +123,16 @@ class Survey:
         troubles = dict.fromkeys(self._groups.not_made(), FAILED)
         most_lag = leads = 0
         for id_, group in self._groups.snapshot().items():  # this loop must be fast enough for 10,000 groups
-            state, mastership = group.state, group.mastership
+            state, leadership = group.state, group.leadership
             if state.outside is not None or state.sealed:
                 continue
             lag = group.engine.backlog()[0] - group.applier.applied - 1
             most_lag = max(most_lag, lag)
-            leads += id_ != 0 and mastership.master_id == own
+            leads += id_ != 0 and leadership.leader_id == own
             if state.error is not None or state.hangs:
                 troubles[id_] = HANGS if state.hangs else FAILED
-            elif not mastership.settled:
-                troubles[id_] = "has no master"
+            elif not leadership.settled:
+                troubles[id_] = "has no leader"
             elif lag > MAX_LAG or state.needs_checkpoint:
                 troubles[id_] = "is catching up"
         worst = sorted(troubles, key=lambda id_: (troubles[id_] not in (FAILED, HANGS), id_))[:MOST_FACTS]

@@ -246,7 +246,7 @@ class Doctor:
         if apart and self._round_trip is not None:
             self.write += self._round_trip
             where = "if the other machines are like this one"
-        yield Finding("latency", "ok", f"a small write at the master will take about {_ms(self.write)}, {where}")
+        yield Finding("latency", "ok", f"a small write at the leader will take about {_ms(self.write)}, {where}")
 
     async def _try_writes(self, folder: str, trial: Mapping[int, str]) -> float:
         times: list[float] = []
@@ -259,8 +259,8 @@ class Doctor:
                 )  # fmt: skip
                 nodes[id_] = await stack.enter_async_context(opening)
             await nodes[1].propose(_VALUE, timeout=_WRITE)
-            master = await nodes[1].master()
-            at = nodes[master.node_id if master else 1]
+            leader = await nodes[1].leader()
+            at = nodes[leader.node_id if leader else 1]
             for _ in _sampling(times):
                 await at.propose(_VALUE, timeout=_WRITE)
         return statistics.median(times)

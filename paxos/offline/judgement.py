@@ -24,11 +24,11 @@ that instance. This leads to the following rules:
   no upper bound, because the lost members may have continued for years.
 - No value is proposed at instance chosen + alpha or above (rule 7). So if a log has accepted instance j, all instances
   up to j - alpha are chosen, even if their values are not here. This rule does not limit the loss, because a lost
-  master may have known more chosen instances than all logs here.
+  leader may have known more chosen instances than all logs here.
 - A membership has a field ``as_of``. All instances below ``as_of`` were chosen, even if the node with this membership
   does not have them.
 
-The voters come from the newest membership in the logs and checkpoints here. Learners and followers do not vote. Their
+The voters come from the newest membership in the logs and checkpoints here. Learners and observers do not vote. Their
 values and watermarks are used, but they count in no majority.
 
 If a change of the voters was under way, several sets of voters are possible (``Electorate``). The lost nodes may have
@@ -66,7 +66,7 @@ from typing import Any, Final
 from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.errors import DamagedCheckpoint, RecoveryRefused
 from paxos.members.member_table import ALPHA
-from paxos.offline.log_records import Value, mastership_of, membership_fields
+from paxos.offline.log_records import Value, leadership_of, membership_fields
 from paxos.offline.stopped_node import Progress
 from paxos.offline.survivors import Ballot, Checkpoint, Run, Survivor
 
@@ -118,7 +118,7 @@ class Member:
     node: int
     incarnation: str
     role: str
-    """``voter``, ``learner``, ``follower`` or ``leaving``. A leaving member votes until its removal is in force."""
+    """``voter``, ``learner``, ``observer`` or ``leaving``. A leaving member votes until its removal is in force."""
     lost: bool
     why: str
     """Why the member counts as lost. Empty if it is not lost."""
@@ -223,8 +223,8 @@ class RecoveryReport:
     log here has. There is no upper bound. None: no acknowledged value is lost."""
     round: int = 0
     """The ballots of the new cluster have higher rounds than this number."""
-    mastership: int = 0
-    """The mastership versions of the new cluster are higher than this number."""
+    leadership: int = 0
+    """The leadership versions of the new cluster are higher than this number."""
     membership: int = 0
     """The version of the new cluster's membership."""
     bytes: int = 0
@@ -436,7 +436,7 @@ class Judgement:
         elif report.certainly_lost is not None:
             report.may_be_lost_from = report.kept
         report.round = beyond_lost_nodes(self._highest_round())
-        report.mastership = beyond_lost_nodes(self._highest_mastership())
+        report.leadership = beyond_lost_nodes(self._highest_leadership())
         named = [change["version"] for survivor in self.survivors for _, change in survivor.changes()]
         report.membership = 1 + max([*(table.version for table in self._tables()), *(version + 1 for version in named)])
         self.report = report
@@ -567,10 +567,10 @@ class Judgement:
                     first.path, other.path, f"in what they accepted under one ballot at instance {instance}"
                 )
 
-    def _highest_mastership(self) -> int:
-        """Returns the highest mastership version found."""
+    def _highest_leadership(self) -> int:
+        """Returns the highest leadership version found."""
         heads = [checkpoint.manifest.membership for survivor in self.survivors for checkpoint in survivor.checkpoints]
-        return max([s.system.mastership for s in self.survivors] + [mastership_of(head) for head in heads])
+        return max([s.system.leadership for s in self.survivors] + [leadership_of(head) for head in heads])
 
     @property
     def lease(self) -> int:
@@ -591,7 +591,7 @@ class Judgement:
 def beyond_lost_nodes(highest: int) -> int:
     """Returns a number that the lost nodes cannot have reached: ``highest`` plus 2**32.
 
-    The rounds of ballots and the versions of the mastership must never be used twice. The lost nodes may have used
+    The rounds of ballots and the versions of the leadership must never be used twice. The lost nodes may have used
     higher numbers than those found here. So the new cluster uses only numbers above the result.
     """
     return highest + LEAP

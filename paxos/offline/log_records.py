@@ -29,7 +29,7 @@ TYPES: Final = {
 }
 #: Types of records that belong to one instance.
 WITH_INSTANCE: Final = ("accept", "learn", "base")
-KINDS: Final = {0: "no-op", 1: "batch", 2: "change", 3: "master"}
+KINDS: Final = {0: "no-op", 1: "batch", 2: "change", 3: "leader"}
 
 _BALLOT: Final = struct.Struct("<QQQII")
 _WATERMARK: Final = struct.Struct("<QII")
@@ -41,7 +41,7 @@ _FORMATION: Final = struct.Struct("<QQII")
 _MEMBER: Final = struct.Struct("<IIQQ")
 _BASE: Final = struct.Struct("<II")
 _CHUNK: Final = struct.Struct("<IIIIQII")
-_MASTER: Final = struct.Struct("<IIQQQ")
+_LEADER: Final = struct.Struct("<IIQQQ")
 _CHAIN: Final = struct.Struct("<QII")
 
 
@@ -76,7 +76,7 @@ class Value:
         - ``no-op``: no content
         - ``batch``: values that users have proposed
         - ``change``: a change of the membership
-        - ``master``: a node has taken over as the master, or the length of leases was changed
+        - ``leader``: a node has taken over as the leader, or the length of leases was changed
         """
         return KINDS[self.number]
 
@@ -116,11 +116,11 @@ class Value:
         version, count = CHANGE.unpack_from(self.data)
         return {"version": version, "members": _rows(self.data[CHANGE.size :], count)}
 
-    def master(self) -> dict[str, Any]:
-        """Returns the node that has taken over as the master. If the value changes the length of leases, returns the
+    def leader(self) -> dict[str, Any]:
+        """Returns the node that has taken over as the leader. If the value changes the length of leases, returns the
         node that made this change, and the new length in ns. If the value comes from `paxos recover`, the version of the
-        mastership is higher than ``above`` after this value."""
-        node, takeover, high, low, number = _MASTER.unpack(self.data)
+        leadership is higher than ``above`` after this value."""
+        node, takeover, high, low, number = _LEADER.unpack(self.data)
         fields: dict[str, Any] = {"node": node, "incarnation": incarnation_text(high, low)}
         if takeover:
             return fields | {"above": number} if number else fields
@@ -252,17 +252,17 @@ def _rows(data: bytes, count: int) -> list[dict[str, Any]]:
 
 
 def membership_fields(data: bytes) -> dict[str, Any]:
-    """Decodes a membership, and the mastership that is stored with it.
+    """Decodes a membership, and the leadership that is stored with it.
 
     In the result, ``before`` has the nodes that vote in the instances below ``in_force``. Raises struct.error or
     ValueError for invalid bytes.
     """
-    version, count, alpha, mastership, mastered, lease, in_force, as_of, master, before = HEAD.unpack_from(data)
+    version, count, alpha, leadership, leader_as_of, lease, in_force, as_of, leader, before = HEAD.unpack_from(data)
     rows = _rows(data[HEAD.size :], count)
     return {
         "version": version, "members": rows, "in_force": in_force, "as_of": as_of,
         "before": [row["node"] for row in rows if before >> row["place"] & 1],
-        "master": master, "mastership": mastership, "mastered": mastered, "lease_ns": lease, "alpha": alpha or ALPHA,
+        "leader": leader, "leadership": leadership, "leader_as_of": leader_as_of, "lease_ns": lease, "alpha": alpha or ALPHA,
     }  # fmt: skip
 
 
@@ -281,8 +281,8 @@ def formation_bytes(signature: bytes, alpha: int, members: Mapping[int, tuple[in
     return _FORMATION.pack(high, low, alpha, len(members)) + b"".join(rows)
 
 
-def mastership_of(membership: bytes) -> int:
-    """Returns the mastership version in an encoded membership."""
+def leadership_of(membership: bytes) -> int:
+    """Returns the leadership version in an encoded membership."""
     version: int = HEAD.unpack_from(membership)[3]
     return version
 
@@ -291,8 +291,8 @@ def membership_bytes(
     version: int,
     members: Mapping[int, tuple[int, int]],
     *,
-    mastership: int = 0,
-    mastered: int = 0,
+    leadership: int = 0,
+    leader_as_of: int = 0,
     lease: int = 0,
     settled: int,
 ) -> bytes:
@@ -304,7 +304,7 @@ def membership_bytes(
     """
     rows = (ROW.pack(node, 0, *incarnation, 0, 0, 0) for node, incarnation in sorted(members.items()))
     before = (1 << len(members)) - 1
-    head = (version, len(members), 0, mastership, mastered, lease, max(settled - 1, 0), settled, 0, before)
+    head = (version, len(members), 0, leadership, leader_as_of, lease, max(settled - 1, 0), settled, 0, before)
     return HEAD.pack(*head) + b"".join(rows)
 
 
@@ -329,10 +329,10 @@ def batch_value(machine: int, values: Sequence[bytes]) -> Value:
     return Value(1, len(values), _CHUNK.pack(len(data), len(values), 0, 0, 0, machine, 0) + data)
 
 
-def mastership_values(above: int, lease: int) -> list[Value]:
-    """Returns two values that give all nodes the same mastership: a version higher than ``above``, and the length of
+def leadership_values(above: int, lease: int) -> list[Value]:
+    """Returns two values that give all nodes the same leadership: a version higher than ``above``, and the length of
     leases in ns. They name no node."""
-    return [Value(3, 0, _MASTER.pack(0, takeover, 0, 0, number)) for takeover, number in ((1, above), (0, lease))]
+    return [Value(3, 0, _LEADER.pack(0, takeover, 0, 0, number)) for takeover, number in ((1, above), (0, lease))]
 
 
 def dropped_bytes(first: int, last: int) -> bytes:

@@ -47,8 +47,8 @@ from paxos.offline.log_records import (
     dropped_bytes,
     formation_bytes,
     incarnation_text,
+    leadership_values,
     learn_bytes,
-    mastership_values,
     membership_bytes,
     watermark_bytes,
 )
@@ -111,15 +111,15 @@ class Kept:
     """The instances after the checkpoint and below ``end``. The iterable can be read only once."""
     end: int
     round: int
-    mastership: int
-    """The new cluster uses only higher rounds and versions of the mastership than these."""
+    leadership: int
+    """The new cluster uses only higher rounds and versions of the leadership than these."""
     lease: int
 
     @classmethod
     def of(cls, judgement: Judgement) -> Kept:
         report = judgement.report
         values = ((at, _unchecked(value) if at > report.certain else value) for at, value in judgement.values())
-        return cls(judgement.source, values, report.kept, report.round, report.mastership, judgement.lease)
+        return cls(judgement.source, values, report.kept, report.round, report.leadership, judgement.lease)
 
 
 def _unchecked(value: Value) -> Value:
@@ -436,26 +436,26 @@ class _Maker:
         )
 
     def _membership(self) -> bytes:
-        """Returns the encoded membership of the new cluster. It includes the mastership and the length of leases.
+        """Returns the encoded membership of the new cluster. It includes the leadership and the length of leases.
 
         The kept instances may contain old changes of the members. Replaying these changes must not bring the old
         members back. So the version of the new membership is higher than all versions of the old cluster. The
         membership is also marked as newer than all kept instances.
 
-        The mastership version continues from the highest version found. This version is also marked as newer than all
+        The leadership version continues from the highest version found. This version is also marked as newer than all
         kept instances, so that the old take-overs are not counted again.
         """
         first = self.origin.first
         return membership_bytes(
-            self.origin.membership, self.incarnations, mastership=first.mastership, mastered=first.end,
+            self.origin.membership, self.incarnations, leadership=first.leadership, leader_as_of=first.end,
             lease=first.lease, settled=first.end,
         )  # fmt: skip
 
     def _members_of(self, row: GroupRow, kept: Kept) -> bytes:
         """Returns the encoded first membership of another group. Its log has no earlier changes of the members."""
         return membership_bytes(
-            1, {node: self.incarnations[node] for node in row.hosts}, mastership=kept.mastership,
-            mastered=kept.end, lease=kept.lease, settled=0,
+            1, {node: self.incarnations[node] for node in row.hosts}, leadership=kept.leadership,
+            leader_as_of=kept.end, lease=kept.lease, settled=0,
         )  # fmt: skip
 
     def _write_group(
@@ -470,15 +470,15 @@ class _Maker:
         """Writes everything that is kept of a group. The values in ``more`` follow the kept ones. ``table`` replaces
         the table of groups in the checkpoint.
 
-        The mastership is also written as values. A node that joins before the first checkpoint learns all values from
+        The leadership is also written as values. A node that joins before the first checkpoint learns all values from
         the log, and never sees the BASE record.
         """
-        more = mastership_values(kept.mastership, kept.lease) + more
+        more = leadership_values(kept.leadership, kept.lease) + more
         places = [files_of_group(log.files(), group) for log in logs.values()]
         chain = self._copy_checkpoint(kept, places, membership, table)
         first, end = kept.source.manifest.instance if kept.source else 0, kept.end
         # Every log needs a BASE record, even a log that begins at instance 0. This record contains the members and the
-        # mastership of the new cluster.
+        # leadership of the new cluster.
         base = base_bytes(ballot_bytes(kept.round), chain, membership)
         for log in logs.values():
             log.append(BASE, group, first, base)

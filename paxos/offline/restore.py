@@ -42,7 +42,7 @@ __all__ = ["opened_backup", "restore", "verify_backup"]
 Backup = str | os.PathLike[str] | BinaryIO
 
 #: The numbers in a membership are below these limits; see protocol/_types.pxd. The new cluster needs room to count on.
-_LIMITS: Final = {"instance": 1 << 55, "version": (1 << 31) - 1, "mastership": 1 << 62, "lease_ns": 60 * 10**9 + 1}
+_LIMITS: Final = {"instance": 1 << 55, "version": (1 << 31) - 1, "leadership": 1 << 62, "lease_ns": 60 * 10**9 + 1}
 #: The table of groups has at most this size in bytes, and this size for each group in addition.
 _TABLE, _ROW = 4 << 20, 4 << 10
 
@@ -164,7 +164,7 @@ class _Unpacked:
                 incoming.finish()
             self._kept[id_] = Kept(
                 Checkpoint(reader.name, store.files, manifest), (), manifest.instance, beyond_lost_nodes(0),
-                beyond_lost_nodes(numbers["mastership"]), numbers["lease_ns"],
+                beyond_lost_nodes(numbers["leadership"]), numbers["lease_ns"],
             )  # fmt: skip
             if id_ == 0:
                 self._table = _table(reader, manifest, partial(table_in, store, manifest))

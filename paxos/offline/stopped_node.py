@@ -95,11 +95,11 @@ class System:
     as_of: int = 0
     """``members`` is correct from this instance on. All earlier instances were chosen, but this node may lack some of
     them."""
-    master: int = 0
-    """Id of the last node that has taken over as the master, or 0. A take-over counts only after the value that
+    leader: int = 0
+    """Id of the last node that has taken over as the leader, or 0. A take-over counts only after the value that
     announces it was chosen."""
-    mastership: int = 0
-    """The mastership version."""
+    leadership: int = 0
+    """The leadership version."""
     lease_ns: int = 0
     outsider: bool = False
     """True if this incarnation of the node is not a member."""
@@ -396,7 +396,7 @@ class StoppedNode:
         system.members, system.membership_version = membership["members"], membership["version"]
         system.in_force, system.before, system.as_of = membership["in_force"], membership["before"], membership["as_of"]
         system.alpha = membership["alpha"]
-        system.master, system.mastership = membership["master"], membership["mastership"]
+        system.leader, system.leadership = membership["leader"], membership["leadership"]
         system.lease_ns, system.outsider = membership["lease_ns"], state["outsider"]
         round_, node, high, low = state["promised"]
         system.promised = (round_, node, incarnation_text(high, low)) if round_ else None

@@ -1,5 +1,5 @@
 # cython: language_level=3
-"""Acceptor: answers the requests of candidates and masters (phases 1b and 2b in "Paxos Made Simple", section 2.2).
+"""Acceptor: answers the requests of candidates and leaders (phases 1b and 2b in "Paxos Made Simple", section 2.2).
 
 An acceptor remembers the highest ballot that it has promised. It also remembers the values that it has accepted for
 instances above the chosen watermark. For each instance it keeps only the value with the highest ballot, in the slot of
@@ -78,7 +78,7 @@ cdef bint acceptor_accept(Replica *r, uint32_t index, const Accept *a, Value *va
         send_reject(r, index, &a.ballot)
         return False
     if a.instance < r.chosen:
-        # This node knows the chosen value of this instance. It sends the value to the master and does not vote
+        # This node knows the chosen value of this instance. It sends the value to the leader and does not vote
         # (rule 3).
         e = out_effect(&r.out, EFFECT_READ)
         e.peers = bit(index)
@@ -87,7 +87,7 @@ cdef bint acceptor_accept(Replica *r, uint32_t index, const Accept *a, Value *va
         return True
     # If a change of the voters is in force from instance e on, this node votes at e and above only after it has learned
     # all instances below e (rule 23). At instance chosen + alpha and above, this node does not even know which nodes
-    # vote. In both cases this node first learns the missing instances. Then _finish makes the master send this Accept
+    # vote. In both cases this node first learns the missing instances. Then _finish makes the leader send this Accept
     # again.
     if r.chosen < r.members.in_force <= a.instance or a.instance >= r.chosen + r.alpha:
         r.late = bit(index)
@@ -100,7 +100,7 @@ cdef bint acceptor_accept(Replica *r, uint32_t index, const Accept *a, Value *va
     if ballot_compare(&s.ballot, &a.ballot) != 0:
         accept_here(r, s, &a.ballot, value)
     elif s.value.size != value.size or memcmp(s.value.data, value.data, value.size) != 0:
-        # A correct master proposes only one value per instance under one ballot. A second value gets no vote (rule 4).
+        # A correct leader proposes only one value per instance under one ballot. A second value gets no vote (rule 4).
         return True
     body = <Accepted *>frame_begin(r, FRAME_ACCEPTED, bit(index), s.record, sizeof(Accepted))
     body.ballot = a.ballot

@@ -1,8 +1,8 @@
 # cython: language_level=3
-"""Stamps: a master adds the times and the version of the rules to each new batch (rule 37).
+"""Stamps: a leader adds the times and the version of the rules to each new batch (rule 37).
 
 A stamp is a chunk of no node, for a state machine of the library. It is a part of the value. So it stays the same if the
-value is sent again, or if another master proposes it again.
+value is sent again, or if another leader proposes it again.
 """
 from libc.stdint cimport uint8_t, uint32_t
 from libc.string cimport memcpy, memset

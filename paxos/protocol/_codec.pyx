@@ -19,11 +19,11 @@ from paxos.protocol._types cimport (
     FRAME_PROMISE, FRAME_PROMISE_VALUE, FRAME_READ_INDEX, FRAME_READ_INDEX_REPLY, FRAME_REFUSE, FRAME_REJECT,
     FRAME_RELIEVE, FRAME_SLEEP, FRAME_STARTS, FRAME_TRANSFER, FRAME_WELCOME, FRAME_WHOLE, Form, Forward, ForwardRefused,
     Frame, Heartbeat, HeartbeatReply, Hello, INSTANCE_MAX, Join, LEASE_MAX, Learn, Learned, LogTruncated, MAX_MEMBERS,
-    MEMBER_LEAVING, MEMBER_VOTER, Mastership, Member, MembershipHead, MembershipRow, Outbox, PeerMessage, Piece,
+    MEMBER_LEAVING, MEMBER_VOTER, Leadership, Member, MembershipHead, MembershipRow, Outbox, PeerMessage, Piece,
     Prepare, Prevote, PrevoteReply, Promise, PromiseValue, ROUND_MAX, ReadIndex, ReadIndexReply, Record, RecordAccept,
     RecordBase, RecordIdentity, RecordLearn, RecordPromise, RecordWatermark, RecordWrite, Refuse, Reject, Relieve,
     SETTLE_FULL, SETTLE_NOT_AVAILABLE, SETTLE_OVERLOADED, Sleep, Stamp, Start, Transfer, VALUE_BATCH, VALUE_CHANGE,
-    VALUE_MASTER, VALUE_NOOP, VERSION_MAX, Value, ValueHead, value_new, value_unref, xrealloc,
+    VALUE_LEADER, VALUE_NOOP, VERSION_MAX, Value, ValueHead, value_new, value_unref, xrealloc,
 )
 
 from paxos.kernel import PORTABLE
@@ -113,7 +113,7 @@ _SIZES = {
     "RecordWrite": (sizeof(RecordWrite), 24), "RecordIdentity": (sizeof(RecordIdentity), 24),
     "LogTruncated": (sizeof(LogTruncated), 16), "PeerMessage": (sizeof(PeerMessage), 8), "Join": (sizeof(Join), 16),
     "Change": (sizeof(Change), 8), "MembershipHead": (sizeof(MembershipHead), 56),
-    "Mastership": (sizeof(Mastership), 32), "MembershipRow": (sizeof(MembershipRow), 40),
+    "Leadership": (sizeof(Leadership), 32), "MembershipRow": (sizeof(MembershipRow), 40),
     "RecordBase": (sizeof(RecordBase), 40), "Start": (sizeof(Start), 48),
     "Dropped": (sizeof(Dropped), 8),
 }
@@ -233,7 +233,7 @@ cdef bint _absurd(const Frame *frame, const uint8_t *body) noexcept nogil:
         return True
     if frame.type == FRAME_WELCOME or frame.type == FRAME_MEMBERS:
         memcpy(&head, body + sizeof(Form), sizeof(MembershipHead))
-        return (head.version > VERSION_MAX or head.mastership > INSTANCE_MAX or head.in_force > INSTANCE_MAX
+        return (head.version > VERSION_MAX or head.leadership > INSTANCE_MAX or head.in_force > INSTANCE_MAX
                 or head.as_of > INSTANCE_MAX)
     return frame.chosen > INSTANCE_MAX or (
         _instance[frame.type] != 0 and _number(body, _instance[frame.type] - 1) > INSTANCE_MAX)
@@ -315,7 +315,7 @@ cdef int members_check(const uint8_t *data, size_t size) noexcept nogil:
 
 cdef int value_check(const ValueHead *head, const uint8_t *data, size_t available) noexcept nogil:
     cdef uint32_t values = 0
-    cdef Mastership mastership
+    cdef Leadership leadership
     cdef Change change
     if head.size > available or head.zero != 0:
         return -1
@@ -326,13 +326,13 @@ cdef int value_check(const ValueHead *head, const uint8_t *data, size_t availabl
             return -1
         memcpy(&change, data, sizeof(Change))
         return rows_check(data + sizeof(Change), head.size - sizeof(Change), change.count)
-    if head.kind == VALUE_MASTER:
-        if head.size != sizeof(Mastership) or head.count != 0:
+    if head.kind == VALUE_LEADER:
+        if head.size != sizeof(Leadership) or head.count != 0:
             return -1
-        memcpy(&mastership, data, sizeof(Mastership))
-        if mastership.takeover == 1:
-            return 0 if mastership.number <= INSTANCE_MAX else -1
-        return 0 if mastership.takeover == 0 and mastership.number <= LEASE_MAX else -1
+        memcpy(&leadership, data, sizeof(Leadership))
+        if leadership.takeover == 1:
+            return 0 if leadership.number <= INSTANCE_MAX else -1
+        return 0 if leadership.takeover == 0 and leadership.number <= LEASE_MAX else -1
     if head.kind != VALUE_BATCH:
         return -1
     if _check_chunks(data, head.size, &values) <= 0 or values != head.count:

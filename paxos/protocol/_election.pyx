@@ -1,15 +1,15 @@
 # cython: language_level=3
-"""Election: how a node becomes the master (phase 1 of Paxos, for all instances at once).
+"""Election: how a node becomes the leader (phase 1 of Paxos, for all instances at once).
 
-    FOLLOWER --no master heard--> ASKING --quorum agrees--> PREPARING --quorum promised--> MASTER
+    FOLLOWER --no leader heard--> ASKING --quorum agrees--> PREPARING --quorum promised--> LEADER
         ^                            |                          |                            |
-        +----- hears a master, or is asked to promise a higher ballot -----------------------+
+        +----- hears a leader, or is asked to promise a higher ballot -----------------------+
 
 If a node has not won by the end of its election timeout, it starts again with ASKING.
 
 **ASKING.** The node asks the other voters whether they would agree to its ballot (PREVOTE). It does not raise its
-ballot yet. A node refuses if it hears a master. So a node that was paused or cut off does not disturb the cluster.
-There is one exception. If proposals or reads wait on a node that reaches a quorum but not the master, this node starts
+ballot yet. A node refuses if it hears a leader. So a node that was paused or cut off does not disturb the cluster.
+There is one exception. If proposals or reads wait on a node that reaches a quorum but not the leader, this node starts
 an election after some time, although the others refuse (rule 6).
 
 **PREPARING.** The node raises its ballot, logs its own promise, and asks the other voters for their promises (PREPARE).
@@ -19,18 +19,18 @@ The log record must be durable before the node sends the first PREPARE, and befo
 more chosen instances than the candidate. Then the candidate first learns these instances and sends a new PREPARE
 (rule 3). The new PREPARE has a new attempt number, so that reports of different attempts are not mixed.
 
-**After a change of the voters,** a master asks the new voters to promise its present ballot (rule 8): see
+**After a change of the voters,** a leader asks the new voters to promise its present ballot (rule 8): see
 election_extend.
 """
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 from libc.string cimport memset
 
 from paxos.protocol._codec cimport frame_round
-from paxos.protocol._mastership cimport mastership_bound, mastership_fit
-from paxos.protocol._membership cimport electors, remote_master, votes
+from paxos.protocol._leadership cimport leadership_bound, leadership_fit
+from paxos.protocol._membership cimport electors, remote_leader, votes
 from paxos.protocol._replica cimport (
-    ROLE_ASKING, ROLE_FOLLOWER, ROLE_MASTER, ROLE_PREPARING, Replica, Slot, draw, frame_begin, frame_end, in_ring,
-    others, patience, promise_here, set_master, slot_of, slot_take,
+    ROLE_ASKING, ROLE_FOLLOWER, ROLE_LEADER, ROLE_PREPARING, Replica, Slot, draw, frame_begin, frame_end, in_ring,
+    others, patience, promise_here, set_leader, slot_of, slot_take,
 )
 from paxos.protocol._types cimport (
     Ballot, FRAME_PREPARE, FRAME_PREVOTE, FRAME_PREVOTE_REPLY, FRAME_RELIEVE, Frame, NOWHERE, Prepare, Prevote,
@@ -44,12 +44,12 @@ cdef enum:
 
 
 cdef int64_t _patience(const Replica *r) noexcept nogil:
-    """Returns for how long this node must hear no master before it agrees to an election.
+    """Returns for how long this node must hear no leader before it agrees to an election.
 
-    The master may have other options than this node. If it sends heartbeats less often, this node waits longer.
-    Otherwise this node would take a healthy master for a dead one again and again.
+    The leader may have other options than this node. If it sends heartbeats less often, this node waits longer.
+    Otherwise this node would take a healthy leader for a dead one again and again.
     """
-    return max(r.options.election_min, 3 * r.master_every)
+    return max(r.options.election_min, 3 * r.leader_every)
 
 
 cdef void _set_deadline(Replica *r) noexcept nogil:
@@ -58,7 +58,7 @@ cdef void _set_deadline(Replica *r) noexcept nogil:
 
 
 cdef void election_start(Replica *r) noexcept nogil:
-    """Sets an election deadline that is earlier than normal. It still leaves an existing master one to three heartbeat
+    """Sets an election deadline that is earlier than normal. It still leaves an existing leader one to three heartbeat
     intervals to send a message."""
     r.election_deadline = r.now + draw(r, r.options.heartbeat, r.options.heartbeat * 3)
 
@@ -73,29 +73,29 @@ cdef Ballot _own_ballot(const Replica *r, uint64_t round) noexcept nogil:
     return ballot
 
 
-cdef void _forget_master(Replica *r) noexcept nogil:
-    """Begins the search for another master. If this node is a follower, `heard_master` becomes the start time of the
+cdef void _forget_leader(Replica *r) noexcept nogil:
+    """Begins the search for another leader. If this node is a follower, `heard_leader` becomes the start time of the
     search."""
     cdef Ballot none
-    r.master_every = 0
-    if r.master != 0:
+    r.leader_every = 0
+    if r.leader != 0:
         memset(&none, 0, sizeof(Ballot))
-        set_master(r, 0, &none, False)
+        set_leader(r, 0, &none, False)
     if r.role == ROLE_FOLLOWER:
-        r.heard_master = r.now
+        r.heard_leader = r.now
 
 
-cdef bint _wants_master(const Replica *r) noexcept nogil:
-    """Whether proposals or reads on this node wait for a master."""
+cdef bint _wants_leader(const Replica *r) noexcept nogil:
+    """Whether proposals or reads on this node wait for a leader."""
     return r.pending_first < r.pending_end or r.read_token != 0
 
 
 cdef void _ask(Replica *r) noexcept nogil:
     cdef Prevote *body
     # True if a quorum has answered the last Prevote but refused, and requests wait on this node. In that case the other
-    # nodes hear a master that this node does not hear.
-    cdef bint cut_off = r.role == ROLE_ASKING and is_quorum(&r.members, r.chosen, r.promises) and _wants_master(r)
-    _forget_master(r)
+    # nodes hear a leader that this node does not hear.
+    cdef bint cut_off = r.role == ROLE_ASKING and is_quorum(&r.members, r.chosen, r.promises) and _wants_leader(r)
+    _forget_leader(r)
     r.role = ROLE_ASKING
     r.granted = bit(r.self)
     r.promises = bit(r.self)    # in role ASKING, `promises` contains the members that have answered
@@ -124,7 +124,7 @@ cdef void _send_prepare(Replica *r) noexcept nogil:
 
 cdef void _begin_attempt(Replica *r, uint64_t first) noexcept nogil:
     """Asks for promises for all instances from `first` on. A candidate discards the reports of earlier attempts. A
-    master that asks new voters keeps them, because they were made for the same ballot."""
+    leader that asks new voters keeps them, because they were made for the same ballot."""
     cdef Slot *s
     cdef uint64_t i
     r.attempt += 1
@@ -157,10 +157,10 @@ cdef void _raise(Replica *r) noexcept nogil:
 
 
 cdef bint _bound(const Replica *r) noexcept nogil:
-    """Whether another master may still hold a lease from this node. Then this node must not start an election
+    """Whether another leader may still hold a lease from this node. Then this node must not start an election
     (rule 21)."""
     cdef Ballot own = _own_ballot(r, 0)
-    return mastership_bound(r, &own, &r.released_by)
+    return leadership_bound(r, &own, &r.released_by)
 
 
 cdef bint _used_up(const Replica *r) noexcept nogil:
@@ -174,13 +174,13 @@ cdef bint election_leaps(const Replica *r, const Frame *frame) noexcept nogil:
 
 
 cdef void election_tick(Replica *r) noexcept nogil:
-    if r.role == ROLE_MASTER or r.now < r.election_deadline:
+    if r.role == ROLE_LEADER or r.now < r.election_deadline:
         if election_collects(r) and r.now - r.prepare_sent >= r.options.resend:
             _send_prepare(r)
     elif not r.may_lead or r.options.priority == 0 or not votes(r) or _used_up(r):
         r.role = ROLE_FOLLOWER
-        if not r.may_lead and r.master != 0:
-            _forget_master(r)       # the host may allow this node to lead if no other node does (rule 17)
+        if not r.may_lead and r.leader != 0:
+            _forget_leader(r)       # the host may allow this node to lead if no other node does (rule 17)
         _set_deadline(r)
     elif r.role == ROLE_FOLLOWER and _bound(r):
         r.election_deadline = r.grant_until     # an election would break the lease that this node has granted
@@ -192,7 +192,7 @@ cdef void election_tick(Replica *r) noexcept nogil:
 
 cdef void _probe(Replica *r) noexcept nogil:
     """Sends a Prevote to all members, to see which of them answer. The members will refuse, because they hear a
-    master."""
+    leader."""
     cdef Prevote *body = <Prevote *>frame_begin(r, FRAME_PREVOTE, others(r), 0, sizeof(Prevote))
     body.ballot = _own_ballot(r, r.promised.round)
     frame_end(r, NULL)
@@ -200,32 +200,32 @@ cdef void _probe(Replica *r) noexcept nogil:
 
 cdef void election_prevote(Replica *r, uint32_t index, const Frame *frame, const Prevote *body) noexcept nogil:
     cdef PrevoteReply *reply
-    cdef bint hears_master = r.role == ROLE_MASTER or (
-        r.master != 0 and r.members.members[index].node != r.master
-        and r.heard_master + _patience(r) > r.now) or (
+    cdef bint hears_leader = r.role == ROLE_LEADER or (
+        r.leader != 0 and r.members.members[index].node != r.leader
+        and r.heard_leader + _patience(r) > r.now) or (
         r.role == ROLE_PREPARING and r.now < r.report_until)
     cdef Relieve *relieve
     if not votes(r) and frame.chosen >= r.chosen:
         # A node without a vote answers only to tell the sender about newer chosen instances.
         return
-    hears_master = hears_master or mastership_bound(r, &body.ballot, NULL)
+    hears_leader = hears_leader or leadership_bound(r, &body.ballot, NULL)
     reply = <PrevoteReply *>frame_begin(r, FRAME_PREVOTE_REPLY, bit(index), 0, sizeof(PrevoteReply))
     reply.ballot = body.ballot
     reply.promised = r.promised
-    # This node refuses if the sender needs a checkpoint. As master, the sender could not propose values before it has
+    # This node refuses if the sender needs a checkpoint. As leader, the sender could not propose values before it has
     # fetched the checkpoint.
-    reply.granted = votes(r) and not hears_master and frame.chosen >= r.first_kept
+    reply.granted = votes(r) and not hears_leader and frame.chosen >= r.first_kept
     frame_end(r, NULL)
-    if body.cut_off and votes(r) and r.role == ROLE_FOLLOWER and remote_master(r) != NOWHERE:
-        # Normally a follower gets messages only from the master. The answers to this probe show which other members
+    if body.cut_off and votes(r) and r.role == ROLE_FOLLOWER and remote_leader(r) != NOWHERE:
+        # Normally a follower gets messages only from the leader. The answers to this probe show which other members
         # this node hears. This node uses the answers when the next Prevote with `cut_off` arrives.
         _probe(r)
-        # This node hears both the master and the sender, but the sender does not hear the master. So this node tells
-        # the master how many members it hears. If this node hears more members than the master does, the master hands
-        # over to this node. Then the mastership moves only once, and the sender need not start elections again and
+        # This node hears both the leader and the sender, but the sender does not hear the leader. So this node tells
+        # the leader how many members it hears. If this node hears more members than the leader does, the leader hands
+        # over to this node. Then the leadership moves only once, and the sender need not start elections again and
         # again.
-        relieve = <Relieve *>frame_begin(r, FRAME_RELIEVE, bit(remote_master(r)), 0, sizeof(Relieve))
-        relieve.ballot = r.master_ballot
+        relieve = <Relieve *>frame_begin(r, FRAME_RELIEVE, bit(remote_leader(r)), 0, sizeof(Relieve))
+        relieve.ballot = r.leader_ballot
         relieve.heard = election_heard(r)
         frame_end(r, NULL)
 
@@ -238,11 +238,11 @@ cdef void election_prevote_reply(Replica *r, uint32_t index, const PrevoteReply 
     if body.granted:
         r.granted |= bit(index)
     # This node starts an election in two cases. In the first case, a quorum agrees. In the second case, a quorum
-    # answers but refuses, because it hears a master that this node does not hear. Then this node starts an election
+    # answers but refuses, because it hears a leader that this node does not hear. Then this node starts an election
     # only if proposals or reads wait on it, and only after a delay that doubles each time (rule 6).
     if is_quorum(&r.members, r.chosen, r.granted) or (
-            is_quorum(&r.members, r.chosen, r.promises) and _wants_master(r)
-            and r.now - r.heard_master >= r.options.election_max << (r.forced + 1)):
+            is_quorum(&r.members, r.chosen, r.promises) and _wants_leader(r)
+            and r.now - r.heard_leader >= r.options.election_max << (r.forced + 1)):
         if not _bound(r):
             if not is_quorum(&r.members, r.chosen, r.granted):
                 r.forced = min(r.forced + 1, <uint32_t>FORCED_MAX)
@@ -251,24 +251,24 @@ cdef void election_prevote_reply(Replica *r, uint32_t index, const PrevoteReply 
 
 
 cdef void election_transferred(Replica *r, uint32_t index, const Transfer *body) noexcept nogil:
-    """Handles a TRANSFER, with which the master asks this node to take over. This node starts an election without a
+    """Handles a TRANSFER, with which the leader asks this node to take over. This node starts an election without a
     Prevote.
 
-    The master can release only its own lease. After a change of the voters, there may be another master with a lower
-    ballot. If that master holds a lease from this node, this node starts no election.
+    The leader can release only its own lease. After a change of the voters, there may be another leader with a lower
+    ballot. If that leader holds a lease from this node, this node starts no election.
     """
     if (r.role != ROLE_FOLLOWER or not r.may_lead or r.options.priority == 0 or not votes(r) or _used_up(r)
-            or r.members.members[index].node != r.master or ballot_compare(&body.ballot, &r.master_ballot) != 0):
+            or r.members.members[index].node != r.leader or ballot_compare(&body.ballot, &r.leader_ballot) != 0):
         return
     r.released_by = body.ballot
     if _bound(r):
         return
-    _forget_master(r)
+    _forget_leader(r)
     _raise(r)
 
 
 cdef bint election_collects(const Replica *r) noexcept nogil:
-    return r.role == ROLE_PREPARING or (r.role == ROLE_MASTER and r.extending)
+    return r.role == ROLE_PREPARING or (r.role == ROLE_LEADER and r.extending)
 
 
 cdef void election_promise_value(Replica *r, uint32_t index, const PromiseValue *body, Value *value) noexcept nogil:
@@ -328,10 +328,10 @@ cdef bint election_won(Replica *r) noexcept nogil:
     return is_quorum(&r.members, r.chosen, mask)
 
 
-# ---- new voters promise the ballot of a master (rule 8) ----
+# ---- new voters promise the ballot of a leader (rule 8) ----
 
 cdef void election_extend(Replica *r) noexcept nogil:
-    """Asks new voters to promise this master's ballot, until a quorum of them has promised."""
+    """Asks new voters to promise this leader's ballot, until a quorum of them has promised."""
     cdef uint64_t first = max(r.members.in_force, r.chosen)
     cdef uint64_t last = 0, i
     cdef Slot *s
@@ -345,7 +345,7 @@ cdef void election_extend(Replica *r) noexcept nogil:
     if not is_majority(r.members.voters, r.promises | bit(r.self)):
         return
     r.extending = False
-    # The master must propose all reported values again before it proposes new ones (rule 4). This holds for reports
+    # The leader must propose all reported values again before it proposes new ones (rule 4). This holds for reports
     # from the election and from the new voters.
     for i in range(first, r.chosen + r.slot_room):
         s = slot_of(r, i)
@@ -354,20 +354,20 @@ cdef void election_extend(Replica *r) noexcept nogil:
     r.takeover_end = max(r.takeover_end, last)
 
 
-cdef void election_master_heard(Replica *r, const Ballot *ballot) noexcept nogil:
-    r.heard_master = r.now
+cdef void election_leader_heard(Replica *r, const Ballot *ballot) noexcept nogil:
+    r.heard_leader = r.now
     if r.forced and r.now - r.forced_at >= r.options.election_max << (FORCED_MAX + 2):
         r.forced = 0
     r.highest_round = max(r.highest_round, ballot.round)
     _set_deadline(r)
 
 
-cdef void election_master_lost(Replica *r, uint32_t index) noexcept nogil:
-    """Called when the connection to a member is lost, or when the master says that it steps down. If the member is the
-    master, this node starts an election soon and does not wait for the election timeout."""
-    if r.role == ROLE_FOLLOWER and r.master != 0 and r.members.members[index].node == r.master:
-        r.master_every = 0
-        r.heard_master = min(r.heard_master, r.now - r.options.election_min)
+cdef void election_leader_lost(Replica *r, uint32_t index) noexcept nogil:
+    """Called when the connection to a member is lost, or when the leader says that it steps down. If the member is the
+    leader, this node starts an election soon and does not wait for the election timeout."""
+    if r.role == ROLE_FOLLOWER and r.leader != 0 and r.members.members[index].node == r.leader:
+        r.leader_every = 0
+        r.heard_leader = min(r.heard_leader, r.now - r.options.election_min)
         r.election_deadline = r.now + draw(r, r.options.heartbeat // 5, r.options.heartbeat)
 
 
@@ -375,7 +375,7 @@ cdef void election_deaf(Replica *r, int64_t time) noexcept nogil:
     """Moves the times at which this node last heard the others, because it did not listen for `time` ns."""
     cdef uint32_t i
     r.election_deadline += time
-    r.heard_master += time
+    r.heard_leader += time
     for i in range(r.members.count):
         if r.heard[i] != 0:
             r.heard[i] += time
@@ -394,7 +394,7 @@ cdef bint election_has_quorum(const Replica *r) noexcept nogil:
 
 
 cdef void election_give_up(Replica *r) noexcept nogil:
-    """Tells all members that this master steps down. Then they can elect another master without waiting for a timeout.
+    """Tells all members that this leader steps down. Then they can elect another leader without waiting for a timeout.
     For example, if four of five nodes can reach only the fifth node, the fifth node can lead at once."""
     cdef Relieve *body = <Relieve *>frame_begin(r, FRAME_RELIEVE, others(r), 0, sizeof(Relieve))
     body.ballot = r.ballot
@@ -402,12 +402,12 @@ cdef void election_give_up(Replica *r) noexcept nogil:
 
 
 cdef bint election_relieved(const Replica *r, uint32_t index, const Relieve *body) noexcept nogil:
-    """Whether this master should hand over to the member at `index`, which has sent a RELIEVE. The master hands over if
-    the member hears more voters than the master does. If both hear the same number of voters, the node with the higher
-    place leads. So the mastership does not move back and forth."""
+    """Whether this leader should hand over to the member at `index`, which has sent a RELIEVE. The leader hands over if
+    the member hears more voters than the leader does. If both hear the same number of voters, the node with the higher
+    place leads. So the leadership does not move back and forth."""
     cdef int his, mine
-    if (r.role != ROLE_MASTER or not r.master_settled or r.hand_to != 0 or ballot_compare(&body.ballot, &r.ballot) != 0
-            or not mastership_fit(r, index)):
+    if (r.role != ROLE_LEADER or not r.leader_settled or r.hand_to != 0 or ballot_compare(&body.ballot, &r.ballot) != 0
+            or not leadership_fit(r, index)):
         return False
     his = popcount(body.heard & r.members.voters)
     mine = popcount(election_heard(r) & r.members.voters)

@@ -103,12 +103,12 @@ cdef size_t _finish_frame(const Formation *f, uint8_t type, size_t body, uint8_t
 
 cdef size_t _write_members(const Formation *f, uint8_t type, uint8_t *at) noexcept nogil:
     """Writes a frame with the present members, because the first members may all have left. The fields about the
-    mastership are 0, because the receiver learns the mastership from the log."""
+    leadership are 0, because the receiver learns the leadership from the log."""
     cdef Membership m = f.members
-    m.mastership = 0
-    m.mastered = 0
+    m.leadership = 0
+    m.leader_as_of = 0
     m.lease = 0
-    m.master = 0
+    m.leader = 0
     return _finish_frame(f, type, _write_form(f, &m, True, at + sizeof(Frame)), at)
 
 

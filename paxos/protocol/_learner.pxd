@@ -3,7 +3,7 @@ from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from paxos.protocol._replica cimport Replica
 from paxos.protocol._types cimport Accept, Ballot, Frame, LogTruncated, Learn, Membership, Value
 
-# Handles a notice of the master: instances own_from to chosen - 1 were chosen under this ballot.
+# Handles a notice of the leader: instances own_from to chosen - 1 were chosen under this ballot.
 cdef void learner_notice(Replica *r, const Ballot *ballot, uint64_t own_from, uint64_t chosen) noexcept nogil
 # Raises the watermark up to the first instance that is not marked as chosen.
 cdef void learner_advance(Replica *r) noexcept nogil
@@ -21,7 +21,7 @@ cdef void learner_log_truncated(Replica *r, uint32_t index, const LogTruncated *
 cdef void learner_learned(Replica *r, const Frame *frame) noexcept nogil
 # Sends a Learn if this node misses chosen instances, unless it is still waiting for the answer to an earlier Learn.
 cdef void learner_ask(Replica *r) noexcept nogil
-# Called on a node without a vote that has heard no master for a long time. Such a node cannot start an election. So it
+# Called on a node without a vote that has heard no leader for a long time. Such a node cannot start an election. So it
 # asks one member after another for chosen values.
 cdef void learner_wonder(Replica *r) noexcept nogil
 cdef void learner_tick(Replica *r) noexcept nogil

@@ -4,8 +4,8 @@
 **The watermark** is the number `chosen`. If it is n, this node knows the chosen values of instances 0 to n - 1. The
 watermark rises in these cases:
 
-- This node is the master, and a quorum has accepted its value (`slot.chosen`).
-- The master gives notice that the next instance is chosen, and this node has accepted a value there. This node must
+- This node is the leader, and a quorum has accepted its value (`slot.chosen`).
+- The leader gives notice that the next instance is chosen, and this node has accepted a value there. This node must
   have accepted the value under the ballot of the notice or a higher one (rule 5). ACCEPT and HEARTBEAT contain notices.
 - Another node sends the chosen value (LEARNED).
 - A checkpoint is installed. The checkpoint also contains the membership and all other state that the skipped values
@@ -22,13 +22,13 @@ from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy
 
 from paxos.protocol._codec cimport chain_next, out_effect, value_copy, value_head
-from paxos.protocol._mastership cimport mastership_chosen, mastership_logged
+from paxos.protocol._leadership cimport leadership_chosen, leadership_logged
 from paxos.protocol._membership cimport (
     membership_advance, membership_chosen, membership_install, membership_place, membership_read, membership_size,
     membership_write, votes,
 )
 from paxos.protocol._replica cimport (
-    CHUNK_FREE, Pending, ROLE_MASTER, Replica, Slot, draw, frame_begin, frame_end, others, patience, pending_at,
+    CHUNK_FREE, Pending, ROLE_LEADER, Replica, Slot, draw, frame_begin, frame_end, others, patience, pending_at,
     record_add, slot_free, slot_of, slot_take,
 )
 from paxos.protocol._batch_timestamps cimport proposed_count
@@ -36,7 +36,7 @@ from paxos.protocol._types cimport (
     Accept, Ballot, ChunkHead, EFFECT_BEHIND, EFFECT_CHOSEN, EFFECT_DIVERGED, EFFECT_INSTALLED, EFFECT_READ, Effect,
     FRAME_LOG_TRUNCATED, FRAME_LEARN, Frame, LogTruncated, Learn, Learned, Membership, NOWHERE, RECORD_BASE,
     RECORD_LEARN, RECORD_WATERMARK, RING, RecordBase, RecordLearn, RecordWatermark, VALUE_BATCH, VALUE_CHANGE,
-    VALUE_MASTER, Value, ValueHead, ballot_compare, bit, incarnation_tag_of, value_ref, value_unref,
+    VALUE_LEADER, Value, ValueHead, ballot_compare, bit, incarnation_tag_of, value_ref, value_unref,
 )
 
 cdef enum:
@@ -47,7 +47,7 @@ cdef void _settle_chunks(Replica *r, const Value *value) noexcept nogil:
     """Finds the chunks of this process in a chosen value, and marks them as chosen. The host also gets the value, and
     reports the results to the callers.
 
-    The value may also contain chunks of other nodes, and callers on these nodes wait for the results. So a master tells
+    The value may also contain chunks of other nodes, and callers on these nodes wait for the results. So a leader tells
     the other nodes at once that the value is chosen, and does not wait for the next Accept.
     """
     cdef size_t at = 0
@@ -65,7 +65,7 @@ cdef void _settle_chunks(Replica *r, const Value *value) noexcept nogil:
                 p.bytes = NULL
                 p.state = CHUNK_FREE
                 p.chosen = r.chosen + 1
-        elif r.role == ROLE_MASTER and head.origin != 0:        # no caller waits for a stamp
+        elif r.role == ROLE_LEADER and head.origin != 0:        # no caller waits for a stamp
             r.notice_due = r.now
             place = membership_place(&r.members, head.origin)
             r.awaiting |= bit(place) if place != NOWHERE else 0
@@ -87,8 +87,8 @@ cdef void _advance(Replica *r, Slot *s) noexcept nogil:
     e.value = value_ref(value)
     if value.kind == VALUE_CHANGE:
         membership_chosen(r, r.chosen, value)
-    elif value.kind == VALUE_MASTER:
-        mastership_chosen(r, r.chosen, value)
+    elif value.kind == VALUE_LEADER:
+        leadership_chosen(r, r.chosen, value)
     r.counters.chosen_values += proposed_count(value)
     slot_free(s)
     r.chosen += 1
@@ -106,7 +106,7 @@ cdef void _choose(Replica *r, Slot *s) noexcept nogil:
     if r.lease_logged != r.members.lease:
         # The log must contain the length of leases before this node grants a lease (rule 21).
         learner_watermark(r)
-        mastership_logged(r)
+        leadership_logged(r)
     elif r.members.as_of == r.chosen:
         # The log must contain a watermark after each change of the membership: see _membership.
         learner_watermark(r)
@@ -150,16 +150,16 @@ cdef void learner_accept_arriving(Replica *r, uint32_t index, const Accept *a, u
 
     - The Accept is for a later instance, and the Accept for the next instance has not arrived. Accepts arrive in order,
       so the missing Accept was lost.
-    - The master's notices do not cover the next instance. Then this node must fetch the value anyway.
+    - The leader's notices do not cover the next instance. Then this node must fetch the value anyway.
     """
     cdef Slot *s = slot_of(r, r.chosen)
-    if r.master != r.members.members[index].node:
+    if r.leader != r.members.members[index].node:
         return
     if a.own_from > r.chosen or (
-            a.instance > r.chosen and (s == NULL or ballot_compare(&s.ballot, &r.master_ballot) != 0)):
+            a.instance > r.chosen and (s == NULL or ballot_compare(&s.ballot, &r.leader_ballot) != 0)):
         r.accept_until = 0
     else:
-        r.accept_from = r.master
+        r.accept_from = r.leader
         r.accept_until = r.now + r.options.resend + patience(size)
 
 
@@ -227,8 +227,8 @@ cdef void _fetched(Replica *r, Value *value) noexcept nogil:
     s.value = value_ref(value)
     s.own = False
     _choose(r, s)
-    # A master that fetches a value does not know under which ballot the value was chosen. That ballot may be higher
-    # than the master's own, and the fetched value may differ from the value that the master proposed. So the master's
+    # A leader that fetches a value does not know under which ballot the value was chosen. That ballot may be higher
+    # than the leader's own, and the fetched value may differ from the value that the leader proposed. So the leader's
     # notices must not cover this instance (rule 5).
     if r.own_from < r.chosen:
         r.own_from = r.chosen
@@ -269,7 +269,7 @@ cdef inline uint32_t _able(const Replica *r) noexcept nogil:
 
 cdef uint32_t _source(const Replica *r) noexcept nogil:
     """Returns the member to ask for missing values. A node without a vote prefers the members in its option `follow`.
-    If this node misses many instances, it asks the master only if no other member can send the values."""
+    If this node misses many instances, it asks the leader only if no other member can send the values."""
     cdef uint32_t i, k, best = NOWHERE
     cdef uint32_t able = _able(r)
     for i in range(r.options.follow_count if not votes(r) else 0):
@@ -284,7 +284,7 @@ cdef uint32_t _source(const Replica *r) noexcept nogil:
         return r.heard_from
     if not able & bit(r.heard_from) or r.kept[r.heard_from] > r.chosen:
         return best
-    if (r.heard_chosen > r.chosen + RING and r.members.members[r.heard_from].node == r.master
+    if (r.heard_chosen > r.chosen + RING and r.members.members[r.heard_from].node == r.leader
             and r.known[best] > r.chosen + RING):
         return best
     return r.heard_from
@@ -309,10 +309,10 @@ cdef void learner_ask(Replica *r) noexcept nogil:
     if r.shunned and r.now >= r.shunned_until:
         r.shunned = 0
     if r.chosen >= r.learn_end:
-        r.learning = False          # the master's notices have made the answer to the last Learn unnecessary
+        r.learning = False          # the leader's notices have made the answer to the last Learn unnecessary
     if r.learning or r.heard_chosen <= r.chosen:
         return
-    if r.now < r.accept_until and r.master == r.accept_from:
+    if r.now < r.accept_until and r.leader == r.accept_from:
         # The missing value is arriving, or this node has already accepted it and waits for the notice that it is
         # chosen.
         return
@@ -405,7 +405,7 @@ cdef void learner_base(Replica *r, uint64_t first, uint32_t chain) noexcept nogi
     record.was_member = r.was_member
     membership_write(&r.members, <uint8_t *>record + sizeof(RecordBase))
     r.first_kept = first
-    mastership_logged(r)
+    leadership_logged(r)
 
 
 cdef bint _same_nodes(const Membership *a, const Membership *b) noexcept nogil:

@@ -15,10 +15,10 @@ cdef bint votes(const Replica *r) noexcept nogil
 # Returns the bits of all nodes that vote at the next instance, and of all nodes that will vote after a pending change.
 # The result does not include this node.
 cdef uint32_t electors(const Replica *r) noexcept nogil
-# Returns the place of the master. Returns NOWHERE if this node cannot send to the master, or if this node is the master.
-cdef uint32_t remote_master(const Replica *r) noexcept nogil
-# Returns the first instance where this master must not propose yet. This is the instance where the newest change of the
-# voters comes into force. The master may propose there after all earlier instances are chosen (rule 23), and after a
+# Returns the place of the leader. Returns NOWHERE if this node cannot send to the leader, or if this node is the leader.
+cdef uint32_t remote_leader(const Replica *r) noexcept nogil
+# Returns the first instance where this leader must not propose yet. This is the instance where the newest change of the
+# voters comes into force. The leader may propose there after all earlier instances are chosen (rule 23), and after a
 # quorum of the new voters has promised its ballot (rule 8).
 cdef uint64_t membership_covers(const Replica *r) noexcept nogil
 # Handles a chosen change of the membership. Ignores the change if it was made for another version of the membership, or
@@ -34,13 +34,13 @@ cdef bint membership_left(const Membership *old, const Membership *m, uint32_t n
 # Replaces the present membership by `m` if `m` is newer. `m` comes from a checkpoint, from a RECORD_BASE or from
 # another node.
 cdef void membership_install(Replica *r, const Membership *m) noexcept nogil
-# Whether this master also leads at the next instance. Otherwise the master must not confirm reads or hold a lease. To
-# lead there, the master needs promises from a quorum of the voters at that instance. The values that these voters
+# Whether this leader also leads at the next instance. Otherwise the leader must not confirm reads or hold a lease. To
+# lead there, the leader needs promises from a quorum of the voters at that instance. The values that these voters
 # reported must be chosen.
 cdef bint membership_led(const Replica *r) noexcept nogil
 # Whether this node is the only voter, and has accepted no other members. Then nobody can know newer ones.
 cdef bint membership_alone(const Replica *r) noexcept nogil
-# Returns the watermark at which the newest change is complete. An idle master proposes no-ops to reach this watermark.
+# Returns the watermark at which the newest change is complete. An idle leader proposes no-ops to reach this watermark.
 cdef uint64_t membership_settled(const Replica *r) noexcept nogil
 
 # ---- tables ----

@@ -16,7 +16,7 @@ chosen at instance c is in force from instance e = c + alpha on (rule 7). The al
   has no effect (rule 24).
 - A change contains the version of the table that it replaces. If the present table has another version, the change has
   no effect. So a change that is already included in a checkpoint is not applied twice.
-- A master proposes values at e and above only after a quorum of the new voters has promised its ballot (rule 8): see
+- A leader proposes values at e and above only after a quorum of the new voters has promised its ballot (rule 8): see
   _election.
 
 **Removing a voter.** The removed voter still votes at instances below e, and keeps its place until e is chosen. Any
@@ -38,9 +38,9 @@ from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 from libc.string cimport memcpy, memset, strcmp, strlen
 
 from paxos.protocol._codec cimport members_check, out_effect, rows_check
-from paxos.protocol._replica cimport ROLE_MASTER, Replica, Slot, slot_of
+from paxos.protocol._replica cimport ROLE_LEADER, Replica, Slot, slot_of
 from paxos.protocol._types cimport (
-    CHUNK_WINDOW, Change, EFFECT_MASTERSHIP, EFFECT_MEMBERSHIP, Effect, MEMBER_LEAVING, MEMBER_VOTER, Member,
+    CHUNK_WINDOW, Change, EFFECT_LEADERSHIP, EFFECT_MEMBERSHIP, Effect, MEMBER_LEAVING, MEMBER_VOTER, Member,
     Membership, MembershipHead, MembershipRow, NOWHERE, VALUE_CHANGE, Value, bit, is_majority, value_new, voters_at,
 )
 
@@ -54,9 +54,9 @@ cdef uint32_t electors(const Replica *r) noexcept nogil:
     return (r.members.voters | voters_at(&r.members, r.chosen)) & ~bit(r.self)
 
 
-cdef uint32_t remote_master(const Replica *r) noexcept nogil:
-    cdef uint32_t place = membership_place(&r.members, r.master)
-    if r.outsider or r.role == ROLE_MASTER or place == r.self or r.down & bit(place):
+cdef uint32_t remote_leader(const Replica *r) noexcept nogil:
+    cdef uint32_t place = membership_place(&r.members, r.leader)
+    if r.outsider or r.role == ROLE_LEADER or place == r.self or r.down & bit(place):
         return NOWHERE
     return place
 
@@ -70,7 +70,7 @@ cdef uint64_t membership_covers(const Replica *r) noexcept nogil:
 
 
 cdef bint membership_led(const Replica *r) noexcept nogil:
-    # Below in_force, only the voters that elected this master choose values. So no other master can have chosen newer
+    # Below in_force, only the voters that elected this leader choose values. So no other leader can have chosen newer
     # values.
     return r.chosen < r.members.in_force or (membership_covers(r) > r.chosen and r.chosen >= r.takeover_end)
 
@@ -299,16 +299,16 @@ cdef bint membership_left(const Membership *old, const Membership *m, uint32_t n
 
 cdef void membership_install(Replica *r, const Membership *m) noexcept nogil:
     cdef Effect *e
-    # The mastership and the table of members have separate versions. Each of them is replaced only if the one in `m` is
+    # The leadership and the table of members have separate versions. Each of them is replaced only if the one in `m` is
     # newer.
-    if m.mastered > r.members.mastered:
-        r.members.mastership = m.mastership
-        r.members.mastered = m.mastered
+    if m.leader_as_of > r.members.leader_as_of:
+        r.members.leadership = m.leadership
+        r.members.leader_as_of = m.leader_as_of
         r.members.lease = m.lease
-        r.members.master = m.master
-        e = out_effect(&r.out, EFFECT_MASTERSHIP)
-        e.code = m.master
-        e.instance = m.mastership
+        r.members.leader = m.leader
+        e = out_effect(&r.out, EFFECT_LEADERSHIP)
+        e.code = m.leader
+        e.instance = m.leadership
         e.end = m.lease
     if m.version > r.members.version or membership_left(&r.members, m, r.options.node):
         _take(r, m)
@@ -398,12 +398,12 @@ cdef void membership_write(const Membership *m, uint8_t *out) noexcept nogil:
     head.version = m.version
     head.count = <uint16_t>m.count
     head.alpha = <uint16_t>m.alpha
-    head.mastership = m.mastership
-    head.mastered = m.mastered
+    head.leadership = m.leadership
+    head.leader_as_of = m.leader_as_of
     head.lease = m.lease
     head.in_force = m.in_force
     head.as_of = m.as_of
-    head.master = m.master
+    head.leader = m.leader
     head.before = m.before
     memcpy(out, &head, sizeof(head))
     _write_rows(m, out + sizeof(head))
@@ -417,11 +417,11 @@ cdef int membership_read(Membership *m, const uint8_t *data, size_t size) noexce
     _read_rows(m, data + sizeof(head), head.count)
     m.version = head.version
     m.alpha = head.alpha
-    m.mastership = head.mastership
-    m.mastered = head.mastered
+    m.leadership = head.leadership
+    m.leader_as_of = head.leader_as_of
     m.lease = head.lease
     m.in_force = head.in_force
     m.as_of = head.as_of
-    m.master = head.master
+    m.leader = head.leader
     m.before = head.before
     return 0

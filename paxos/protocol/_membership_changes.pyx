@@ -1,5 +1,5 @@
 # cython: language_level=3
-"""Membership changes: which change a master proposes, and when.
+"""Membership changes: which change a leader proposes, and when.
 
 There are three reasons for a change:
 
@@ -7,15 +7,15 @@ There are three reasons for a change:
 - A new incarnation asks for the place of a member that has lost its log (changes_join, rule 10).
 - A learner has caught up and becomes a voter (changes_tick).
 
-The master proposes the next change only after the previous one is complete (rule 24). Otherwise, in a cluster of three,
+The leader proposes the next change only after the previous one is complete (rule 24). Otherwise, in a cluster of three,
 one member might have lost its vote already while two others do not vote yet.
 """
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 from libc.stdlib cimport free
 
-from paxos.protocol._mastership cimport mastership_best, mastership_hand
+from paxos.protocol._leadership cimport leadership_best, leadership_hand
 from paxos.protocol._membership cimport membership_follows, membership_place, membership_remove, membership_settled
-from paxos.protocol._replica cimport ROLE_MASTER, Replica
+from paxos.protocol._replica cimport ROLE_LEADER, Replica
 from paxos.protocol._sleep cimport sleep_end
 from paxos.protocol._types cimport MEMBER_LEARNER, MEMBER_VOTER, Member, Membership, NOWHERE, xalloc
 
@@ -24,13 +24,13 @@ cdef enum:
 
 
 cdef bint _free(const Replica *r) noexcept nogil:
-    """Whether this master may propose a change. The master must be established, and the last change must be complete
+    """Whether this leader may propose a change. The leader must be established, and the last change must be complete
     (rule 24)."""
-    return r.master_settled and r.change_at <= r.chosen and r.chosen >= membership_settled(r)
+    return r.leader_settled and r.change_at <= r.chosen and r.chosen >= membership_settled(r)
 
 
 cdef bint changes_ask(Replica *r, const Membership *next) noexcept nogil:
-    if (r.role != ROLE_MASTER or not _free(r) or next.version != r.members.version
+    if (r.role != ROLE_LEADER or not _free(r) or next.version != r.members.version
             or not membership_follows(next, &r.members)):
         return False
     if r.wanted == NULL:
@@ -43,7 +43,7 @@ cdef void changes_join(Replica *r, uint32_t index, uint64_t inc_hi, uint64_t inc
     cdef int64_t heard = r.heard[index]
     sleep_end(r)
     r.heard[index] = heard          # unlike the others, the old incarnation was not silent because the group slept
-    if r.role == ROLE_MASTER:
+    if r.role == ROLE_LEADER:
         r.joiner = index + 1
         r.joiner_hi = inc_hi
         r.joiner_lo = inc_lo
@@ -84,8 +84,8 @@ cdef void changes_tick(Replica *r) noexcept nogil:
         if r.admitted != 0 and r.admitted != r.members.members[i].node:
             continue
         k = membership_place(&r.members, r.members.instead[i])
-        if k == r.self and mastership_best(r) != NOWHERE:
-            mastership_hand(r, mastership_best(r))    # the next master will propose this change
+        if k == r.self and leadership_best(r) != NOWHERE:
+            leadership_hand(r, leadership_best(r))    # the next leader will propose this change
             return
         next = r.members
         next.members[i].role = MEMBER_VOTER

@@ -4,15 +4,15 @@ from paxos.protocol._replica cimport Replica
 from paxos.protocol._types cimport Accepted, Frame, Value
 
 cdef void proposer_submit(Replica *r, uint64_t seq, Value *chunk, int64_t deadline) noexcept nogil
-# Called when a quorum has promised this node's ballot. This node becomes the master.
+# Called when a quorum has promised this node's ballot. This node becomes the leader.
 cdef void proposer_elected(Replica *r) noexcept nogil
 cdef void proposer_accepted(Replica *r, uint32_t index, const Accepted *body) noexcept nogil
 # Counts this node's own acceptances that have become durable.
 cdef void proposer_durable(Replica *r) noexcept nogil
 cdef void proposer_step_down(Replica *r) noexcept nogil
-# Proposes the waiting chunks, or forwards them to the master.
+# Proposes the waiting chunks, or forwards them to the leader.
 cdef void proposer_pump(Replica *r) noexcept nogil
-# Returns whether this node is the master, and so many disks of voters are full that a new value might not be chosen.
+# Returns whether this node is the leader, and so many disks of voters are full that a new value might not be chosen.
 cdef bint proposer_crowded(const Replica *r) noexcept nogil
 cdef void proposer_tick(Replica *r) noexcept nogil
 # Sends unanswered Accepts again to the members in `to`. If `age` is not 0, only Accepts that were last sent at least
@@ -21,7 +21,7 @@ cdef void proposer_resend(Replica *r, uint32_t to, int64_t age) noexcept nogil
 cdef void proposer_heartbeat(Replica *r, uint32_t to, bint wants_reply) noexcept nogil
 cdef void proposer_forwarded(Replica *r, uint32_t index, const Frame *frame) noexcept nogil
 cdef void proposer_forward_refused(Replica *r, const Frame *frame) noexcept nogil
-# Forwards again all chunks that were already forwarded to the present master and have no outcome yet.
+# Forwards again all chunks that were already forwarded to the present leader and have no outcome yet.
 cdef void proposer_forward_again(Replica *r) noexcept nogil
 cdef void proposer_settle_old(Replica *r, bint wait) noexcept nogil
 cdef int64_t proposer_deadline(Replica *r) noexcept nogil

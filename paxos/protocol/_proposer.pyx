@@ -1,24 +1,24 @@
 # cython: language_level=3
-"""Proposer: the proposals of a master (phase 2 of Paxos), and how a proposal reaches the master.
+"""Proposer: the proposals of a leader (phase 2 of Paxos), and how a proposal reaches the leader.
 
-**A master** sends ACCEPT for a value to the voters of the instance, and then logs its own acceptance. The value is
-chosen when a quorum has durably accepted it (rule 5). After its election a master proposes in this order
+**A leader** sends ACCEPT for a value to the voters of the instance, and then logs its own acceptance. The value is
+chosen when a quorum has durably accepted it (rule 5). After its election a leader proposes in this order
 (_propose_waiting):
 
 1. The values that promises have reported. Instances between them that have no reported value get a no-op (rule 4).
-2. The value that announces this node as the new master.
-3. New values. The master packs as many waiting chunks into the next instance as a batch may hold.
+2. The value that announces this node as the new leader.
+3. New values. The leader packs as many waiting chunks into the next instance as a batch may hold.
 
 **A chunk** holds the values of one call of propose or propose_many. It is queued, forwarded, refused and chosen as a
 whole. A node keeps its own chunks in `pending` until their outcome is known:
 
-    QUEUED ---- this node is the master ----> PROPOSED ----+
+    QUEUED ---- this node is the leader ----> PROPOSED ----+
      |  ^                                                  +--> chosen, or the outcome is unknown
-     |  +------ the master refuses it ------- FORWARDED ---+
-     +--------- another node is the master ----^
+     |  +------ the leader refuses it ------- FORWARDED ---+
+     +--------- another node is the leader ----^
 
 A QUEUED chunk was certainly not executed. A FORWARDED or PROPOSED chunk may be executed, because it has left this node
-or is in its log (rule 18). A FORWARD names the ballot of the master that it is meant for. This master takes each chunk
+or is in its log (rule 18). A FORWARD names the ballot of the leader that it is meant for. This leader takes each chunk
 at most once (rule 6). It also remembers the chunks that it has refused, so it ignores late copies of them.
 """
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
@@ -27,13 +27,13 @@ from libc.string cimport memcpy, memset
 
 from paxos.protocol._membership_changes cimport changes_due, changes_forget, changes_tick
 from paxos.protocol._codec cimport out_effect, value_head
-from paxos.protocol._mastership cimport mastership_begin, mastership_tell, mastership_tick, mastership_value
+from paxos.protocol._leadership cimport leadership_begin, leadership_tell, leadership_tick, leadership_value
 from paxos.protocol._membership cimport (
-    membership_covers, membership_place, membership_settled, membership_value, remote_master,
+    membership_covers, membership_place, membership_settled, membership_value, remote_leader,
 )
 from paxos.protocol._replica cimport (
-    CHUNK_FORWARDED, CHUNK_FREE, CHUNK_PROPOSED, CHUNK_QUEUED, Chunk, Origin, Pending, ROLE_MASTER, Replica, Slot,
-    accept_here, frame_begin, frame_end, others, patience, pending_at, pending_take, set_master, slot_of, slot_take,
+    CHUNK_FORWARDED, CHUNK_FREE, CHUNK_PROPOSED, CHUNK_QUEUED, Chunk, Origin, Pending, ROLE_LEADER, Replica, Slot,
+    accept_here, frame_begin, frame_end, others, patience, pending_at, pending_take, set_leader, slot_of, slot_take,
 )
 from paxos.protocol._batch_timestamps cimport STAMP_SIZE, stamp_write
 from paxos.protocol._types cimport (
@@ -53,7 +53,7 @@ cdef enum:
                                     # Replica.notice_wait
 
 
-# ---- the queue of a master ----
+# ---- the queue of a leader ----
 
 cdef void _enqueue(Replica *r, Value *bytes) noexcept nogil:
     cdef Chunk *c = <Chunk *>xalloc(sizeof(Chunk))
@@ -97,7 +97,7 @@ cdef bint _stale(Replica *r, const ChunkHead *head) noexcept nogil:
 
 
 cdef bint proposer_crowded(const Replica *r) noexcept nogil:
-    return r.role == ROLE_MASTER and r.full != 0 and not is_quorum_of_all(&r.members, r.chosen, ~r.full)
+    return r.role == ROLE_LEADER and r.full != 0 and not is_quorum_of_all(&r.members, r.chosen, ~r.full)
 
 
 # ---- proposing ----
@@ -208,7 +208,7 @@ cdef void proposer_elected(Replica *r) noexcept nogil:
     cdef uint64_t i
     cdef Slot *s
     cdef Pending *p
-    r.role = ROLE_MASTER
+    r.role = ROLE_LEADER
     r.elected_at = r.now
     r.own_from = r.chosen
     r.next_instance = r.chosen
@@ -216,7 +216,7 @@ cdef void proposer_elected(Replica *r) noexcept nogil:
     r.change_at = 0
     r.joiner = 0
     r.extending = False
-    mastership_begin(r)
+    leadership_begin(r)
     for i in range(r.chosen, r.chosen + r.slot_room):
         s = slot_of(r, i)
         if s != NULL:
@@ -230,7 +230,7 @@ cdef void proposer_elected(Replica *r) noexcept nogil:
         r.origins[i].high = 0
         r.heard[i] = r.now                      # each member gets one election timeout to answer
     r.heartbeat_due = r.now
-    set_master(r, r.options.node, &r.ballot, False)
+    set_leader(r, r.options.node, &r.ballot, False)
     for i in range(r.pending_first, r.pending_end):
         p = pending_at(r, i)
         if p != NULL and p.state == CHUNK_QUEUED:
@@ -253,7 +253,7 @@ cdef void _propose_waiting(Replica *r) noexcept nogil:
         if r.next_instance < r.takeover_end:
             _propose_reported(r)
         else:
-            _propose(r, mastership_value(r, True, 0))
+            _propose(r, leadership_value(r, True, 0))
     if r.next_instance <= r.takeover_end or r.hand_to != 0:
         return
     if r.next_instance == r.members.in_force and r.next_instance < end:
@@ -265,13 +265,13 @@ cdef void _propose_waiting(Replica *r) noexcept nogil:
     end = min(end, r.chosen + r.options.window)
     if (r.wanted != NULL or r.joiner) and r.next_instance < end:
         _propose_change(r)
-    if r.lease_wanted and r.master_settled and r.next_instance < end:
-        _propose(r, mastership_value(r, False, r.lease_wanted - 1))
+    if r.lease_wanted and r.leader_settled and r.next_instance < end:
+        _propose(r, leadership_value(r, False, r.lease_wanted - 1))
         r.lease_wanted = 0
     while r.queue_head != NULL and not r.throttled and r.next_instance < end:
         _propose_batch(r)
     # The newest change of the voters is complete only after a later instance is chosen. If there are no new values, the
-    # master proposes no-ops up to that instance (rule 7).
+    # leader proposes no-ops up to that instance (rule 7).
     while r.next_instance < membership_settled(r) and r.next_instance < end:
         _propose(r, value_new(VALUE_NOOP, 0, 0))
 
@@ -285,7 +285,7 @@ cdef void _count(Replica *r, Slot *s, uint32_t index) noexcept nogil:
 cdef void proposer_accepted(Replica *r, uint32_t index, const Accepted *body) noexcept nogil:
     cdef uint64_t i
     cdef Slot *s
-    if r.role != ROLE_MASTER or ballot_compare(&body.ballot, &r.ballot) != 0:
+    if r.role != ROLE_LEADER or ballot_compare(&body.ballot, &r.ballot) != 0:
         return
     i = body.first if body.first > r.chosen else r.chosen
     while i <= body.last and i < r.next_instance:
@@ -298,7 +298,7 @@ cdef void proposer_accepted(Replica *r, uint32_t index, const Accepted *body) no
 cdef void proposer_durable(Replica *r) noexcept nogil:
     cdef uint64_t i
     cdef Slot *s
-    if r.role != ROLE_MASTER:
+    if r.role != ROLE_LEADER:
         return
     for i in range(r.chosen, r.next_instance):
         s = slot_of(r, i)
@@ -321,7 +321,7 @@ cdef void proposer_resend(Replica *r, uint32_t to, int64_t age) noexcept nogil:
 
 
 cdef inline int64_t _every(const Replica *r) noexcept nogil:
-    """Returns the time between two heartbeats. The host notices failed nodes for all groups but the first, so the masters
+    """Returns the time between two heartbeats. The host notices failed nodes for all groups but the first, so the leaders
     of these groups need fewer heartbeats. But a member that has not answered for `election_min` counts as silent."""
     if r.options.group == 0:
         return r.options.heartbeat
@@ -335,13 +335,13 @@ cdef bint _spared(const Replica *r) noexcept nogil:
     their heartbeats. All others need one in a second, because only its answers tell some things, such as priorities.
     """
     cdef uint32_t i
-    if (r.options.group == 0 or r.members.lease or not r.master_settled or r.now - r.accept_at >= _every(r)
+    if (r.options.group == 0 or r.members.lease or not r.leader_settled or r.now - r.accept_at >= _every(r)
             or r.now - <int64_t>r.round >= SECOND or r.hand_to or r.prefer or r.joiner or r.wanted != NULL):
         return False
     for i in range(r.members.count):
         if not others(r) & ~r.down & bit(i):
             continue
-        # A member that has not caught up cannot vote yet (rule 23). So it does not follow a master that sends only Accepts.
+        # A member that has not caught up cannot vote yet (rule 23). So it does not follow a leader that sends only Accepts.
         if (r.now - r.heard[i] >= _every(r) or r.known[i] < r.members.in_force
                 or r.known[i] + r.alpha < r.next_instance):
             return False
@@ -357,7 +357,7 @@ cdef void proposer_heartbeat(Replica *r, uint32_t to, bint wants_reply) noexcept
     body = <Heartbeat *>frame_begin(r, FRAME_HEARTBEAT, to, r.promise_record, sizeof(Heartbeat))
     body.ballot = r.ballot
     body.own_from = r.own_from
-    body.settled = r.takeover_end + 1 if r.master_settled else 0
+    body.settled = r.takeover_end + 1 if r.leader_settled else 0
     body.every = <uint64_t>_every(r)
     if wants_reply:
         body.sent_at = r.round
@@ -379,7 +379,7 @@ cdef void _refuse(Replica *r, uint32_t index, uint32_t restart_count, uint32_t i
 
 
 cdef void proposer_step_down(Replica *r) noexcept nogil:
-    """Empties the master's queue. Chunks of this node stay QUEUED, and the next master gets them. Chunks of other nodes
+    """Empties the leader's queue. Chunks of this node stay QUEUED, and the next leader gets them. Chunks of other nodes
     are refused, because they were certainly not proposed."""
     cdef uint64_t i
     cdef Slot *s
@@ -415,7 +415,7 @@ cdef void proposer_submit(Replica *r, uint64_t seq, Value *chunk, int64_t deadli
     p.bytes = chunk
     p.chosen = 0
     r.pending_end = seq + 1
-    if r.role == ROLE_MASTER:
+    if r.role == ROLE_LEADER:
         _enqueue(r, chunk)
         if r.pending_scan == seq:
             r.pending_scan = seq + 1
@@ -434,19 +434,19 @@ cdef void _settle(Replica *r, Pending *p, uint32_t code) noexcept nogil:
 
 
 cdef inline Pending *_to_forward(Replica *r, uint64_t seq, int state) noexcept nogil:
-    """Returns a chunk if it is in state `state` and may be sent to the present master, else NULL."""
+    """Returns a chunk if it is in state `state` and may be sent to the present leader, else NULL."""
     cdef Pending *p = pending_at(r, seq)
     if p == NULL or p.state != state:
         return NULL
-    # A FORWARDED chunk is sent again only to the master that got it before. If a QUEUED chunk has the ballot of this
-    # master, the master has refused it. The master would ignore a second copy.
-    return p if (ballot_compare(&p.ballot, &r.master_ballot) == 0) == (state == CHUNK_FORWARDED) else NULL
+    # A FORWARDED chunk is sent again only to the leader that got it before. If a QUEUED chunk has the ballot of this
+    # leader, the leader has refused it. The leader would ignore a second copy.
+    return p if (ballot_compare(&p.ballot, &r.leader_ballot) == 0) == (state == CHUNK_FORWARDED) else NULL
 
 
 cdef uint64_t _forward(Replica *r, uint64_t first, int state) noexcept nogil:
     """Forwards the chunks from number `first` on that are in state `state`. Returns the number of bytes sent."""
     cdef uint64_t i = first, seq, size, sent = 0
-    cdef uint32_t count, to = bit(remote_master(r))
+    cdef uint32_t count, to = bit(remote_leader(r))
     cdef Pending *p
     cdef Forward *body
     cdef uint8_t *at
@@ -466,7 +466,7 @@ cdef uint64_t _forward(Replica *r, uint64_t first, int state) noexcept nogil:
             return sent
         sent += size
         body = <Forward *>frame_begin(r, FRAME_FORWARD, to, 0, sizeof(Forward) + size)
-        body.ballot = r.master_ballot
+        body.ballot = r.leader_ballot
         body.restart_count = r.restart_count
         body.count = count
         at = <uint8_t *>body + sizeof(Forward)
@@ -476,12 +476,12 @@ cdef uint64_t _forward(Replica *r, uint64_t first, int state) noexcept nogil:
                 memcpy(at, p.bytes.data, p.bytes.size)
                 at += p.bytes.size
                 p.state = CHUNK_FORWARDED
-                p.ballot = r.master_ballot
+                p.ballot = r.leader_ballot
         frame_end(r, NULL)
 
 
 cdef void proposer_forward_again(Replica *r) noexcept nogil:
-    if remote_master(r) != NOWHERE:
+    if remote_leader(r) != NOWHERE:
         r.forward_due = r.now + r.options.resend * 4 + patience(_forward(r, r.pending_first, CHUNK_FORWARDED))
 
 
@@ -507,13 +507,13 @@ cdef void proposer_pump(Replica *r) noexcept nogil:
         r.pending_first += 1
     if r.pending_scan < r.pending_first:
         r.pending_scan = r.pending_first
-    if r.role == ROLE_MASTER:
+    if r.role == ROLE_LEADER:
         _propose_waiting(r)
         if r.hand_to != 0 and not r.handed and r.chosen == r.next_instance:
-            mastership_tell(r)
+            leadership_tell(r)
         _notice(r)
-    elif remote_master(r) != NOWHERE and r.pending_scan < r.pending_end:
-        # Chunks are forwarded only while this node is connected to the master. Until then they are certainly not
+    elif remote_leader(r) != NOWHERE and r.pending_scan < r.pending_end:
+        # Chunks are forwarded only while this node is connected to the leader. Until then they are certainly not
         # executed.
         sent = _forward(r, r.pending_scan, CHUNK_QUEUED)
         r.pending_scan = r.pending_end
@@ -540,15 +540,15 @@ cdef void _expire(Replica *r) noexcept nogil:
 
 cdef void proposer_settle_old(Replica *r, bint wait) noexcept nogil:
     """Reports an outcome for chunks that were forwarded or proposed under an older ballot. Called after the take-over
-    of the present master is complete.
+    of the present leader is complete.
 
-    The new master has again proposed all values that it found during its election. A chunk that still has no outcome
+    The new leader has again proposed all values that it found during its election. A chunk that still has no outcome
     was not among these values. It will probably never be chosen, but an acceptor that did not take part in the election
     may still hold it. So the outcome of the chunk is unknown. Its caller is told now and need not wait for the
     deadline.
 
-    During a hand-over, the old master completes the chunks that it has proposed, and refuses all others. If `wait` is
-    true and the old master is connected, this node waits one election timeout for these refusals.
+    During a hand-over, the old leader completes the chunks that it has proposed, and refuses all others. If `wait` is
+    true and the old leader is connected, this node waits one election timeout for these refusals.
     """
     cdef uint64_t i
     cdef uint32_t old
@@ -556,7 +556,7 @@ cdef void proposer_settle_old(Replica *r, bint wait) noexcept nogil:
     r.settle_due = 0
     for i in range(r.pending_first, r.pending_end):
         p = pending_at(r, i)
-        if p == NULL or p.state == CHUNK_QUEUED or ballot_compare(&p.ballot, &r.master_ballot) >= 0:
+        if p == NULL or p.state == CHUNK_QUEUED or ballot_compare(&p.ballot, &r.leader_ballot) >= 0:
             continue
         old = membership_place(&r.members, p.ballot.node)
         if wait and p.state == CHUNK_FORWARDED and old != NOWHERE and not r.down & bit(old):
@@ -574,7 +574,7 @@ cdef void proposer_tick(Replica *r) noexcept nogil:
         r.forward_due = 0
         if r.pending_first < r.pending_end:
             proposer_forward_again(r)
-    if r.role == ROLE_MASTER and r.now >= r.heartbeat_due:
+    if r.role == ROLE_LEADER and r.now >= r.heartbeat_due:
         proposer_resend(r, others(r), r.options.resend)
         if _spared(r):
             r.heartbeat_due = r.accept_at + _every(r)
@@ -583,7 +583,7 @@ cdef void proposer_tick(Replica *r) noexcept nogil:
             r.noticed = r.chosen
             r.notice_due = 0
             r.heartbeat_due = r.now + _every(r)
-        mastership_tick(r)
+        leadership_tick(r)
         changes_tick(r)
 
 
@@ -595,7 +595,7 @@ cdef int64_t proposer_deadline(Replica *r) noexcept nogil:
         due = r.forward_due
     if r.settle_due != 0 and r.settle_due < due:
         due = r.settle_due
-    if r.role == ROLE_MASTER:
+    if r.role == ROLE_LEADER:
         if r.heartbeat_due < due:
             due = r.heartbeat_due
         if r.notice_due != 0 and r.notice_due < due:
@@ -608,8 +608,8 @@ cdef int64_t proposer_deadline(Replica *r) noexcept nogil:
 # ---- chunks of other nodes ----
 
 cdef bint _take(Replica *r, Origin *o, uint64_t seq) noexcept nogil:
-    """Marks a chunk as received by this master (rule 6). Returns False if the master has received the chunk before, or
-    if the chunk is so old that the master cannot tell."""
+    """Marks a chunk as received by this leader (rule 6). Returns False if the leader has received the chunk before, or
+    if the chunk is so old that the leader cannot tell."""
     cdef uint64_t i, gap
     if o.bits == NULL:
         o.bits = <uint64_t *>xzalloc(CHUNK_WINDOW // 8)
@@ -639,7 +639,7 @@ cdef void proposer_forwarded(Replica *r, uint32_t index, const Frame *frame) noe
     cdef uint64_t *refused
     cdef uint32_t count = 0, reason = SETTLE_NOT_AVAILABLE
     cdef Value *bytes
-    if r.role == ROLE_MASTER:
+    if r.role == ROLE_LEADER:
         reason = SETTLE_FULL if proposer_crowded(r) else SETTLE_OVERLOADED
     memcpy(&body, data, sizeof(Forward))
     # A frame for another ballot gets no answer, because this node cannot tell whether it took the chunks under that
@@ -659,8 +659,8 @@ cdef void proposer_forwarded(Replica *r, uint32_t index, const Frame *frame) noe
             r.counters.refused_frames += 1
             break
         if _take(r, o, head.seq):
-            # An empty queue takes a chunk of any size. The sender may have higher limits than this master.
-            if (r.role == ROLE_MASTER and reason != SETTLE_FULL
+            # An empty queue takes a chunk of any size. The sender may have higher limits than this leader.
+            if (r.role == ROLE_LEADER and reason != SETTLE_FULL
                     and (r.queue_bytes == 0 or r.queue_bytes + head.size <= r.options.queue_bytes)):
                 bytes = value_new(VALUE_BATCH, head.count, <uint32_t>sizeof(ChunkHead) + head.size)
                 memcpy(bytes.data, data + at, sizeof(ChunkHead) + head.size)
@@ -692,9 +692,9 @@ cdef void proposer_forward_refused(Replica *r, const Frame *frame) noexcept nogi
         if body.reason != SETTLE_NOT_AVAILABLE:
             _settle(r, p, body.reason)
         else:
-            # The chunk was certainly not proposed, so the next master may get it.
+            # The chunk was certainly not proposed, so the next leader may get it.
             p.state = CHUNK_QUEUED
             if seq < r.pending_scan:
                 r.pending_scan = seq
-            if r.role == ROLE_MASTER:
+            if r.role == ROLE_LEADER:
                 _enqueue(r, p.bytes)

@@ -3,15 +3,15 @@
 
 The *index* of a read is a watermark. A node may answer the read after it has applied all instances below the index.
 
-    node 3                                node 1, the master                    node 2
+    node 3                                node 1, the leader                    node 2
       |-- READ_INDEX, token 17 ------------>| watermark 900: the index            |
       |                                     |-- HEARTBEAT, round 5 -------------->|
       |                                     |<-------- HEARTBEAT_REPLY, round 5 --|
       |<------ READ_INDEX_REPLY 17: 900 ----| a quorum has answered               |
 
-**Why this is enough.** The master sends the round of heartbeats after the read arrived. Suppose that another master has
+**Why this is enough.** The leader sends the round of heartbeats after the read arrived. Suppose that another leader has
 already chosen a value under a higher ballot. Then a quorum has promised that ballot and refuses the heartbeats, so the
-read is not confirmed. The master must also have chosen an instance under its own ballot. Then its watermark is above
+read is not confirmed. The leader must also have chosen an instance under its own ballot. Then its watermark is above
 everything that was acknowledged before the read arrived. Raft uses the same idea: Ongaro, "Consensus: Bridging Theory
 and Practice", 2014, section 6.4.
 
@@ -20,17 +20,17 @@ READ_INDEX for all its reads that wait at that time. If it gets no answer, it se
 with a newer token replaces the earlier one.
 
 **While the voters change,** a round needs answers from a quorum of the old voters and from a quorum of the new voters.
-A new voter counts only after the change is in force. From then on, the master confirms reads only after two conditions
+A new voter counts only after the change is in force. From then on, the leader confirms reads only after two conditions
 are met: the new voters have promised its ballot, and the values that they reported are chosen. The reason is that the
-new voters may have elected another master under a lower ballot. That master may have chosen values that this master
+new voters may have elected another leader under a lower ballot. That leader may have chosen values that this leader
 does not know.
 """
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 from libc.string cimport memset
 
 from paxos.protocol._codec cimport out_effect
-from paxos.protocol._membership cimport membership_led, remote_master
-from paxos.protocol._replica cimport Asked, ROLE_MASTER, Replica, frame_begin, frame_end
+from paxos.protocol._membership cimport membership_led, remote_leader
+from paxos.protocol._replica cimport Asked, ROLE_LEADER, Replica, frame_begin, frame_end
 from paxos.protocol._types cimport (
     EFFECT_READ_INDEX, Effect, FRAME_READ_INDEX, FRAME_READ_INDEX_REPLY, HeartbeatReply, NOWHERE, ReadIndex,
     ReadIndexReply, bit, is_quorum_of_all, incarnation_tag_of,
@@ -44,7 +44,7 @@ cdef void read_index_ask(Replica *r, uint64_t token) noexcept nogil:
 
 cdef void read_index_asked(Replica *r, uint32_t index, const ReadIndex *body) noexcept nogil:
     cdef Asked *asked = &r.asked_reads[index]
-    if r.role != ROLE_MASTER:
+    if r.role != ROLE_LEADER:
         return
     # A node may use the same tokens again after a restart. So the restart count and the incarnation tag are compared,
     # too.
@@ -84,7 +84,7 @@ cdef inline bint _passed(const Replica *r, const Asked *asked) noexcept nogil:
 
 
 cdef bint _wants_round(const Replica *r, const Asked *asked) noexcept nogil:
-    """Whether the master must send a round of heartbeats for this read. A round is needed if the master has sent no
+    """Whether the leader must send a round of heartbeats for this read. A round is needed if the leader has sent no
     round for this read yet, or if a change of the voters came into force after that round. Lost answers need no extra
     round, because the next regular heartbeat brings new answers."""
     if asked.read.token == 0 or asked.answered:
@@ -96,7 +96,7 @@ cdef bint _wants_round(const Replica *r, const Asked *asked) noexcept nogil:
 
 cdef bint read_index_due(const Replica *r) noexcept nogil:
     cdef uint32_t i
-    if r.role != ROLE_MASTER or not r.master_settled or not membership_led(r):
+    if r.role != ROLE_LEADER or not r.leader_settled or not membership_led(r):
         return False
     if r.read_token != 0 and r.read_token != r.asked_reads[r.self].read.token:
         return True
@@ -165,13 +165,13 @@ cdef void read_index_reply(Replica *r, const ReadIndexReply *body) noexcept nogi
 
 cdef void read_index_pump(Replica *r) noexcept nogil:
     cdef ReadIndex *body
-    cdef uint32_t master = remote_master(r)
-    if r.role == ROLE_MASTER:
+    cdef uint32_t leader = remote_leader(r)
+    if r.role == ROLE_LEADER:
         if is_quorum_of_all(&r.members, r.chosen, bit(r.self)):
             _answer(r)              # this node alone is a quorum
         return
-    if r.read_token != 0 and r.now >= r.read_due and master != NOWHERE:
-        body = <ReadIndex *>frame_begin(r, FRAME_READ_INDEX, bit(master), 0, sizeof(ReadIndex))
+    if r.read_token != 0 and r.now >= r.read_due and leader != NOWHERE:
+        body = <ReadIndex *>frame_begin(r, FRAME_READ_INDEX, bit(leader), 0, sizeof(ReadIndex))
         body.token = r.read_token
         body.restart_count = r.restart_count
         body.incarnation_tag = incarnation_tag_of(r.inc_lo)
@@ -180,6 +180,6 @@ cdef void read_index_pump(Replica *r) noexcept nogil:
 
 
 cdef int64_t read_index_deadline(const Replica *r) noexcept nogil:
-    if r.read_token != 0 and remote_master(r) != NOWHERE:
+    if r.read_token != 0 and remote_leader(r) != NOWHERE:
         return r.read_due
     return 0x7FFFFFFFFFFFFFFF

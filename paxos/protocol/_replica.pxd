@@ -12,12 +12,12 @@ cdef enum Role:
     ROLE_FOLLOWER = 0
     ROLE_ASKING = 1                 # asks the other voters whether they would agree to an election
     ROLE_PREPARING = 2              # candidate: has raised its ballot and asks the other voters for promises
-    ROLE_MASTER = 3
+    ROLE_LEADER = 3
 
 cdef enum ChunkState:
     CHUNK_FREE = 0
     CHUNK_QUEUED = 1                # waits on this node; certainly not proposed so far
-    CHUNK_FORWARDED = 2             # was sent to the master of `Pending.ballot`
+    CHUNK_FORWARDED = 2             # was sent to the leader of `Pending.ballot`
     CHUNK_PROPOSED = 3              # was proposed by this node under `Pending.ballot`
 
 cdef struct Options:                # all times are in ns
@@ -30,9 +30,9 @@ cdef struct Options:                # all times are in ns
     int64_t election_min            # shortest election timeout
     int64_t election_max            # longest election timeout
     int64_t resend                  # time after which an unanswered message is sent again
-    uint64_t queue_bytes            # size limit for the queue of a master
+    uint64_t queue_bytes            # size limit for the queue of a leader
     uint32_t max_frame
-    uint32_t priority               # the master hands over to nodes with a higher priority; 0: this node never leads
+    uint32_t priority               # the leader hands over to nodes with a higher priority; 0: this node never leads
     uint32_t follow_count           # number of ids in `follow`
     uint32_t follow[8]              # a node without a vote fetches values from these nodes first, if they answer
 
@@ -42,7 +42,7 @@ cdef struct Slot:                   # what this node knows about one instance ab
     Value *value
     uint64_t record                 # number of the log record with the accepted value (see Replica.logged)
     bint used                       # false: the slot is free
-    bint chosen                     # true if this master knows that a quorum has accepted `value`
+    bint chosen                     # true if this leader knows that a quorum has accepted `value`
     bint own                        # true if this node proposed `value` under its current ballot
     uint32_t acks                   # if `own`: bits of the members that have durably accepted `value`
     uint32_t rounds                 # if `own`: number of times that the Accept was sent
@@ -51,7 +51,7 @@ cdef struct Slot:                   # what this node knows about one instance ab
     Value *report_value             # the value with the highest ballot among all values that promises have reported
     uint32_t reported               # bits of the members that have reported a value in the current attempt
 
-cdef struct Chunk:                  # a chunk in the queue of a master; any node may have sent the chunk
+cdef struct Chunk:                  # a chunk in the queue of a leader; any node may have sent the chunk
     Value *bytes                    # the ChunkHead and the values
     Chunk *next                     # next chunk in the queue
 
@@ -63,21 +63,21 @@ cdef struct Pending:                # a chunk of this node. It stays until the h
     Value *bytes                    # the ChunkHead and the values
     uint64_t chosen                 # instance that holds the chunk, plus 1; 0: the chunk is not known to be chosen
 
-cdef struct Origin:                 # remembers which chunks of one node this master has received (rule 6)
+cdef struct Origin:                 # remembers which chunks of one node this leader has received (rule 6)
     uint32_t restart_count
     uint64_t high                   # highest sequence number received
     uint64_t *bits                  # one bit for each of the last CHUNK_WINDOW sequence numbers; 1: received
 
-cdef struct Asked:                  # the newest request of a member for a read index, as stored by the master
+cdef struct Asked:                  # the newest request of a member for a read index, as stored by the leader
     ReadIndex read                  # token 0: no read
     bint answered                   # true after the answer was sent; if the member asks again, the answer is repeated
     uint64_t round                  # number of the heartbeat round that confirms the read; 0: not sent yet
-    uint64_t index                  # chosen watermark of the master when that round was sent
+    uint64_t index                  # chosen watermark of the leader when that round was sent
 
 cdef struct Counters:
     uint64_t chosen_values
     uint64_t rounds                 # sum over all proposed values: how often the Accept with the value was sent
-    uint64_t proposed_values        # number of chosen values that this node has proposed as master
+    uint64_t proposed_values        # number of chosen values that this node has proposed as leader
     uint64_t elections
     uint64_t refused_frames
     uint64_t read_rounds            # number of heartbeat rounds that were sent for reads
@@ -93,7 +93,7 @@ cdef struct Replica:
     bint outsider                   # true while this incarnation is not a member
     bint was_member                 # true if this incarnation is or was a member
     uint32_t owed                   # bit of the member whose Prepare this node must still answer (rule 10)
-    uint32_t late                   # bit of the master whose Accept this node cannot vote on yet (rule 23); 0: none
+    uint32_t late                   # bit of the leader whose Accept this node cannot vote on yet (rule 23); 0: none
     uint64_t late_at                # instance of the Accept that this node cannot vote on yet
     bint may_lead                   # false: this node must not lead (its Python code hangs or a state machine stopped)
     Outbox out                      # effects of the current step
@@ -125,13 +125,13 @@ cdef struct Replica:
     uint64_t slot_room              # number of slots: a power of two, at most RING
     # election
     int role                        # see Role
-    uint32_t master                 # id of the master; 0: not known
-    Ballot master_ballot
-    bint master_settled             # true if the master is established: it has chosen an instance under its own ballot
-    uint64_t master_settled_at      # the master's take-over is complete when the watermark reaches this instance
-    int64_t master_every            # time between two heartbeats of the master, as the master says; 0: not known
-    int64_t election_deadline       # time when this node starts an election if it has heard no master until then
-    int64_t heard_master            # time when the master was heard last, or when the search for a master began
+    uint32_t leader                 # id of the leader; 0: not known
+    Ballot leader_ballot
+    bint leader_settled             # true if the leader is established: it has chosen an instance under its own ballot
+    uint64_t leader_settled_at      # the leader's take-over is complete when the watermark reaches this instance
+    int64_t leader_every            # time between two heartbeats of the leader, as the leader says; 0: not known
+    int64_t election_deadline       # time when this node starts an election if it has heard no leader until then
+    int64_t heard_leader            # time when the leader was heard last, or when the search for a leader began
     Ballot asked                    # ballot in this node's last Prevote
     uint32_t granted                # bits of the members that agreed to the last Prevote
     uint32_t promises               # bits of the members whose promise for the current attempt is complete
@@ -143,7 +143,7 @@ cdef struct Replica:
     int64_t report_until            # until this time, this node waits for a large PROMISE_VALUE
     uint64_t highest_round          # highest round of all ballots that this node has seen
     # proposer
-    Ballot ballot                   # this node's own ballot, as candidate or master
+    Ballot ballot                   # this node's own ballot, as candidate or leader
     int64_t elected_at              # time when this node last won an election
     uint64_t own_from               # all instances from this one up to the watermark were chosen under `ballot`
     uint64_t takeover_end           # instance of the take-over value; instances below it may repeat older values
@@ -151,23 +151,23 @@ cdef struct Replica:
     bint throttled                  # true while new values wait for a checkpoint, or for room on the disks of others
     Stamp stamp                     # the host sets this stamp for new batches; `kind` 0: they get none
     bint disk_full                  # true while the disk of this node is full
-    uint32_t full                   # if this node is the master: bits of the members whose disks are full
+    uint32_t full                   # if this node is the leader: bits of the members whose disks are full
     uint32_t joiner                 # place that a new incarnation asks for, plus 1; 0: none
     uint64_t joiner_hi              # high half of the incarnation that asks for this place
     uint64_t joiner_lo
     int64_t joiner_until            # time when the request of the new incarnation expires
     uint64_t change_at              # instance of the last membership change proposed under this ballot, plus 1
     uint32_t admitted               # id of the only learner that may become a voter (rule 38); 0: each learner may
-    bint extending                  # true while this master asks new voters to promise its ballot (rule 8)
+    bint extending                  # true while this leader asks new voters to promise its ballot (rule 8)
     Membership *wanted              # next membership to propose, or NULL
-    uint64_t noticed                # newest watermark that this master has sent to the other members
+    uint64_t noticed                # newest watermark that this leader has sent to the other members
     int64_t notice_due              # time when a heartbeat must send the newest watermark; 0: it was already sent
     int64_t notice_wait             # the heartbeat for members that do not wait for a value may come this many ns later
     uint32_t awaiting               # bits of the members that wait for a value, and have no notice of it yet
     uint32_t down                   # bits of the members that the host cannot reach
     int64_t heartbeat_due           # time of the next heartbeat
-    int64_t accept_at               # time when this master last sent an Accept to all other members
-    Chunk *queue_head               # first chunk in the queue of this master
+    int64_t accept_at               # time when this leader last sent an Accept to all other members
+    Chunk *queue_head               # first chunk in the queue of this leader
     Chunk *queue_tail
     uint64_t queue_bytes
     Pending *pending                # chunks of this node: the chunk with number n is pending[n % pending_room]
@@ -178,36 +178,36 @@ cdef struct Replica:
     uint64_t pending_scan           # the chunks from this sequence number on must still be forwarded or queued
     int64_t expire_due              # time of the next check for expired chunks; 0: no chunk waits
     int64_t forward_due             # time when unanswered chunks are forwarded again; 0: not planned
-    bint settle_old                 # true if proposer_settle_old has not yet run for the present master
-    int64_t settle_due              # time when this node stops waiting for refusals from an old master; 0: not waiting
+    bint settle_old                 # true if proposer_settle_old has not yet run for the present leader
+    int64_t settle_due              # time when this node stops waiting for refusals from an old leader; 0: not waiting
     # reads
     uint64_t round                  # number of the newest heartbeat round that needs answers: a unique time in ns
     uint64_t read_token             # token of the read that waits on this node; 0: none
-    int64_t read_due                # time when this node asks the master for the read index, or asks again
-    # mastership: used while this node is the master
-    bint released                   # true after this master has given up the lease of its ballot for good
+    int64_t read_due                # time when this node asks the leader for the read index, or asks again
+    # leadership: used while this node is the leader
+    bint released                   # true after this leader has given up the lease of its ballot for good
     uint32_t hand_to                # place of the member that should take over, plus 1; 0: none
     bint handed                     # true after a Transfer was sent to the member in `hand_to`
     bint told                       # true after a Transfer was sent to any member under this ballot
-    int64_t hand_until              # time when this master stops waiting for the member in `hand_to` to take over
-    bint leaving                    # true after this master has tried to hand over because it will lose its vote
+    int64_t hand_until              # time when this leader stops waiting for the member in `hand_to` to take over
+    bint leaving                    # true after this leader has tried to hand over because it will lose its vote
     uint32_t prefer                 # place of a member that has a higher priority and can take over, plus 1; 0: none
     int64_t prefer_since            # time when the member in `prefer` became able to take over
     uint32_t preferred              # number of recent hand-overs to members with a higher priority
     int64_t preferred_at            # time of the last hand-over to a member with a higher priority
     uint64_t lease_wanted           # new length of leases to propose, plus 1; 0: none
-    # mastership: used while another node is the master
-    Ballot grant                    # ballot of the master that holds a lease from this node
+    # leadership: used while another node is the leader
+    Ballot grant                    # ballot of the leader that holds a lease from this node
     int64_t grant_until             # time when the lease under `grant` ends
     uint64_t grant_lease            # length of the lease under `grant`
     int64_t granting                # time of the step that granted the lease; 0 as soon as `grant_until` is set
-    Ballot released_by              # ballot of the master that gave up its lease to let this node lead; round 0: none
+    Ballot released_by              # ballot of the leader that gave up its lease to let this node lead; round 0: none
     uint64_t lease_logged           # length of leases that this node last wrote to its log
     uint64_t lease_record           # the log record with `lease_logged`; leases are granted only after it is durable
     # sleep
     bint asleep                     # true while nothing is under way, and all timeouts wait: see _sleep
     int64_t slept_at                # time when the sleep began
-    int64_t quiet_since             # time since which this master has had nothing to do
+    int64_t quiet_since             # time since which this leader has had nothing to do
     uint64_t quiet_at               # chosen watermark at that time
     Counters counters
     # Fields that few steps need, and one entry per member. They come last, so that the fields above share few cache lines.
@@ -218,10 +218,10 @@ cdef struct Replica:
     uint32_t promise_wanted[32]     # per member: number of values that its promise reports, plus 1; 0: no promise yet
     uint32_t promise_got[32]        # per member: number of reported values that have arrived
     int64_t heard[32]               # per member: time of its last frame
-    Origin origins[32]              # per member: which of its chunks this master has received
+    Origin origins[32]              # per member: which of its chunks this leader has received
     uint64_t answered[32]           # per member: newest round that the member has answered as a voter under `ballot`
     Asked asked_reads[32]           # per member, including this node: its newest request for a read index
-    int64_t granted_until[32]       # per member: end of the lease that the member has granted to this master
+    int64_t granted_until[32]       # per member: end of the lease that the member has granted to this leader
     uint32_t priority[32]           # per member: priority in its last answer; 0: the member cannot take over
     Membership members              # the last field, because of its addresses: the other fields then share few pages
 
@@ -266,6 +266,6 @@ cdef void frame_end(Replica *r, Value *value) noexcept nogil
 # the record.
 cdef void *record_add(Replica *r, uint8_t type, uint64_t instance, size_t body, Value *value) noexcept nogil
 cdef void send_reject(Replica *r, uint32_t index, const Ballot *ballot) noexcept nogil
-cdef void set_master(Replica *r, uint32_t node, const Ballot *ballot, bint settled) noexcept nogil
+cdef void set_leader(Replica *r, uint32_t node, const Ballot *ballot, bint settled) noexcept nogil
 cdef void promise_here(Replica *r, const Ballot *ballot) noexcept nogil
 cdef void accept_here(Replica *r, Slot *s, const Ballot *ballot, Value *value) noexcept nogil

@@ -8,7 +8,7 @@ from libc.string cimport memset
 
 from paxos.protocol._codec cimport crc32c, crc_with_value, out_effect, out_head, value_head
 from paxos.protocol._types cimport (
-    Ballot, CHUNK_WINDOW, EFFECT_LOG, EFFECT_MASTER, EFFECT_SEND, Effect, FRAME_LEARN, FRAME_LEARNED,
+    Ballot, CHUNK_WINDOW, EFFECT_LOG, EFFECT_LEADER, EFFECT_SEND, Effect, FRAME_LEARN, FRAME_LEARNED,
     FRAME_LOG_TRUNCATED, FRAME_MAGIC, FRAME_REJECT, Frame, RECORD_ACCEPT, RECORD_PROMISE, RING, RecordAccept,
     RecordPromise, Reject, Value, WIRE_VERSION, ballot_compare, bit, value_ref, value_unref, xzalloc,
 )
@@ -122,15 +122,15 @@ cdef void send_reject(Replica *r, uint32_t index, const Ballot *ballot) noexcept
     frame_end(r, NULL)
 
 
-cdef void set_master(Replica *r, uint32_t node, const Ballot *ballot, bint settled) noexcept nogil:
-    """Stores which node this replica regards as the master. Tells the host if the master has changed."""
+cdef void set_leader(Replica *r, uint32_t node, const Ballot *ballot, bint settled) noexcept nogil:
+    """Stores which node this replica regards as the leader. Tells the host if the leader has changed."""
     cdef Effect *e
-    if r.master == node and ballot_compare(&r.master_ballot, ballot) == 0 and r.master_settled == settled:
+    if r.leader == node and ballot_compare(&r.leader_ballot, ballot) == 0 and r.leader_settled == settled:
         return
-    r.master = node
-    r.master_ballot = ballot[0]
-    r.master_settled = settled
-    e = out_effect(&r.out, EFFECT_MASTER)
+    r.leader = node
+    r.leader_ballot = ballot[0]
+    r.leader_settled = settled
+    e = out_effect(&r.out, EFFECT_LEADER)
     e.code = node
     e.instance = ballot.round
     e.end = settled

@@ -1,14 +1,14 @@
 # cython: language_level=3
 """Sleep: a group without work sends no messages and has no timeouts.
 
-    master                                                                    another member
+    leader                                                                    another member
     sleep_due: nothing is under way,    |-- SLEEP ------------------------->| sleep_asked: this node knows the same
     and all members know everything     |                                   | instances, and nothing waits here
                                         |                                   |
     any frame ends the sleep            |<-------------- FORWARD, for example | its first proposal ends the sleep
 
-The first group of a node never sleeps. While other groups sleep, the host watches whether the nodes of their masters
-are alive (see engine/_alive). It reports a lost node with replica_peer. So a sleeping master that has failed is
+The first group of a node never sleeps. While other groups sleep, the host watches whether the nodes of their leaders
+are alive (see engine/_alive). It reports a lost node with replica_peer. So a sleeping leader that has failed is
 replaced without its help.
 
 Sleep only stops timeouts. It does not change what a node has promised, accepted or learned. If a member misses the
@@ -19,7 +19,7 @@ from libc.stdint cimport uint32_t
 
 from paxos.protocol._election cimport election_deaf, election_heard
 from paxos.protocol._membership cimport membership_settled, votes
-from paxos.protocol._replica cimport ROLE_FOLLOWER, ROLE_MASTER, frame_begin, frame_end, others
+from paxos.protocol._replica cimport ROLE_FOLLOWER, ROLE_LEADER, frame_begin, frame_end, others
 from paxos.protocol._types cimport (
     FRAME_ACCEPTED, FRAME_HEARTBEAT_REPLY, FRAME_SLEEP, MEMBER_LEARNER, ballot_compare, bit, is_quorum,
 )
@@ -32,9 +32,9 @@ cdef bint _idle(const Replica *r) noexcept nogil:
 
 
 cdef bint _done(const Replica *r) noexcept nogil:
-    """Whether this master has nothing to do, and all members that it can reach know everything."""
+    """Whether this leader has nothing to do, and all members that it can reach know everything."""
     cdef uint32_t i, heard = election_heard(r) & ~r.down
-    if (not _idle(r) or not r.master_settled or r.next_instance != r.chosen or r.noticed != r.chosen
+    if (not _idle(r) or not r.leader_settled or r.next_instance != r.chosen or r.noticed != r.chosen
             or r.queue_head != NULL or r.chosen < membership_settled(r) or r.wanted != NULL or r.joiner or r.extending
             or r.lease_wanted or r.hand_to or r.prefer or not is_quorum(&r.members, r.chosen, heard)):
         return False
@@ -50,7 +50,7 @@ cdef bint _done(const Replica *r) noexcept nogil:
 
 cdef bint sleep_due(Replica *r) noexcept nogil:
     cdef Sleep *body
-    if r.options.group == 0 or r.role != ROLE_MASTER:
+    if r.options.group == 0 or r.role != ROLE_LEADER:
         return False
     if not _done(r) or r.quiet_at != r.chosen:
         r.quiet_at = r.chosen
@@ -66,8 +66,8 @@ cdef bint sleep_due(Replica *r) noexcept nogil:
 
 
 cdef void sleep_asked(Replica *r, uint32_t index, const Frame *frame, const Sleep *body) noexcept nogil:
-    if (r.role == ROLE_FOLLOWER and r.master == r.members.members[index].node and r.master_settled
-            and ballot_compare(&body.ballot, &r.master_ballot) == 0 and ballot_compare(&r.promised, &body.ballot) <= 0
+    if (r.role == ROLE_FOLLOWER and r.leader == r.members.members[index].node and r.leader_settled
+            and ballot_compare(&body.ballot, &r.leader_ballot) == 0 and ballot_compare(&r.promised, &body.ballot) <= 0
             and frame.chosen == r.chosen and frame.chain == r.chain and _idle(r)):
         r.asleep = True
         r.slept_at = r.now
@@ -89,11 +89,11 @@ cdef bint sleep_ends(const Replica *r, const Frame *frame) noexcept nogil:
 
 
 cdef bint sleep_disturbed(const Replica *r, uint32_t index, bint up) noexcept nogil:
-    # A master tells a member that is back what it has missed, and steps down without a majority. Other members sleep on,
-    # unless they lose their master.
-    if r.role == ROLE_MASTER:
+    # A leader tells a member that is back what it has missed, and steps down without a majority. Other members sleep on,
+    # unless they lose their leader.
+    if r.role == ROLE_LEADER:
         return up or not is_quorum(&r.members, r.chosen, ~(r.down | bit(index)))
-    return not up and r.members.members[index].node == r.master
+    return not up and r.members.members[index].node == r.leader
 
 
 cdef bint sleep_asks(const Replica *r) noexcept nogil:

@@ -103,9 +103,9 @@ cdef struct Stamp:                  # the last value of a batch; see _stamps.pxd
     uint32_t kind                   # STAMP_KIND
     uint32_t version                # version of the rules of the state machine; 0: it stays as it is
     int64_t time                    # ns since 1970 that the wall clocks of a majority of the voters have reached
-    uint64_t clock                  # names the process of the master, and so its steady clock; 0: the stamp has no times
-    int64_t reading                 # this clock in ns, when the master made the batch
-    uint64_t learned                # the master knew that all instances below this one were chosen ...
+    uint64_t clock                  # names the process of the leader, and so its steady clock; 0: the stamp has no times
+    int64_t reading                 # this clock in ns, when the leader made the batch
+    uint64_t learned                # the leader knew that all instances below this one were chosen ...
     int64_t learned_at              # ... when its clock showed this reading
 
 cdef struct Piece:                  # head of a piece of a large frame; the bytes of the piece follow
@@ -115,7 +115,7 @@ cdef struct Piece:                  # head of a piece of a large frame; the byte
 
 cdef struct Prevote:
     Ballot ballot
-    uint32_t cut_off                # 1: requests wait on the sender, and it reaches a quorum but not the master
+    uint32_t cut_off                # 1: requests wait on the sender, and it reaches a quorum but not the leader
     uint32_t zero
 
 cdef struct PrevoteReply:
@@ -237,24 +237,24 @@ cdef struct Change:                 # head of a value that changes the membershi
     uint32_t version                # version of the membership that this change replaces
     uint32_t count                  # number of rows of type MembershipRow
 
-cdef struct Mastership:             # the value that names a new master, or changes the length of leases
+cdef struct Leadership:             # the value that names a new leader, or changes the length of leases
     uint32_t node
-    uint32_t takeover               # 1: `node` has taken over as master. 0: the length of leases changes
+    uint32_t takeover               # 1: `node` has taken over as leader. 0: the length of leases changes
     uint64_t inc_hi
     uint64_t inc_lo
-    uint64_t number                 # takeover 0: new length of leases in ns. takeover 1: the version of the mastership
+    uint64_t number                 # takeover 0: new length of leases in ns. takeover 1: the version of the leadership
                                     # was at least this number before; 0 except in the value that `paxos recover` writes
 
 cdef struct MembershipHead:         # head of a membership in records, frames and manifests; followed by `count` rows
     uint32_t version
     uint16_t count
     uint16_t alpha                  # as in Membership
-    uint64_t mastership
-    uint64_t mastered
+    uint64_t leadership
+    uint64_t leader_as_of
     uint64_t lease
     uint64_t in_force
     uint64_t as_of
-    uint32_t master
+    uint32_t leader
     uint32_t before
 
 cdef struct MembershipRow:          # one member; its HOST:PORT follows (`address` bytes). A free row is all zeros
@@ -401,12 +401,12 @@ cdef enum ValueKind:
     VALUE_NOOP = 0                  # no content
     VALUE_BATCH = 1                 # one or more chunks
     VALUE_CHANGE = 2                # a new membership: see Change
-    VALUE_MASTER = 3                # a new master, or a new length of leases: see Mastership
+    VALUE_LEADER = 3                # a new leader, or a new length of leases: see Leadership
 
 cdef enum Role:                     # role of a member
     MEMBER_VOTER = 0
     MEMBER_LEARNER = 1              # has no vote yet; becomes a voter when it has caught up
-    MEMBER_FOLLOWER = 2             # learns chosen values, but never votes
+    MEMBER_OBSERVER = 2             # learns chosen values, but never votes
     MEMBER_LEAVING = 3              # a removed voter, which still votes until its removal is in force
 
 cdef enum FrameType:
@@ -437,11 +437,11 @@ cdef enum FrameType:
     FRAME_FORWARD_REFUSED = 29
     FRAME_LOG_TRUNCATED = 30        # answers a LEARN if the asked node has deleted the instances
     FRAME_PEER_MESSAGE = 31         # a message from the Python code of one node to another; the core never gets it
-    FRAME_READ_INDEX = 32           # asks the master for a read index: see _read_index
+    FRAME_READ_INDEX = 32           # asks the leader for a read index: see _read_index
     FRAME_READ_INDEX_REPLY = 33
-    FRAME_TRANSFER = 34             # the master asks the receiver to take over
-    FRAME_RELIEVE = 35              # asks the master to hand over; if sent by the master: the master steps down
-    FRAME_SLEEP = 36                # the master sends no more heartbeats until there is work: see _sleep
+    FRAME_TRANSFER = 34             # the leader asks the receiver to take over
+    FRAME_RELIEVE = 35              # asks the leader to hand over; if sent by the leader: the leader steps down
+    FRAME_SLEEP = 36                # the leader sends no more heartbeats until there is work: see _sleep
 
 cdef enum RecordType:
     RECORD_WRITE = 1                # first record of each write; names the position up to which the log is durable
@@ -457,8 +457,8 @@ cdef enum RecordType:
     RECORD_DROPPED = 11             # groups that were dropped, so they are never made again (rule 35)
 
 cdef enum Settle:                   # outcome of a chunk that is not known to be chosen
-    SETTLE_NOT_AVAILABLE = 1        # certainly not executed: no master has taken the chunk
-    SETTLE_OVERLOADED = 2           # certainly not executed: the queue of the master was full
+    SETTLE_NOT_AVAILABLE = 1        # certainly not executed: no leader has taken the chunk
+    SETTLE_OVERLOADED = 2           # certainly not executed: the queue of the leader was full
     SETTLE_FULL = 4                 # certainly not executed: the disks of too many voters were full
     SETTLE_UNKNOWN = 3              # the chunk may have been executed, or may still be executed later
 
@@ -469,14 +469,14 @@ cdef enum EffectType:
     EFFECT_CHOSEN = 3               # `value` is the chosen value of `instance`; the chain checksum is now `after`
     EFFECT_READ = 4                 # send the values of `instance` to `end` - 1 to `peers`, at most `after` bytes
     EFFECT_SETTLED = 5              # the chunk with sequence number `instance` has the outcome `code` (Settle)
-    # In EFFECT_MASTER, `code` is 0 if no master is known. `end` is 1 if the master is established: see master_settled.
-    EFFECT_MASTER = 6               # node `code` is now the master; the round of its ballot is `instance`
+    # In EFFECT_LEADER, `code` is 0 if no leader is known. `end` is 1 if the leader is established: see leader_settled.
+    EFFECT_LEADER = 6               # node `code` is now the leader; the round of its ballot is `instance`
     EFFECT_DIVERGED = 7             # this node and node `code` have different chain checksums at `instance`
     EFFECT_FORMED = 8               # the cluster is formed; only _formation adds this effect
     EFFECT_MEMBERSHIP = 9           # row `code` of the membership has changed; NOWHERE: only the version has changed
     EFFECT_BEHIND = 10              # node `code` has deleted values below `instance` that this node needs
     EFFECT_INSTALLED = 11           # a checkpoint set the watermark to `instance` and the chain checksum to `after`
-    EFFECT_MASTERSHIP = 13          # node `code` took over with mastership version `instance`; leases last `end` ns
+    EFFECT_LEADERSHIP = 13          # node `code` took over with leadership version `instance`; leases last `end` ns
     EFFECT_READ_INDEX = 12          # the read with token `after` has the read index `instance`
 
 cdef struct Effect:
@@ -512,10 +512,10 @@ cdef struct Membership:             # the table of members; a member always stay
     uint32_t before                 # bits of the voters at instances below `in_force`
     uint64_t in_force               # first instance that is decided by `voters` and no longer by `before`
     uint64_t as_of                  # the table is correct for this instance and all later instances
-    uint64_t mastership             # version of the mastership: the number of take-overs
-    uint64_t mastered               # all instances below this one are included in `mastership`, `lease` and `master`
+    uint64_t leadership             # version of the leadership: the number of take-overs
+    uint64_t leader_as_of               # all instances below this one are included in `leadership`, `lease` and `leader`
     uint64_t lease                  # length of leases in ns; 0: there are no leases
-    uint32_t master                 # id of the node that took over last
+    uint32_t leader                 # id of the node that took over last
     uint32_t alpha                  # the alpha of the group, which never changes; 0: ALPHA
     Member members[32]
     uint64_t since[32]              # for each row: first instance where the member's vote counts

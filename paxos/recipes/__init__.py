@@ -5,7 +5,7 @@ from __future__ import annotations
 from paxos.recipes.counter import AsyncCounter, Counter, SyncCounter
 from paxos.recipes.dictionary import AsyncDict, AsyncWatch, Change, Dict, SyncDict, SyncWatch
 from paxos.recipes.jobs import Counts, DeadLetter, Job
-from paxos.recipes.leader import run_on_master
+from paxos.recipes.leader import run_on_leader
 from paxos.recipes.lock import AsyncLock, Lock, LockBusy, LockLost, SyncLock
 from paxos.recipes.outbox import Effect, Outbox, run_outbox
 from paxos.recipes.queue import AsyncQueue, Queue, SyncQueue
@@ -36,6 +36,6 @@ __all__ = [
     "SyncLock",
     "SyncQueue",
     "SyncWatch",
-    "run_on_master",
+    "run_on_leader",
     "run_outbox",
 ]

@@ -8,44 +8,44 @@ import threading
 from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar, overload
 
-from paxos import ConfigError, Context, Group, Master, NodeClosed, PaxosError, Refused, SyncGroup
+from paxos import ConfigError, Context, Group, Leader, NodeClosed, PaxosError, Refused, SyncGroup
 from paxos.hints import signature_of
 from paxos.recipes.handle import AnyGroup
 from paxos.recipes.waiting import finish, runner_for
 
-__all__ = ["run_on_master"]
+__all__ = ["run_on_leader"]
 
 T = TypeVar("T")
 
 
 @overload
-def run_on_master(
+def run_on_leader(
     node: Group, job: Callable[[int], Coroutine[Any, Any, T]], *, lease: float = 2.0
 ) -> Coroutine[Any, Any, T | None]: ...
 @overload
-def run_on_master(node: SyncGroup, job: Callable[[int, threading.Event], T], *, lease: float = 2.0) -> T | None: ...
-def run_on_master(node: AnyGroup, job: Callable[..., Any], *, lease: float = 2.0) -> Any:
-    """Runs a job while this node is the master. Call this function on every node. With asyncio, await it.
+def run_on_leader(node: SyncGroup, job: Callable[[int, threading.Event], T], *, lease: float = 2.0) -> T | None: ...
+def run_on_leader(node: AnyGroup, job: Callable[..., Any], *, lease: float = 2.0) -> Any:
+    """Runs a job while this node is the leader. Call this function on every node. With asyncio, await it.
 
-    The node confirms with a majority that it is still the master, several times in each ``lease``. If it learns of another
-    master, it stops the job at once. If no majority answers, it stops the job after half of ``lease``. The job begins
-    again as soon as the node is confirmed as master.
+    The node confirms with a majority that it is still the leader, several times in each ``lease``. If it learns of another
+    leader, it stops the job at once. If no majority answers, it stops the job after half of ``lease``. The job begins
+    again as soon as the node is confirmed as leader.
 
-    A new master waits for ``lease`` before it begins. So the jobs of two nodes never overlap, on these conditions: all nodes
+    A new leader waits for ``lease`` before it begins. So the jobs of two nodes never overlap, on these conditions: all nodes
     use the same ``lease``, the job ends within half of ``lease`` after it was stopped, and neither the process nor its
     event loop stands still in between. If you cannot be sure of that, let the job send its fencing token with each request.
 
     Returns what the job returns without being stopped, or None after the node was closed. If the job raises an exception, so
-    does this function. Then the job does not run on any other node until there is another master.
+    does this function. Then the job does not run on any other node until there is another leader.
 
     :param job: with asyncio, ``async def job(token)``, which is stopped by cancelling it. With threads, ``def job(token, stop)``,
         which runs on the calling thread. It must return when the ``threading.Event`` ``stop`` is set. ``token`` is a fencing
-        token: a number that is higher for each new master, also after a restore, and in a new group with the same name.
+        token: a number that is higher for each new leader, also after a restore, and in a new group with the same name.
     :param lease: a time in seconds, which must be the same on all nodes.
     """
     if not isinstance(node, Group | SyncGroup) or not node.in_process:
         raise TypeError(
-            f"run_on_master() takes a paxos.Node, a paxos.SyncNode or one of their groups, not {node!r:.80}"
+            f"run_on_leader() takes a paxos.Node, a paxos.SyncNode or one of their groups, not {node!r:.80}"
         )
     _check_job(job, isinstance(node, SyncGroup))
     if isinstance(lease, bool) or not isinstance(lease, int | float) or not 0 < lease <= 86400:
@@ -54,12 +54,12 @@ def run_on_master(node: AnyGroup, job: Callable[..., Any], *, lease: float = 2.0
 
 
 def _check_job(job: object, threads: bool) -> None:
-    """A wrong job would otherwise fail only when this node becomes the master."""
+    """A wrong job would otherwise fail only when this node becomes the leader."""
     wanted = "def job(token, stop)" if threads else "async def job(token)"
     if not callable(job):
         if inspect.iscoroutine(job):
             job.close()
-        raise TypeError(f"run_on_master() calls `{wanted}` itself, so give it the function, not {job!r:.80}")
+        raise TypeError(f"run_on_leader() calls `{wanted}` itself, so give it the function, not {job!r:.80}")
     try:
         signature_of(job).bind(*range(2 if threads else 1))
     except TypeError:
@@ -70,42 +70,42 @@ def _check_job(job: object, threads: bool) -> None:
         fits = not (threads and inspect.iscoroutinefunction(job))
     if not fits:
         raise TypeError(
-            f"with {'threads' if threads else 'asyncio'}, run_on_master() takes `{wanted}`, not {job!r:.80}"
+            f"with {'threads' if threads else 'asyncio'}, run_on_leader() takes `{wanted}`, not {job!r:.80}"
         )
 
 
 async def _run(node: AnyGroup, job: Callable[..., Any], lease: float) -> Any:
     runner = runner_for(node)
-    waited_for: Master | None = None
+    waited_for: Leader | None = None
     try:
         await runner.result(node.wait_ready())  # another node may have made the group just now
-        while (master := await _wait_until_master(node)) is not None:
-            if master.version > 1 and master != waited_for:
-                await runner.sleep(lease)  # the job of an earlier master may not have ended yet
-            waited_for = master
-            if (ended := await _Term(node, master, lease).lead(job)) is not None:
+        while (leader := await _wait_until_leader(node)) is not None:
+            if leader.version > 1 and leader != waited_for:
+                await runner.sleep(lease)  # the job of an earlier leader may not have ended yet
+            waited_for = leader
+            if (ended := await _Term(node, leader, lease).lead(job)) is not None:
                 return ended[0]
     except NodeClosed:
         return None
     return None
 
 
-async def _wait_until_master(node: AnyGroup) -> Master | None:
-    """Waits until this node is the master. Returns None if the node was closed."""
+async def _wait_until_leader(node: AnyGroup) -> Leader | None:
+    """Waits until this node is the leader. Returns None if the node was closed."""
     own = (await runner_for(node).result(node.status())).node_id
     if isinstance(node, SyncGroup):
-        return next((master for master in node.masters() if master is not None and master.node_id == own), None)
-    async for master in node.masters():
-        if master is not None and master.node_id == own:
-            return master
+        return next((leader for leader in node.leaders() if leader is not None and leader.node_id == own), None)
+    async for leader in node.leaders():
+        if leader is not None and leader.node_id == own:
+            return leader
     return None
 
 
 class _Term:
-    """One run of the job, while this node is ``master``."""
+    """One run of the job, while this node is ``leader``."""
 
-    def __init__(self, node: AnyGroup, master: Master, lease: float) -> None:
-        self._node, self._master, self._lease = node, master, lease
+    def __init__(self, node: AnyGroup, leader: Leader, lease: float) -> None:
+        self._node, self._leader, self._lease = node, leader, lease
         self._runner = runner_for(node)
         self._until = 0.0  # the job may run until this time
         self._over = self._runner.flag()
@@ -115,20 +115,20 @@ class _Term:
     async def lead(self, job: Callable[..., Any]) -> tuple[Any] | None:
         """Runs the job, and returns its result. Returns None if the job had to be stopped, or did not begin."""
         runner, node = self._runner, self._node
-        forget = node.on_master_change(lambda now: self._stop() if now != self._master else None)
+        forget = node.on_leader_change(lambda now: self._stop() if now != self._leader else None)
         try:
             if not await self._confirm():
                 await runner.sleep(self._lease / 8)
                 return None
-            # After the confirmation, this node knows the epoch. Versions of the mastership begin again in a new group.
+            # After the confirmation, this node knows the epoch. Versions of the leadership begin again in a new group.
             epoch = (await runner.result(node.status())).epoch
-            token = Context(epoch=epoch).next_number(0) + self._master.version - 1
+            token = Context(epoch=epoch).next_number(0) + self._leader.version - 1
             stop = threading.Event()
             self._stop_job = stop.set  # before the check, so that no stop is missed
             if self._stopped or runner.now() >= self._until:
                 return None
-            runner.spawn(self._keep_confirming(), "paxos-master")
-            runner.spawn(self._watch(), "paxos-master")
+            runner.spawn(self._keep_confirming(), "paxos-leader")
+            runner.spawn(self._watch(), "paxos-leader")
             result = job(token, stop) if isinstance(node, SyncGroup) else await self._in_task(job(token))
             return None if self._stopped else (result,)
         finally:
@@ -153,17 +153,17 @@ class _Term:
                 self._stopped = False
 
     async def _confirm(self) -> bool:
-        """Moves the end of the term. Returns False if a majority did not answer, or if there is a later master."""
+        """Moves the end of the term. Returns False if a majority did not answer, or if there is a later leader."""
         runner, node = self._runner, self._node
         asked = runner.now()
         try:
-            # The read ends only after a majority has confirmed the master.
+            # The read ends only after a majority has confirmed the leader.
             await runner.result(node.read_many((), timeout=self._lease / 8))
         except NodeClosed:
             raise
         except Refused:
             return False
-        if await runner.result(node.master()) != self._master:
+        if await runner.result(node.leader()) != self._leader:
             return False
         self._until = asked + self._lease / 2
         return True

@@ -324,7 +324,7 @@ class Lock(Recipe):
         :param name: text of up to 1,000 characters.
         :param lease: seconds after the death of a holder until the lock is free; at least 0.1.
         :param wait: seconds after which a waiter gives up with :exc:`LockBusy`. 0: it takes the lock only if that is free.
-        :param timeout: seconds without a node that has a master, after which a waiter gives up with ``NotAvailable``.
+        :param timeout: seconds without a node that has a leader, after which a waiter gives up with ``NotAvailable``.
         :raises InvalidValue: ``name`` or ``lease`` is not valid.
         :raises ConfigError: ``wait`` or ``timeout`` is not valid.
         """

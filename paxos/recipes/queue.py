@@ -59,7 +59,7 @@ class Queue(JobMachine[T]):
             attempt, up to 10 minutes.
         :param machine: the id of the state machine; see :meth:`paxos.Group.execute`.
         :param timeout: seconds that each call may take. A waiting worker gets :exc:`paxos.NotAvailable` if no node with a
-            master has served it for so long.
+            leader has served it for so long.
         :raises InvalidValue, ConfigError: the name or an option is not valid.
         """
         rules = Rules(visibility, attempts, pause)

@@ -20,7 +20,7 @@ import msgspec
 from paxos.errors import ConfigError, PaxosError
 from paxos.members.member_table import ChangeKind, Members, MembershipChange
 from paxos.rpc.rights import ANY_USER, CREATE, EVENT_LIMIT, KEYS, LEASE, TRANSFER
-from paxos.status import GroupInfo, Master, NodeStatus
+from paxos.status import GroupInfo, Leader, NodeStatus
 from paxos.tasks.completion import Completion, Then, complete, complete_raised, complete_with
 from paxos.tasks.subscriptions import ENDED, NextChange
 
@@ -153,10 +153,10 @@ _VOTERS: Final = list[int] | None
 VERBS: Final[dict[str, Verb]] = {
     "READY": Verb(_method("wait_ready"), ANY_USER, _GROUP),
     "STATUS": Verb(_method("status"), ANY_USER, _KNOWN, result=NodeStatus),
-    "MASTER": Verb(_method("master"), ANY_USER, _KNOWN, result=Master | None),
+    "LEADER": Verb(_method("leader"), ANY_USER, _KNOWN, result=Leader | None),
     "MEMBERS": Verb(_method("members"), ANY_USER, _NODE, result=Members),
     "GROUPS": Verb(_method("groups"), ANY_USER, _NODE, result=list[GroupInfo]),
-    "NEXTMASTER": _watch(methodcaller("masters"), _GROUP, Master | None),
+    "NEXTLEADER": _watch(methodcaller("leaders"), _GROUP, Leader | None),
     "NEXTMEMBERS": _watch(methodcaller("memberships"), _NODE, Members),
     "NEXTGROUPS": _watch(methodcaller("group_changes"), _NODE, int),
     "CREATEGROUP": Verb(
@@ -176,7 +176,7 @@ VERBS: Final[dict[str, Verb]] = {
         lambda calls, done, timeout: calls.checkpoint(done), b"PAXOS.CHECKPOINT", _GROUP, Effect.NODE, {}, int, math.inf
     ),
     "SKIP": Verb(_method("skip"), b"PAXOS.SKIP", _KNOWN, Effect.NODE, {"instance": int, "place": int, "checksum": str}),
-    "TRANSFER": Verb(_method("transfer"), TRANSFER, _GROUP, Effect.NODE, {"node_id": int}, Master),
+    "TRANSFER": Verb(_method("transfer"), TRANSFER, _GROUP, Effect.NODE, {"node_id": int}, Leader),
     "TRANSFERALL": Verb(_method("transfer_all"), TRANSFER, _NODE, Effect.NODE, {"node_id": int}),
     "SETLEASE": Verb(_method("set_lease"), LEASE, _GROUP, Effect.NODE, {"seconds": float}),
 }

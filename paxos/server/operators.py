@@ -13,7 +13,7 @@ The command line ``paxos`` sends these commands, and so can any Redis client::
     PAXOS.DROP name [FORCE] [TIMEOUT seconds]
     PAXOS.STATUS [ALL]
     PAXOS.MEMBERS
-    PAXOS.MEMBER ADD id HOST:PORT [FOLLOWER] [TIMEOUT seconds]
+    PAXOS.MEMBER ADD id HOST:PORT [OBSERVER] [TIMEOUT seconds]
     PAXOS.MEMBER REMOVE id [FORCE] [GIVEUP name]... [TIMEOUT seconds]
     PAXOS.MEMBER REPLACE old new HOST:PORT [TIMEOUT seconds]
     PAXOS.MEMBER PROMOTE id [TIMEOUT seconds]
@@ -197,7 +197,7 @@ def _group(node: PublicNode, name: str) -> PublicGroup:
 
 #: The fields of :class:`paxos.NodeStatus` that ``INFO`` shows as they are, with the prefix ``paxos_``.
 _SHOWN: Final = (
-    "node_id", "role", "master_id", "members_version", "member_role", "formed", "chosen", "applied", "commits",
+    "node_id", "role", "leader_id", "members_version", "member_role", "formed", "chosen", "applied", "commits",
     "log_writes", "log_bytes", "log_records", "log_mode", "log_segments", "first_kept", "checkpoint",
     "votes", "disk_full", "checksum", "elections", "reads", "read_rounds", "pending", "version", "format",
 )  # fmt: skip
@@ -283,7 +283,7 @@ async def _checkpoint(operator: Operator, words: Words) -> dict[str, object]:
 
 async def _checkpoint_of(group: PublicGroup, name: str) -> dict[str, object]:
     before = group.status().result()
-    # A new group has no state until its first master has taken over. This is no failure.
+    # A new group has no state until its first leader has taken over. This is no failure.
     empty = name and not before.applied and before.state_machine_error is None
     return {"name": name, "before": before.checkpoint, "checkpoint": 0 if empty else await group.admin.checkpoint()}
 
@@ -449,7 +449,7 @@ async def _drop(operator: Operator, words: Words) -> dict[str, object]:
 
 #: The subcommands that change the members: the parsers of their arguments, and the name of their flag.
 _CHANGES: Final[dict[str, tuple[list[Callable[[bytes], object]], str]]] = {
-    "add": ([_id, _text], "follower"),
+    "add": ([_id, _text], "observer"),
     "remove": ([_id], "force"),
     "replace": ([_id, _id, _text], ""),
     "promote": ([_id], ""),

@@ -26,7 +26,7 @@ MOST_FEEDS: Final = 50_000
 MOST_WAITING: Final = 4 << 20
 #: The most bytes in the argument of a call. They are enough for the longest prefixes.
 _LONGEST_REQUEST: Final = 2 * MOST_ADDED * LONGEST_TOPIC
-#: Seconds for which a node may be without a master before its client should try another node. Checks are a second apart.
+#: Seconds for which a node may be without a leader before its client should try another node. Checks are a second apart.
 _PATIENCE: Final = 0.5
 #: Seconds for the read with which a feed begins.
 _START: Final = 2.0

@@ -108,7 +108,7 @@ class _Shared:
             kind = next((f" of the kind {each.kind!r}" for each in client.groups() if each.name == name), "")
             raise ConfigError(f"the group {name!r}{kind} at {address} is no paxos.sql.Database: {error}") from error
         if len({machine, boot_name()} - {""}) > 1:
-            raise ConfigError(f"{self.title} is on another machine. Run a node on this one, for example a follower")
+            raise ConfigError(f"{self.title} is on another machine. Run a node on this one, for example an observer")
         self.locate(True)
 
     @property

@@ -54,7 +54,7 @@ class GroupRow(msgspec.Struct, frozen=True):
     hosts: tuple[int, ...]
     """The nodes that hold the group, if it is not on all of them."""
     voters: tuple[int, ...]
-    """The voters as the master of the group has last reported them."""
+    """The voters as the leader of the group has last reported them."""
     epoch: int = 0
     """The present epoch of the group (rule 43)."""
     first_epoch: int = 0
@@ -62,7 +62,7 @@ class GroupRow(msgspec.Struct, frozen=True):
     wanted: int = 0
     """The number of voters that the group wants, if it is not on all nodes. It has fewer hosts while nodes are missing."""
     placement: int = 0
-    """Counts the changes of the hosts, so that a late proposal of a master cannot undo the choice of an operator."""
+    """Counts the changes of the hosts, so that a late proposal of a leader cannot undo the choice of an operator."""
 
     def awaits(self, node: int) -> bool:
         """Whether this voter of the cluster should vote in the group, but is not among its reported voters."""
@@ -138,9 +138,9 @@ class GroupTable:
         self.removed: set[int] = set()
         #: The id of the next group. All groups with lower ids were made, and perhaps dropped.
         self.next_id = 1
-        #: For each group whose voters have changed: the version of its table of members, as its master has last reported.
+        #: For each group whose voters have changed: the version of its table of members, as its leader has last reported.
         self.versions: dict[int, int] = {}
-        #: By group: the nodes that may have a vote before the master reports it. Each has the version of the members to
+        #: By group: the nodes that may have a vote before the leader reports it. Each has the version of the members to
         #: which the group may add it.
         self.joining: dict[int, dict[int, int]] = {}
         #: The ids of the groups that are being dropped, as an ordered set.

@@ -132,7 +132,7 @@ class _Fixed(msgspec.Struct, gc=False):
 
 
 class Stamp(_Fixed):
-    """The master adds a stamp to the end of a batch; see protocol/_batch_timestamps.pxd (rule 37)."""
+    """The leader adds a stamp to the end of a batch; see protocol/_batch_timestamps.pxd (rule 37)."""
 
     PREFIX = _prefix(16)
     LAYOUT = struct.Struct("<4sIqQqQq")
@@ -141,17 +141,17 @@ class Stamp(_Fixed):
     time: int = 0
     """The time that the wall clocks of a majority of the voters have reached, in ns since 1970."""
     clock: int = 0
-    """Names the steady clock of the master. 0: the stamp has no times."""
+    """Names the steady clock of the leader. 0: the stamp has no times."""
     reading: int = 0
-    """This clock in ns, when the master made the batch."""
+    """This clock in ns, when the leader made the batch."""
     learned: int = 0
-    """The master knew that all instances below this one were chosen, when its clock showed ``learned_at``."""
+    """The leader knew that all instances below this one were chosen, when its clock showed ``learned_at``."""
     learned_at: int = 0
     rest: bytes = b""
     """Always empty."""
 
 
-#: A record that changes nothing. It gives the master a batch to stamp.
+#: A record that changes nothing. It gives the leader a batch to stamp.
 EMPTY: Final = Stamp().encode()
 
 
@@ -436,7 +436,7 @@ class NodeJoining(TableRecord, frozen=True):
 
 
 class ReportVoters(TableRecord, frozen=True):
-    """The master of a group reports this ``version`` of the group's members. The lists are in ascending order."""
+    """The leader of a group reports this ``version`` of the group's members. The lists are in ascending order."""
 
     group: int
     version: int

@@ -213,9 +213,9 @@ class Results:
     def apply(self, instance: int, record: Check, comparable: bool) -> None:
         """Applies a record, before everything else in its instance. Raises OtherResults."""
         if record.first != self.first or instance == self.first:
-            return  # its master did not know the last record, so the checksums of that range would never be recorded
+            return  # its leader did not know the last record, so the checksums of that range would never be recorded
         self.compare(instance, record, comparable)
-        self._compare_tail()  # now, or a master could hear a checksum that this node finds wrong a moment later
+        self._compare_tail()  # now, or a leader could hear a checksum that this node finds wrong a moment later
         if any([each.end == instance and each.results is not None for each in record.checksums]):
             self.marks.clear()  # the record covers these instances
         recorded = any([each.end == instance for each in record.checksums])

@@ -46,7 +46,7 @@ class AskOffer(Message, frozen=True):
 
 class Offer(Answer, frozen=True):
     question: AskOffer
-    master: bool  # whether the sender is the master
+    leader: bool  # whether the sender is the leader
     instance: U64  # 0: the sender has no checkpoint
     copied: U64 = 0  # the sender has files with the values from `instance` up to this instance; 0: it has none
     table: Data = b""  # with `copied`: the members, encoded as in the log
@@ -113,12 +113,12 @@ class Chain(Message, frozen=True):
 class ResultChecksums(Message, frozen=True):
     """The checksums of the sender for some ranges. The fields of each entry are those of ``records.Checksums``."""
 
-    revision: U32  # the option results_revision of the master
+    revision: U32  # the option results_revision of the leader
     checksums: Annotated[list[tuple[U64, U64, U32, U32 | None, U32 | None]], Meta(max_length=2)]
 
 
 class AskResults(ResultChecksums, frozen=True):
-    """Has the checksums of the master, and asks each member to send its own to all members."""
+    """Has the checksums of the leader, and asks each member to send its own to all members."""
 
     end: U64  # not 0: the group is idle, and a node that has applied exactly the instances below this one takes the samples
     samples: Annotated[list[tuple[U32, Annotated[bytes, Meta(max_length=1 << 16)]]], Meta(max_length=1 << 13)]
@@ -150,7 +150,7 @@ class SkipReply(Answer, frozen=True):
 
 
 class RequestChange(Message, frozen=True):
-    """Asks the master to change the members."""
+    """Asks the leader to change the members."""
 
     number: U64
     left: U32  # milliseconds until the sender stops waiting
@@ -164,7 +164,7 @@ class RequestChange(Message, frozen=True):
 
 class ChangeDone(Message, frozen=True):
     number: U64
-    chosen: U64  # the chosen watermark of the master
+    chosen: U64  # the chosen watermark of the leader
     table: Data  # the members, encoded as in the log
 
 
@@ -197,7 +197,7 @@ class MemberTable(Message, frozen=True):
     table: Data  # encoded as in the log
 
 
-# -- versions and masterships: node/
+# -- versions and leaderships: node/
 
 
 class Report(Message, frozen=True):
@@ -217,7 +217,7 @@ class AskReport(Report, frozen=True):
 
 
 class SpareMe(Message, frozen=True):
-    """The sender has handed over all its groups, and wants no masterships for a while."""
+    """The sender has handed over all its groups, and wants no leaderships for a while."""
 
 
 # -- the overview of the cluster: node/survey.py

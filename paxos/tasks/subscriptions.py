@@ -1,4 +1,4 @@
-"""Callbacks that a program registers, for example to learn of a new master."""
+"""Callbacks that a program registers, for example to learn of a new leader."""
 
 from __future__ import annotations
 
@@ -24,14 +24,14 @@ def checked_callback(call: Callable[[T], object]) -> Callable[[T], object]:
     """Returns a callback of the user. Raises TypeError if a call of it would not run its code."""
     if not callable(call) or inspect.iscoroutinefunction(call):
         raise TypeError(
-            f"a callback must be a plain function, not {call!r:.80}. For async code, use `async for` with masters() or "
+            f"a callback must be a plain function, not {call!r:.80}. For async code, use `async for` with leaders() or "
             "admin.memberships()"
         )
     return call
 
 
 class Subscriptions(Generic[T]):
-    """The callbacks for changes of one thing, such as the master. Log messages call this thing ``what``.
+    """The callbacks for changes of one thing, such as the leader. Log messages call this thing ``what``.
 
     ``add`` may be called on any thread. Only one thread at a time may call ``tell``.
     """

@@ -29,10 +29,10 @@ cdef struct Ledger:                 # what the judge knows about one node and it
     uint64_t inc_hi                 # incarnation of the node that the membership contains
     uint64_t inc_lo
     uint64_t since                  # first instance at which a new incarnation of the node votes; 0: none yet
-    Ballot prepared                 # highest ballot that the node has used as candidate or master
+    Ballot prepared                 # highest ballot that the node has used as candidate or leader
     uint32_t prepared_life          # number of the process (SimNode.life) that used `prepared`
     uint64_t at                     # newest instance that the node knows to be chosen
-    bint ahead                      # true if `at` comes from a checkpoint, which may contain a newer mastership
+    bint ahead                      # true if `at` comes from a checkpoint, which may contain a newer leadership
     Vote *votes                     # one Vote for each instance
     size_t vote_count
     bint dropped                    # true once the node has durably dropped the group
@@ -50,10 +50,10 @@ cdef struct Named:                  # the Accept frame with the highest ballot f
     Ballot ballot
     uint32_t crc
 
-cdef struct Reign:                  # the mastership that is in force after an instance
+cdef struct Reign:                  # the leadership that is in force after an instance
     uint64_t version
     uint64_t lease
-    uint32_t master
+    uint32_t leader
 
 cdef struct Chosen:                 # a chosen instance
     Value *value
@@ -124,8 +124,8 @@ cdef void judge_restored(Judge *main, uint32_t index, const Host *h) noexcept no
 cdef void judge_lost(Judge *main, uint32_t index, uint64_t inc_hi, uint64_t inc_lo) noexcept nogil
 # Tells the judge that a node installs a checkpoint. The checkpoint covers all instances below `instance`.
 cdef void judge_installed(Judge *j, uint32_t index, uint64_t instance, uint32_t chain) noexcept nogil
-# Checks the master, the version of the mastership and the length of leases that a node reports. All three must agree
+# Checks the leader, the version of the leadership and the length of leases that a node reports. All three must agree
 # with the newest instance that the node knows to be chosen.
-cdef void judge_mastership(Judge *j, uint32_t index, uint32_t master, uint64_t version, uint64_t lease) noexcept nogil
+cdef void judge_leadership(Judge *j, uint32_t index, uint32_t leader, uint64_t version, uint64_t lease) noexcept nogil
 # Tells the judge that a client has got the result of a value. The value was chosen at `instance`.
 cdef void judge_acknowledged(Judge *j, uint64_t instance) noexcept nogil

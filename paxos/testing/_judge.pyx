@@ -19,11 +19,11 @@
 - Each ballot is used by only one process of one node. Under one ballot, this process proposes at most one value for
   each instance (rules 1 and 4).
 - A node proposes only for instances below its chosen watermark + alpha (rule 7).
-- The master, the version of the mastership and the length of leases that a node reports are the chosen ones, even after
+- The leader, the version of the leadership and the length of leases that a node reports are the chosen ones, even after
   the node has restarted or installed a checkpoint (rule 27).
 - Two nodes never hold a lease at the same time (rule 21). Each node measures its lease with its own clock. A node that
   holds a lease knows all values that any node knows to be chosen. The module _world contains these checks.
-- While a node holds a lease, it makes no promise and does not hand over the mastership. Its own readers see a chosen
+- While a node holds a lease, it makes no promise and does not hand over the leadership. Its own readers see a chosen
   instance before the node tells other nodes that the instance is chosen (rule 21).
 - A node names its incarnation, its cluster and the position up to which its log is durable only after its disk has them
   (rules 2, 10 and 31). A node whose log has a formation record never calls itself empty (rule 9).
@@ -50,11 +50,11 @@ from paxos.protocol._replica cimport Replica, Slot, slot_of
 from paxos.protocol._types cimport (
     ALPHA, Accept, Accepted, BLOCK, Ballot, Change, Dropped, FRAME_ACCEPT, FRAME_ACCEPTED, FRAME_FORMED,
     FRAME_HEARTBEAT, FRAME_HELLO, FRAME_MEMBERS, FRAME_PEER_MESSAGE, FRAME_PREPARE, FRAME_PREVOTE, FRAME_PROMISE,
-    FRAME_REJECT, FRAME_SLEEP, FRAME_STARTS, FRAME_WELCOME, Form, Frame, Heartbeat, Hello, MEMBER_VOTER, Mastership,
+    FRAME_REJECT, FRAME_SLEEP, FRAME_STARTS, FRAME_WELCOME, Form, Frame, Heartbeat, Hello, MEMBER_VOTER, Leadership,
     Member, Membership, MembershipRow, Prepare, Promise, RECORD_ACCEPT, RECORD_BASE, RECORD_DROPPED, RECORD_FORMATION,
     RECORD_FORMED, RECORD_IDENTITY, RECORD_LEARN, RECORD_PROMISE, RECORD_STARTS, RECORD_WATERMARK, RECORD_WRITE, Record,
     RecordAccept, RecordBase, RecordIdentity, RecordLearn, RecordPromise, RecordWrite, Reject, Sleep, Start,
-    VALUE_CHANGE, VALUE_MASTER, Value, ballot_compare, bit, popcount, value_ref, value_unref, xalloc,
+    VALUE_CHANGE, VALUE_LEADER, Value, ballot_compare, bit, popcount, value_ref, value_unref, xalloc,
 )
 from paxos.testing._array cimport array_reach
 
@@ -410,10 +410,10 @@ cdef void restored(Judge *j, uint32_t index, const Replica *r) noexcept nogil:
     if r.chosen > j.chosen_count or (r.chosen > 0 and r.chain != j.chosen[r.chosen - 1].chain):
         judge_found(j, "a restart brought back values that differ from the chosen ones", index, r.chosen)
     elif r.chosen > 0:
-        # The first record of the log may contain a mastership that is newer than the instances below r.chosen.
-        l.at = max(r.chosen, r.members.mastered) - 1
+        # The first record of the log may contain a leadership that is newer than the instances below r.chosen.
+        l.at = max(r.chosen, r.members.leader_as_of) - 1
         l.ahead = False
-        judge_mastership(j, index, r.members.master, r.members.mastership, r.members.lease)
+        judge_leadership(j, index, r.members.leader, r.members.leadership, r.members.lease)
     for i in range(r.chosen, l.vote_count):
         if l.votes[i].ballot.round == 0:
             continue
@@ -490,8 +490,8 @@ cdef void judge_sent(Judge *main, uint32_t index, uint32_t life, const uint8_t *
     if (l.lost and FRAME_PREPARE <= f.type <= FRAME_HEARTBEAT
             and (f.inc_hi != l.inc_hi or f.inc_lo != l.inc_lo or f.chosen < l.since)):
         judge_found(j, "a node that had lost its log voted too early (rule 10)", index, f.chosen)
-    # A master that was removed from the membership sends one last heartbeat to report its watermark. This heartbeat
-    # asks for no answer (sent_at is 0), so the master needs no vote to send it.
+    # A leader that was removed from the membership sends one last heartbeat to report its watermark. This heartbeat
+    # asks for no answer (sent_at is 0), so the leader needs no vote to send it.
     if (FRAME_PREPARE <= f.type <= FRAME_HEARTBEAT and f.type != FRAME_REJECT and f.chosen <= j.chosen_count
             and (f.type != FRAME_HEARTBEAT or (<const Heartbeat *>body).sent_at != 0)
             and not judge_voters(j, f.chosen) & bit(index)):
@@ -604,34 +604,34 @@ cdef void changed(Judge *j, uint64_t instance, const Value *value) noexcept nogi
 
 
 cdef void reigned(Judge *j, uint64_t instance, const Value *value) noexcept nogil:
-    """Computes the mastership that is in force after an instance."""
+    """Computes the leadership that is in force after an instance."""
     cdef Reign *r = &j.chosen[instance].reign
-    cdef Mastership body
+    cdef Leadership body
     if instance > 0:
         r[0] = j.chosen[instance - 1].reign
-    if value.kind != VALUE_MASTER:
+    if value.kind != VALUE_LEADER:
         return
     memcpy(&body, value.data, sizeof(body))
     if body.takeover:
         r.version = max(r.version, body.number) + 1
-        r.master = body.node
+        r.leader = body.node
     else:
         r.lease = body.number
         j.leases = j.leases or body.number != 0
 
 
-cdef void judge_mastership(Judge *j, uint32_t index, uint32_t master, uint64_t version, uint64_t lease) noexcept nogil:
+cdef void judge_leadership(Judge *j, uint32_t index, uint32_t leader, uint64_t version, uint64_t lease) noexcept nogil:
     cdef uint64_t at = j.ledgers[index].at
     cdef const Reign *r
     if at >= j.chosen_count:
         return                      # an earlier check has already reported this instance
     r = &j.chosen[at].reign
     while (j.ledgers[index].ahead and at + 1 < j.chosen_count
-            and (r.version != version or r.master != master or r.lease != lease)):
+            and (r.version != version or r.leader != leader or r.lease != lease)):
         at += 1
         r = &j.chosen[at].reign
-    if r.version != version or r.master != master:
-        judge_found(j, "the version of the mastership, or its master, is not the chosen one", index, at)
+    if r.version != version or r.leader != leader:
+        judge_found(j, "the version of the leadership, or its leader, is not the chosen one", index, at)
     elif r.lease != lease:
         judge_found(j, "the length of leases is not the chosen one", index, at)
 

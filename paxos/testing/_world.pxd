@@ -66,7 +66,7 @@ cdef struct Mark:                   # an entry of the timeline
     uint64_t b                      # EVENT_FRAME: size of the frame; EVENT_WRITTEN: records; else: see MarkKind
 
 cdef enum MarkKind:
-    MARK_MASTER = 100               # a: id of the master that the node knows (0: none), b: round of the master's ballot
+    MARK_LEADER = 100               # a: id of the leader that the node knows (0: none), b: round of the leader's ballot
     MARK_CHOSEN = 101               # a: number of the chosen instance, b: number of values in this instance
 
 cdef struct World

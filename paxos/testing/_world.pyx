@@ -25,7 +25,7 @@ from paxos.engine._busy cimport busy_wake
 from paxos.engine._member_gossip cimport members_told
 from paxos.engine._old_copies cimport copies_answer
 from paxos.protocol._membership cimport membership_has, membership_place
-from paxos.protocol._replica cimport ROLE_ASKING, ROLE_MASTER, Replica
+from paxos.protocol._replica cimport ROLE_ASKING, ROLE_LEADER, Replica
 from paxos.protocol._sleep cimport sleep_end
 from paxos.engine._round cimport (
     ROUND_NO_GROUP, ROUND_TAKEN, round_begin, round_deadline, round_end, round_frame, round_hello, round_peer,
@@ -34,13 +34,13 @@ from paxos.engine._round cimport (
 from paxos.log._segment_pool cimport POOL_RETRY, SegmentPool, pool_full, pool_make, pool_wanted
 from paxos.engine._state cimport Group, Host, group_of
 from paxos.protocol._types cimport (
-    EFFECT_CHOSEN, EFFECT_INSTALLED, EFFECT_LOG, EFFECT_MASTER, EFFECT_MASTERSHIP, Effect, FRAME_HELLO, FRAME_MAGIC,
+    EFFECT_CHOSEN, EFFECT_INSTALLED, EFFECT_LOG, EFFECT_LEADER, EFFECT_LEADERSHIP, Effect, FRAME_HELLO, FRAME_MAGIC,
     FRAME_PREVOTE_REPLY, FRAME_PROMISE, FRAME_PROMISE_VALUE, FRAME_TRANSFER, Frame, Hello, Membership, NOWHERE,
     PrevoteReply, RECORD_LEARN, RECORD_PROMISE, Value, WIRE_VERSION, bit, xalloc, xzalloc,
 )
 from paxos.testing._array cimport array_reach
 from paxos.testing._judge cimport (
-    Judge, judge_chosen, judge_found, judge_free, judge_init, judge_installed, judge_mastership, judge_of,
+    Judge, judge_chosen, judge_found, judge_free, judge_init, judge_installed, judge_leadership, judge_of,
     judge_persisted, judge_restored, judge_sent,
 )
 from paxos.testing._random cimport random_between, random_chance, random_next
@@ -457,10 +457,10 @@ cdef void watch(void *context, Host *h, Group *g, const Effect *e) noexcept nogi
         judge_installed(j, n.index, e.instance, <uint32_t>e.after)
     elif e.type == EFFECT_LOG and n.was_silent and h.backlog.count and RECORD_PROMISE <= e.code <= RECORD_LEARN:
         judge_found(j, "a node whose log has no room still logged", n.index, e.instance)
-    elif e.type == EFFECT_MASTERSHIP:
-        judge_mastership(j, n.index, e.code, e.instance, e.end)
-    elif e.type == EFFECT_MASTER and j.group == 0:
-        mark(n.world, n.world.now, MARK_MASTER, n.index, 0, e.code, e.instance)
+    elif e.type == EFFECT_LEADERSHIP:
+        judge_leadership(j, n.index, e.code, e.instance, e.end)
+    elif e.type == EFFECT_LEADER and j.group == 0:
+        mark(n.world, n.world.now, MARK_LEADER, n.index, 0, e.code, e.instance)
 
 
 cdef void persisted(void *context, const char *name, uint64_t offset, const uint8_t *data, size_t size) noexcept nogil:
@@ -546,15 +546,15 @@ cdef int prepare(SimNode *n) noexcept nogil:
 
 
 cdef void check_full_disk(SimNode *n) noexcept nogil:
-    """Checks that a master resigns within one second after its disk ran out of room for another segment.
+    """Checks that a leader resigns within one second after its disk ran out of room for another segment.
 
-    The clock of the master measures this second.
+    The clock of the leader measures this second.
     """
     cdef const Replica *r = n.host.groups[0].replica
     if n.copy or not n.disk.full or not pool_wanted(spares(n)):
         n.short_since = 0
-    elif n.short_since and world_local(n) - n.short_since > SECOND and r != NULL and r.role == ROLE_MASTER:
-        judge_found(&n.world.judge, "a node with a full disk remains master", n.index, 0)
+    elif n.short_since and world_local(n) - n.short_since > SECOND and r != NULL and r.role == ROLE_LEADER:
+        judge_found(&n.world.judge, "a node with a full disk remains leader", n.index, 0)
 
 
 cdef void after(SimNode *n) noexcept nogil:
@@ -690,7 +690,7 @@ cdef int world_stand(SimNode *n, uint32_t group) noexcept nogil:
     if n.writing or n.paused or g == NULL or g.replica == NULL:
         return RUN_UNTIL
     r = g.replica
-    if r.role == ROLE_MASTER:
+    if r.role == ROLE_LEADER:
         return RUN_UNTIL
     busy_wake(n.host, g)
     sleep_end(r)

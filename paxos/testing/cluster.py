@@ -41,7 +41,7 @@ from paxos.machine.statemachine import (
     has_files,
     has_snapshot,
 )
-from paxos.members.known_leader import Master
+from paxos.members.known_leader import Leader
 from paxos.node.assemble import assemble
 from paxos.node.platform import Platform
 from paxos.node.runtime import NodeRuntime
@@ -344,7 +344,7 @@ class Replica:
         self.machines: dict[int, Machines] = {}  # by group: the state machines, as their factory has made them
         self.maker: SimMaker | None = None  # makes the checkpoints of the first group
         self.error: PaxosError | OSError | None = None
-        self.masters: dict[int, Master] = {}  # by group: the newest mastership that this process has seen
+        self.leaders: dict[int, Leader] = {}  # by group: the newest leadership that this process has seen
         self.restored = 0  # how often state machines were restored from a checkpoint
         self.tick_at = 0
         self.skew = 0  # ns by which somebody has set the wall clock of this machine ahead
@@ -392,7 +392,7 @@ class Replica:
         except (StorageError, OSError) as error:
             self.error = error
             return False
-        self.masters, self.tick_at = {}, 0
+        self.leaders, self.tick_at = {}, 0
         alarms = Alarms(self.id, None if self.copy else cluster.on_alarm, now=handle.now)
         node_options = cluster.node_options
         shared = {name: options.get(name, default) for name, default in SHARED_OPTIONS.items()}
@@ -536,8 +536,8 @@ class Cluster:
         #: for each group and state machine: (values, results) of each applied instance. The results come from the replica
         #: that was the first to apply the instance.
         self.histories: dict[tuple[int, int], list[tuple[Sequence[bytes], Sequence[object]]]] = {}
-        #: for each group and version of its mastership: the id of the master
-        self.masters: dict[tuple[int, int], int] = {}
+        #: for each group and version of its leadership: the id of the leader
+        self.leaders: dict[tuple[int, int], int] = {}
         self._restored = bool(disks)
         for node, files in (disks or {}).items():
             self.world.unjudged()
@@ -582,9 +582,9 @@ class Cluster:
             return
         replica.drain()
         for id_, group in replica.groups.running.items():
-            master = group.mastership.now
-            if master is not None and master is not replica.masters.get(id_):
-                self._reigns(replica, id_, master)
+            leader = group.leadership.now
+            if leader is not None and leader is not replica.leaders.get(id_):
+                self._reigns(replica, id_, leader)
             if group.error is not None and not isinstance(group.error, self.may_raise):
                 if isinstance(group.error, Violation):
                     raise group.error
@@ -595,22 +595,22 @@ class Cluster:
         """Whether the options of a node allow that it leads."""
         return (self.options | self.own.get(node, {})).get("priority") != 0
 
-    def _reigns(self, replica: Replica, group: int, master: Master) -> None:
-        """Checks that each version of the mastership has one master, and that a process never sees a lower version."""
-        if not self.leads(master.node_id):
-            raise Violation(f"node {master.node_id} leads, although it has priority=0")
-        if (known := self.masters.setdefault((group, master.version), master.node_id)) != master.node_id:
+    def _reigns(self, replica: Replica, group: int, leader: Leader) -> None:
+        """Checks that each version of the leadership has one leader, and that a process never sees a lower version."""
+        if not self.leads(leader.node_id):
+            raise Violation(f"node {leader.node_id} leads, although it has priority=0")
+        if (known := self.leaders.setdefault((group, leader.version), leader.node_id)) != leader.node_id:
             raise Violation(
-                f"for version {master.version} of the mastership of group {group}, node {replica.id} names node "
-                f"{master.node_id} as master, but another node has named node {known}"
+                f"for version {leader.version} of the leadership of group {group}, node {replica.id} names node "
+                f"{leader.node_id} as leader, but another node has named node {known}"
             )
-        before = replica.masters.get(group, master)
-        if master.version < before.version:
+        before = replica.leaders.get(group, leader)
+        if leader.version < before.version:
             raise Violation(
-                f"node {replica.id} goes back from version {before.version} of the mastership of group {group} to "
-                f"{master.version}"
+                f"node {replica.id} goes back from version {before.version} of the leadership of group {group} to "
+                f"{leader.version}"
             )
-        replica.masters[group] = master
+        replica.leaders[group] = leader
 
     def _on_ended(self, index: int) -> None:
         if index in self.copies:
@@ -709,14 +709,14 @@ class Cluster:
                     if both:
                         self.world.cut(b.index, a.index)
 
-    def master(self, group: int = 0) -> Replica | None:
-        """Returns a running node that believes it is master of a group and has completed its takeover, or None.
+    def leader(self, group: int = 0) -> Replica | None:
+        """Returns a running node that believes it is leader of a group and has completed its takeover, or None.
 
-        For a short time, two nodes may believe that they are master.
+        For a short time, two nodes may believe that they are leader.
         """
         for replica in self.replicas:
             side = replica.side(group)
-            if side is not None and side.mastership.settled and side.mastership.master_id == replica.id:
+            if side is not None and side.leadership.settled and side.leadership.leader_id == replica.id:
                 return replica
         return None
 

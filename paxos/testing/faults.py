@@ -2,7 +2,7 @@
 
 A schedule is a plain list, so it can be printed, shortened and played again. Each fault has a start time, a kind, a
 target node and a duration. At the end of the duration, the fault is undone: for example, a node is started again, or a
-partition is healed. The target may be the node that is master when the fault begins.
+partition is healed. The target may be the node that is leader when the fault begins.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ PATIENCE: Final = 200
 class Fault:
     """One fault. It begins ``at`` ns after the start of the run and lasts ``length`` ns.
 
-    ``target`` is a node id, or 0 for the node that is master when the fault begins. ``number`` is a random number that
+    ``target`` is a node id, or 0 for the node that is leader when the fault begins. ``number`` is a random number that
     selects the details of the fault.
     """
 
@@ -44,7 +44,7 @@ class Fault:
     number: int = 0
 
     def __str__(self) -> str:
-        who = f"node {self.target}" if self.target else "the master"
+        who = f"node {self.target}" if self.target else "the leader"
         return f"{self.at / SECOND:8.3f} s  {self.kind:<14} {who}, {self.length / MS:.0f} ms, {self.number}"
 
 
@@ -59,7 +59,7 @@ GROUPS: Final[dict[str, tuple[str, ...]]] = {
     "rot": ("flip", "wipe", "contradict", "rollback"),
     "clock": ("drift", "jump"),
     "election": ("stand",),
-    "mastership": ("transfer",),
+    "leadership": ("transfer",),
     "checkpoint": ("checkpoint-slow", "checkpoint-hangs", "checkpoint-dies"),
     "configuration": ("clone", "addresses", "release"),
 }
@@ -104,7 +104,7 @@ def draw(dice: random.Random, nodes: int, length: int, kinds: Sequence[str], mea
     """
     later = random.Random(str(dice.getstate()))
     wanted = {name: [kind for kind in group if kind in kinds] for name, group in GROUPS.items()}
-    groups = [group for name, group in wanted.items() if group and name not in ("mastership", *LATER)]
+    groups = [group for name, group in wanted.items() if group and name not in ("leadership", *LATER)]
     if groups:
         chosen = [group for group in groups if dice.random() < 0.6] or [dice.choice(groups)]
         schedule = _mixed(dice, nodes, length, chosen, mean_gap)
@@ -151,7 +151,7 @@ def _mixed(dice: random.Random, nodes: int, length: int, groups: Sequence[Sequen
 
 
 def _transfers(dice: random.Random, length: int, mean_gap: int) -> list[Fault]:
-    """Draws faults that ask the master to hand over the mastership.
+    """Draws faults that ask the leader to hand over the leadership.
 
     Some of these faults repeat the request so soon that the first request cannot have succeeded yet.
     """
@@ -343,7 +343,7 @@ class Faults:
     def _target(self, fault: Fault) -> Replica:
         if fault.target == 0:
             return (
-                self.cluster.master(self._group(fault))
+                self.cluster.leader(self._group(fault))
                 or self.cluster.replicas[fault.number % len(self.cluster.replicas)]
             )
         return self.cluster.replicas[fault.target - 1]
@@ -401,7 +401,7 @@ class Faults:
                     if a is not b and fault.number >> ((a.index * 5 + b.index) % 16) & 1:
                         self.world.reset(a.index, b.index)
         elif kind == "picky":
-            # Lose most frames of some types. For example, a node may not hear that it is no longer master.
+            # Lose most frames of some types. For example, a node may not hear that it is no longer leader.
             share = (0.5, 0.8, 0.95)[fault.number % 3]
             self.world.picky({16 + bit: share for bit in range(14) if fault.number >> (bit + 2) & 1})
             self._after(fault, lambda: self.world.picky({}))
@@ -647,7 +647,7 @@ class Faults:
         return len(self.rotten) < (len(self.cluster.replicas) - 1) // 2
 
     def _transfer(self, replica: Replica, fault: Fault) -> bool:
-        """Asks a master to hand over the mastership to a random node, or to the node that the master selects."""
+        """Asks a leader to hand over the leadership to a random node, or to the node that the leader selects."""
         side = replica.side(self._group(fault))
         if side is None:
             return False  # the node does not run the group
@@ -656,5 +656,5 @@ class Faults:
         try:
             hand_over(side, 0 if node == replica.id else node, Callback())
         except PaxosError:
-            return False  # the node is no longer master
+            return False  # the node is no longer leader
         return True

@@ -58,7 +58,7 @@ T = TypeVar("T")
 #: or returns False if the invariant does not hold.
 Invariant = Callable[["SimCluster", int], object]
 
-#: Limits in simulated seconds. FORMED_WITHIN: until the cluster is formed and has a master. LEVEL_WITHIN: from the last
+#: Limits in simulated seconds. FORMED_WITHIN: until the cluster is formed and has a leader. LEVEL_WITHIN: from the last
 #: fault until all nodes have caught up. LIMIT: from the last fault until the test must end.
 FORMED_WITHIN: Final = 60.0
 LEVEL_WITHIN: Final = 60.0
@@ -320,7 +320,7 @@ class SimCluster:
     def run(self, work: Coroutine[Any, Any, T], *, limit: float | None = None) -> T:
         """Runs a coroutine to its end in simulated time, and returns its result.
 
-        Before the first coroutine begins, the cluster forms and elects a master. Then the faults begin.
+        Before the first coroutine begins, the cluster forms and elects a leader. Then the faults begin.
 
         Errors of the coroutine are passed on. Other errors are:
 
@@ -467,7 +467,7 @@ class SimCluster:
 
     @property
     def now(self) -> float:
-        """Simulated seconds since the cluster had its first master. The start times of faults are relative to the same
+        """Simulated seconds since the cluster had its first leader. The start times of faults are relative to the same
         moment."""
         return (self.cluster.now - self._began) / SECOND if self._began else 0.0
 
@@ -542,9 +542,9 @@ class SimCluster:
             )
         return serving(machines[machine])
 
-    def master(self) -> Node | None:
-        """A running node that believes it is master. For a short time, there may be two such nodes, or none."""
-        replica = self.cluster.master()
+    def leader(self) -> Node | None:
+        """A running node that believes it is leader. For a short time, there may be two such nodes, or none."""
+        replica = self.cluster.leader()
         return None if replica is None else self._nodes.get(replica.id)
 
     async def connect(self, *nodes: int, breaks: float = 0.0, timeout: float = 5.0) -> Client:
@@ -688,9 +688,9 @@ class SimCluster:
 
     async def _formed(self) -> None:
         until = self.loop.time() + FORMED_WITHIN
-        while self.master() is None:
+        while self.leader() is None:
             if self.loop.time() > until:
-                raise Violation(f"no master within {FORMED_WITHIN:g} s: {self._states()}")
+                raise Violation(f"no leader within {FORMED_WITHIN:g} s: {self._states()}")
             await asyncio.sleep(0.01)
 
     async def settle(self, within: float = LEVEL_WITHIN) -> list[int]:
@@ -712,7 +712,7 @@ class SimCluster:
         )  # busy groups are rarely level all at once, so each one is compared in its own moment
         while True:
             behind = {0: ""}
-            if self.master() is not None and self._compare_if_level(0):
+            if self.leader() is not None and self._compare_if_level(0):
                 named = {id_: side.name for replica in self._living() for id_, side in replica.sides.items()}
                 compared |= {id_ for id_ in named if id_ not in compared and self._compare_if_level(id_)}
                 behind = {id_: name for id_, name in named.items() if id_ not in compared}

@@ -1,7 +1,7 @@
 """Leases in simulated clusters. The clusters of some seeds use leases. In these clusters, the length of leases changes
 during the run, and the clocks are up to half a percent fast or slow.
 
-In half of these clusters, the mastership often moves on and back within the length of one lease. Then the master is cut
+In half of these clusters, the leadership often moves on and back within the length of one lease. Then the leader is cut
 off, while it may still hold grants for an earlier ballot.
 
 This module has its own random generator, so that it does not change the runs of seeds without leases. ``_world`` checks
@@ -21,11 +21,11 @@ from paxos.testing.cluster import MS, SECOND, Callback, Cluster
 
 __all__ = ["DRIFT", "Leases", "lease_of"]
 
-#: The largest error of a simulated clock, in millionths. A master stops using its lease when 1/64 of the
+#: The largest error of a simulated clock, in millionths. A leader stops using its lease when 1/64 of the
 #: granted time is left. So leases are safe while any two clocks differ by at most 1.5 percent. This allows each clock
 #: to be up to 0.7 percent fast or slow.
 DRIFT: Final = 5_000
-#: Types of frames. A master asks for grants with the first one, and gets them with the second one.
+#: Types of frames. A leader asks for grants with the first one, and gets them with the second one.
 HEARTBEAT, HEARTBEAT_REPLY = 24, 25
 
 
@@ -58,7 +58,7 @@ class Leases:
         return [self.dice.choice([-DRIFT, DRIFT]) if edge else self.dice.randint(-DRIFT, DRIFT) for _ in range(nodes)]
 
     def begin(self, cluster: Cluster, seconds: float, changing: bool = False) -> None:
-        """Sets the length of leases as soon as there is a master, and changes the length from time to time. Each group has
+        """Sets the length of leases as soon as there is a leader, and changes the length from time to time. Each group has
         its own length.
 
         ``changing`` says whether the members change during the run.
@@ -67,14 +67,14 @@ class Leases:
 
         def set_length() -> None:
             group = self._group(cluster)
-            master = cluster.master(group)
+            leader = cluster.leader(group)
             wait = 100 * MS
-            if master is not None and (side := master.side(group)) is not None:
+            if leader is not None and (side := leader.side(group)) is not None:
                 try:
                     set_lease(side, self.dice.choice(self.lengths), Callback(self._set))
                     wait = int(self.dice.expovariate(1 / self.often) * SECOND) + MS
                 except PaxosError:
-                    pass  # the node is no longer master
+                    pass  # the node is no longer leader
             if cluster.now < end:
                 cluster.world.call_at(cluster.now + wait, set_length)
 
@@ -83,17 +83,17 @@ class Leases:
             cluster.world.call_at(cluster.now + SECOND, lambda: self._race(cluster, end, changing))
 
     def _race(self, cluster: Cluster, end: int, changing: bool) -> None:
-        """Moves the mastership of a group on and back, or waits until the members change. Then cuts the master off, so
+        """Moves the leadership of a group on and back, or waits until the members change. Then cuts the leader off, so
         that the others elect another one."""
         dice, world, group = self.racing, cluster.world, self._group(cluster)
-        first = cluster.master(group)
+        first = cluster.leader(group)
 
         def move(to: int, late: bool) -> None:
-            master = cluster.master(group)
-            if cluster.now < end and master is not None and (side := master.side(group)) is not None:
+            leader = cluster.leader(group)
+            if cluster.now < end and leader is not None and (side := leader.side(group)) is not None:
                 with suppress(PaxosError):
-                    hand_over(side, 0 if to == master.id else to, Callback())
-                if late:  # the next master reads the request after this master has given up
+                    hand_over(side, 0 if to == leader.id else to, Callback())
+                if late:  # the next leader reads the request after this leader has given up
                     world.pause(to - 1, dice.randint(100, 900) * MS)
 
         def lose() -> None:
@@ -101,9 +101,9 @@ class Leases:
                 world.picky({dice.choice([HEARTBEAT, HEARTBEAT_REPLY]): 1.0})
 
         def cut() -> None:
-            master = cluster.master(group)
-            if cluster.now < end and master is not None:
-                cluster.cut([master], cluster.replicas)
+            leader = cluster.leader(group)
+            if cluster.now < end and leader is not None:
+                cluster.cut([leader], cluster.replicas)
 
         def versions() -> int:
             handles = [replica.handle for replica in cluster.replicas if replica.handle is not None]

@@ -16,12 +16,12 @@ from paxos.errors import EventsLost, OutcomeUnknown, Refused
 from paxos.machine.commands import Query
 from paxos.testing.cluster import Violation
 
-__all__ = ["EMITS", "TOPIC", "Follower"]
+__all__ = ["EMITS", "TOPIC", "LedgerReader"]
 
 #: A ledger emits the entries of the requests whose names begin so.
 EMITS: Final = "e"
 TOPIC: Final = "entries"
-#: A follower must have all events so many simulated seconds after all nodes have them.
+#: A subscriber must have all events so many simulated seconds after all nodes have them.
 CAUGHT_UP_WITHIN: Final = 30
 
 
@@ -31,7 +31,7 @@ def _items(requests: Sequence[str]) -> tuple[list[Item], int]:
     return items, max((place for place, item in enumerate(items) if item.topic), default=-1)
 
 
-class Follower:
+class LedgerReader:
     """Reads the length of a ledger, and subscribes after that read. After an error, it goes on with its cursor.
 
     ``reach`` returns a handle of the group, and the query for its length. ``has_skipped`` says whether the cluster may have
@@ -79,7 +79,7 @@ class Follower:
                 self._hits["events"] += 1
 
     async def judge(self, requests: Sequence[str]) -> None:
-        """Checks that the follower gets the events of all these requests of its ledger. Raises Violation."""
+        """Checks that the subscriber gets the events of all these requests of its ledger. Raises Violation."""
         items, last = _items(requests)
         for _ in range(CAUGHT_UP_WITHIN * 10):
             if (now := self._reading) is not None and max([(now.first or 0) - 1, *now.places]) >= last:
@@ -110,7 +110,7 @@ class Follower:
         self._hits["kept events checked"] += len(again.places)
 
     async def judge_restored(self, handle: Group) -> None:
-        """Checks that a restored group refuses the cursor of this follower. Raises Violation, or the errors of a call."""
+        """Checks that a restored group refuses the cursor of this subscriber. Raises Violation, or the errors of a call."""
         if self._reading is not None:
             try:
                 async with handle.events(TOPIC, after=self._readings[0].cursor, timeout=1):

@@ -29,7 +29,7 @@ __all__ = ["KIND", "Majorities", "ManyGroups", "groups_of"]
 KIND: Final = "registers"
 #: Limits in simulated seconds after the last fault. ANSWERED_WITHIN: each node must get a value chosen in each of its
 #: groups. LEVEL_WITHIN: then, all nodes must have the same values and their votes. SERVED_WITHIN: when all is calm, a
-#: node must answer a call, even if the group sleeps, or if its mastership is just moving to another node.
+#: node must answer a call, even if the group sleeps, or if its leadership is just moving to another node.
 ANSWERED_WITHIN: Final = 10
 LEVEL_WITHIN: Final = 30
 #: The members of the groups must follow those of the cluster within this many simulated seconds.
@@ -118,7 +118,7 @@ class ManyGroups:
         self.majorities = Majorities(cluster, faults, changing=changing)
 
     def begin(self, seconds: float) -> None:
-        """Makes the groups as soon as there is a master. Drops some of them and makes new ones, until the faults end."""
+        """Makes the groups as soon as there is a leader. Drops some of them and makes new ones, until the faults end."""
         self.end = self.cluster.now + int(seconds * SECOND)
         self.cluster.world.call_at(self.cluster.now + 200 * MS, self._make_or_drop)
 
@@ -302,7 +302,7 @@ class ManyGroups:
                 continue
             status = replica.status(group)
             texts.append(
-                f"node {replica.id}: {status.role}, master {status.master_id}, chosen {status.chosen}, applied "
+                f"node {replica.id}: {status.role}, leader {status.leader_id}, chosen {status.chosen}, applied "
                 f"{side.applied}, votes {status.votes}"
             )
         return "; ".join(texts)

@@ -1,11 +1,11 @@
 """Random changes of the membership in simulated clusters.
 
-A change may add learners and followers, replace a node, or replace the set of voters by a different set. As soon as a
+A change may add learners and observers, replace a node, or replace the set of voters by a different set. As soon as a
 change is in force, the disks of removed nodes may be destroyed. Only runs with spare nodes (``Plan.spares``) have
 membership changes. This module has its own random generator.
 
 The module does not use the library's functions to change a table of members. So it can also ask for unusual changes.
-For example, the old and the new voters have no node in common, a master removes itself, or a new voter knows no
+For example, the old and the new voters have no node in common, a leader removes itself, or a new voter knows no
 instances yet.
 """
 
@@ -21,11 +21,11 @@ from msgspec.structs import replace
 
 from paxos.errors import PaxosError
 from paxos.members.member_table import (
-    FOLLOWER,
     HEAD,
     LEARNER,
     LEAVING,
     NOBODY,
+    OBSERVER,
     VOTER,
     ChangeKind,
     MembershipChange,
@@ -59,29 +59,29 @@ class Moves:
         faults.limit_rot(self._may_rot, changing_members=True)
 
     def begin(self, seconds: float) -> None:
-        """Asks the master for a membership change from time to time, until the faults end."""
+        """Asks the leader for a membership change from time to time, until the faults end."""
         self.end = self.cluster.now + int(seconds * SECOND)
         self.cluster.world.call_at(self.cluster.now + 200 * MS, self._change_if_settled)
 
     def _change_if_settled(self) -> None:
-        master = self.cluster.master()
-        if master is not None and master.handle is not None and not self.faults.over:
-            table = Table.decode(master.handle.group(0).membership())
+        leader = self.cluster.leader()
+        if leader is not None and leader.handle is not None and not self.faults.over:
+            table = Table.decode(leader.handle.group(0).membership())
             self.been |= {row.node for row in table.rows if row.node and (row.inc_hi or row.inc_lo)}
-            # Ignore a master with an outdated table. A node that is missing in this table may be a member again.
-            if master.status().chosen > table.in_force and table.version == self._newest().version:
+            # Ignore a leader with an outdated table. A node that is missing in this table may be a member again.
+            if leader.status().chosen > table.in_force and table.version == self._newest().version:
                 self._settled(table)
-                self._change(master, table)
+                self._change(leader, table)
         if self.cluster.now < self.end:
             wait = 1 + int(self.dice.expovariate(1 / self.gap))
             self.cluster.world.call_at(self.cluster.now + wait, self._change_if_settled)
 
-    def _change(self, master: Replica, table: Table) -> None:
-        """Asks the master for a random change."""
+    def _change(self, leader: Replica, table: Table) -> None:
+        """Asks the leader for a random change."""
         rows = self._draw(table)
-        if rows is not None and master.handle is not None:
+        if rows is not None and leader.handle is not None:
             self.asked = [*self.asked[-4:], replace(table, rows=tuple(rows))]
-            master.handle.group(0).change_members(self.asked[-1].change())
+            leader.handle.group(0).change_members(self.asked[-1].change())
 
     # -- after a change is in force
 
@@ -161,7 +161,7 @@ class Moves:
                 return None
             new = dice.choice(fresh)
             instead = dice.choice(voters) if kind == "replace" else 0
-            role = LEARNER if kind == "replace" else dice.choice([LEARNER, LEARNER, FOLLOWER])
+            role = LEARNER if kind == "replace" else dice.choice([LEARNER, LEARNER, OBSERVER])
             row = Row(new.id, role, instead=instead, address=f"node{new.id}:7101")
             vacant = next((i for i, place in enumerate(rows) if not place.node), None)
             if vacant is None:
@@ -194,7 +194,7 @@ class Moves:
     def _set(self, rows: list[Row], i: int, votes: bool) -> None:
         """Makes a member a voter, or takes its vote away.
 
-        A member that loses its vote is removed, or becomes a follower or a learner.
+        A member that loses its vote is removed, or becomes an observer or a learner.
         """
         row = rows[i]
         if votes:
@@ -203,7 +203,7 @@ class Moves:
         elif self.dice.random() < 0.5:
             self._remove(rows, i)
         elif row.role == VOTER:
-            rows[i] = replace(row, role=self.dice.choice([FOLLOWER, LEARNER]))
+            rows[i] = replace(row, role=self.dice.choice([OBSERVER, LEARNER]))
 
     # -- after the last fault
 
@@ -283,7 +283,7 @@ class Operator(Moves):
                 self.cluster.world.configured = [row.node for row in table.rows if row.node]
                 self._destroy(replica)
 
-    def _change(self, master: Replica, table: Table) -> None:
+    def _change(self, leader: Replica, table: Table) -> None:
         dice = self.dice
         voters = sorted(table.voters)
         fresh = [
@@ -306,8 +306,8 @@ class Operator(Moves):
         change = MembershipChange.checked(
             kind, gone if new is None else new.id, gone, "" if new is None else f"node{new.id}:7101"
         )
-        if master.group is not None:
+        if leader.group is not None:
             with suppress(PaxosError):
-                master.runtime.cluster.changes.request(
+                leader.runtime.cluster.changes.request(
                     Callback(lambda members: self.hits.update([kind.name.lower()])), change, ASKED_FOR
                 )

@@ -60,7 +60,7 @@ Inspect: TypeAlias = Callable[[Cluster, Faults], None]
 #: time. LEVEL_WITHIN: then, all nodes must catch up within this time.
 CHOSEN_WITHIN: Final = 10
 LEVEL_WITHIN: Final = 30
-#: When all is calm, each voter must be able to take over the mastership within this many simulated seconds.
+#: When all is calm, each voter must be able to take over the leadership within this many simulated seconds.
 LED_WITHIN: Final = 5
 #: Proposals that were made during a hand-over must end this many simulated seconds after it. Usually this takes 20 ms.
 MOVED_WITHIN: Final = 0.1
@@ -191,7 +191,7 @@ def _life(plan: Plan, dice: random.Random) -> _Life:
         "least_segment": 0 if first == 3 else 1 << 20,  # 0: segments begin short and grow
         "max_value": 1 << 12,
         "batch_bytes": dice.choice([64, 1 << 12, 1 << 15]),
-        # The smallest limit is so low that bursts of proposals exceed it, at the proposing node or at the master.
+        # The smallest limit is so low that bursts of proposals exceed it, at the proposing node or at the leader.
         "max_pending_bytes": dice.choice([128 << 20, 128 << 20, 1 << 14]),
         "stuck_limit_ns": dice.choice([1, 3, 10]) * SECOND,
     }
@@ -644,22 +644,22 @@ def _makes_checkpoints(cluster: Cluster, replicas: Sequence[Replica]) -> None:
 def _takes_over(cluster: Cluster, workload: Workload, replica: Replica, replicas: Sequence[Replica]) -> None:
     """Checks that a node can still lead. The other nodes would hide a node that never leads again.
 
-    The nodes must also answer the proposals that are made while the mastership moves.
+    The nodes must also answer the proposals that are made while the leadership moves.
     """
     calls = _Calls(cluster, workload, "during a hand-over")
     for _ in range(LED_WITHIN * 10):
-        master = cluster.master()
-        if master is not None and master is not replica and master.group is not None:
-            with suppress(PaxosError):  # the node is no longer master
-                hand_over(master.group, replica.id, Callback())
+        leader = cluster.leader()
+        if leader is not None and leader is not replica and leader.group is not None:
+            with suppress(PaxosError):  # the node is no longer leader
+                hand_over(leader.group, replica.id, Callback())
             for _ in range(4):
                 for each in replicas:
                     calls.begin(each)
                 cluster.run(0.001)
-        if cluster.run_until(lambda: cluster.master() is replica, 0.1):
+        if cluster.run_until(lambda: cluster.leader() is replica, 0.1):
             calls.answered(MOVED_WITHIN, replicas)
             return
-    raise Violation(f"node {replica.id} cannot take over the mastership within {LED_WITHIN} s when all is calm")
+    raise Violation(f"node {replica.id} cannot take over the leadership within {LED_WITHIN} s when all is calm")
 
 
 def _scrubbed(cluster: Cluster, faults: Faults, replicas: Sequence[Replica]) -> None:
@@ -686,7 +686,7 @@ def _states(replicas: Sequence[Replica]) -> str:
     return "; ".join(
         f"node {r.id} is down ({r.error})"
         if r.group is None
-        else f"node {r.id}: {r.status().role}, master {r.group.mastership.master_id}, chosen {r.status().chosen}, "
+        else f"node {r.id}: {r.status().role}, leader {r.group.leadership.leader_id}, chosen {r.status().chosen}, "
         f"applied {r.group.applied}"
         for r in replicas
     )

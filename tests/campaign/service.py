@@ -24,7 +24,7 @@ from typing import Any, Final, TypeVar, cast
 from zlib import crc32
 
 from campaign.disk_ledgers import ON_DISK, damage_ledger, with_companion
-from campaign.ledger_readers import EMITS, Follower
+from campaign.ledger_readers import EMITS, LedgerReader
 from campaign.ledgers import IN_MEMORY, POISON, AnyLedger, AnyNewLedger, Entry, LastLedger, Ledger, NewLedger
 from campaign.long_logs import TALLY, THREAD_TALLY, Tally, ThreadTally, TroubledTenant, Troubles, judge_logs
 from campaign.many_groups import Majorities
@@ -240,7 +240,7 @@ class Service:
         #: The dice for the calls that go through a client. None: in this run, all calls are made at nodes.
         self._remote = random.Random(f"clients of the service {sim.seed}") if sim.seed % 7 in (0, 3) else None
         #: The subscriber of each group. None: in this run, the ledgers emit nothing.
-        self.followers: dict[str, Follower] | None = {} if sim.on_disk or sim.seed % 8 in (4, 5, 6) else None
+        self.subscribers: dict[str, LedgerReader] | None = {} if sim.on_disk or sim.seed % 8 in (4, 5, 6) else None
         self.state_faults = StateFaults(sim, self.hits, damage_ledger)
         self._connected: Client | None = None
         self._calm_since = sim.seconds  # the time of the last fault, or of the last step of an operator
@@ -266,8 +266,8 @@ class Service:
             self._calm_since = self._sim.now
             await self._judge_all()
         skipping.cancel()
-        for follower in (self.followers or {}).values():
-            follower.stop()
+        for subscriber in (self.subscribers or {}).values():
+            subscriber.stop()
 
     async def _end_faults(self) -> None:
         await asyncio.sleep(self._sim.seconds)
@@ -350,15 +350,15 @@ class Service:
             handle, code = await self._caller(self._any_node(), group)
             return handle, code.length()
 
-        if self.followers is not None:
+        if self.subscribers is not None:
             name = f"the subscriber of group {group!r}"
-            self.followers[group] = Follower(name, reach, lambda: self._sim.alarms["apply-failed"] > 0, self.hits)
+            self.subscribers[group] = LedgerReader(name, reach, lambda: self._sim.alarms["apply-failed"] > 0, self.hits)
 
     def _new_request(self) -> tuple[str, bytes]:
         """Returns the name and the payload of a new request. The larger payloads travel in parts."""
         size = self._dice.choice([0, 0, 20, 20, 700, 2000])
         self.hits["values in parts"] += size > 600
-        return f"{'r' if self.followers is None else EMITS}{next(self._requests)}", self._dice.randbytes(size)
+        return f"{'r' if self.subscribers is None else EMITS}{next(self._requests)}", self._dice.randbytes(size)
 
     async def _with_key(self, group: str) -> None:
         """Repeats a request until it has a result. Some requests run at two nodes at once, or are sent again later."""
@@ -556,8 +556,8 @@ class Service:
             self.hits["groups made"] += 1
             if len(self.groups) > self._tenants + 1:
                 self.groups.remove(name := self._dice.choice(self.groups[1:]))
-                if self.followers:
-                    self.followers.pop(name).stop()
+                if self.subscribers:
+                    self.subscribers.pop(name).stop()
                 with suppress(PaxosError):
                     await self._sim.node(self._any_node()).drop_group(name, timeout=1)
                     self.hits["groups dropped"] += 1
@@ -758,8 +758,8 @@ class Service:
                 ours, theirs = next(pair for pair in itertools.zip_longest(entries, other) if pair[0] != pair[1])
                 raise Violation(f"group {group!r} has {ours} on node {first}, but {theirs} on node {node}")
         judge(group, self.answers[group], entries)
-        if self.followers and group in self.followers:
-            await self.followers[group].judge([entry.request for entry in entries])
+        if self.subscribers and group in self.subscribers:
+            await self.subscribers[group].judge([entry.request for entry in entries])
         if self._sim.on_disk:
             await self._repeat(group, "the kept results and events", partial(self._judge_kept, group, entries))
         self.answers[group].entries = list(entries)
@@ -778,5 +778,5 @@ class Service:
                 if result != entry:
                     raise Violation(f"node {node} gives {result!r} for the key of {entry} in group {group!r}")
             self.hits["kept results checked"] += len(keyed)
-            if self.followers and group in self.followers:
-                await self.followers[group].judge_kept(f"node {node}", handle, [entry.request for entry in entries])
+            if self.subscribers and group in self.subscribers:
+                await self.subscribers[group].judge_kept(f"node {node}", handle, [entry.request for entry in entries])

@@ -19,7 +19,7 @@ __all__ = ["events", "write"]
 
 FRAME: Final = 0
 WRITTEN: Final = 3
-MASTER: Final = 100
+LEADER: Final = 100
 CHOSEN: Final = 101
 
 #: Types of messages that are frequent and rarely of interest. The timeline shows these messages without arrows.
@@ -58,8 +58,8 @@ def events(cluster: Cluster, faults: Faults) -> Iterator[dict[str, Any]]:
             yield from _message(number, since, at, node + 1, other + 1, FRAME_NAMES.get(a, str(a)), b)
         elif kind == WRITTEN:
             yield _slice(node + 1, "log write", since, at, {"bytes": a, "records": b})
-        elif kind == MASTER:
-            yield _instant(node + 1, f"master: node {a}" if a else "no master", at, {"round": b})
+        elif kind == LEADER:
+            yield _instant(node + 1, f"leader: node {a}" if a else "no leader", at, {"round": b})
         elif kind == CHOSEN:
             yield _instant(node + 1, f"chosen {a}", at, {"values": b})
     for since, until, name, node in faults.log:

@@ -98,7 +98,7 @@ def stuck(tmp_path: Path) -> functools.partial[machines.Stuck]:
 
 @pytest.mark.proof
 @pytest.mark.usefixtures("large_states")
-def test_the_mastership_moves_while_the_masters_checkpoint_hangs(
+def test_the_leadership_moves_while_the_leaders_checkpoint_hangs(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The disk has no room beyond the budget, so at first new values have to wait. Later the child is killed."""
@@ -109,7 +109,7 @@ def test_the_mastership_moves_while_the_masters_checkpoint_hangs(
         await c.start(2, 3)
         c.machine = stuck(tmp_path)
         await c.start(1, priority=2)
-        await until(lambda: c.master() == 1, "node 1 leads")
+        await until(lambda: c.leader() == 1, "node 1 leads")
         for node in c.nodes.values():
             node._calls.group.checkpoints._free = lambda: 0
         await c.write(1)
@@ -119,7 +119,7 @@ def test_the_mastership_moves_while_the_masters_checkpoint_hangs(
             manager, "HANGS", 6.0
         )  # only now, because a busy machine may hold up the start of the child
         await asyncio.wait_for(c.write(20_000), DEADLINE)  # more than twice the budget
-        await until(lambda: c.master() in (2, 3), "another node leads")
+        await until(lambda: c.leader() in (2, 3), "another node leads")
         with pytest.raises(paxos.CheckpointFailed, match="no progress"):
             await begun
         assert [(alarm.kind, alarm.node_id) for alarm in heard if alarm.kind != "log-too-long"] == [
@@ -160,8 +160,8 @@ def test_a_troubled_node_still_leads_if_all_nodes_are_troubled(tmp_path: Path) -
     async def story(c: Cluster) -> None:
         for node in c.nodes.values():
             node._engine.group(0).report_checkpoint(False, True)  # type: ignore[attr-defined]
-        await c.stop(await c.wait_master())
-        await until(c.master, "another node leads")
+        await c.stop(await c.wait_leader())
+        await until(c.leader, "another node leads")
         await c.write(10)
 
     run(tmp_path, story)

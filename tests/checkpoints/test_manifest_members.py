@@ -6,7 +6,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from calls import Call, master_of
+from calls import Call, leader_of
 from campaign.workload import Registers
 from paxos.checkpoints.manifest import Manifest
 from paxos.checkpoints.policy import CheckpointPolicy
@@ -23,18 +23,18 @@ def test_a_checkpoint_waits_until_its_membership_is_correct() -> None:
     may be gone."""
     cluster = Cluster(machine, nodes=3, seed=1)
     try:
-        master = master_of(cluster)
-        other = next(replica for replica in cluster.replicas if replica is not master)
+        leader = leader_of(cluster)
+        other = next(replica for replica in cluster.replicas if replica is not leader)
         for number in range(3):
-            call = Call(master, b"set:key:%d:" % number)
+            call = Call(leader, b"set:key:%d:" % number)
             assert cluster.run_until(call.done, 5)
         cluster.run(1.0)
         # Node `other` knows the change, but its state machine lags behind.
         cluster.world.pause_python(other.index, True)
-        assert master.handle is not None
-        table = Table.decode(master.handle.group(0).membership())
+        assert leader.handle is not None
+        table = Table.decode(leader.handle.group(0).membership())
         rows = tuple(replace(row, address=f"elsewhere:{row.node}") for row in table.rows)
-        master.handle.group(0).change_members(replace(table, rows=rows).change())
+        leader.handle.group(0).change_members(replace(table, rows=rows).change())
         assert other.handle is not None
         assert cluster.run_until(
             lambda: other.handle is not None and Table.decode(other.handle.group(0).membership()).version == 1, 5

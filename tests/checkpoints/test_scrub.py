@@ -12,7 +12,7 @@ import pytest
 from proof._memory_disk import MemoryDisk
 
 import paxos
-from calls import Call, master_of
+from calls import Call, leader_of
 from campaign.workload import Registers, Workload
 from nodes import DEADLINE, flip, run, until
 from nodes import Cluster as RealCluster
@@ -133,7 +133,7 @@ def test_only_a_segment_that_is_still_in_the_log_is_damage(oldest: int) -> None:
 
 
 class Life:
-    """Three nodes with a master, and values in their logs."""
+    """Three nodes with a leader, and values in their logs."""
 
     def __init__(self, seed: int = 1, budget: int = 1 << 24, rate: int = 1 << 22) -> None:
         import random
@@ -143,7 +143,7 @@ class Life:
             log_budget=budget, node_options=paxos.Options(scrub_rate=rate),
         )  # fmt: skip
         self.workload = Workload(self.cluster, random.Random(seed), clients=2, keys=2, rate=100)
-        assert self.cluster.run_until(lambda: self.cluster.master() is not None, 10)
+        assert self.cluster.run_until(lambda: self.cluster.leader() is not None, 10)
         self.workload.start()
 
     def write(self, segments: int) -> None:
@@ -244,7 +244,7 @@ def test_a_checkpoint_is_kept_after_one_failed_read(calls: int | None) -> None:
     cluster = life.cluster
     try:
         life.idle()
-        keeps = master_of(cluster)
+        keeps = leader_of(cluster)
         away, lost = (replica for replica in cluster.replicas if replica is not keeps)
         cluster.cut([away], [keeps, lost])
         call = Call(keeps, b"add:k:1:")
@@ -327,7 +327,7 @@ def test_a_damaged_log_on_a_real_disk_is_repaired_in_place(tmp_path: Path, caplo
     async def story(c: RealCluster) -> None:
         await c.write(700)
         await c.level()
-        hurt = await c.other_than_master()
+        hurt = await c.other_than_leader()
         node = c.nodes[hurt]
         await until(lambda: node.status().result().scrubbed_bytes > 1 << 18, "a pass is complete")
         assert (await node.status()).scrub_damage == 0

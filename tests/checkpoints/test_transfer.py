@@ -38,11 +38,11 @@ SIGNATURE = bytes(range(16))
 class Net:
     """Node 9 fetches from the sources 1, 2, … ``lie(source, message)`` changes or drops (None) a message."""
 
-    def __init__(self, path: Path, checkpoints: dict[int, int], master: int = 0) -> None:
+    def __init__(self, path: Path, checkpoints: dict[int, int], leader: int = 0) -> None:
         self.time = VirtualTime()
         self.sources: dict[int, Server] = {}
         self.offers: dict[int, int] = checkpoints
-        self.master = master
+        self.leader = leader
         self.needed = 0
         self.free = 1 << 30  # room on the volume of node 9
         self.lie: Callable[[int, Message], Message | None] = lambda source, message: message
@@ -72,7 +72,7 @@ class Net:
 
     def _offer(self, source: int, node: int, question: AskOffer) -> None:
         self.needed = question.needed
-        self.peers[source].send(node, Offer(question, source == self.master, self.sources[source].newest))
+        self.peers[source].send(node, Offer(question, source == self.leader, self.sources[source].newest))
 
     def _answer(self, source: int, node: int, data: bytes) -> None:
         if (said := self.lie(source, decode(data))) is not None:
@@ -119,15 +119,15 @@ def holds(net: Net, instance: int) -> None:
         assert stream.read(1 << 30) == content(instance)
 
 
-def test_the_newest_checkpoint_is_fetched_from_the_master_only_if_necessary(tmp_path: Path) -> None:
-    net = Net(tmp_path, {1: 70, 2: 70, 3: 50}, master=1)
+def test_the_newest_checkpoint_is_fetched_from_the_leader_only_if_necessary(tmp_path: Path) -> None:
+    net = Net(tmp_path, {1: 70, 2: 70, 3: 50}, leader=1)
     net.start()
     manifest = net.end()
     assert manifest is not None
     assert manifest.instance == 70
     holds(net, 70)
     assert {node for node, kind in net.asked if kind != AskOffer} == {2}
-    net = Net(tmp_path / "b", {1: 70, 2: 0, 3: 50}, master=1)
+    net = Net(tmp_path / "b", {1: 70, 2: 0, 3: 50}, leader=1)
     net.start()
     net.end()
     holds(net, 70)

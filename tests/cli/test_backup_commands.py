@@ -162,7 +162,7 @@ def test_an_interrupted_backup_leaves_no_file(tmp_path: Path, number: signal.Sig
         ) as node,
         subprocess.Popen([*PAXOS, "backup", "--at", at, tmp_path / "backup"], stderr=subprocess.PIPE) as process,
     ):
-        asyncio.run(until(lambda: node._calls.group.reads._waiting, "the backup waits for a master"))
+        asyncio.run(until(lambda: node._calls.group.reads._waiting, "the backup waits for a leader"))
         process.send_signal(number)
         assert b"Traceback" not in process.communicate(timeout=DEADLINE)[1]
     assert (process.returncode, os.listdir(tmp_path)) == (128 + number, ["1"])

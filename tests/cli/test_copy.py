@@ -95,7 +95,7 @@ def test_a_key_that_changes_after_its_copy_is_named(
     copied(body)
 
 
-def test_a_new_master_during_the_copy_does_no_harm(
+def test_a_new_leader_during_the_copy_does_no_harm(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """A node that starts may write a value, which looks like a write of a client."""

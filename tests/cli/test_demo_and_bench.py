@@ -45,7 +45,7 @@ def test_figures_are_differences_per_value_and_node() -> None:
         3: status(commits=210, log_writes=300, frames_sent=205, bytes_sent=20_000, log_bytes=8192),
     }  # fmt: skip
     measured = {"values": 100, "seconds": 2.0, "p50_ms": 1.0, "p99_ms": 2.0, "max_ms": 3.0, "refused": 0}
-    result = summarise(measured, before, after, master=1)
+    result = summarise(measured, before, after, leader=1)
     wanted = {
         "values_per_s": 50.0,
         "p50_ms": 1.0,
@@ -57,11 +57,11 @@ def test_figures_are_differences_per_value_and_node() -> None:
         "elections": 0,
     }
     assert {name: result[name] for name in wanted} == wanted
-    assert summarise(measured, before, after, master=2) == result, (
-        "the master of the first group may lead no other group"
+    assert summarise(measured, before, after, leader=2) == result, (
+        "the leader of the first group may lead no other group"
     )
     with pytest.raises(BenchFailed, match="node 2 committed nothing"):
-        summarise(measured, before, {**after, 2: before[2]}, master=1)
+        summarise(measured, before, {**after, 2: before[2]}, leader=1)
 
 
 class EchoNode:
@@ -171,7 +171,7 @@ def test_refused_calls_are_counted_and_repeated() -> None:
 def test_the_demo_load_keeps_acknowledged_values_and_survives_errors() -> None:
     async def main() -> None:
         nodes = [FakeNode(), FakeNode()]
-        nodes[0].error = paxos.NotAvailable("no master")
+        nodes[0].error = paxos.NotAvailable("no leader")
         servers = [KvServer(node) for node in nodes]
         for server in servers:
             await server.start("127.0.0.1", 0)
@@ -196,7 +196,7 @@ def test_the_demo_load_keeps_acknowledged_values_and_survives_errors() -> None:
         with pytest.raises(ReplyError, match="syntax error") as caught:
             await client.call("SET", "k", "v", "EX")
         assert caught.value.code == "ERR"
-        assert (await client.info())["paxos_master_id"] == "1"
+        assert (await client.info())["paxos_leader_id"] == "1"
         client.close()
         port = servers[1].address[1]
         for server in servers:
@@ -209,8 +209,8 @@ def test_the_demo_load_keeps_acknowledged_values_and_survives_errors() -> None:
 
 def test_the_table_of_the_demo_shows_which_nodes_are_up() -> None:
     fields = {
-        "paxos_role": "master",
-        "paxos_master_id": "2",
+        "paxos_role": "leader",
+        "paxos_leader_id": "2",
         "paxos_chosen": "1234",
         "paxos_applied": "1233",
         "paxos_commits": "9876",
@@ -220,7 +220,7 @@ def test_the_table_of_the_demo_shows_which_nodes_are_up() -> None:
     with console.capture() as capture:
         console.print(nodes_table({2: fields}))
     rows = [line.replace("│", " ").split() for line in capture.get().splitlines()]
-    assert rows[3:6] == [["1", "down"], ["2", "master", "2", "1,234", "1,233", "9,876", "987"], ["3", "down"]]
+    assert rows[3:6] == [["1", "down"], ["2", "leader", "2", "1,234", "1,233", "9,876", "987"], ["3", "down"]]
 
 
 def test_a_free_port_stays_reserved_for_its_node() -> None:

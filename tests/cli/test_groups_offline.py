@@ -41,7 +41,7 @@ def test_the_tools_know_all_groups(tmp_path: Path, capsys: pytest.CaptureFixture
     directory = tmp_path / "1"
     told = capsys.readouterr().out
     assert "groups besides the first one: 2" in told
-    assert "group  master  voters  attention\none    1       1\nthree  1       1\n" in told
+    assert "group  leader  voters  attention\none    1       1\nthree  1       1\n" in told
 
     def lines(status: int, *arguments: object) -> list[dict[str, Any]]:
         assert main([str(argument) for argument in arguments]) == status

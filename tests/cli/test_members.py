@@ -89,13 +89,13 @@ def test_members_are_added_and_removed_by_command(make_cluster: MakeCluster) -> 
 
     five = newcomer(cluster, 5)
     del cluster.nodes[4]
-    assert run("member", "add", "5", five.address, "--follower", "--at", at(one)).returncode == 0
+    assert run("member", "add", "5", five.address, "--observer", "--at", at(one)).returncode == 0
     five.start()
     wait_until(lambda: show(one)["members"][3]["incarnation"], "node 5 has joined")
     wait_until(five.info, "node 5 answers")
     info = five.info()
     assert info is not None
-    assert (info["paxos_member_role"], int(info["paxos_members_version"])) == ("follower", show(five)["version"])
+    assert (info["paxos_member_role"], int(info["paxos_members_version"])) == ("observer", show(five)["version"])
     assert run("member", "promote", "5", "--at", at(five)).returncode == 0
     wait_until(lambda: roles(one)[5] == "voter", "node 5 votes")
     six = newcomer(cluster, 6)
@@ -224,7 +224,7 @@ def test_the_service_checks_and_runs_member_commands() -> None:
         good = {
             "paxos.members": None,
             "PAXOS.MEMBER ADD 4 h:1": ("add", 4, "h:1", False, 10.0),
-            "paxos.member add 4 h:1 follower timeout 2.5": ("add", 4, "h:1", True, 2.5),
+            "paxos.member add 4 h:1 observer timeout 2.5": ("add", 4, "h:1", True, 2.5),
             "PAXOS.MEMBER REMOVE 4": ("remove", 4, False, 10.0),
             "PAXOS.MEMBER REMOVE 4 FORCE": ("remove", 4, True, 10.0),
             "PAXOS.MEMBER REPLACE 4 5 h:1": ("replace", 4, 5, "h:1", 10.0),

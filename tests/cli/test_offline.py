@@ -18,7 +18,7 @@ from typing import Any
 import pytest
 
 import paxos
-from frames import CHANGE, FOLLOWER, LEARNER, LEAVING, membership, row, table
+from frames import CHANGE, LEARNER, LEAVING, OBSERVER, membership, row, table
 from handles import leads
 from leftovers import ALPHA, Leftovers
 from nodes import cluster
@@ -260,13 +260,13 @@ def test_log_ends_silently_if_nobody_reads_its_output(directory: Path) -> None:
 
 @pytest.fixture
 def members(tmp_path: Path) -> Leftovers:
-    """Nodes 1 and 2 are voters. A change at instance 1 adds learner 7, which is to replace node 2, and follower 9. A
+    """Nodes 1 and 2 are voters. A change at instance 1 adds learner 7, which is to replace node 2, and observer 9. A
     change at instance 2 makes node 7 a voter and has node 2 leave. Node 7 received the first of these memberships."""
     old = Leftovers(tmp_path / "members", 2)
     old.choose(1)
     late = old.late(7)
     rows = [row(node, inc=old[node].incarnation, address=b"10.0.0.%d:7101" % node) for node in (1, 2)]
-    rows += [row(7, LEARNER, late.incarnation, instead=2, address=b"host7:1"), bytes(40), row(9, FOLLOWER, (0, 0))]
+    rows += [row(7, LEARNER, late.incarnation, instead=2, address=b"host7:1"), bytes(40), row(9, OBSERVER, (0, 0))]
     late.welcome([old[1], old[2]], membership(rows, 1, as_of=2))
     old.change(table(rows), 1, 2)
     rows[1] = row(2, LEAVING, old[2].incarnation)
@@ -286,7 +286,7 @@ def test_log_prints_members_and_membership_changes(members: Leftovers, capsys: p
         (1, 0, "voter", 0, 0, "10.0.0.1:7101"),
         (2, 1, "leaving", 0, 0, ""),
         (7, 2, "voter", 66, 0, ""),
-        (9, 4, "follower", 65, 0, ""),
+        (9, 4, "observer", 65, 0, ""),
     ]
     assert main(["log", str(one)]) == 0
     out = capsys.readouterr().out
@@ -302,7 +302,7 @@ def test_log_prints_members_and_membership_changes(members: Leftovers, capsys: p
     out = capsys.readouterr().out
     assert "changes version 0 of the membership into\n    node 1  " in out
     assert f"node 7  {told[7]}  learner at host7:1, instead of node 2\n" in out
-    assert f"node 9  {'0' * 32}  follower\n" in out
+    assert f"node 9  {'0' * 32}  observer\n" in out
 
 
 @pytest.mark.parametrize(
@@ -328,7 +328,7 @@ def test_log_prints_the_membership_that_a_new_node_received(
     seven = members.path / "7"
     (node, _) = lines(capsys, 0, "log", seven, "--json")
     assert [(m["node"], m["role"]) for m in node["first_members"]] == [
-        (1, "voter"), (2, "voter"), (7, "learner"), (9, "follower"),
+        (1, "voter"), (2, "voter"), (7, "learner"), (9, "observer"),
     ]  # fmt: skip
     assert [m["node"] for m in node["members"]] == [1, 2, 7, 9]
     assert (node["outsider"], node["chosen"], node["membership_version"]) == (False, 0, 1)
@@ -374,7 +374,13 @@ def test_a_base_record_shows_the_membership(tmp_path: Path, capsys: pytest.Captu
     old.close()
     (base,) = lines(capsys, 0, "log", tmp_path / "1", "--records", "--type", "base", "--json")
     body = base["body"]
-    assert (body["version"], body["in_force"], body["as_of"], body["before"], body["mastered"]) == (0, 0, 0, [1, 2], 0)
+    assert (body["version"], body["in_force"], body["as_of"], body["before"], body["leader_as_of"]) == (
+        0,
+        0,
+        0,
+        [1, 2],
+        0,
+    )
     assert [(m["node"], m["role"], m["place"]) for m in body["members"]] == [(1, "voter", 0), (2, "voter", 1)]
     assert main(["log", str(tmp_path / "1"), "--records", "--type", "base"]) == 0
     assert " members=1,2 in_force=0 as_of=0 before=1,2 " in capsys.readouterr().out
@@ -382,7 +388,7 @@ def test_a_base_record_shows_the_membership(tmp_path: Path, capsys: pytest.Captu
 
 def test_advice_about_damage_depends_on_the_present_members(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     old = Leftovers(tmp_path, 1)
-    old.change(table([row(1, inc=old[1].incarnation), row(2, FOLLOWER, (0, 0))]), 1)
+    old.change(table([row(1, inc=old[1].incarnation), row(2, OBSERVER, (0, 0))]), 1)
     old[1].store.flush()
     old[1].promise((1, 1))
     old[1].store.flush()
@@ -393,7 +399,7 @@ def test_advice_about_damage_depends_on_the_present_members(tmp_path: Path, caps
     flip(tmp_path / "1" / "log" / f"{1:016x}.seg", place + 60)
     (report,) = lines(capsys, 1, "verify", tmp_path / "1", "--json")
     assert report["members"] == 2
-    assert "refuses to start" in report["findings"][0]["meaning"], "a follower cannot take the only voter in again"
+    assert "refuses to start" in report["findings"][0]["meaning"], "an observer cannot take the only voter in again"
     assert "only voter" in report["findings"][0]["way_out"]
 
 

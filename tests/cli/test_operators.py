@@ -400,7 +400,7 @@ def test_the_advice_of_the_alarm_and_clients_reset_the_time_of_one_group(
 async def test_drop_needs_the_nodes_of_the_group_unless_it_is_forced(site: Site) -> None:
     async with site.running(3) as node:
         await site.group("near")
-        await node.create_group("far", kind="words", voters=[await site.cluster.other_than_master(1)], timeout=DEADLINE)
+        await node.create_group("far", kind="words", voters=[await site.cluster.other_than_leader(1)], timeout=DEADLINE)
         assert await site.paxos("drop", "near") == "group 'near' is dropped\n"
         (far,) = await node.groups()
         await site.cluster.stop(*far.voters)

@@ -58,7 +58,7 @@ class Served:
 
 
 def set_until_ready(client: redis.Redis, key: str, value: str) -> None:
-    """Sets a key, and repeats that while the node has no master yet."""
+    """Sets a key, and repeats that while the node has no leader yet."""
     deadline = time.monotonic() + DEADLINE
     while time.monotonic() < deadline:
         try:
@@ -183,7 +183,7 @@ def test_demo_proves_that_nothing_is_lost() -> None:
     assert report["ok"]
     assert report["acknowledged"] > 0
     assert report["missing"] == report["wrong"] == 0
-    assert report["killed_node"] != report["new_master"]
+    assert report["killed_node"] != report["new_leader"]
     assert len(set(report["checksums"].values())) == 1
     assert len(report["checksums"]) == 3
 
@@ -256,13 +256,13 @@ def test_bench_counts_the_costs_of_a_value(extra: list[str]) -> None:
         assert result["rtts_per_value"] == 1
 
 
-def test_a_master_without_leases_ends_a_lease_of_earlier_options(tmp_path: Path) -> None:
+def test_a_leader_without_leases_ends_a_lease_of_earlier_options(tmp_path: Path) -> None:
     async def main() -> None:
         async with cluster(tmp_path, 1) as nodes:
             await nodes[1].admin.set_lease(20)
             assert (await nodes[1].status()).lease == 20
             task = asyncio.create_task(_set_lease(nodes[1], 0.0))
-            await until(lambda: nodes[1].status().result().lease == 0, "the options of the master apply")
+            await until(lambda: nodes[1].status().result().lease == 0, "the options of the leader apply")
             task.cancel()
 
     asyncio.run(main())

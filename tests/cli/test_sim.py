@@ -72,7 +72,7 @@ def test_one_seed_writes_a_timeline_that_perfetto_reads(capsys: pytest.CaptureFi
     assert begins == {entry["id"] for entry in entries if entry["ph"] == "f"}
     assert len(begins) > 50
     kinds = {entry["name"].split(" ")[0] for entry in entries if entry["ph"] in "Xi"}
-    assert {"log", "ACCEPT", "ACCEPTED", "PREPARE", "chosen", "master:"} <= kinds
+    assert {"log", "ACCEPT", "ACCEPTED", "PREPARE", "chosen", "leader:"} <= kinds
     assert kinds & set(KINDS), "faults have a track of their own"
 
 

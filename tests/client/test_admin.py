@@ -160,31 +160,31 @@ def test_a_checkpoint_may_take_any_time_but_needs_a_node_soon(tmp_path: Path, mo
 
 def test_watches_follow_the_client_and_never_go_back(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(admin_calls, "_REACH", 0.05)
-    old, first, new = paxos.Master(3, 4), paxos.Master(1, 5), paxos.Master(2, 6)
+    old, first, new = paxos.Leader(3, 4), paxos.Leader(1, 5), paxos.Leader(2, 6)
 
-    def knowing(master: paxos.Master, version: int) -> Answer:
-        return lambda words: knows(master if words[3] == b"NEXTMASTER" else replace(MEMBERS, version=version))(words)
+    def knowing(leader: paxos.Leader, version: int) -> Answer:
+        return lambda words: knows(leader if words[3] == b"NEXTLEADER" else replace(MEMBERS, version=version))(words)
 
     async def main() -> None:
         heard: list[Any] = []
         async with Fake(tmp_path / "1", knowing(first, 3)) as one:
             client = await paxos.connect([one.address, f"unix:{tmp_path}/2"], timeout=DEADLINE)
-            client.on_master_change(heard.append)
+            client.on_leader_change(heard.append)
             client.admin.on_members_change(heard.append)
-            masters, memberships = client.masters(), client.admin.memberships()
-            assert (await anext(masters), await anext(memberships)) == (first, MEMBERS)
+            leaders, memberships = client.leaders(), client.admin.memberships()
+            assert (await anext(leaders), await anext(memberships)) == (first, MEMBERS)
             await until(lambda: len(sent(one)) == 6, "both callbacks wait at the node")
         async with client, asyncio.timeout(DEADLINE):
-            assert await anext(masters) is None
+            assert await anext(leaders) is None
             await until(lambda: heard, "the callback")
             async with Fake(tmp_path / "2", knowing(old, 2)) as two:
                 await until(lambda: len(sent(two)) >= 4, "both callbacks have heard the node that lags behind")
                 assert heard == [None]
             async with Fake(tmp_path / "1", knowing(new, 4)):
-                assert (await anext(masters), (await anext(memberships)).version) == (new, 4)
+                assert (await anext(leaders), (await anext(memberships)).version) == (new, 4)
                 await until(lambda: len(heard) == 3, "the callbacks")
                 assert set(heard) == {None, new, replace(MEMBERS, version=4)}
-        assert [await anext(each, "end") for each in (masters, memberships)] == ["end", "end"]
+        assert [await anext(each, "end") for each in (leaders, memberships)] == ["end", "end"]
 
     asyncio.run(main())
 
@@ -192,17 +192,17 @@ def test_watches_follow_the_client_and_never_go_back(tmp_path: Path, monkeypatch
 def test_a_watch_leaves_a_node_that_hangs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(admin_calls, "_REACH", 0.05)
     monkeypatch.setattr("paxos.client.link.GRACE", 0.0)
-    monkeypatch.setitem(verbs.VERBS, "NEXTMASTER", replace(verbs.VERBS["NEXTMASTER"], hold=0.0))
+    monkeypatch.setitem(verbs.VERBS, "NEXTLEADER", replace(verbs.VERBS["NEXTLEADER"], hold=0.0))
 
     async def main() -> None:
         async with (
             Fake(tmp_path / "1", lambda words: None) as one,
-            Fake(tmp_path / "2", says(paxos.Master(2, 2))) as two,
+            Fake(tmp_path / "2", says(paxos.Leader(2, 2))) as two,
             paxos.connect([one.address, two.address]) as client,
             asyncio.timeout(DEADLINE),
         ):
-            masters = client.masters()
-            assert [await anext(masters), await anext(masters)] == [None, paxos.Master(2, 2)]
+            leaders = client.leaders()
+            assert [await anext(leaders), await anext(leaders)] == [None, paxos.Leader(2, 2)]
 
     asyncio.run(main())
 
@@ -213,8 +213,8 @@ def test_a_watch_reports_why_it_cannot_begin(tmp_path: Path, caplog: pytest.LogC
             for error in (paxos.NotAvailable, paxos.AccessDenied, paxos.UnknownGroup):
                 node.answer = says(error("why"))
                 with pytest.raises(error):
-                    await anext(client.group("a").masters())
-            client.group("a").on_master_change(print)
+                    await anext(client.group("a").leaders())
+            client.group("a").on_leader_change(print)
             await until(lambda: "no longer calls <built-in function print> after changes: why" in caplog.text, "a line")
 
     asyncio.run(main())
@@ -225,18 +225,18 @@ def test_a_watch_outlasts_its_node_and_its_errors_but_not_its_client(
 ) -> None:
     heard: list[Any] = []
 
-    def fail(master: paxos.Master | None) -> None:
-        heard.append(master)
+    def fail(leader: paxos.Leader | None) -> None:
+        heard.append(leader)
         raise ValueError("in the callback")
 
     with opened(tmp_path) as node:
         node.create_group("a", kind="counter", timeout=DEADLINE).wait_ready(DEADLINE)
         client = paxos.connect_sync(f"unix:{tmp_path}/s", timeout=DEADLINE)
         (thread,) = [each for each in threading.enumerate() if each.name == "paxos-client"]
-        client.group("a").on_master_change(fail)
-        first = client.group("a").master()
+        client.group("a").on_leader_change(fail)
+        first = client.group("a").leader()
     with opened(tmp_path):
-        asyncio.run(until(lambda: heard and heard[-1] and first and heard[-1].version > first.version, "a new master"))
+        asyncio.run(until(lambda: heard and heard[-1] and first and heard[-1].version > first.version, "a new leader"))
         del client
         gc.collect()
         thread.join(DEADLINE)
@@ -261,8 +261,8 @@ def test_a_node_answers_a_watch_without_news_and_refuses_forged_arguments(
                 parser.feed(sock.recv(1 << 16))
             return reply[1]  # type: ignore[index]
 
-        master = msgspec.json.encode(node.master())
-        assert call("", "NEXTMASTER", b'{"known":[%b]}' % master) == master
+        leader = msgspec.json.encode(node.leader())
+        assert call("", "NEXTLEADER", b'{"known":[%b]}' % leader) == leader
         for name in verbs.VERBS:
             for forged in (b"", b"[]", b'{"timeout":1}', b'{"known":' + b"[" * 100_000):
                 assert str(call("", name, forged)).startswith("ConfigError"), name

@@ -97,7 +97,7 @@ def test_a_client_has_the_results_and_facts_of_the_node(tmp_path: Path) -> None:
         assert await client.propose_many([]) == []
         assert [await client.read(query) for query in (b"count", b"none", b"few")] == [4, None, [1, True, b"x"]]
         assert await client.read_many([b"count", b"none"], consistency="stale", max_staleness=60) == [4, None]
-        assert await client.master() == await node.master()
+        assert await client.leader() == await node.leader()
         assert await client.members() == await node.members()
         assert (await client.status()).checksum == (await node.status()).checksum
 
@@ -262,7 +262,7 @@ def test_a_stale_read_does_not_wait_for_a_proposal(tmp_path: Path) -> None:
         ):
             proposal = client.propose(b"a", timeout=DEADLINE)  # there is no majority
             assert await client.read(b"count", consistency="stale") == 0
-            with pytest.raises(paxos.NotAvailable, match=r"no master within 0\.1 s"):
+            with pytest.raises(paxos.NotAvailable, match=r"no leader within 0\.1 s"):
                 await client.wait_ready(0.1)
             assert not proposal.done()
         with pytest.raises(paxos.OutcomeUnknown):
@@ -314,7 +314,7 @@ def test_a_client_goes_on_at_another_node(tmp_path: Path) -> None:
                 await nodes[0].close()
 
             await asyncio.gather(*[write(i) for i in range(8)], read(), close())
-            assert (await client.status()).node_id in (2, 3)  # the client also leaves a node that has no master yet
+            assert (await client.status()).node_id in (2, 3)  # the client also leaves a node that has no leader yet
             await nodes[1].read(b"count", timeout=DEADLINE)
             machine = nodes[1]._calls.group.applier.by_id[0]
             assert isinstance(machine, Register)
@@ -346,11 +346,11 @@ def test_a_broken_connection_leaves_the_outcome_of_a_proposal_unknown(tmp_path: 
 def test_a_proposal_whose_outcome_the_node_does_not_know_is_not_repeated(tmp_path: Path) -> None:
     async def main() -> None:
         async with (
-            Fake(tmp_path / "1", lambda words: b"-OutcomeUnknown the master has changed\r\n") as first,
+            Fake(tmp_path / "1", lambda words: b"-OutcomeUnknown the leader has changed\r\n") as first,
             Fake(tmp_path / "2", done) as second,
             paxos.connect([first.address, second.address]) as client,
         ):
-            with pytest.raises(paxos.OutcomeUnknown, match="the master has changed"):
+            with pytest.raises(paxos.OutcomeUnknown, match="the leader has changed"):
                 await client.propose(b"a", timeout=DEADLINE)
             assert b"PROPOSE" not in second.calls
 
@@ -539,7 +539,7 @@ def test_threads_share_a_client(tmp_path: Path) -> None:
             thread.join()
         assert client.read(Bank.balance("a")) == client.read_many([Bank.balance("a")])[0] == 200
         assert client.propose_many([Bank.deposit("a", 1)]) == [201]
-        assert client.master() == node.master()
+        assert client.leader() == node.leader()
         assert client.members() == node.members()
         assert client.status().node_id == 1
         assert client.execute(Bank.deposit("a", 1), key="k") == 202

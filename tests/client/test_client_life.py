@@ -149,7 +149,7 @@ def test_close_ends_the_calls_of_other_threads(address: str) -> None:
 
     def once(pool: ThreadPoolExecutor) -> None:
         client = paxos.connect_sync(address, timeout=DEADLINE)
-        calls = [lambda: client.propose(ADD), lambda: client.execute(ADD), lambda: client.read(TOTAL), client.master]
+        calls = [lambda: client.propose(ADD), lambda: client.execute(ADD), lambda: client.read(TOTAL), client.leader]
         events = [threading.Event() for _ in calls]
         workers = [pool.submit(work, *pair) for pair in zip(calls, events, strict=True)]
         assert all(event.wait(DEADLINE) for event in events)

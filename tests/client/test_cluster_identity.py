@@ -186,7 +186,7 @@ def test_calls_under_way_are_not_repeated_in_a_restored_cluster(group: str, tmp_
 
 def test_a_move_ends_the_connections_to_the_old_cluster(tmp_path: Path) -> None:
     def refuse_reads(words: list[bytes]) -> bytes | None:
-        return b"-NotAvailable no master\r\n" if words[3] == b"READ" else None
+        return b"-NotAvailable no leader\r\n" if words[3] == b"READ" else None
 
     async def main() -> None:
         async with (

@@ -71,7 +71,7 @@ USUAL: dict[str, dict[str, Any]] = {
     "propose_many": {"values": [Bank.pay(0)], "machine": None},
     "read": {"query": TOTAL, "consistency": "stale", "max_staleness": DEADLINE, "machine": None},
     "read_many": {"queries": [TOTAL], "consistency": "stale", "max_staleness": DEADLINE, "machine": None},
-    **{name: {} for name in ("wait_ready", "status", "master", "members", "groups", "admin.reset_time")},
+    **{name: {} for name in ("wait_ready", "status", "leader", "members", "groups", "admin.reset_time")},
     "create_group": {"name": "kept", "kind": "bank", "voters": [1]},
     "drop_group": {"name": "missing"},
     "admin.skip": {"instance": 1, "place": 0, "checksum": "1a2b3c4d"},
@@ -111,7 +111,7 @@ class Script:
         begin = partial(method, *arguments, **keywords)
         try:
             if (
-                name.rpartition(".")[2] in ("group", "masters", "memberships", "group_changes", "open_backup")
+                name.rpartition(".")[2] in ("group", "leaders", "memberships", "group_changes", "open_backup")
                 or "on_" in name
             ):
                 return begin()
@@ -156,18 +156,18 @@ def _comparable(outcome: object) -> object:
     if isinstance(outcome, paxos.Members):
         return [(member.node_id, member.role) for member in outcome.members]
     if isinstance(outcome, paxos.GroupInfo):
-        return replace(outcome, master=None, instance=None, size=None)
+        return replace(outcome, leader=None, instance=None, size=None)
     if isinstance(outcome, paxos.Group | paxos.SyncGroup):
         return "a group"
     return outcome if isinstance(outcome, paxos.Outcome | str | bytes | None) else type(outcome)
 
 
 async def lead(script: Script, group: Any, peer: paxos.Group) -> None:
-    """Makes node 1 the master."""
+    """Makes node 1 the leader."""
     await peer.read(TOTAL, timeout=DEADLINE)
-    if (master := await peer.master()) is not None and master.node_id == 2:
+    if (leader := await peer.leader()) is not None and leader.node_id == 2:
         await peer.admin.transfer(1, DEADLINE)
-    await script.reaches(await script.call(group, "masters"), lambda master: master and master.node_id == 1)
+    await script.reaches(await script.call(group, "leaders"), lambda leader: leader and leader.node_id == 1)
 
 
 async def use_group(script: Script, group: Any, peer: paxos.Group) -> None:
@@ -215,14 +215,14 @@ async def use_group(script: Script, group: Any, peer: paxos.Group) -> None:
     await expect(paxos.ConfigError, group, "admin.skip", 1, 0, "1a2b3c4d")
 
     heard: list[Any] = []
-    stop = await script.call(group, "on_master_change", heard.append)
-    masters = await script.call(group, "masters")
-    first = await expect(await script.next(masters), group, "master")
+    stop = await script.call(group, "on_leader_change", heard.append)
+    leaders = await script.call(group, "leaders")
+    first = await expect(await script.next(leaders), group, "leader")
     for name, arguments in (("admin.transfer", [2]), ("admin.resign", [])):
-        master = await expect(paxos.Master, group, name, *arguments)
-        assert master.node_id == 2
-        await script.reaches(masters, partial(operator.eq, master))
-        await until(partial(heard.__contains__, master), "the callback")
+        leader = await expect(paxos.Leader, group, name, *arguments)
+        assert leader.node_id == 2
+        await script.reaches(leaders, partial(operator.eq, leader))
+        await until(partial(heard.__contains__, leader), "the callback")
         await expect(paxos.NotAvailable, group, name, *arguments)
         await expect(paxos.NotAvailable, group, "admin.set_lease", 0)
         await lead(script, group, peer)
@@ -239,9 +239,9 @@ async def use_cluster(script: Script, node: Any, peer: paxos.Node, path: Path) -
     assert isinstance(await script.next(changes), int)
     memberships = await script.call(node, "admin.memberships")
     assert (await script.next(memberships)).ids == (1, 2)
-    assert (await expect(paxos.Members, node, "admin.add", 3, "127.0.0.1:3", follower=True)).followers == (3,)
-    await script.reaches(memberships, lambda members: members.followers)
-    await until(lambda: heard and heard[0].followers, "the callback")
+    assert (await expect(paxos.Members, node, "admin.add", 3, "127.0.0.1:3", observer=True)).observers == (3,)
+    await script.reaches(memberships, lambda members: members.observers)
+    await until(lambda: heard and heard[0].observers, "the callback")
     stop()
     assert (await expect(paxos.Members, node, "admin.move", 3, "127.0.0.1:4")).get(3).address == "127.0.0.1:4"
     assert (await expect(paxos.Members, node, "admin.promote", 3)).learners == (3,)
@@ -272,10 +272,10 @@ async def use_cluster(script: Script, node: Any, peer: paxos.Node, path: Path) -
     assert (await expect(paxos.GroupInfo, node, "admin.set_voters", "away", {1})).voters == (1,)
     await expect(1, away, "execute", PAY)
 
-    masters, fresh = await script.call(away, "masters"), await script.call(node, "create_group", "away", kind="bank")
-    await script.reaches(masters, bool)
+    leaders, fresh = await script.call(away, "leaders"), await script.call(node, "create_group", "away", kind="bank")
+    await script.reaches(leaders, bool)
     await expect(None, node, "drop_group", "away")
-    await script.reaches(masters, lambda master: master == END)
+    await script.reaches(leaders, lambda leader: leader == END)
     await expect(paxos.UnknownGroup, node, "drop_group", "away", force=True)
     await expect(paxos.UnknownGroup, await script.call(node, "group", "away"), "admin.checkpoint")
     await expect(paxos.ConfigError, node, "group", "")
@@ -315,13 +315,13 @@ async def play(face: type, named: bool, path: Path) -> Script:
             await use_cluster(script, node, peer, path)
             await script.expect(None, node, "drop_group", "kept")
             await script.expect(None, node, "admin.transfer_all", 2)
-        masters = await script.call(group, "masters")
-        await script.next(masters)
+        leaders = await script.call(group, "leaders")
+        await script.next(leaders)
         await script.expect(None, node, "close")
-        await script.reaches(masters, lambda master: master == END)
+        await script.reaches(leaders, lambda leader: leader == END)
         for name, usual in USUAL.items():
             # A closed node still tells what it has known.
-            if hasattr(group, name.partition(".")[0]) and name not in ("status", "master", "members", "groups"):
+            if hasattr(group, name.partition(".")[0]) and name not in ("status", "leader", "members", "groups"):
                 script.outcomes.append((f"{name} after close", _comparable(await script.call(group, name, **usual))))
     return script
 

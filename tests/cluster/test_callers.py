@@ -131,7 +131,7 @@ def test_a_straggler_holds_the_watermark_but_no_other_batch() -> None:
     assert numbers.name(straggler) == (b"a", 0, 0)
 
 
-@simulate(Bank, seeds=4, faults="network,partition,election,mastership", checkpoint_instances=30)
+@simulate(Bank, seeds=4, faults="network,partition,election,leadership", checkpoint_instances=30)
 async def test_calls_that_share_batches_count_once_under_faults(world: SimCluster) -> None:
     node, balances = world.node(1), []
 
@@ -183,7 +183,7 @@ async def test_a_batch_in_doubt_is_repeated_under_its_name(world: SimCluster) ->
     calls = asyncio.gather(node.execute(Bank.deposit(1)), node.execute_many([Bank.deposit(1)] * 2))
     await asyncio.sleep(0)
     assert len(node._calls.group.proposals.waiting) >= 2
-    node._calls.group.proposals.end_all(lambda: paxos.OutcomeUnknown("as after a change of the master"))
+    node._calls.group.proposals.end_all(lambda: paxos.OutcomeUnknown("as after a change of the leader"))
     assert await calls == [1, [2, 3]]
     assert await node.execute(Bank.deposit(0)) == 3
 

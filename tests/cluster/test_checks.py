@@ -122,8 +122,8 @@ def test_a_node_that_differs_stops_alone(group: str, busy: bool, leads: bool, wh
     async def story() -> None:
         await c.code(wrong, 3)
         await c.sleep(2)
-        if (master := await c.leader()) != (wanted := 3 if leads else 1):
-            await c.at(master).admin.transfer(wanted)
+        if (leader := await c.leader()) != (wanted := 3 if leads else 1):
+            await c.at(leader).admin.transfer(wanted)
         for _ in range(100 if busy else 1):
             with contextlib.suppress(paxos.OutcomeUnknown):
                 await c.write(1, 0.1, at=1)
@@ -246,8 +246,8 @@ def test_a_node_without_a_tail_is_compared_with_those_of_a_stopped_majority(
     c = Checked(old, group=group)
 
     async def story() -> None:
-        if (master := await c.leader()) != 1:
-            await c.at(master).admin.transfer(1)
+        if (leader := await c.leader()) != 1:
+            await c.at(leader).admin.transfer(1)
         await c.write()
         await c.at(3).read(None)
         await c.at(3).admin.checkpoint()
@@ -332,8 +332,8 @@ def test_nodes_without_the_option_are_not_compared_and_hold_up_no_record() -> No
 
     async def story() -> None:
         await c.code(Fee, 2, 3, check_results=False)
-        if (master := await c.leader()) != 1:
-            await c.at(master).admin.transfer(1)
+        if (leader := await c.leader()) != 1:
+            await c.at(leader).admin.transfer(1)
         await c.write()
         await c.sleep(6)
         assert not c.stopped()
@@ -348,13 +348,13 @@ def test_records_ride_with_values_and_an_idle_group_writes_one(group: str) -> No
 
     async def story() -> None:
         await c.sleep(5)
-        master = c.at(await c.leader())
-        before = await master.status()
+        leader = c.at(await c.leader())
+        before = await leader.status()
         await c.write(20, 0.5)
-        assert (await master.status()).chosen == before.chosen + 20
-        assert (await master.status()).commits > before.commits + 22, "the log has records"
+        assert (await leader.status()).chosen == before.chosen + 20
+        assert (await leader.status()).commits > before.commits + 22, "the log has records"
         await c.sleep(30)
-        assert (await master.status()).chosen == before.chosen + 21
+        assert (await leader.status()).chosen == before.chosen + 21
         sides = [side for replica in c.cluster.replicas for side in replica.runtime.groups.running.values()]
         assert all(side.checks._round is None for side in sides)
 
@@ -367,8 +367,8 @@ def test_values_of_other_nodes_are_checked_although_no_record_can_ride() -> None
     async def story() -> None:
         await c.code(Fee, 3)
         await c.sleep(2)
-        if (master := await c.leader()) != 1:
-            await c.at(master).admin.transfer(1)
+        if (leader := await c.leader()) != 1:
+            await c.at(leader).admin.transfer(1)
         await c.write(30, 0.5, at=2)
         assert list(c.stopped()) == [3]
 

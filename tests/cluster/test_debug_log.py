@@ -39,7 +39,7 @@ def test_the_survivors_tell_of_the_election_in_order(make_cluster: MakeCluster) 
     new = cluster.wait_ready()
     other = next(node for node in cluster if node not in (old, new))
     wait_until(lambda: any("grants" in line for line in lines(other)[before[other.id] :]), "a lease is granted")
-    ballot = re.findall(r"becomes master under ballot (\d+\.\d+)", "\n".join(lines(new)))[-1]
+    ballot = re.findall(r"becomes leader under ballot (\d+\.\d+)", "\n".join(lines(new)))[-1]
     assert in_order(
         lines(new)[before[new.id] :],
         rf"becomes a candidate: .* node {old.id}, is .*",
@@ -47,15 +47,15 @@ def test_the_survivors_tell_of_the_election_in_order(make_cluster: MakeCluster) 
         rf"raises its ballot from .* to {ballot}",
         r"stands for election: nodes .* agreed",
         rf"asks nodes .* to promise ballot {ballot}",
-        rf"becomes master under ballot {ballot}: nodes .* promised",
-        rf"node {new.id} has taken over as master under ballot {ballot}",
+        rf"becomes leader under ballot {ballot}: nodes .* promised",
+        rf"node {new.id} has taken over as leader under ballot {ballot}",
     ), lines(new)
     assert in_order(
         lines(other)[before[other.id] :],
         rf"agrees to ballot .* of node {new.id}",
         rf"raises its ballot from .* to {ballot}",
         rf"promises ballot {ballot} to node {new.id}",
-        rf"follows node {new.id}, the master under ballot {ballot}",
+        rf"follows node {new.id}, the leader under ballot {ballot}",
         rf"grants node {new.id} a lease of 200 ms under ballot {ballot}, .*",
     ), lines(other)
 
@@ -69,21 +69,21 @@ def test_the_level_may_change_while_the_node_runs(tmp_path: Path, caplog: pytest
     c = Engines(tmp_path)
     c.start()
     try:
-        first = c.wait_master()
+        first = c.wait_leader()
         assert not told(c, first)
         caplog.set_level(logging.DEBUG, "paxos")
         c.until(lambda: bool(told(c, first)))
         assert "this log begins" in told(c, first)[0]
         second = next(node for node in c.running if node != first)
         c.running[first].group(0).transfer(second)
-        c.until(lambda: c.master() == second)
-        c.until(lambda: any(f"hands the mastership over to node {second}" in line for line in told(c, first)))
+        c.until(lambda: c.leader() == second)
+        c.until(lambda: any(f"hands the leadership over to node {second}" in line for line in told(c, first)))
         caplog.set_level(logging.INFO, "paxos")
         c.propose(first, b"switches it off, as it drains the queue")
         c.propose(first, b"comes after the last line")
         count = len(told(c, first))
         c.running[second].group(0).transfer(first)
-        c.until(lambda: c.master() == first)
+        c.until(lambda: c.leader() == first)
         c.propose(first, b"would come after more lines")
         assert len(told(c, first)) == count
     finally:
@@ -95,7 +95,7 @@ def test_lines_that_python_does_not_take_are_lost_and_counted(tmp_path: Path, ca
     c = Engines(tmp_path)
     c.start()
     try:
-        c.wait_master()
+        c.wait_leader()
         greeting, sender = hello(c), incarnation(c, 2)
         question = frame(
             PREVOTE,

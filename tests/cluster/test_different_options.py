@@ -30,26 +30,26 @@ def propose(cluster: Cluster, replica: Replica, value: bytes, seconds: float = 2
 
 
 def formed(own: dict[int, dict[str, Any]], **options: Any) -> Cluster:
-    """A cluster that has a master. ``own`` contains the options of single nodes."""
+    """A cluster that has a leader. ``own`` contains the options of single nodes."""
     cluster = Cluster(lambda node, before: Sizes(), own=own, **({"segment_size": 1 << 20} | options))
-    assert cluster.run_until(lambda: cluster.master() is not None, 10)
+    assert cluster.run_until(lambda: cluster.leader() is not None, 10)
     return cluster
 
 
 def lead(cluster: Cluster, replica: Replica) -> None:
-    """Makes a node the master."""
+    """Makes a node the leader."""
     for other in cluster.replicas:
         if other is not replica and other.handle is not None:
             other.handle.group(0).allow_leading(False)
-    assert cluster.run_until(lambda: cluster.master() is replica, 10)
+    assert cluster.run_until(lambda: cluster.leader() is replica, 10)
 
 
-@pytest.mark.parametrize("master", [1, 3])
-def test_max_value_limits_only_what_a_node_proposes_itself(master: int) -> None:
+@pytest.mark.parametrize("leader", [1, 3])
+def test_max_value_limits_only_what_a_node_proposes_itself(leader: int) -> None:
     """Node 3 has lower limits than the others, as in the middle of a rolling change."""
     low = {"max_value": 100, "batch_bytes": 100, "max_pending_bytes": 1000, "segment_size": 1 << 16, "least_segment": 0}
     cluster = formed({3: low}, max_value=3_000_000)
-    lead(cluster, cluster.replicas[master - 1])
+    lead(cluster, cluster.replicas[leader - 1])
     large = bytes(2_000_000)
     for at in cluster.replicas[:2]:
         assert isinstance(propose(cluster, at, large), int)
@@ -83,13 +83,13 @@ def beat(milliseconds: int) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("nodes", [3, 5])
-def test_nodes_wait_longer_for_a_master_with_rare_heartbeats(nodes: int) -> None:
-    """Node 1 is preferred as the master. The others would elect another one after 0.3 s, and hand back to node 1."""
+def test_nodes_wait_longer_for_a_leader_with_rare_heartbeats(nodes: int) -> None:
+    """Node 1 is preferred as the leader. The others would elect another one after 0.3 s, and hand back to node 1."""
     cluster = formed({1: beat(1000) | {"priority": 5}}, nodes=nodes, **beat(100))
-    assert cluster.run_until(lambda: cluster.master() is cluster.replicas[0], 60)
-    before = cluster.masters.copy()
+    assert cluster.run_until(lambda: cluster.leader() is cluster.replicas[0], 60)
+    before = cluster.leaders.copy()
     cluster.run(60)
-    assert cluster.masters == before, "no other node has taken over"
+    assert cluster.leaders == before, "no other node has taken over"
     cluster.crash(cluster.replicas[0])
-    assert cluster.run_until(lambda: cluster.master() not in (None, cluster.replicas[0]), 2), "the failover is quick"
+    assert cluster.run_until(lambda: cluster.leader() not in (None, cluster.replicas[0]), 2), "the failover is quick"
     cluster.close()

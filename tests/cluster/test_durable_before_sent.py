@@ -27,9 +27,9 @@ Trace = dict[int, list[shim.Event]]
 def run(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory, shim_library: Path
 ) -> tuple[Trace, int]:
-    """Runs a cluster that elects a master, takes one write after another, loses the master and takes another write.
+    """Runs a cluster that elects a leader, takes one write after another, loses the leader and takes another write.
 
-    Returns the trace of each node and the id of the first master.
+    Returns the trace of each node and the id of the first leader.
     """
     from process_cluster import Cluster
 
@@ -37,22 +37,22 @@ def run(
     cluster = Cluster(base, library=shim_library, trace=True, undo=False, direct=request.param)
     try:
         cluster.start()
-        master = cluster.wait_ready()
-        with contextlib.closing(master.client()) as client:
+        leader = cluster.wait_ready()
+        with contextlib.closing(leader.client()) as client:
             for number in range(WRITES):
                 assert client.set(f"value-{number:04d}", f"token-{number:04d}")
         cluster.wait_level()
-        master.kill()
+        leader.kill()
         survivor = cluster.wait_ready()
         with contextlib.closing(survivor.client()) as client:
             assert client.set("after", "token-after")
     finally:
         cluster.close()
-    return {node.id: shim.read_trace(node.trace, node.pids[0]) for node in cluster}, master.id
+    return {node.id: shim.read_trace(node.trace, node.pids[0]) for node in cluster}, leader.id
 
 
 def test_messages_leave_after_their_records_are_durable(run: tuple[Trace, int]) -> None:
-    traces, master = run
+    traces, leader = run
     seen: dict[int, int] = {}
     for node, events in traces.items():
         report = order.check(events)
@@ -66,7 +66,7 @@ def test_messages_leave_after_their_records_are_durable(run: tuple[Trace, int]) 
     assert seen[order.PROMISE] >= 1
     assert seen[order.ACCEPTED] >= WRITES
     assert seen[order.ACCEPT] >= WRITES
-    assert order.check(traces[master]).seen[order.ACCEPT] >= WRITES
+    assert order.check(traces[leader]).seen[order.ACCEPT] >= WRITES
 
 
 def _durable_times(events: Sequence[shim.Event], token: bytes) -> list[int]:
@@ -75,11 +75,11 @@ def _durable_times(events: Sequence[shim.Event], token: bytes) -> list[int]:
     ]
 
 
-def _early_replies(traces: Trace, master: int) -> list[str]:
+def _early_replies(traces: Trace, leader: int) -> list[str]:
     """Replies to clients that left before a majority held the value durably. All processes share one clock."""
     replies = [
         (begin.time, begin.data)
-        for begin in traces[master]
+        for begin in traces[leader]
         if begin.kind == "tb" and not begin.data.startswith(order.FRAME_MAGIC) and begin.data == b"+OK\r\n"
     ]
     # Only the writes of this run have a token. The replies to SET come in the order of the writes.
@@ -103,7 +103,7 @@ def test_a_reply_leaves_after_a_majority_holds_the_value(run: tuple[Trace, int])
 
 
 def test_the_checker_finds_an_early_reply(run: tuple[Trace, int]) -> None:
-    traces, master = run
+    traces, leader = run
     late = {
         node: [
             dataclasses.replace(event, time=event.time + 10**12) if event.kind in ("we", "se") else event
@@ -111,7 +111,7 @@ def test_the_checker_finds_an_early_reply(run: tuple[Trace, int]) -> None:
         ]
         for node, events in traces.items()
     }
-    assert len(_early_replies(late, master)) == WRITES
+    assert len(_early_replies(late, leader)) == WRITES
 
 
 def _completions_late(events: Sequence[shim.Event]) -> list[shim.Event]:
@@ -144,11 +144,11 @@ def _own_threads(events: Sequence[shim.Event]) -> list[shim.Event]:
     return out
 
 
-def test_the_checker_finds_an_accept_sent_after_the_masters_own_write(run: tuple[Trace, int]) -> None:
-    traces, master = run
+def test_the_checker_finds_an_accept_sent_after_the_leaders_own_write(run: tuple[Trace, int]) -> None:
+    traces, leader = run
     early = [
         dataclasses.replace(event, sequence=event.sequence - 1_000_000) if event.kind == "wb" else event
-        for event in _own_threads(traces[master])
+        for event in _own_threads(traces[leader])
     ]
     violations = order.check(sorted(early, key=lambda event: event.sequence)).violations
     assert any("own write" in violation for violation in violations)

@@ -1,4 +1,4 @@
-"""Calls with keys on real nodes are applied once, despite copies, new masters, restarts and checkpoints (rule 39)."""
+"""Calls with keys on real nodes are applied once, despite copies, new leaders, restarts and checkpoints (rule 39)."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pytest
 
 import mirror_machines
 import paxos
-from nodes import DEADLINE, book, cluster, master_of, until
+from nodes import DEADLINE, book, cluster, leader_of, until
 from paxos.calls.keyed import HEAD
 from paxos.machine.statemachine import RESERVED
 from paxos.system.answers import Verdict
@@ -66,13 +66,13 @@ def test_copies_of_a_proposal_at_all_nodes_are_applied_once(tmp_path: Path, mach
     assert [made.values for made in machine.made] == [[b"%d" % turn for turn in range(20)]] * 3
 
 
-def test_a_key_stays_valid_after_a_change_of_master(tmp_path: Path, machine: type[Counted]) -> None:
+def test_a_key_stays_valid_after_a_change_of_leader(tmp_path: Path, machine: type[Counted]) -> None:
     async def main() -> None:
         async with cluster(tmp_path, machine=machine) as nodes:
-            master = await master_of(nodes)
-            assert await master.execute(b"a", key="k", timeout=DEADLINE) == b"0 a"
-            nodes.pop((await master.status()).node_id)
-            await master.close()
+            leader = await leader_of(nodes)
+            assert await leader.execute(b"a", key="k", timeout=DEADLINE) == b"0 a"
+            nodes.pop((await leader.status()).node_id)
+            await leader.close()
             for node in nodes.values():
                 assert await node.execute(b"a", key="k", timeout=DEADLINE) == b"0 a"
             assert await next(iter(nodes.values())).propose(b"b", timeout=DEADLINE) == b"1 b"
@@ -225,8 +225,8 @@ def test_a_state_machine_ahead_of_the_cluster_fails_with_keys_too(tmp_path: Path
     async def main() -> None:
         addresses = book(3)
         async with cluster(tmp_path, machine=Numbers, addresses=addresses) as nodes:
-            master = (await (await master_of(nodes)).status()).node_id
-            other = next(i for i in addresses if i != master)
+            leader = (await (await leader_of(nodes)).status()).node_id
+            other = next(i for i in addresses if i != leader)
             await nodes[other].close()
             nodes[other] = await paxos.Node.open(
                 tmp_path / str(other), node_id=other, cluster=addresses, state_machine=Ahead

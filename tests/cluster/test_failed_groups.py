@@ -1,4 +1,4 @@
-"""A group whose state machine has failed on all its nodes still has a master for the records of the library."""
+"""A group whose state machine has failed on all its nodes still has a leader for the records of the library."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from support.failing import Failing, Fussy, Sum, ThreadFussy, no_machine
 
 
 def leaders(sim: Failing, group: int) -> set[int]:
-    """Returns the masters that the running nodes know. 0 stands for no master."""
+    """Returns the leaders that the running nodes know. 0 stands for no leader."""
     sides = [replica.side(group) for replica in sim.cluster.replicas]
-    return {side.mastership.now.node_id if side.mastership.now else 0 for side in sides if side is not None}
+    return {side.leadership.now.node_id if side.leadership.now else 0 for side in sides if side is not None}
 
 
 @pytest.mark.parametrize(("name", "code"), [("", Fussy), ("g", Fussy), ("g", ThreadFussy), ("g", no_machine)])
@@ -30,7 +30,7 @@ def test_a_group_that_has_failed_everywhere_follows_a_change_of_the_members(name
         else:
             await sim.poison(name, 1, 2, 3)
         await sim.crash(3)
-        await sim.until(lambda: sim.node(1).master().result() and sim.node(1).master().result().node_id != 3)  # type: ignore[union-attr]
+        await sim.until(lambda: sim.node(1).leader().result() and sim.node(1).leader().result().node_id != 3)  # type: ignore[union-attr]
         await sim.node(1).admin.replace(3, 4, "node4:1", timeout=30)
         await sim.start(4)
         await sim.until(lambda: sim.node(1).members().result().voters == (1, 2, 4))
@@ -41,15 +41,15 @@ def test_a_group_that_has_failed_everywhere_follows_a_change_of_the_members(name
 
 
 @pytest.mark.parametrize("name", ["", "g"])
-def test_the_master_of_a_group_that_has_failed_everywhere_can_be_removed(name: str) -> None:
+def test_the_leader_of_a_group_that_has_failed_everywhere_can_be_removed(name: str) -> None:
     """No other node would take over, because all of them have failed."""
 
     async def story() -> None:
         await sim.make(name)
         await sim.poison(name, 1, 2, 3)
         await sim.sleep(10)
-        (master,) = leaders(sim, int(bool(name)))
-        assert master not in (await sim.node(master % 3 + 1).admin.remove(master, timeout=30)).ids
+        (leader,) = leaders(sim, int(bool(name)))
+        assert leader not in (await sim.node(leader % 3 + 1).admin.remove(leader, timeout=30)).ids
 
     with Failing() as sim:
         sim.run(story())
@@ -123,7 +123,7 @@ def test_a_node_whose_first_group_has_failed_serves_new_groups_before_and_after_
 
 @pytest.mark.parametrize("name", ["", "g"])
 def test_a_failed_node_leads_only_while_no_other_node_can(name: str) -> None:
-    """Rule 17. The working node gets the mastership when it comes back, and the others take it again when it is gone."""
+    """Rule 17. The working node gets the leadership when it comes back, and the others take it again when it is gone."""
     group = int(bool(name))
 
     async def story() -> None:
@@ -134,18 +134,18 @@ def test_a_failed_node_leads_only_while_no_other_node_can(name: str) -> None:
             await sim.until(lambda: leaders(sim, group) in ({1}, {2}))
             await sim.install(3, Sum)
             await sim.until(lambda: leaders(sim, group) == {3})
-            version = (await sim.at(3, name).master()).version
+            version = (await sim.at(3, name).leader()).version
             await sim.sleep(5)
-            assert (await sim.at(3, name).master()).version == version
+            assert (await sim.at(3, name).leader()).version == version
             assert await sim.total(3, name) == 113
         await sim.restart(1, 2, 3)
         await sim.until(lambda: sim.failed(1, name) and sim.failed(2, name) and leaders(sim, group) == {3})
-        version = (await sim.at(3, name).master()).version
+        version = (await sim.at(3, name).leader()).version
         await sim.crash(3)
         await sim.sleep(2)
         await sim.start(3)
-        await sim.until(lambda: leaders(sim, group) == {3} and sim.at(1, name).master().result().version > version)
-        assert (await sim.at(1, name).master()).version == version + 1, "no failed node has led in between"
+        await sim.until(lambda: leaders(sim, group) == {3} and sim.at(1, name).leader().result().version > version)
+        assert (await sim.at(1, name).leader()).version == version + 1, "no failed node has led in between"
 
     with Failing(election_timeout=1) as sim:
         sim.run(story())
@@ -177,7 +177,7 @@ def test_a_new_node_joins_a_group_that_has_failed_everywhere_after_its_log_was_c
         instance, _, _ = await sim.poison(name, 1, 2, 3)
         await sim.cut_log(name, instance, 1, 2, 3)
         await (sim.wipe if wiped else sim.crash)(3)
-        await sim.until(lambda: sim.node(1).master().result() and sim.node(1).master().result().node_id != 3)  # type: ignore[union-attr]
+        await sim.until(lambda: sim.node(1).leader().result() and sim.node(1).leader().result().node_id != 3)  # type: ignore[union-attr]
         if not wiped:
             await sim.node(1).admin.replace(3, 4, "node4:1", timeout=30)
         await sim.start(new)

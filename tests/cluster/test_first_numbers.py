@@ -20,7 +20,7 @@ def begin(path: Path, instance: int) -> None:
     old = Leftovers(path, 3, segment=1 << 18)
     signature = b"".join(part.to_bytes(8, "big") for part in old[1].signature)
     rows = [row(node, inc=log.incarnation) for node, log in sorted(old.logs.items())]
-    table = membership(rows, 1, mastership=instance, mastered=instance, in_force=instance - 1, as_of=instance)
+    table = membership(rows, 1, leadership=instance, leader_as_of=instance, in_force=instance - 1, as_of=instance)
     for log in old.logs.values():
         with CheckpointStore(log.store.files()).begin(instance, 77, signature, table) as writer:
             with writer.stream(0) as stream:
@@ -58,7 +58,7 @@ def test_a_node_takes_more_than_65536_proposals(tmp_path: Path) -> None:
     c = Engines(tmp_path, 1)
     c.start()
     try:
-        c.wait_master()
+        c.wait_leader()
         engine = c.running[1]
         answered: list[int] = []
 

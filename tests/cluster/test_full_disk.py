@@ -71,10 +71,10 @@ class Trio:
     def others(self, node: int) -> list[int]:
         return [other for other in self.addresses if other != node]
 
-    def master(self, among: Sequence[int] | None = None) -> int:
-        """The master on which all these nodes agree, if it is one of them, and otherwise 0."""
+    def leader(self, among: Sequence[int] | None = None) -> int:
+        """The leader on which all these nodes agree, if it is one of them, and otherwise 0."""
         among = among or list(self.addresses)
-        seen = {self.status(node)["master_id"] for node in among}
+        seen = {self.status(node)["leader_id"] for node in among}
         return seen.pop() if len(seen) == 1 and seen <= set(among) else 0
 
     def level(self) -> bool:
@@ -108,11 +108,11 @@ def trio(base: Path, **options: Any) -> Iterator[Trio]:
 
 
 def check_full_disk(nodes: Trio, full: int, fill: Callable[[], None], free: Callable[[], None], restart: bool) -> None:
-    """Fills the disk of the node `full`, which is the master, and frees it again."""
+    """Fills the disk of the node `full`, which is the leader, and frees it again."""
     one, other = nodes.others(full)
     fill()
     nodes.write(one, lambda: bool(nodes.status(full)["disk_full"]), "the node notices that its disk is full")
-    wait_until(lambda: nodes.master([one, other]), "another node takes over")
+    wait_until(lambda: nodes.leader([one, other]), "another node takes over")
     error, text = nodes.workers[full].call("try", [5.0, VALUE])
     assert error == "DiskFull"
     assert str(nodes.data(full)) in text
@@ -144,7 +144,7 @@ def test_a_node_recovers_when_its_full_disk_has_room_again(tmp_path: Path, shim_
         return shim.environment(shim_library, tmp_path / "data" / str(node), full=tmp_path / f"full{node}")
 
     with trio(tmp_path / "data", environment=environment) as nodes:
-        full = wait_until(nodes.master, "a master")
+        full = wait_until(nodes.leader, "a leader")
         mood = tmp_path / f"full{full}"
         check_full_disk(nodes, full, mood.touch, mood.unlink, restart)
 
@@ -158,7 +158,7 @@ def test_a_node_recovers_from_a_full_file_system(tmp_path: Path) -> None:
         return mounts.prefix("8m", tmp_path / "data" / str(node))
 
     with trio(tmp_path / "data", prefix=prefix) as nodes:
-        full = wait_until(nodes.master, "a master")
+        full = wait_until(nodes.leader, "a leader")
         ballast = mounts.inside(nodes.workers[full].process.pid, nodes.data(full)) / "ballast"
 
         def fill() -> None:
@@ -168,23 +168,23 @@ def test_a_node_recovers_from_a_full_file_system(tmp_path: Path) -> None:
         check_full_disk(nodes, full, fill, ballast.unlink, restart=False)
 
 
-def test_a_master_whose_disk_hangs_is_replaced_and_recovers(tmp_path: Path, shim_library: Path) -> None:
+def test_a_leader_whose_disk_hangs_is_replaced_and_recovers(tmp_path: Path, shim_library: Path) -> None:
     def environment(node: int) -> Mapping[str, str]:
         return shim.environment(shim_library, tmp_path / "data" / str(node), hang=tmp_path / f"hang{node}")
 
     with trio(tmp_path / "data", environment=environment) as nodes:
-        hung = wait_until(nodes.master, "a master")
+        hung = wait_until(nodes.leader, "a leader")
         one, other = nodes.others(hung)
         mood = tmp_path / f"hang{hung}"
         mood.touch()
-        nodes.propose(one, 1.0)  # the value may be chosen or not; either way the master's disk now hangs in a write
-        wait_until(lambda: nodes.master([one, other]), "another node takes over")
+        nodes.propose(one, 1.0)  # the value may be chosen or not; either way the leader's disk now hangs in a write
+        wait_until(lambda: nodes.leader([one, other]), "another node takes over")
         before = nodes.status(hung)["log_records"]
         for _ in range(20):
             assert nodes.propose(other) == ""
         assert nodes.status(hung)["log_records"] == before
         mood.unlink()
-        wait_until(lambda: nodes.status(hung)["role"] == "follower", "the old master steps down")
+        wait_until(lambda: nodes.status(hung)["role"] == "follower", "the old leader steps down")
         wait_until(nodes.level, "all nodes have caught up")
         assert nodes.propose(hung) == ""
         assert nodes.workers[hung].process.poll() is None

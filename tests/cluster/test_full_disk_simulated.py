@@ -9,7 +9,7 @@ import pytest
 from proof._memory_disk import MemoryDisk
 from proof._waiting_records import GroupWriter
 
-from calls import Call, master_of
+from calls import Call, leader_of
 from campaign.workload import Registers
 from paxos.errors import DiskFull, OutcomeUnknown, StorageError
 from paxos.log._segments import LogStore
@@ -235,36 +235,36 @@ def is_silent(cluster: Cluster, replica: Replica) -> bool:
     return replica.status().chosen + 5 < max(each.status().chosen for each in others)
 
 
-def test_a_full_disk_costs_its_node_only_mastership_and_proposals(
+def test_a_full_disk_costs_its_node_only_leadership_and_proposals(
     make: MakeCluster, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Rule 25: records that find no room wait in memory, and the node sends nothing that depends on them."""
     cluster = make(1)
-    full = master_of(cluster)
+    full = leader_of(cluster)
     fill(cluster, full)
-    assert full.status().role != "master"
-    assert cluster.run_until(lambda: cluster.master() not in (None, full), 5)
-    master = cluster.master()
-    assert master is not None
+    assert full.status().role != "leader"
+    assert cluster.run_until(lambda: cluster.leader() not in (None, full), 5)
+    leader = cluster.leader()
+    assert leader is not None
     with pytest.raises(DiskFull, match=r"the disk of node\d is full"):
         Call(full, b"set:k:v:")
-    # It still applies what the others choose, and votes: without its vote the master has no majority.
-    third = next(each for each in cluster.replicas if each not in (full, master))
+    # It still applies what the others choose, and votes: without its vote the leader has no majority.
+    third = next(each for each in cluster.replicas if each not in (full, leader))
     cluster.crash(third)
-    call = Call(master, b"set:k:with the vote of the full one:")
+    call = Call(leader, b"set:k:with the vote of the full one:")
     assert cluster.run_until(call.done, 5)
     assert call.error is None
-    assert cluster.run_until(lambda: cluster.level([full, master]), 5)
+    assert cluster.run_until(lambda: cluster.level([full, leader]), 5)
     assert full.status().disk_full
     assert third.start()
     # When its reserve is used up, the node is silent, as if its disk hung. The others continue.
-    assert work(cluster, master, lambda: is_silent(cluster, full)) > 0
+    assert work(cluster, leader, lambda: is_silent(cluster, full)) > 0
     cluster.run(1)  # the last frames arrive
     stuck = full.status().chosen
     cluster.run(30)
     assert full.up
     assert full.status().chosen == stuck
-    call = Call(master, b"set:k:go on:")
+    call = Call(leader, b"set:k:go on:")
     assert cluster.run_until(call.done, 5)
     assert call.error is None
     # With room again it returns by itself.
@@ -288,30 +288,30 @@ def test_a_full_disk_costs_its_node_only_mastership_and_proposals(
 
 def test_a_node_that_cannot_log_still_serves_chosen_values(make: MakeCluster) -> None:
     cluster = make(2)
-    full = master_of(cluster)
+    full = leader_of(cluster)
     fill(cluster, full)
-    assert cluster.run_until(lambda: cluster.master() not in (None, full), 5)
-    master = cluster.master()
-    assert master is not None
-    third = next(each for each in cluster.replicas if each not in (full, master))
+    assert cluster.run_until(lambda: cluster.leader() not in (None, full), 5)
+    leader = cluster.leader()
+    assert leader is not None
+    third = next(each for each in cluster.replicas if each not in (full, leader))
     cluster.crash(third)
     with pytest.raises(AssertionError, match="not after"):
-        work(cluster, master, lambda: False, most=60)
+        work(cluster, leader, lambda: False, most=60)
     assert full.status().disk_full
-    # The third node learns from the master that it missed values, but can fetch them only from the silent node.
+    # The third node learns from the leader that it missed values, but can fetch them only from the silent node.
     have = full.status().chosen
     cluster.world.picky({27: 1.0})  # LEARNED
     assert third.start()
     assert cluster.run_until(lambda: third.status().heard_chosen >= have, 5)
     assert third.status().chosen < have
-    cluster.cut([third], [master])
+    cluster.cut([third], [leader])
     cluster.world.picky({})
     assert cluster.run_until(lambda: third.status().chosen >= have, 10)
 
 
-def test_the_first_node_with_room_again_becomes_master(make: MakeCluster) -> None:
+def test_the_first_node_with_room_again_becomes_leader(make: MakeCluster) -> None:
     cluster = make(3)
-    master_of(cluster)
+    leader_of(cluster)
     for replica in cluster.replicas:
         cluster.world.disk(replica.index, full=True)
     while not all(each.status().disk_full for each in cluster.replicas):
@@ -319,17 +319,17 @@ def test_the_first_node_with_room_again_becomes_master(make: MakeCluster) -> Non
             if not replica.status().disk_full:
                 cluster.run_until(Call(replica, b"set:k:v:%b" % (b"." * 4000), 1).done, 2)
                 cluster.run(0.05)  # each node finds out in time, before the others use up its last spares
-    assert cluster.run_until(lambda: cluster.master() is None, 5)
+    assert cluster.run_until(lambda: cluster.leader() is None, 5)
     cluster.run(1)
     ballots = cluster.world.ballots
     cluster.run(20)
     assert cluster.world.ballots == ballots
     cluster.world.disk(1, full=False)
-    assert cluster.run_until(lambda: cluster.master() is cluster.replicas[1], 10)
+    assert cluster.run_until(lambda: cluster.leader() is cluster.replicas[1], 10)
     cluster.world.disk(0, full=False)
     cluster.world.disk(2, full=False)
     assert cluster.run_until(lambda: not any(each.status().disk_full for each in cluster.replicas), 5)
-    cluster.run(0.2)  # the master hears of this with the next answers to its heartbeats
+    cluster.run(0.2)  # the leader hears of this with the next answers to its heartbeats
     call = Call(cluster.replicas[0], b"set:k:v:")
     assert cluster.run_until(call.done, 5)
     assert call.error is None
@@ -337,7 +337,7 @@ def test_the_first_node_with_room_again_becomes_master(make: MakeCluster) -> Non
 
 def test_a_full_disk_and_a_resignation_each_keep_a_node_from_leading(make: MakeCluster) -> None:
     cluster = make(4)
-    full = master_of(cluster)
+    full = leader_of(cluster)
     fill(cluster, full)
     assert full.handle is not None
     full.handle.group(0).allow_leading(False)
@@ -353,7 +353,7 @@ def test_a_full_disk_and_a_resignation_each_keep_a_node_from_leading(make: MakeC
     # Now in the opposite order.
     cluster.world.disk(full.index, full=True)
     full.handle.group(0).allow_leading(True)
-    assert cluster.run_until(lambda: cluster.master() is full, 5)
+    assert cluster.run_until(lambda: cluster.leader() is full, 5)
     work(cluster, full, lambda: full.status().disk_full)
     full.handle.group(0).allow_leading(False)
     full.handle.group(0).allow_leading(True)
@@ -361,12 +361,12 @@ def test_a_full_disk_and_a_resignation_each_keep_a_node_from_leading(make: MakeC
     cluster.run(5)
     assert cluster.world.ballots == ballots, "its disk is still full"
     cluster.world.disk(full.index, full=False)
-    assert cluster.run_until(lambda: cluster.master() is full, 5)
+    assert cluster.run_until(lambda: cluster.leader() is full, 5)
 
 
 def test_a_node_starts_on_a_full_disk_while_its_reserve_lasts(make: MakeCluster) -> None:
     cluster = make(7)  # with this seed, the rest of the reserve does not hold the records of a start
-    full = master_of(cluster)
+    full = leader_of(cluster)
     fill(cluster, full)
     for power in (False, True):
         cluster.crash(full, power=power)
@@ -390,7 +390,7 @@ def test_a_node_starts_on_a_full_disk_while_its_reserve_lasts(make: MakeCluster)
 
 def test_a_node_that_cannot_log_can_be_stopped(make: MakeCluster) -> None:
     cluster = make(6)
-    full = master_of(cluster)
+    full = leader_of(cluster)
     fill(cluster, full)
     other = next(each for each in cluster.replicas if each is not full)
     work(cluster, other, lambda: is_silent(cluster, full))
@@ -418,7 +418,7 @@ class Many(Completion):
 
 def test_a_batch_of_proposals_is_refused_on_a_full_disk(make: MakeCluster) -> None:
     cluster = make(7)
-    full = master_of(cluster)
+    full = leader_of(cluster)
     fill(cluster, full)
     assert full.group is not None
     with pytest.raises(DiskFull):
@@ -429,11 +429,11 @@ def test_a_batch_of_proposals_is_refused_on_a_full_disk(make: MakeCluster) -> No
 
 
 @pytest.mark.parametrize("seed", range(20, 30))
-def test_a_master_whose_disk_hung_steps_down_before_it_serves(make: MakeCluster, seed: int) -> None:
+def test_a_leader_whose_disk_hung_steps_down_before_it_serves(make: MakeCluster, seed: int) -> None:
     """Its write returns after the others have continued under a higher ballot. The simulation checks what the node
     sends then."""
     cluster = make(seed)
-    old = master_of(cluster)
+    old = leader_of(cluster)
     cluster.run(1)
     others = [each for each in cluster.replicas if each is not old]
     ids = {each.id for each in others}
@@ -444,7 +444,7 @@ def test_a_master_whose_disk_hung_steps_down_before_it_serves(make: MakeCluster,
     late = Call(old, b"set:k:late:", 60, lambda: roles.append(old.status().role))
     assert cluster.run_until(
         lambda: all(
-            each.group and each.group.mastership.settled and each.group.mastership.master_id in ids for each in others
+            each.group and each.group.leadership.settled and each.group.leadership.leader_id in ids for each in others
         ),
         3,
     )
@@ -454,6 +454,6 @@ def test_a_master_whose_disk_hung_steps_down_before_it_serves(make: MakeCluster,
     assert not under_way.done()
     assert cluster.run_until(lambda: under_way.done() and late.done(), 30)
     assert under_way.error is None or isinstance(under_way.error, OutcomeUnknown)
-    assert late.error is None, "the first proposal had no effect there, and the new master takes it"
+    assert late.error is None, "the first proposal had no effect there, and the new leader takes it"
     assert roles == ["follower"]
     assert cluster.run_until(cluster.level, 10)

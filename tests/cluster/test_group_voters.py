@@ -165,9 +165,9 @@ async def test_a_group_does_not_wait_for_a_dead_new_host_if_another_node_runs(si
 @simulated(4, 5)
 async def test_an_operator_moves_grows_and_shrinks_a_group(sim: Sim) -> None:
     await sim.make("shop", None)
-    await sim.node(1).admin.add(5, "node5:7101", follower=True)
+    await sim.node(1).admin.add(5, "node5:7101", observer=True)
     await sim.start(5)
-    await sim.until(lambda: 5 in sim.cluster.replicas[0].sides[1].members.now.followers)
+    await sim.until(lambda: 5 in sim.cluster.replicas[0].sides[1].members.now.observers)
     for voters in ([1], [2, 3, 4], [1, 2], None):
         info = await sim.node(1).admin.set_voters("shop", voters)
         assert (list(info.voters), info.wanted) == (voters or [1, 2, 3, 4], len(voters or "1234"))
@@ -187,10 +187,10 @@ async def test_a_handle_finds_its_group_again_after_the_group_has_returned(sim: 
     unused, handles = node.group("a"), [node.group("a") for _ in range(5)]
     for handle in handles:
         await handle.wait_ready()
-    masters = handles[0].masters()
-    await anext(masters)
+    leaders = handles[0].leaders()
+    await anext(leaders)
     await node.admin.set_voters("a", [2, 3])
-    async for _ in masters:  # ends when the node has freed the group
+    async for _ in leaders:  # ends when the node has freed the group
         pass
     with pytest.raises(paxos.NotAvailable, match=r"on the nodes \[2, 3\]"):
         await handles[0].propose(Account.add(100))
@@ -207,7 +207,7 @@ async def test_a_handle_finds_its_group_again_after_the_group_has_returned(sim: 
 
 @simulated(3, 3)
 async def test_reads_are_fresh_after_a_group_has_returned(sim: Sim) -> None:
-    """Rule 20. The engine still has the last question from before the move, and sends it to the master after the return."""
+    """Rule 20. The engine still has the last question from before the move, and sends it to the leader after the return."""
     await sim.make("a", [2, 3])
     await sim.node(2).admin.set_voters("a", [1, 2, 3])
     group, replica = sim.node(1).group("a"), sim.cluster.replicas[0]
@@ -294,7 +294,7 @@ async def test_a_move_that_was_overruled_reports_no_success(sim: Sim, instead: s
     await sim.make("shop", [1, 2])
     await asyncio.sleep(1)
     await sim.crash(3)
-    await asyncio.sleep(3)  # node 3 may have been the master
+    await asyncio.sleep(3)  # node 3 may have been the leader
     move = asyncio.create_task(sim.node(1).admin.set_voters("shop", [1, 3], timeout=30))
     await sim.until(lambda: sim.node(2).groups().result()[0].joining == (3,))
     await (sim.node(2).drop_group("shop") if instead == "dropped" else sim.node(2).admin.set_voters("shop", [1, 2]))
@@ -347,7 +347,7 @@ async def test_only_a_group_that_is_given_up_loses_its_last_copy(sim: Sim, force
         await sim.node(1).admin.remove(3, force=force, give_up=["b"], timeout=0.5)
     with pytest.raises(paxos.ConfigError, match="give a list"):
         await sim.node(1).admin.remove(3, give_up="ab")
-    for node in (1, 2):  # one of them sends the request to the master
+    for node in (1, 2):  # one of them sends the request to the leader
         removal = asyncio.create_task(sim.node(node).admin.remove(3, force=force, give_up=["a", "b"]))
         if not sim.cluster.replicas[node - 1].groups.first.leads():
             break
@@ -461,7 +461,7 @@ async def test_groups_are_made_while_a_replacement_waits(sim: Sim, earlier_group
 @simulated(3, 5, Versioned)
 async def test_a_dead_learner_does_not_keep_another_from_its_vote(sim: Sim) -> None:
     """With versions, the engine promotes only one learner at a time. The first one has reported its code, and has died."""
-    await sim.node(1).admin.add(4, "node4:7101", follower=True)
+    await sim.node(1).admin.add(4, "node4:7101", observer=True)
     await sim.start(4)
     await sim.until(lambda: 4 in sim.cluster.replicas[0].groups.first.agreed.rows)
     await sim.crash(4)

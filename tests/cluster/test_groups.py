@@ -1,4 +1,4 @@
-"""Many groups on the nodes of one cluster: each has its own values and master, and all share a log."""
+"""Many groups on the nodes of one cluster: each has its own values and leader, and all share a log."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ KINDS: dict[str, Any] = {"sum": Sum, "journal": Journal}
 
 
 async def total(cluster: Cluster, name: str, node: int) -> int:
-    """Waits until the group has a master, and returns the sum that the node reads."""
+    """Waits until the group has a leader, and returns the sum that the node reads."""
     answer: int = await cluster.nodes[node].group(name).read(None, timeout=DEADLINE)
     return answer
 
@@ -100,7 +100,7 @@ def test_each_group_has_its_own_values_on_all_nodes(tmp_path: Path) -> None:
 def test_a_node_can_make_a_group_that_only_others_hold(tmp_path: Path) -> None:
     async def story(c: Cluster) -> None:
         away = await c.nodes[3].create_group("a", kind="sum", voters=[1, 2], timeout=DEADLINE)
-        for call in (lambda: away.propose(b"1"), lambda: away.read(None), away.status, away.masters):
+        for call in (lambda: away.propose(b"1"), lambda: away.read(None), away.status, away.leaders):
             with pytest.raises(
                 paxos.NotAvailable, match=r"'a' is not on this node, but on the nodes \[1, 2\]: call them"
             ):
@@ -217,12 +217,12 @@ def test_a_log_with_wrong_values_of_one_group_is_set_aside(tmp_path: Path) -> No
     run(tmp_path, story, kinds=KINDS)
 
 
-def test_groups_go_on_after_the_death_of_their_masters_node(tmp_path: Path) -> None:
+def test_groups_go_on_after_the_death_of_their_leaders_node(tmp_path: Path) -> None:
     async def story(c: Cluster) -> None:
         names = [f"g{i}" for i in range(6)]
         for name in names:
             await (await c.nodes[1].create_group(name, kind="sum", timeout=DEADLINE)).propose(b"1", timeout=DEADLINE)
-        gone = await c.wait_master()
+        gone = await c.wait_leader()
         await c.stop(gone)
         for name in names:
             while True:
@@ -305,7 +305,7 @@ def test_a_group_without_majority_is_named_while_others_go_on(tmp_path: Path) ->
         group = await c.nodes[1].create_group("a", kind="sum", voters=[1, 2], timeout=DEADLINE)
         assert await group.propose(b"1", timeout=DEADLINE) == 1
         await c.stop(2)
-        await until(lambda: group.master().result() is None, "the group has no master any more")
+        await until(lambda: group.leader().result() is None, "the group has no leader any more")
         calls: list[Callable[[], Awaitable[object]]] = [
             lambda: group.propose(b"1", timeout=0.1), lambda: group.read(None, timeout=0.1),
             lambda: group.wait_ready(0.1), lambda: group.admin.set_lease(1), lambda: group.admin.transfer(2),
@@ -483,12 +483,12 @@ def test_bad_requests_name_the_group(tmp_path: Path) -> None:
     run(tmp_path, story, kinds=KINDS)
 
 
-def test_a_follower_reads_and_proposes_in_all_groups(tmp_path: Path) -> None:
+def test_an_observer_reads_and_proposes_in_all_groups(tmp_path: Path) -> None:
     async def story(c: Cluster) -> None:
         await (await c.nodes[1].create_group("a", kind="sum", timeout=DEADLINE)).propose(b"1", timeout=DEADLINE)
-        await c.nodes[1].admin.add(4, c.address(4), follower=True, timeout=DEADLINE)
+        await c.nodes[1].admin.add(4, c.address(4), observer=True, timeout=DEADLINE)
         await c.start(4)
-        await until(lambda: bool(c.nodes[4].groups().result()), "the follower knows the group")
+        await until(lambda: bool(c.nodes[4].groups().result()), "the observer knows the group")
         await c.nodes[4].group("a").wait_ready(DEADLINE)
         assert await total(c, "a", 4) == 1
         assert await c.nodes[4].group("a").propose(b"1", timeout=DEADLINE) == 2
@@ -529,7 +529,7 @@ def test_the_list_of_groups_shows_what_this_node_knows(tmp_path: Path) -> None:
         covered = await here.admin.checkpoint()
         await c.nodes[1].admin.transfer_all(2)
         first, second = await c.nodes[1].groups()
-        assert (first.name, first.voters, first.master) == ("here", (1, 2, 3), await here.master())
+        assert (first.name, first.voters, first.leader) == ("here", (1, 2, 3), await here.leader())
         assert (first.instance or 0) >= covered
         assert first.size
         assert second == paxos.GroupInfo("away", "sum", 2, (2,), wanted=1)
@@ -549,13 +549,13 @@ def test_a_sync_node_makes_a_group_for_other_nodes(tmp_path: Path) -> None:
             far.propose(b"1")
 
 
-def test_a_drop_ends_the_iteration_over_masters(tmp_path: Path) -> None:
+def test_a_drop_ends_the_iteration_over_leaders(tmp_path: Path) -> None:
     async def story(c: Cluster) -> None:
         group = await c.nodes[1].create_group("a", kind="sum", timeout=DEADLINE)
         await group.propose(b"1", timeout=DEADLINE)
 
         async def watch() -> list[object]:
-            return [master async for master in group.masters()]
+            return [leader async for leader in group.leaders()]
 
         watching = asyncio.create_task(watch())
         await c.nodes[1].drop_group("a", timeout=DEADLINE)

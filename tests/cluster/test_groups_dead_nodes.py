@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from calls import ask, finish, master_of
+from calls import ask, finish, leader_of
 from campaign.workload import Registers
 from paxos.members.member_table import ChangeKind, Members
 from paxos.testing.cluster import Callback, Cluster
@@ -23,10 +23,10 @@ def cluster() -> Iterator[Cluster]:
 def make(cluster: Cluster, groups: str) -> None:
     """Makes a group for each word. Its digits are the voters. Node 1 must be one of them."""
     for id_, word in enumerate(groups.split(), 1):
-        master_of(cluster).runtime.cluster.create_group(
+        leader_of(cluster).runtime.cluster.create_group(
             Callback(), str(id_), "registers", None if word == "all" else map(int, word), 10
         )
-        assert cluster.run_until(lambda id_=id_: id_ in cluster.rows() and cluster.master(id_) is not None, 10)
+        assert cluster.run_until(lambda id_=id_: id_ in cluster.rows() and cluster.leader(id_) is not None, 10)
 
 
 def inside(cluster: Cluster, group: int) -> Members:

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from calls import ask, finish, master_of
+from calls import ask, finish, leader_of
 from campaign.workload import Registers
 from paxos.members.member_table import ChangeKind, Members, MembershipChange
 from paxos.testing.cluster import Callback, Cluster
@@ -20,8 +20,8 @@ def cluster() -> Iterator[Cluster]:
     """Three members with a group, and two spare nodes."""
     kinds = {"registers": lambda node, before: Registers()}
     with contextlib.closing(Cluster(kinds["registers"], kinds=kinds, nodes=5, first=3)) as cluster:
-        master_of(cluster).runtime.cluster.create_group(Callback(), "one", "registers", None, 10)
-        assert cluster.run_until(lambda: GROUP in cluster.rows() and cluster.master(GROUP) is not None, 10)
+        leader_of(cluster).runtime.cluster.create_group(Callback(), "one", "registers", None, 10)
+        assert cluster.run_until(lambda: GROUP in cluster.rows() and cluster.leader(GROUP) is not None, 10)
         yield cluster
 
 
@@ -32,7 +32,7 @@ def inside(cluster: Cluster) -> Members:
 
 
 def test_a_report_of_the_voters_erases_no_announcement(cluster: Cluster) -> None:
-    groups, steps = master_of(cluster).groups, master_of(cluster).runtime.cluster.steps
+    groups, steps = leader_of(cluster).groups, leader_of(cluster).runtime.cluster.steps
     finish(cluster, ask(cluster, ChangeKind.ADD, 4))
     assert cluster.run_until(lambda: bool(steps.held(4)), 10)
     cluster.crash(cluster.replicas[3])
@@ -44,7 +44,7 @@ def test_a_report_of_the_voters_erases_no_announcement(cluster: Cluster) -> None
 @pytest.mark.parametrize("kind", [ChangeKind.REPLACE, ChangeKind.ADD], ids=["replace", "add and remove"])
 def test_a_stopped_learner_leaves_before_the_node_that_waits_for_it(cluster: Cluster, kind: ChangeKind) -> None:
     """Nodes leave one at a time, so each of the two waited for the other."""
-    groups = master_of(cluster).groups
+    groups = leader_of(cluster).groups
     old = groups.first.node_id % 3 + 1
     ask(cluster, kind, 4, old if kind is ChangeKind.REPLACE else 0)
     assert cluster.run_until(lambda: 4 in groups.first.members.now.voters, 10)
@@ -60,9 +60,9 @@ def test_a_stopped_learner_leaves_before_the_node_that_waits_for_it(cluster: Clu
     assert groups.first.members.now.ids == inside(cluster).ids == stay
 
 
-def test_a_former_master_does_not_remove_a_node_that_was_added_again(cluster: Cluster) -> None:
-    """It sent its own request for the last step of a replacement to the next master. Seed 2004852 found this."""
-    former = master_of(cluster)
+def test_a_former_leader_does_not_remove_a_node_that_was_added_again(cluster: Cluster) -> None:
+    """It sent its own request for the last step of a replacement to the next leader. Seed 2004852 found this."""
+    former = leader_of(cluster)
     old = cluster.replicas[former.id % 3]
     finish(cluster, ask(cluster, ChangeKind.REPLACE, 4, old.id))
     assert cluster.run_until(lambda: old.id in former.groups.first.members.present().leaving, 20)
@@ -76,6 +76,6 @@ def test_a_former_master_does_not_remove_a_node_that_was_added_again(cluster: Cl
     assert cluster.run_until(cluster.replicas[3].groups.first.leads, 10)
     changes.request(Callback(), MembershipChange.checked(ChangeKind.ADD, old.id, 0, f"node{old.id}:7101"), 10)
     assert cluster.run_until(lambda: old.id in members.now.ids, 10)
-    cluster.run(0.1)  # the former master learns of it, too
+    cluster.run(0.1)  # the former leader learns of it, too
     cluster.world.pause_python(former.index, False)
     assert not cluster.run_until(lambda: old.id not in members.now.ids, 12)

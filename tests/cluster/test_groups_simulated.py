@@ -10,7 +10,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from calls import Call, master_of
+from calls import Call, leader_of
 from campaign.runner import Outcome, Plan, run
 from campaign.workload import Registers
 from marks import nightly
@@ -53,29 +53,29 @@ def wait(cluster: Cluster, call: Any) -> Any:
 
 def make(cluster: Cluster, *voters: int, name: str = "one") -> int:
     """Makes a group with a value, and returns its id."""
-    master = master_of(cluster)
-    row = wait(cluster, lambda done: master.runtime.cluster.create_group(done, name, "registers", voters or None, 10))
-    assert cluster.run_until(lambda: cluster.master(row.id) is not None, 10)
+    leader = leader_of(cluster)
+    row = wait(cluster, lambda done: leader.runtime.cluster.create_group(done, name, "registers", voters or None, 10))
+    assert cluster.run_until(lambda: cluster.leader(row.id) is not None, 10)
     write(cluster, row.id, b"word")
     return int(row.id)
 
 
 def write(cluster: Cluster, group: int, value: bytes) -> None:
-    assert cluster.run_until(lambda: cluster.master(group) is not None, 10)
-    master = cluster.master(group)
-    assert master is not None
-    wait(cluster, lambda done: master.submit(done, b"set:k:%b:" % value, group=group))
+    assert cluster.run_until(lambda: cluster.leader(group) is not None, 10)
+    leader = cluster.leader(group)
+    assert leader is not None
+    wait(cluster, lambda done: leader.submit(done, b"set:k:%b:" % value, group=group))
 
 
 def replace(cluster: Cluster, group: int, old: int, new: int) -> None:
     """Lets a new node take the place of a member in the cluster and in the group. Then ends the old node."""
-    master, fresh = master_of(cluster), cluster.replicas[new - 1]
-    assert master.group is not None
-    cluster.world.configured = [*master.group.members.now.ids, new]
+    leader, fresh = leader_of(cluster), cluster.replicas[new - 1]
+    assert leader.group is not None
+    cluster.world.configured = [*leader.group.members.now.ids, new]
     cluster.crash(fresh)
     assert fresh.start()
     change = MembershipChange.checked(ChangeKind.REPLACE, new, old, f"node{new}:7101")
-    wait(cluster, lambda done: master_of(cluster).runtime.cluster.changes.request(done, change, 10))  # type: ignore[union-attr]
+    wait(cluster, lambda done: leader_of(cluster).runtime.cluster.changes.request(done, change, 10))  # type: ignore[union-attr]
 
     def replaced() -> bool:
         newest = cluster.newest()
@@ -93,15 +93,15 @@ def replace(cluster: Cluster, group: int, old: int, new: int) -> None:
 def test_a_node_that_lost_its_log_joins_the_first_group_first(cluster: Cluster) -> None:
     """The other group sleeps. So it has not heard the node for a while, and would take the new incarnation at once."""
     group = make(cluster)
-    master = master_of(cluster)
+    leader = leader_of(cluster)
     cluster.run(2)
-    other = cluster.replicas[master.index - 1]
+    other = cluster.replicas[leader.index - 1]
     cluster.crash(other)
     cluster.world.wipe(other.index)
     assert other.start()
 
     def incarnation(id_: int) -> str:
-        row = (master.sides[id_] if id_ else master.group).members.present().get(other.id)  # type: ignore[union-attr]
+        row = (leader.sides[id_] if id_ else leader.group).members.present().get(other.id)  # type: ignore[union-attr]
         assert row is not None
         return row.incarnation
 
@@ -115,15 +115,15 @@ def test_a_node_that_lost_its_log_joins_the_first_group_first(cluster: Cluster) 
 
 def test_the_first_group_gets_no_voter_that_is_leaving(cluster: Cluster) -> None:
     """The removal began before there were groups, so it does not wait for this one."""
-    master = master_of(cluster)
-    changes = master.runtime.cluster.changes  # type: ignore[union-attr]
-    gone = cluster.replicas[master.index - 1].id
+    leader = leader_of(cluster)
+    changes = leader.runtime.cluster.changes  # type: ignore[union-attr]
+    gone = cluster.replicas[leader.index - 1].id
     changes.request(Callback(), MembershipChange.checked(ChangeKind.REMOVE, gone, 0, ""), 10)
-    assert cluster.run_until(lambda: gone in master.group.members.present().leaving, 10)
-    assert master.runtime.cluster._leaving([(gone, ""), (master.id, "")], "registers") == [gone]
+    assert cluster.run_until(lambda: gone in leader.group.members.present().leaving, 10)
+    assert leader.runtime.cluster._leaving([(gone, ""), (leader.id, "")], "registers") == [gone]
     results: list[Any] = []
-    master.runtime.cluster.create_group(
-        Callback(results.append, results.append), "one", "registers", (gone, master.id), 5
+    leader.runtime.cluster.create_group(
+        Callback(results.append, results.append), "one", "registers", (gone, leader.id), 5
     )
     assert cluster.run_until(lambda: bool(results), 10)
     assert isinstance(results[0], PaxosError)
@@ -136,22 +136,22 @@ def test_a_node_that_was_removed_can_be_added_at_once(cluster: Cluster) -> None:
 
     def request_change(kind: ChangeKind, node: int) -> None:
         change = MembershipChange.checked(kind, node, 0, "" if kind is ChangeKind.REMOVE else f"node{node}:7101")
-        wait(cluster, lambda done: master_of(cluster).runtime.cluster.changes.request(done, change, 10))  # type: ignore[union-attr]
+        wait(cluster, lambda done: leader_of(cluster).runtime.cluster.changes.request(done, change, 10))  # type: ignore[union-attr]
 
-    node = next(replica for replica in cluster.replicas if replica is not master_of(cluster))
+    node = next(replica for replica in cluster.replicas if replica is not leader_of(cluster))
     request_change(ChangeKind.REMOVE, node.id)
     cluster.crash(node)
     cluster.world.wipe(node.index)
     assert node.start()
     request_change(ChangeKind.ADD, node.id)
     cluster.run(10)
-    members = master_of(cluster).group.members.now  # type: ignore[union-attr]
+    members = leader_of(cluster).group.members.now  # type: ignore[union-attr]
     assert node.id in members.voters
     assert node.id in cluster.rows()[group].voters
 
 
 def test_a_restart_keeps_groups_that_are_newer_than_the_checkpoint(cluster: Cluster) -> None:
-    assert cluster.run_until(Call(master_of(cluster), b"set:k:1:").done, 10)
+    assert cluster.run_until(Call(leader_of(cluster), b"set:k:1:").done, 10)
     assert cluster.run_until(cluster.level, 10)
     for replica in cluster.replicas:
         wait(cluster, replica.group.checkpoint)  # type: ignore[union-attr]
@@ -167,11 +167,11 @@ def test_a_restart_keeps_groups_that_are_newer_than_the_checkpoint(cluster: Clus
 
 def test_a_node_with_an_old_copy_votes_again_in_its_groups(cluster: Cluster) -> None:
     group = make(cluster)
-    old = next(replica for replica in cluster.replicas if replica is not master_of(cluster))
+    old = next(replica for replica in cluster.replicas if replica is not leader_of(cluster))
     assert cluster.run_until(cluster.level, 10)
     wait(cluster, old.group.checkpoint)  # type: ignore[union-attr]
     snapshot = cluster.world.snapshot(old.index)
-    wait(cluster, lambda done: master_of(cluster).submit(done, b"set:k:new:", group=group))
+    wait(cluster, lambda done: leader_of(cluster).submit(done, b"set:k:new:", group=group))
     cluster.run(0.5)
     cluster.crash(old)
     cluster.world.restore(old.index, snapshot)
@@ -181,7 +181,7 @@ def test_a_node_with_an_old_copy_votes_again_in_its_groups(cluster: Cluster) -> 
 
 
 def test_a_new_member_votes_in_all_groups_with_any_timeouts() -> None:
-    """The masters of groups sent heartbeats so rarely that a short election timeout always passed in between. So they
+    """The leaders of groups sent heartbeats so rarely that a short election timeout always passed in between. So they
     took each new member for a silent one. Simulated campaigns found this."""
     cluster = Cluster(
         lambda node, before: Registers(), kinds={"registers": lambda node, before: Registers()}, nodes=4, first=3, seed=3,
@@ -190,24 +190,24 @@ def test_a_new_member_votes_in_all_groups_with_any_timeouts() -> None:
     try:
         group = make(cluster)
         change = MembershipChange.checked(ChangeKind.ADD, 4, 0, "node4:7101")
-        wait(cluster, lambda done: master_of(cluster).runtime.cluster.changes.request(done, change, 10))  # type: ignore[union-attr]
+        wait(cluster, lambda done: leader_of(cluster).runtime.cluster.changes.request(done, change, 10))  # type: ignore[union-attr]
         assert cluster.run_until(lambda: cluster.rows()[group].voters == (1, 2, 3, 4), 20)
     finally:
         cluster.close()
 
 
 @pytest.mark.parametrize("kind", ["transfer", "stand"])
-def test_simulated_faults_move_the_mastership_of_any_group(cluster: Cluster, kind: str) -> None:
+def test_simulated_faults_move_the_leadership_of_any_group(cluster: Cluster, kind: str) -> None:
     group = make(cluster)
-    first, before = cluster.master(), cluster.master(group)
+    first, before = cluster.leader(), cluster.leader(group)
     assert before is not None
     to = next(replica for replica in cluster.replicas if replica is not before)
     faults = Faults(cluster)
     faults.play([Fault(0, kind, 0 if kind == "transfer" else to.id, MS, number=0)])
-    assert cluster.run_until(lambda: cluster.master(group) not in (None, before), 5)
+    assert cluster.run_until(lambda: cluster.leader(group) not in (None, before), 5)
     assert faults.hits[kind] == 1
     cluster.run(1)
-    assert cluster.master() is first
+    assert cluster.leader() is first
 
 
 @pytest.fixture
@@ -255,7 +255,7 @@ def test_a_node_learns_that_a_group_has_moved_away() -> None:
         cluster.crash(gone)
         cluster.crash(cluster.replicas[4])
         change = MembershipChange.checked(ChangeKind.REMOVE, 1, 0, "")
-        master_of(cluster).runtime.cluster.changes.request(Callback(), change, 5)  # type: ignore[union-attr]
+        leader_of(cluster).runtime.cluster.changes.request(Callback(), change, 5)  # type: ignore[union-attr]
         assert cluster.run_until(lambda: cluster.rows()[group].voters == (2, 3, 4), 20)
         assert gone.start()
         assert cluster.run_until(lambda: gone.side(group) is not None, 10)
@@ -284,7 +284,7 @@ def test_a_group_that_has_moved_away_leaves_nothing_behind() -> None:
         gone = cluster.replicas[0]
         cluster.crash(cluster.replicas[4])
         change = MembershipChange.checked(ChangeKind.REMOVE, 1, 0, "")
-        master_of(cluster).runtime.cluster.changes.request(Callback(), change, 5)  # type: ignore[union-attr]
+        leader_of(cluster).runtime.cluster.changes.request(Callback(), change, 5)  # type: ignore[union-attr]
         assert cluster.run_until(lambda: gone.groups.table.rows[group].voters == (2, 3, 4), 20)
         wait(cluster, gone.group.checkpoint)  # type: ignore[union-attr]
         cluster.crash(gone)
@@ -412,7 +412,7 @@ def test_a_group_that_failed_everywhere_does_not_stop_the_others(small: Cluster,
     for _ in range(5):
         write(small, group, b"x" * 60_000)
     write(small, group, b"new")
-    small.master(group).submit(Callback(), b"set:poison:1:", group=group)  # type: ignore[union-attr]
+    small.leader(group).submit(Callback(), b"set:poison:1:", group=group)  # type: ignore[union-attr]
     assert small.run_until(failed, 10)
     fill(small, 6, other)
     assert longest(small) < 2 * BUDGET
@@ -438,7 +438,7 @@ def test_nodes_that_gave_up_their_log_do_not_agree_to_skip_a_value(
     """Rule 33. Two nodes have failed at the value, and have fetched the checkpoint of the third, but cannot restore it."""
     Fussy.ill = {2, 3}
     group = make(small)
-    small.master(group).submit(Callback(), b"set:poison:1:", group=group)  # type: ignore[union-attr]
+    small.leader(group).submit(Callback(), b"set:poison:1:", group=group)  # type: ignore[union-attr]
     ill = [small.replicas[i].sides[group] for i in (1, 2)]
     assert small.run_until(lambda: all(side.error is not None for side in ill), 10)
     value = ill[0].applier.machines.failed
@@ -460,7 +460,7 @@ def test_few_groups_make_checkpoints_at_the_same_time(
     """A node with 500 such calls did nothing else for seconds. If the disk hangs, no call may wait for ever."""
     for number in range(20):
         make(cluster, name=str(number))
-    node = master_of(cluster)
+    node = leader_of(cluster)
     most, made, failed = 0, [], []
 
     def begin(maker: Maker, *arguments: Any, **options: Any) -> None:
@@ -504,7 +504,7 @@ def test_idle_groups_send_nothing_and_write_nothing(cluster: Cluster) -> None:
 
 
 def test_the_elections_of_many_groups_begin_one_after_another() -> None:
-    """10,000 groups lost their masters at once. So many elections began that none ended within its timeout."""
+    """10,000 groups lost their leaders at once. So many elections began that none ended within its timeout."""
     cluster = Cluster(
         lambda node, before: Registers(), kinds={"registers": lambda node, before: Registers()}, nodes=1, seed=3,
         heartbeat_ns=1_000_000, election_min_ns=20_000_000, election_max_ns=40_000_000,
@@ -527,16 +527,16 @@ def test_the_elections_of_many_groups_begin_one_after_another() -> None:
 
 def test_a_group_keeps_its_majority_if_a_voter_loses_its_log_while_another_leaves(cluster: Cluster) -> None:
     group = make(cluster)
-    master = cluster.master(group)
-    assert master is not None
-    lost, leaving = (replica for replica in cluster.replicas if replica is not master)
+    leader = cluster.leader(group)
+    assert leader is not None
+    lost, leaving = (replica for replica in cluster.replicas if replica is not leader)
     cluster.crash(lost)
     cluster.world.wipe(lost.index)
-    assert cluster.run_until(lambda: not master.status().peers[lost.id], 5)
+    assert cluster.run_until(lambda: not leader.status().peers[lost.id], 5)
     assert lost.start()
-    assert cluster.run_until(lambda: bool(master.status().peers[lost.id]), 5)
+    assert cluster.run_until(lambda: bool(leader.status().peers[lost.id]), 5)
     until = cluster.now + 20 * MS
-    side = master.sides[group]
+    side = leader.sides[group]
     while cluster.now < until:  # node `lost` answers, but the group has not taken its new incarnation in
         side.engine.change_members(side.members.read()[0].without(leaving.id).change())
         cluster.run(0.001)
@@ -548,14 +548,14 @@ def test_the_first_values_of_a_new_group_meet_no_second_election(cluster: Cluste
     """All nodes make the group at the same moment. If two of them stand for election, the first winner loses its values."""
     for replica in cluster.replicas:
         cluster.world.disk(replica.index, low=MS, high=30 * MS)
-    master = master_of(cluster)
+    leader = leader_of(cluster)
     for number in range(60):
         row = wait(
             cluster,
-            lambda done, name=str(number): master.runtime.cluster.create_group(done, name, "registers", None, 10),
+            lambda done, name=str(number): leader.runtime.cluster.create_group(done, name, "registers", None, 10),
         )
         outcomes: list[object] = []
-        master.submit(Callback(outcomes.append, outcomes.append), b"set:k:v:", group=row.id)
+        leader.submit(Callback(outcomes.append, outcomes.append), b"set:k:v:", group=row.id)
         assert cluster.run_until(outcomes.__len__, 10)  # type: ignore[arg-type]
         assert not isinstance(outcomes[0], PaxosError)
         assert sum(r.status(row.id).elections for r in cluster.replicas if r.side(row.id)) == 1
@@ -567,7 +567,7 @@ def test_a_replacement_ends_when_the_new_node_is_removed_before_it_came(kind: Ch
     kinds = {"registers": lambda node, before: Registers()}
     with contextlib.closing(Cluster(kinds["registers"], kinds=kinds, nodes=4, first=3)) as cluster:
         cluster.crash(cluster.replicas[3])
-        group, runtime = make(cluster), master_of(cluster).runtime
+        group, runtime = make(cluster), leader_of(cluster).runtime
         groups = runtime.groups
         replacement = MembershipChange.checked(ChangeKind.REPLACE, 4, groups.first.node_id % 3 + 1, "node4:7101")
         wait(cluster, lambda done: runtime.cluster.changes.request(done, replacement, 10))
@@ -577,45 +577,45 @@ def test_a_replacement_ends_when_the_new_node_is_removed_before_it_came(kind: Ch
 
 
 @pytest.mark.parametrize("idle", [0, 5], ids=["about to sleep", "asleep"])
-def test_a_master_does_not_sleep_without_a_majority(cluster: Cluster, idle: int) -> None:
+def test_a_leader_does_not_sleep_without_a_majority(cluster: Cluster, idle: int) -> None:
     """It would take the next proposal, whose outcome would then be unknown."""
-    group = make(cluster, master_of(cluster).id, master_of(cluster).id % 3 + 1)
+    group = make(cluster, leader_of(cluster).id, leader_of(cluster).id % 3 + 1)
     cluster.run(0.3 + idle)
-    master = cluster.master(group)
-    assert master is not None
-    cluster.crash(next(r for r in cluster.replicas if r is not master and r.id in cluster.rows()[group].voters))
-    assert cluster.run_until(lambda: cluster.master(group) is None, 2)
+    leader = cluster.leader(group)
+    assert leader is not None
+    cluster.crash(next(r for r in cluster.replicas if r is not leader and r.id in cluster.rows()[group].voters))
+    assert cluster.run_until(lambda: cluster.leader(group) is None, 2)
 
 
 @pytest.mark.parametrize("idle", [0.001, 0.05, 0.1, 0.2, 5])
-def test_a_master_that_is_cut_off_steps_down_before_or_during_its_sleep(cluster: Cluster, idle: float) -> None:
+def test_a_leader_that_is_cut_off_steps_down_before_or_during_its_sleep(cluster: Cluster, idle: float) -> None:
     """Its subscribers would wait in silence for ever. No connection ends, so only the silence shows the partition."""
     group = make(cluster, 1, 2, 3)
     cluster.run(2)
-    master = cluster.master(group)
-    assert master is not None
-    master.submit(call := Callback(), b"set:a:1:", group=group)
+    leader = cluster.leader(group)
+    assert leader is not None
+    leader.submit(call := Callback(), b"set:a:1:", group=group)
     assert cluster.run_until(call.done, 1)
     cluster.run(idle)
-    cluster.cut([master], cluster.replicas)
-    assert cluster.run_until(lambda: master.status(group).role != "master", 3)
+    cluster.cut([leader], cluster.replicas)
+    assert cluster.run_until(lambda: leader.status(group).role != "leader", 3)
 
 
 @pytest.mark.parametrize("heals", [True, False])
-def test_a_sleeping_master_learns_that_it_was_replaced(cluster: Cluster, heals: bool) -> None:
+def test_a_sleeping_leader_learns_that_it_was_replaced(cluster: Cluster, heals: bool) -> None:
     """It still hears a majority, but not its successor. Its subscribers would wait in silence."""
     group = make(cluster, 1, 2, 3)
     cluster.run(2)
-    old = cluster.master(group)
+    old = cluster.leader(group)
     assert old is not None
     new = cluster.replicas[old.id % 3]
     cluster.cut([old], [new])
-    if cluster.run_until(lambda: new.status(group).role == "master", 5):
+    if cluster.run_until(lambda: new.status(group).role == "leader", 5):
         cluster.run(0.6)
     if heals:
         cluster.world.heal()
     cluster.run(0.2 if heals else 3)
-    assert [replica.status(group).role for replica in cluster.replicas].count("master") == 1
+    assert [replica.status(group).role for replica in cluster.replicas].count("leader") == 1
 
 
 @pytest.mark.parametrize("kind", [ChangeKind.REMOVE, ChangeKind.REPLACE])
@@ -624,14 +624,14 @@ def test_the_first_group_keeps_its_majority_if_a_voter_leaves_at_the_same_moment
     kinds = {"registers": lambda node, before: Registers()}
     for delay in range(0, 30, 2):
         with contextlib.closing(Cluster(kinds["registers"], kinds=kinds, nodes=4, first=3)) as cluster:
-            master = master_of(cluster)
-            maker, goes = (replica for replica in cluster.replicas[:3] if replica is not master)
+            leader = leader_of(cluster)
+            maker, goes = (replica for replica in cluster.replicas[:3] if replica is not leader)
             cluster.run(0.2)
             maker.runtime.cluster.create_group(Callback(), "one", "registers", (maker.id, goes.id), 2)
             cluster.run(delay / 1000)
             words = (goes.id, 0, "") if kind is ChangeKind.REMOVE else (4, goes.id, "node4:7101")
-            master.runtime.cluster.changes.request(Callback(), MembershipChange.checked(kind, *words), 20)
-            assert cluster.run_until(lambda m=master, id_=goes.id: id_ not in m.groups.first.members.now.ids, 20)  # type: ignore[misc]
+            leader.runtime.cluster.changes.request(Callback(), MembershipChange.checked(kind, *words), 20)
+            assert cluster.run_until(lambda m=leader, id_=goes.id: id_ not in m.groups.first.members.now.ids, 20)  # type: ignore[misc]
             assert [row for row in cluster.rows().values() if goes.id in row.voters] == [], delay
 
 
@@ -639,7 +639,7 @@ def test_a_node_that_is_no_member_cannot_be_replaced(cluster: Cluster) -> None:
     make(cluster)
     errors: list[PaxosError] = []
     change = MembershipChange.checked(ChangeKind.REPLACE, 4, 9, "node4:7101")
-    master_of(cluster).runtime.cluster.changes.request(Callback(failed=errors.append), change, 5)
+    leader_of(cluster).runtime.cluster.changes.request(Callback(failed=errors.append), change, 5)
     cluster.run(1)
     assert "node 9 is no member" in str(errors)
 
@@ -649,8 +649,8 @@ def test_a_node_that_is_removed_while_it_joins_a_group_leaves_that_group_first(s
     """The table of groups learns of a new voter only a second after its promotion."""
     kinds = {"registers": lambda node, before: Registers()}
     with contextlib.closing(Cluster(kinds["registers"], kinds=kinds, nodes=4, first=3)) as cluster:
-        group, master = make(cluster), master_of(cluster)
-        changes, inside = master.runtime.cluster.changes, master.sides[group].members
+        group, leader = make(cluster), leader_of(cluster)
+        changes, inside = leader.runtime.cluster.changes, leader.sides[group].members
         wait(
             cluster,
             lambda done: changes.request(done, MembershipChange.checked(ChangeKind.ADD, 4, 0, "node4:7101"), 10),
@@ -662,10 +662,10 @@ def test_a_node_that_is_removed_while_it_joins_a_group_leaves_that_group_first(s
         assert inside.present().voters == (1, 2, 3)
 
 
-def test_a_master_that_has_not_started_a_group_proposes_nothing_and_hands_over(cluster: Cluster) -> None:
+def test_a_leader_that_has_not_started_a_group_proposes_nothing_and_hands_over(cluster: Cluster) -> None:
     """Only Python knows whether the batches of the group need stamps (rule 37)."""
     group = make(cluster)
-    other = cluster.master(group)
+    other = cluster.leader(group)
     assert other is not None
     late = cluster.replicas[other.index - 1]
     cluster.run(2)
@@ -674,7 +674,7 @@ def test_a_master_that_has_not_started_a_group_proposes_nothing_and_hands_over(c
     cluster.world.pause_python(late.index, True)
     cluster.run(1)
     cluster.world.stand(late.index, group)
-    assert cluster.run_until(lambda: other.sides[group].mastership.master_id == late.id, 5)
+    assert cluster.run_until(lambda: other.sides[group].leadership.leader_id == late.id, 5)
     wait(cluster, lambda done: other.submit(done, b"set:k:v:", group=group))
     assert late.status(group).proposed_values == 0
 
@@ -683,15 +683,15 @@ def test_a_master_that_has_not_started_a_group_proposes_nothing_and_hands_over(c
 def test_a_node_that_stops_before_its_promotion_in_a_group_can_be_removed(step: str) -> None:
     kinds = {"registers": lambda node, before: Registers()}
     with contextlib.closing(Cluster(kinds["registers"], kinds=kinds, nodes=4, first=3)) as cluster:
-        group, master = make(cluster), master_of(cluster)
-        changes, inside = master.runtime.cluster.changes, master.sides[group].members
+        group, leader = make(cluster), leader_of(cluster)
+        changes, inside = leader.runtime.cluster.changes, leader.sides[group].members
         wait(
             cluster,
             lambda done: changes.request(done, MembershipChange.checked(ChangeKind.ADD, 4, 0, "node4:7101"), 10),
         )
-        assert cluster.run_until(lambda: bool(master.runtime.cluster.steps.held(4)), 10)
+        assert cluster.run_until(lambda: bool(leader.runtime.cluster.steps.held(4)), 10)
         cluster.crash(cluster.replicas[3])
         assert cluster.run_until(lambda: (4 in inside.now.ids) == (step == "learner"), 10)
-        assert [(info.joining, info.leaving) for info in master.groups.infos()] == [((4,), ())]
+        assert [(info.joining, info.leaving) for info in leader.groups.infos()] == [((4,), ())]
         wait(cluster, lambda done: changes.request(done, MembershipChange.checked(ChangeKind.REMOVE, 4, 0, ""), 10))
         assert inside.present().ids == (1, 2, 3)

@@ -107,7 +107,7 @@ def test_a_group_that_hangs_on_all_nodes_holds_no_log(name: str, method: str, re
             await sim.total(1, "busy")
             await sim.until(lambda: sum(group.state.hangs for group in sides(sim, name)) == 3)
         calls.append(sim.at(2, name).propose(b"10", timeout=200))
-        await sim.until(lambda: all(group.mastership.now for group in sides(sim, name)))
+        await sim.until(lambda: all(group.leadership.now for group in sides(sim, name)))
         await asyncio.sleep(1)
         HANGING.clear()
         assert await asyncio.gather(*calls) == [108, 118][restart:]
@@ -166,13 +166,13 @@ def test_a_group_that_hangs_follows_a_replacement_and_can_be_dropped(method: str
         await hang(sim, "shop", method)
         await sim.cut_log("shop", sides(sim, "shop")[0].engine.chosen() - 1, 1, 2, 3)
         await sim.crash(3)
-        await sim.until(lambda: sim.node(1).master().result() and sim.node(1).master().result().node_id != 3)  # type: ignore[union-attr]
+        await sim.until(lambda: sim.node(1).leader().result() and sim.node(1).leader().result().node_id != 3)  # type: ignore[union-attr]
         await sim.node(1).admin.replace(3, 4, "node4:1", timeout=30)
         await sim.start(4)
         await sim.until(lambda: [group.voters for group in sim.node(1).groups().result()] == [(1, 2, 4)] * 2)
         await sim.until(lambda: sim.node(1).members().result().ids == (1, 2, 4))  # until then, node 2 is needed
         await sim.crash(2)
-        await sim.until(lambda: sim.node(1).master().result() and sim.node(1).master().result().node_id != 2)  # type: ignore[union-attr]
+        await sim.until(lambda: sim.node(1).leader().result() and sim.node(1).leader().result().node_id != 2)  # type: ignore[union-attr]
         await sim.node(1).drop_group("shop", timeout=30)
         HANGING.clear()
         assert await sim.total(4, "busy") == 0

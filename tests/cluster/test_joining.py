@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 
 import paxos
-from calls import ask, finish, master_of
+from calls import ask, finish, leader_of
 from campaign.workload import Registers
 from nodes import DEADLINE, Journal, book
 from paxos.children import environment
@@ -98,7 +98,7 @@ def test_any_member_answers_with_certificates_and_the_node_gets_the_groups(
     first = site.first(tls=tls[1])
     first.create_group("g", kind="k", timeout=DEADLINE).execute(b"x", timeout=DEADLINE)
     votes(site.open(2, join=1, tls=tls[2]))
-    third = site.open(3, join=3 - wait_until(lambda: first.status().master_id, "a master is known"), tls=tls[3])
+    third = site.open(3, join=3 - wait_until(lambda: first.status().leader_id, "a leader is known"), tls=tls[3])
     wait_until(lambda: [group.voters for group in third.groups()] == [(1, 2, 3)], "the group has the node")
     assert third.group("g").execute(b"y", timeout=DEADLINE) == 1
     wait_until(lambda: "group 'g': node 3 is a member now" in caplog.text, "the group logs the change")
@@ -294,7 +294,7 @@ def test_the_cluster_remembers_a_removed_id(kind: ChangeKind) -> None:
     with closing(Cluster(lambda node, before: Registers(), nodes=4, first=3)) as cluster:
         if kind is ChangeKind.REMOVE:
             finish(cluster, ask(cluster, ChangeKind.JOIN, 4))
-        gone = master_of(cluster).id
+        gone = leader_of(cluster).id
         finish(cluster, ask(cluster, kind, gone) if kind is ChangeKind.REMOVE else ask(cluster, kind, 4, gone))
         members = cluster.replicas[3].groups.first.members
         assert cluster.run_until(lambda: gone not in members.now.ids and 4 in members.now.voters, 20)
@@ -302,8 +302,8 @@ def test_the_cluster_remembers_a_removed_id(kind: ChangeKind) -> None:
         outcome = ask(cluster, ChangeKind.JOIN, gone)
         assert cluster.run_until(lambda: bool(outcome), 40)
         assert "was removed from the cluster" in str(outcome[0])
-        master = master_of(cluster)
-        assert master.runtime.cluster.steps.removed(master.groups.first.applied + 2) is None
+        leader = leader_of(cluster)
+        assert leader.runtime.cluster.steps.removed(leader.groups.first.applied + 2) is None
         finish(cluster, ask(cluster, ChangeKind.ADD, gone))
         finish(cluster, ask(cluster, ChangeKind.JOIN, gone))
 

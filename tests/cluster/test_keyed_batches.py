@@ -58,7 +58,7 @@ async def begun(node: paxos.Node, *calls: tuple[Any, str]) -> list[asyncio.Task[
 
 
 def lose_answers(node: paxos.Node) -> None:
-    node._calls.group.proposals.end_all(lambda: paxos.OutcomeUnknown("as after a change of the master"))
+    node._calls.group.proposals.end_all(lambda: paxos.OutcomeUnknown("as after a change of the leader"))
 
 
 @simulate(Bank, seeds=3, checkpoint_instances=30, batch_bytes=1 << 12)

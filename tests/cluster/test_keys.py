@@ -36,8 +36,8 @@ async def test_each_key_counts_once_under_faults(world: SimCluster) -> None:
         await world.sleep(0.05)
 
 
-@simulate(Bank, seeds=6, faults="network,partition,election,mastership")
-async def test_a_call_outlasts_changes_of_the_master(world: SimCluster) -> None:
+@simulate(Bank, seeds=6, faults="network,partition,election,leadership")
+async def test_a_call_outlasts_changes_of_the_leader(world: SimCluster) -> None:
     count = 0
     while world.now < world.seconds:
         count += 1
@@ -65,14 +65,14 @@ async def test_keys_are_kept_for_their_lifetime(world: SimCluster) -> None:
 
 @simulate(Bank, seeds=1, faults="none")
 async def test_a_call_that_may_have_been_executed_is_never_called_refused(world: SimCluster) -> None:
-    master = world.master()
-    assert master is not None
-    await master.execute(Bank.deposit(1))
-    me = (await master.status()).node_id
+    leader = world.leader()
+    assert leader is not None
+    await leader.execute(Bank.deposit(1))
+    me = (await leader.status()).node_id
     world.partition([me], [node for node in (1, 2, 3) if node != me])
-    call = asyncio.create_task(master.execute(Bank.deposit(1), timeout=5))
+    call = asyncio.create_task(leader.execute(Bank.deposit(1), timeout=5))
     await world.sleep(2)
-    master._calls.group.proposals.end_all(lambda: paxos.OutcomeUnknown("as after a change of the master"))
+    leader._calls.group.proposals.end_all(lambda: paxos.OutcomeUnknown("as after a change of the leader"))
     with pytest.raises(paxos.OutcomeUnknown, match="NotAvailable"):
         await call
 

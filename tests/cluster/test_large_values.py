@@ -17,7 +17,7 @@ import frames
 import paxos
 from engines import HOUR, PATIENCE, Engines
 from frames import ACCEPT, FORWARD, HEARTBEAT, HEARTBEAT_REPLY, HELLO, PIECE, STARTS
-from nodes import Journal, book, cluster, master_of, until
+from nodes import Journal, book, cluster, leader_of, until
 from paxos.testing import cluster as simulated
 from proof._bare_core import check_frame
 from proof._large_frames import Assembly, deaf
@@ -32,7 +32,7 @@ BUFFER = 65_536
 class Slow:
     """Replaces node 2 in a cluster of two.
 
-    It reads the messages of node 1 at its own pace, and answers the heartbeats so that node 1 stays master.
+    It reads the messages of node 1 at its own pace, and answers the heartbeats so that node 1 stays leader.
     """
 
     def __init__(self, c: Engines) -> None:
@@ -62,7 +62,7 @@ class Slow:
     def read(self) -> None:
         """Reads once from the connection."""
         data = self.conn.recv(BUFFER)
-        assert data, "the master closed the connection"
+        assert data, "the leader closed the connection"
         self.stream += data
         self.bytes += len(data)
         while True:
@@ -96,7 +96,7 @@ class Slow:
 
 
 def two(path: Path) -> Engines:
-    """Nodes 1 and 2, with node 1 as master."""
+    """Nodes 1 and 2, with node 1 as leader."""
     c = Engines(
         path,
         2,
@@ -107,9 +107,9 @@ def two(path: Path) -> Engines:
         election_max_ns=2 * 10**9,
     )
     c.start()
-    if c.wait_master() == 2:
+    if c.wait_leader() == 2:
         c.running[2].group(0).allow_leading(False)
-        c.until(lambda: c.master() == 1)
+        c.until(lambda: c.leader() == 1)
     return c
 
 
@@ -121,7 +121,7 @@ def test_heartbeats_pass_between_the_pieces_and_a_value_is_sent_once(tmp_path: P
             value = os.urandom(SIZE)
             seq = c.running[1].group(0).submit(0, [value], c.running[1].now() + HOUR)
             while not peer.of(ACCEPT):
-                # Before each read the master has sent two more heartbeats, one every 10 ms. So the transfer takes more
+                # Before each read the leader has sent two more heartbeats, one every 10 ms. So the transfer takes more
                 # than a second, although an Accept of this size may be sent again after 230 ms.
                 sent = c.running[1].group(0).status().frames_sent
                 c.until(lambda sent=sent: c.running[1].group(0).status().frames_sent > sent + 1)  # type: ignore[misc]
@@ -162,7 +162,7 @@ def test_a_value_still_in_transfer_is_not_requested_again(tmp_path: Path) -> Non
             while not peer.of(ACCEPT):
                 peer.read()
             (accept,) = peer.of(ACCEPT)
-            # Now node 1 is the slow node. It gets the same Accept from node 2, which is master under a higher ballot.
+            # Now node 1 is the slow node. It gets the same Accept from node 2, which is leader under a higher ballot.
             round_, *_ = peer.ballot(accept)
             mine = (round_ + 1, 2, *peer.told["inc"])
             where = instance(accept)
@@ -206,7 +206,7 @@ def resealed(frame: bytes, *, chain: int, chosen: int | None = None, instance: i
     return bytes(raw)
 
 
-def test_a_new_master_takes_over_a_large_value(tmp_path: Path) -> None:
+def test_a_new_leader_takes_over_a_large_value(tmp_path: Path) -> None:
     """Node 1 reports the value to the candidate in pieces, like an Accept."""
     c = two(tmp_path)
     try:
@@ -218,7 +218,7 @@ def test_a_new_master_takes_over_a_large_value(tmp_path: Path) -> None:
             c.running[1].group(0).allow_leading(False)
         sent = c.running[1].group(0).status().bytes_sent
         c.start(2)
-        c.until(lambda: c.master() == 2)
+        c.until(lambda: c.leader() == 2)
         c.until(lambda: c.values(1) == c.values(2) == [value])
         assert c.running[1].group(0).status().bytes_sent - sent > SIZE
     finally:
@@ -232,7 +232,7 @@ def test_a_new_master_takes_over_a_large_value(tmp_path: Path) -> None:
 def engines(tmp_path_factory: pytest.TempPathFactory) -> Any:
     c = Engines(tmp_path_factory.mktemp("engines"))
     c.start()
-    c.wait_master()
+    c.wait_leader()
     yield c
     c.stop()
 
@@ -298,15 +298,15 @@ def test_a_transfer_that_ends_halfway_does_no_harm(engines: Engines) -> None:
 
 @pytest.mark.proof  # writes most of a gigabyte
 def test_small_values_are_chosen_while_large_ones_are_sent(tmp_path: Path) -> None:
-    """One value of 40 MiB is proposed at the master, and one is forwarded. A node that was down fetches both."""
+    """One value of 40 MiB is proposed at the leader, and one is forwarded. A node that was down fetches both."""
 
     async def body() -> None:
         addresses = book()
         options: dict[str, Any] = {"max_value": 40 * MIB, "segment_bytes": 41 * MIB, "election_timeout": 5.0}
         async with cluster(tmp_path, addresses=addresses, **options) as nodes:
-            master = await master_of(nodes)
-            other, away = (node for node in nodes.values() if node is not master)
-            number, mastership = (await away.status()).node_id, (await master.status()).mastership
+            leader = await leader_of(nodes)
+            other, away = (node for node in nodes.values() if node is not leader)
+            number, leadership = (await away.status()).node_id, (await leader.status()).leadership
             await away.close()
             ended = False
             done = 0
@@ -318,7 +318,7 @@ def test_small_values_are_chosen_while_large_ones_are_sent(tmp_path: Path) -> No
                     done += 1
 
             task = asyncio.create_task(small())
-            for at in (master, other):
+            for at in (leader, other):
                 await at.propose(os.urandom(40 * MIB), timeout=60)
                 await until(lambda before=done: done > before + 10, "small values are still chosen")  # type: ignore[misc]
             ended = True
@@ -326,7 +326,7 @@ def test_small_values_are_chosen_while_large_ones_are_sent(tmp_path: Path) -> No
             nodes[number] = await paxos.Node.open(
                 tmp_path / str(number), node_id=number, cluster=addresses, state_machine=Journal, **options
             )
-            last = (await master.status()).chosen
+            last = (await leader.status()).chosen
             await until(
                 lambda: all(node.status().result().applied >= last for node in nodes.values()),
                 "all nodes have applied everything",
@@ -336,17 +336,17 @@ def test_small_values_are_chosen_while_large_ones_are_sent(tmp_path: Path) -> No
             # sent twice.
             assert sum(s.bytes_sent for s in status) < 2 * 5 * 40 * MIB
             assert len({s.checksum for s in status if s.applied == status[0].applied}) == 1
-            assert {s.mastership for s in status} == {mastership}
+            assert {s.leadership for s in status} == {leadership}
 
     asyncio.run(body())
 
 
 def test_time_without_listening_counts_once_during_a_long_write() -> None:
-    """Otherwise a node that has written a large value would wait for a dead master for many seconds."""
+    """Otherwise a node that has written a large value would wait for a dead leader for many seconds."""
     c = simulated.Cluster(lambda node, before: Journal())
     try:
-        assert c.run_until(lambda: c.master() is not None, 10)
-        follower = next(replica.handle for replica in c.replicas if replica is not c.master())
+        assert c.run_until(lambda: c.leader() is not None, 10)
+        follower = next(replica.handle for replica in c.replicas if replica is not c.leader())
         assert follower is not None
         for _ in range(2):
             assert deaf(follower, [40, 80, 120]) == 120

@@ -1,6 +1,6 @@
-"""The master, the members or the length of leases change while a lease lasts, or shortly before it begins.
+"""The leader, the members or the length of leases change while a lease lasts, or shortly before it begins.
 
-After each change the master is cut off, so that the others elect another one as early as they may. The simulated world
+After each change the leader is cut off, so that the others elect another one as early as they may. The simulated world
 checks after every event that at most one node holds a lease, and that this node knows all chosen values (rule 21).
 """
 
@@ -12,16 +12,16 @@ from collections.abc import Callable
 import pytest
 from msgspec.structs import replace
 
-from calls import master_of
+from calls import leader_of
 from campaign.leases import DRIFT
 from campaign.workload import Registers
 from paxos.errors import PaxosError
 from paxos.group.leader_calls import hand_over, set_lease
-from paxos.members.member_table import FOLLOWER, LEARNER, LEAVING, VOTER, Row, Table
+from paxos.members.member_table import LEARNER, LEAVING, OBSERVER, VOTER, Row, Table
 from paxos.testing.cluster import MS, SECOND, Callback, Cluster, Replica
 
 LEASE = 2.0
-HEARTBEAT = 24  # the master asks for a lease with this frame
+HEARTBEAT = 24  # the leader asks for a lease with this frame
 
 
 class Reign:
@@ -32,7 +32,7 @@ class Reign:
             lambda node, before: before or Registers(), nodes=4, first=3, seed=5,
             heartbeat_ns=50 * MS, election_min_ns=150 * MS, election_max_ns=300 * MS,
         )  # fmt: skip
-        self.first = master_of(cluster)
+        self.first = leader_of(cluster)
         # If two ballots have the same round, the one of the node with the higher id wins. So ``other`` has it.
         self.third, self.other = (r for r in cluster.replicas[:3] if r is not self.first)
         assert self.first.id < self.other.id
@@ -43,11 +43,11 @@ class Reign:
         self._write()
 
     def _write(self) -> None:
-        """Proposes from time to time. So the master hears the others even while heartbeats are lost."""
-        master = self.cluster.master()
-        if master is not None:
+        """Proposes from time to time. So the leader hears the others even while heartbeats are lost."""
+        leader = self.cluster.leader()
+        if leader is not None:
             with contextlib.suppress(PaxosError):
-                master.submit(Callback(), b"set:k:1:", 1.0)
+                leader.submit(Callback(), b"set:k:1:", 1.0)
         self.cluster.world.call_at(self.cluster.now + 80 * MS, self._write)
 
     def until(self, condition: Callable[[], bool]) -> None:
@@ -55,10 +55,10 @@ class Reign:
 
     def lasts(self, seconds: float) -> None:
         """Sets the length of leases."""
-        master = master_of(self.cluster)
-        assert master.group is not None
-        set_lease(master.group, seconds, Callback())
-        self.until(lambda: master.up and master.status().lease_ns == int(seconds * SECOND))
+        leader = leader_of(self.cluster)
+        assert leader.group is not None
+        set_lease(leader.group, seconds, Callback())
+        self.until(lambda: leader.up and leader.status().lease_ns == int(seconds * SECOND))
 
     def held(self) -> bool:
         return any(r.handle is not None and r.handle.group(0).lease() >= 0 for r in self.cluster.replicas)
@@ -73,32 +73,32 @@ class Reign:
     def hands(self, to: Replica) -> None:
         granted = self.granted
         for _ in range(20):
-            # A master hands over only to a node that has answered a heartbeat.
+            # A leader hands over only to a node that has answered a heartbeat.
             self.grants(True)
             self.cluster.run(0.11)
-            master = master_of(self.cluster)
-            assert master.group is not None
-            hand_over(master.group, to.id, Callback())
+            leader = leader_of(self.cluster)
+            assert leader.group is not None
+            hand_over(leader.group, to.id, Callback())
             self.grants(granted)
-            if self.cluster.run_until(lambda: self.cluster.master() is to, 0.2):
+            if self.cluster.run_until(lambda: self.cluster.leader() is to, 0.2):
                 return
         raise AssertionError("no hand-over")
 
     def changes(self, alter: Callable[[list[Row]], None]) -> None:
         """Asks for another table of members, and waits until the change is complete."""
-        handle = master_of(self.cluster).handle
+        handle = leader_of(self.cluster).handle
         assert handle is not None
         table = Table.decode(handle.group(0).membership())
         rows = list(table.rows)
         alter(rows)
         wanted = replace(table, rows=tuple(rows)).change()
         while Table.decode(handle.group(0).membership()).version == table.version:
-            handle.group(0).change_members(wanted)  # a master that has just been elected ignores this
+            handle.group(0).change_members(wanted)  # a leader that has just been elected ignores this
             self.cluster.run(0.02)
         self.until(self.complete)
 
     def complete(self) -> bool:
-        """Whether the master and another node know that the last change is in force."""
+        """Whether the leader and another node know that the last change is in force."""
         handles = [replica.handle for replica in self.cluster.replicas if replica.handle is not None]
         in_force = max(Table.decode(handle.group(0).membership()).in_force for handle in handles)
         return sum(handle.group(0).status().chosen > in_force for handle in handles) > 1
@@ -131,13 +131,13 @@ def handed_over_too_late(r: Reign) -> None:
     assert r.first.group is not None
     hand_over(r.first.group, r.other.id, Callback())
     r.cluster.run(0.01)
-    r.cluster.cut([r.first], [r.other])  # so this is the last that it hears of the master
+    r.cluster.cut([r.first], [r.other])  # so this is the last that it hears of the leader
     r.cluster.run(0.38)
 
 
 def taken_over_and_back(r: Reign) -> None:
     r.cluster.world.pause(r.first.index, 3 * SECOND)
-    r.until(lambda: r.cluster.master() not in (None, r.first))
+    r.until(lambda: r.cluster.leader() not in (None, r.first))
     r.hands(r.first)
 
 
@@ -146,7 +146,7 @@ def member_added(r: Reign) -> None:
 
 
 def member_removed(r: Reign) -> None:
-    r.joins()  # otherwise the two that are left could elect nobody after the master is cut off
+    r.joins()  # otherwise the two that are left could elect nobody after the leader is cut off
     r.role(r.third, LEAVING)
 
 
@@ -162,7 +162,7 @@ def member_lost_its_disk(r: Reign) -> None:
 
 
 def member_without_a_vote_and_back(r: Reign) -> None:
-    r.role(r.third, FOLLOWER)
+    r.role(r.third, OBSERVER)
     r.role(r.third, VOTER)
     r.votes(r.third)
 
@@ -187,7 +187,7 @@ CHANGES = [
 
 
 def before(r: Reign, change: Callable[[Reign], None]) -> None:
-    """The lease of the present master has ended. The next one begins after the change."""
+    """The lease of the present leader has ended. The next one begins after the change."""
     r.lasts(LEASE)
     r.grants(False)
     r.cluster.run(LEASE)
@@ -224,7 +224,7 @@ def test_nobody_reads_old_data_under_a_lease_after_a_change(
     cluster = r.cluster
     try:
         when(r, change)
-        first = master_of(cluster)
+        first = leader_of(cluster)
         others = [each for each in cluster.replicas if each is not first]
         known = cluster.world.chosen
         first.submit(Callback(), b"set:k:2:")
@@ -236,7 +236,7 @@ def test_nobody_reads_old_data_under_a_lease_after_a_change(
                 cluster.crash(each)
                 each.start()
         r.until(
-            lambda: any(o.group and o.group.mastership.settled and o.group.mastership.master_id == o.id for o in others)
+            lambda: any(o.group and o.group.leadership.settled and o.group.leadership.leader_id == o.id for o in others)
         )
         cluster.run(LEASE)
         cluster.world.heal()

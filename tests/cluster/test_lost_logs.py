@@ -14,7 +14,7 @@ from unittest.mock import MagicMock, Mock
 import pytest
 
 import paxos
-from calls import change, master_of
+from calls import change, leader_of
 from frames import BALLOT, membership
 from leftovers import BASE, Leftovers, digest
 from nodes import DEADLINE, SMALL, Journal, book, flip, until
@@ -320,12 +320,12 @@ def test_a_log_that_is_set_aside_leaves_the_newest_members_behind() -> None:
         three = cluster.replicas[2]
 
         try:
-            master_of(cluster)
+            leader_of(cluster)
             change(cluster, ChangeKind.REMOVE, 1)
             cluster.run(2)
-            if master_of(cluster) is three:  # the Python side of the master must run, because it adds the members
+            if leader_of(cluster) is three:  # the Python side of the leader must run, because it adds the members
                 three.handle.group(0).transfer(2)  # type: ignore[union-attr]
-            assert cluster.run_until(lambda: cluster.master() is cluster.replicas[1], 20)
+            assert cluster.run_until(lambda: cluster.leader() is cluster.replicas[1], 20)
             cluster.world.pause_python(three.index, True)
             change(cluster, ChangeKind.ADD, 4, 5)
             cluster.run(1)
@@ -350,7 +350,7 @@ def test_a_disk_lost_before_the_formation_only_delays_it() -> None:
             cluster.world.wipe(first.index)
             cluster.world.picky({})
             assert first.start()
-            assert cluster.run_until(lambda: cluster.master() is not None, 10)
+            assert cluster.run_until(lambda: cluster.leader() is not None, 10)
             results: list[object] = []
             first.submit(Callback(results.append), b"x")
             assert cluster.run_until(lambda: results == [0], 5)
@@ -367,7 +367,7 @@ def test_a_joining_node_names_no_cluster_before_its_log_does(seed: int) -> None:
     """After a pause, the node gets the WELCOME and connects to another node in the same round. The judge watches it."""
     cluster = Cluster(lambda node, before: Journal(), nodes=3, seed=seed)
     try:
-        assert cluster.run_until(lambda: cluster.master() is not None, 10)
+        assert cluster.run_until(lambda: cluster.leader() is not None, 10)
         cluster.run(0.5)
         node, other, _ = cluster.replicas
         cluster.crash(node)

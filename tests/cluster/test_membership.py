@@ -13,7 +13,7 @@ import pytest
 
 import paxos
 from fleets import Fleet, Kept, run
-from nodes import DEADLINE, book, master_of, until
+from nodes import DEADLINE, book, leader_of, until
 from paxos.tasks.messages import ChangeDone, ChangeRefused, Message, RequestChange, decode, encode
 from ports import free_port
 
@@ -64,10 +64,10 @@ def test_all_nodes_are_replaced_while_clients_write(tmp_path: Path) -> None:
 def test_a_dead_node_is_replaced(tmp_path: Path) -> None:
     async def main() -> None:
         async with Fleet(tmp_path) as f:
-            master = await master_of(f.nodes)
-            dead = await f.other_than_master()
+            leader = await leader_of(f.nodes)
+            dead = await f.other_than_leader()
             await f.nodes.pop(dead).close()
-            await master.admin.replace(dead, 7, f.address(7), timeout=DEADLINE)
+            await leader.admin.replace(dead, 7, f.address(7), timeout=DEADLINE)
             await f.open(7)
             await f.votes(*sorted(f.nodes))
             await f.nodes[7].propose(b"x", timeout=DEADLINE)
@@ -115,24 +115,24 @@ def test_a_cluster_of_one_moves_to_another_node(tmp_path: Path) -> None:
     run(main)
 
 
-# ---- removing the master, and being removed ----
+# ---- removing the leader, and being removed ----
 
 
-def test_a_master_hands_over_before_it_is_removed(tmp_path: Path) -> None:
+def test_a_leader_hands_over_before_it_is_removed(tmp_path: Path) -> None:
     async def main() -> None:
         # An election by timeout would take longer than this test may.
         async with Fleet(tmp_path, 5, election_timeout=60, heartbeat=0.05) as f, f.written():
             for own in (True, False):
-                master = await f.wait_master()
-                await f.leave(master)
-                version = (await f.nodes[master].status()).mastership
-                at = master if own else await f.other_than_master()
-                members = await f.nodes[at].admin.remove(master, timeout=DEADLINE)
-                assert master not in members.ids
-                await f.nodes.pop(master).close()
+                leader = await f.wait_leader()
+                await f.leave(leader)
+                version = (await f.nodes[leader].status()).leadership
+                at = leader if own else await f.other_than_leader()
+                members = await f.nodes[at].admin.remove(leader, timeout=DEADLINE)
+                assert leader not in members.ids
+                await f.nodes.pop(leader).close()
                 await f.more()
-                successor = await master_of(f.nodes)
-                assert (await successor.status()).mastership == version + 1, "the mastership was handed over once"
+                successor = await leader_of(f.nodes)
+                assert (await successor.status()).leadership == version + 1, "the leadership was handed over once"
 
     run(main)
 
@@ -142,7 +142,7 @@ def test_a_removed_node_raises_an_alarm_and_refuses_all_calls(tmp_path: Path) ->
 
     async def main() -> None:
         async with Fleet(tmp_path, on_alarm=alarms.append) as f:
-            old = await f.other_than_master()
+            old = await f.other_than_leader()
             await f.nodes[old].propose(b"x", timeout=DEADLINE)
             node = f.nodes[old]
             waiting = node.read(None, timeout=0.001)
@@ -177,10 +177,10 @@ def test_a_removed_node_raises_an_alarm_and_refuses_all_calls(tmp_path: Path) ->
 def test_a_node_removed_while_it_was_down_learns_of_it_after_its_start(tmp_path: Path) -> None:
     async def main() -> None:
         async with Fleet(tmp_path) as f:
-            master = await master_of(f.nodes)
-            old = await f.other_than_master()
+            leader = await leader_of(f.nodes)
+            old = await f.other_than_leader()
             await f.nodes.pop(old).close()
-            members = await master.admin.remove(old, timeout=DEADLINE)
+            members = await leader.admin.remove(old, timeout=DEADLINE)
             assert old not in members.ids
             back = await f.open(old, known=(1, 2, 3))
             await until(lambda: back.status().result().alarms == {"removed": 1}, "the node knows that it was removed")
@@ -213,10 +213,10 @@ def test_repeated_and_concurrent_changes_take_effect_once(tmp_path: Path) -> Non
         async with Fleet(tmp_path) as f:
             wanted = [(f.nodes[1 + i % 3], 4 + i % 3) for i in range(18)]
             for members in await asyncio.gather(
-                *(node.admin.add(i, f.address(i), follower=True, timeout=DEADLINE) for node, i in wanted)
+                *(node.admin.add(i, f.address(i), observer=True, timeout=DEADLINE) for node, i in wanted)
             ):
                 assert members.version <= 3
-            await until(lambda: f.nodes[1].members().result().followers == (4, 5, 6), "all three are members")
+            await until(lambda: f.nodes[1].members().result().observers == (4, 5, 6), "all three are members")
             assert (await f.nodes[1].members()).version == 3, "each change was chosen once"
             gone = await asyncio.gather(*(node.admin.remove(i, timeout=DEADLINE) for node, i in wanted))
             assert gone[-1].version <= 6
@@ -243,33 +243,33 @@ class Losing:
 def test_lost_requests_and_answers_are_sent_again(tmp_path: Path) -> None:
     async def main() -> None:
         async with Fleet(tmp_path) as f:
-            master = await master_of(f.nodes)
-            asking = f.nodes[await f.other_than_master()]
-            for ends in (asking, master):  # first the request is lost, then the answer
+            leader = await leader_of(f.nodes)
+            asking = f.nodes[await f.other_than_leader()]
+            for ends in (asking, leader):  # first the request is lost, then the answer
                 peers = ends._calls.group.peers
                 peers._engine = losing = Losing(peers._engine, 2)  # type: ignore[assignment]
                 before = (await asking.members()).version
-                followers = (await asking.admin.add(4, f.address(4), follower=True, timeout=DEADLINE)).followers
-                assert followers == (4,)
+                observers = (await asking.admin.add(4, f.address(4), observer=True, timeout=DEADLINE)).observers
+                assert observers == (4,)
                 assert losing.losses == 0
                 # The answer is lost, so the node asks again when node 4 is not a member any more.
                 losing.losses = 2
-                assert (await asking.admin.remove(4, timeout=DEADLINE)).followers == ()
+                assert (await asking.admin.remove(4, timeout=DEADLINE)).observers == ()
                 assert losing.losses == 0
-                assert (await master.members()).version == before + 2
+                assert (await leader.members()).version == before + 2
                 peers._engine = losing.engine
 
     run(main)
 
 
-def test_the_master_removes_a_member_that_the_asking_node_never_saw(tmp_path: Path) -> None:
+def test_the_leader_removes_a_member_that_the_asking_node_never_saw(tmp_path: Path) -> None:
     """The asking node may lag, and may never have heard of the node that it wants to remove."""
 
     async def main() -> None:
         async with Fleet(tmp_path) as f:
-            master = await master_of(f.nodes)
-            await master.admin.add(4, f.address(4), follower=True, timeout=DEADLINE)
-            peers, other = master._calls.group.peers, await f.other_than_master()
+            leader = await leader_of(f.nodes)
+            await leader.admin.add(4, f.address(4), observer=True, timeout=DEADLINE)
+            peers, other = leader._calls.group.peers, await f.other_than_leader()
             sent: list[tuple[int, Message]] = []
             peers._engine = engine = Losing(peers._engine, 0)  # type: ignore[assignment]
             engine.send = lambda node, data: sent.append((node, decode(data)))  # type: ignore[method-assign]
@@ -293,7 +293,7 @@ def test_the_master_removes_a_member_that_the_asking_node_never_saw(tmp_path: Pa
 def test_a_change_that_times_out_has_an_unknown_outcome(tmp_path: Path) -> None:
     async def main() -> None:
         async with Fleet(tmp_path) as f:
-            asking = f.nodes.pop(await f.other_than_master())
+            asking = f.nodes.pop(await f.other_than_leader())
             others = dict(f.nodes)
             for node in others.values():
                 await f.nodes.pop(next(i for i, n in f.nodes.items() if n is node)).close()
@@ -318,7 +318,7 @@ def test_a_change_that_times_out_has_an_unknown_outcome(tmp_path: Path) -> None:
 def test_impossible_membership_changes_are_refused(tmp_path: Path) -> None:
     async def main() -> None:
         async with Fleet(tmp_path) as f:
-            at = f.nodes[await f.other_than_master()]
+            at = f.nodes[await f.other_than_leader()]
             addresses = f.addresses
             for call, why in (
                 (at.admin.remove(9), "node 9 is no member; there are nodes 1, 2, 3"),
@@ -329,7 +329,7 @@ def test_impossible_membership_changes_are_refused(tmp_path: Path) -> None:
                 (at.admin.add(9, addresses[2]), f"node 2 is at {addresses[2]} already"),
                 (at.admin.move(1, addresses[2]), "give node 1 an address of its own"),
                 (at.admin.replace(1, 2, addresses[2]), "node 2 is a voter already: remove node 1"),
-                (at.admin.add(1, addresses[1], follower=True), "a voter already, no follower"),
+                (at.admin.add(1, addresses[1], observer=True), "a voter already, no observer"),
             ):
                 with pytest.raises(paxos.MembershipRefused, match=why):
                     await call
@@ -361,22 +361,22 @@ def test_impossible_membership_changes_are_refused(tmp_path: Path) -> None:
 def test_a_removal_that_would_lose_the_majority_is_refused(tmp_path: Path) -> None:
     async def main() -> None:
         async with Fleet(tmp_path) as f:
-            master = await master_of(f.nodes)
-            down = await f.other_than_master()
-            up = await f.other_than_master(down)
+            leader = await leader_of(f.nodes)
+            down = await f.other_than_leader()
+            up = await f.other_than_leader(down)
             await f.nodes.pop(down).close()
-            await until(lambda: not master.status().result().peers[down], "the master knows that it is down")
-            for victim in (up, await f.wait_master()):  # of the other two nodes, one is down
+            await until(lambda: not leader.status().result().peers[down], "the leader knows that it is down")
+            for victim in (up, await f.wait_leader()):  # of the other two nodes, one is down
                 with pytest.raises(paxos.MembershipRefused, match=f"no connection to node {down}"):
                     await f.nodes[up].admin.remove(victim, timeout=DEADLINE)
             # The node that is down may be removed: then two members remain, and both are connected.
-            await master.admin.remove(down, timeout=DEADLINE)
+            await leader.admin.remove(down, timeout=DEADLINE)
             await f.votes(*sorted(f.nodes))
             await f.nodes.pop(up).close()
-            await until(lambda: not master.status().result().peers[up], "the master knows that it is down")
+            await until(lambda: not leader.status().result().peers[up], "the leader knows that it is down")
             # Its removal would have to be chosen by two of two voters.
             with pytest.raises(paxos.OutcomeUnknown, match="may still happen"):
-                await master.admin.remove(up, timeout=0.3)
+                await leader.admin.remove(up, timeout=0.3)
 
     run(main)
 
@@ -384,24 +384,24 @@ def test_a_removal_that_would_lose_the_majority_is_refused(tmp_path: Path) -> No
 def test_force_removes_a_node_without_a_connected_majority(tmp_path: Path) -> None:
     async def main() -> None:
         async with Fleet(tmp_path, 4) as f:
-            master = await master_of(f.nodes)
-            down = await f.other_than_master()
+            leader = await leader_of(f.nodes)
+            down = await f.other_than_leader()
             await f.nodes.pop(down).close()
-            await master.admin.add(5, f.address(5), timeout=DEADLINE)
+            await leader.admin.add(5, f.address(5), timeout=DEADLINE)
             await f.open(5)
             await until(
-                lambda: len(master.members().result().voters) == 5 and not master.members().result().pending,
+                lambda: len(leader.members().result().voters) == 5 and not leader.members().result().pending,
                 "node 5 has a vote",
             )
-            gone = await f.other_than_master()
+            gone = await f.other_than_leader()
             await f.nodes.pop(gone).close()
-            await until(lambda: not master.status().result().peers[gone], "the master knows that it is down")
-            victim = await f.other_than_master()
+            await until(lambda: not leader.status().result().peers[gone], "the leader knows that it is down")
+            victim = await f.other_than_leader()
             with pytest.raises(
                 paxos.MembershipRefused, match=f"no connection to nodes {min(down, gone)}, {max(down, gone)}"
             ):
-                await master.admin.remove(victim, timeout=DEADLINE)
-            at = master
+                await leader.admin.remove(victim, timeout=DEADLINE)
+            at = leader
             forced = asyncio.create_task(at.admin.remove(victim, force=True, timeout=DEADLINE))
             await until(lambda: at.members().result().leaving == (victim,), "the removal is chosen by the old voters")
             assert not forced.done(), "it is not in force: only two of the four remaining voters are up"
@@ -431,7 +431,7 @@ def test_a_move_stores_the_new_address_and_no_other(tmp_path: Path, caplog: pyte
         async with Fleet(tmp_path) as f:
             assert [m.address for m in (await f.nodes[1].members()).members] == [""] * 3
             moved = f"127.0.0.1:{free_port()}"
-            at = await f.other_than_master(2)  # no other node reaches node 2 meanwhile
+            at = await f.other_than_leader(2)  # no other node reaches node 2 meanwhile
             members = await f.nodes[at].admin.move(2, moved, timeout=DEADLINE)
             assert {m.node_id: m.address for m in members.members} == {1: "", 2: moved, 3: ""}
             assert members.voters == (1, 2, 3)
@@ -449,7 +449,7 @@ def test_a_move_stores_the_new_address_and_no_other(tmp_path: Path, caplog: pyte
 def test_membership_changes_are_reported_in_order_and_logged(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     async def main() -> None:
         async with Fleet(tmp_path) as f:
-            watcher = f.nodes[await f.other_than_master()]
+            watcher = f.nodes[await f.other_than_leader()]
             heard: list[paxos.Members] = []
             iterated: list[paxos.Members] = []
 
@@ -511,7 +511,7 @@ def test_a_sync_node_has_the_same_membership_calls(tmp_path: Path) -> None:
         nodes[1].wait_ready(DEADLINE)
         heard: list[paxos.Members] = []
         stop = nodes[1].admin.on_members_change(heard.append)
-        assert nodes[1].admin.add(4, addresses[4], follower=True, timeout=DEADLINE).followers == (4,)
+        assert nodes[1].admin.add(4, addresses[4], observer=True, timeout=DEADLINE).observers == (4,)
         nodes[4] = start(4, addresses)
         nodes[2].admin.promote(4, timeout=DEADLINE)
         for members in nodes[3].admin.memberships():

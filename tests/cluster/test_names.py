@@ -15,7 +15,7 @@ import paxos
 from handles import leads
 from paxos.cluster.lookups import Lookups, Reference
 from paxos.group.group import Group
-from paxos.recipes import run_on_master
+from paxos.recipes import run_on_leader
 from paxos.system.group_table import GroupTable
 from paxos.system.records import BeginDrop, CreateGroup, DropGroup, KnownKinds
 from paxos.tasks.completion import Completion
@@ -68,11 +68,11 @@ async def until(sim: SimCluster, condition: Callable[[], object]) -> None:
 
 
 async def shop_on_3_to_5(sim: SimCluster, kind: str = "account") -> paxos.Group:
-    """Makes a group whose master is node 4, with a lease. Returns its handle there."""
+    """Makes a group whose leader is node 4, with a lease. Returns its handle there."""
     shop = await sim.node(4).create_group("shop", kind=kind, voters=[3, 4, 5])
     await shop.execute(Account.add(100))
-    if (master := await shop.master()) and master.node_id != 4:
-        await sim.node(master.node_id).group("shop").admin.transfer(4)
+    if (leader := await shop.leader()) and leader.node_id != 4:
+        await sim.node(leader.node_id).group("shop").admin.transfer(4)
     await until(sim, lambda: leads(shop))
     await shop.admin.set_lease(1)
     return shop
@@ -126,7 +126,7 @@ def test_nodes_that_do_not_hear_of_a_drop_cannot_use_the_group(kind: str) -> Non
     async def story(sim: SimCluster) -> None:
         old = await shop_on_3_to_5(sim, kind)
         if not leads(sim.node(1)):
-            await (sim.master() or sim.node(1)).admin.transfer(1)
+            await (sim.leader() or sim.node(1)).admin.transfer(1)
         sim.partition([1, 2], [4, 5])
         await sim.node(1).drop_group("shop")
         new = await sim.node(1).create_group("shop", kind="account", voters=[1, 2, 3])
@@ -277,7 +277,7 @@ def test_calls_that_wait_at_a_lagging_node_keep_their_order_and_their_groups(mon
     simulate(story)
 
 
-@pytest.mark.parametrize("call", ["checkpoint", "transfer", "set_lease", "run_on_master"])
+@pytest.mark.parametrize("call", ["checkpoint", "transfer", "set_lease", "run_on_leader"])
 def test_calls_that_need_no_majority_also_see_a_new_group(call: str) -> None:
     async def job(token: int) -> None:
         pass
@@ -292,14 +292,14 @@ def test_calls_that_need_no_majority_also_see_a_new_group(call: str) -> None:
             "checkpoint": group.admin.checkpoint,
             "transfer": lambda: group.admin.transfer(1, timeout=20),
             "set_lease": lambda: group.admin.set_lease(1, timeout=20),
-            "run_on_master": lambda: run_on_master(group, job),
+            "run_on_leader": lambda: run_on_leader(group, job),
         }
         task = asyncio.create_task(calls[call]())
         await sim.sleep(0.1)
         sim.heal()
         await asyncio.wait([task], timeout=5)
         assert not task.done() or not isinstance(task.exception(), paxos.UnknownGroup)
-        assert task.done() or call == "run_on_master"
+        assert task.done() or call == "run_on_leader"
 
     simulate(story)
 
@@ -377,7 +377,7 @@ def test_handles_and_keys_do_not_work_in_a_new_group() -> None:
     simulate(story)
 
 
-#: The calls of a handle. Each works in a group of the kind "account" whose master is this node.
+#: The calls of a handle. Each works in a group of the kind "account" whose leader is this node.
 CALLS: dict[str, Callable[[paxos.Group], object]] = {
     "propose": lambda group: group.propose(Account.add(1)),
     "propose_many": lambda group: group.propose_many([Account.add(1)]),
@@ -394,7 +394,7 @@ CALLS: dict[str, Callable[[paxos.Group], object]] = {
     "set_lease": lambda group: group.admin.set_lease(0),
     "checkpoint": lambda group: group.admin.checkpoint(),
     "status": lambda group: group.status().result(),
-    "master": lambda group: group.master().result(),
+    "leader": lambda group: group.leader().result(),
 }
 
 
@@ -407,7 +407,7 @@ def test_any_first_call_binds_a_handle_that_is_older_than_its_group() -> None:
 
     async def story(sim: SimCluster) -> None:
         node = sim.node(1)
-        # `status` and `master` may describe a dropped group.
+        # `status` and `leader` may describe a dropped group.
         handles = {(first, later): node.group("a") for first in CALLS for later in list(CALLS)[:-2]}
         await (await node.create_group("a", kind="account")).execute(Account.add(1))
         for (first, _), handle in handles.items():

@@ -11,7 +11,7 @@ import pytest
 from proof._known_starts import KnownStarts
 
 import frames
-from calls import ask, change, finish, master_of
+from calls import ask, change, finish, leader_of
 from campaign.runner import Plan, run
 from campaign.workload import Registers
 from engines import Engines
@@ -39,10 +39,10 @@ class Done:
 
 def write(cluster: Cluster, word: bytes) -> None:
     done = Done()
-    assert cluster.run_until(lambda: cluster.master() is not None, 10)
-    master = cluster.master()
-    assert master is not None
-    master.submit(done, b"set:k:" + word + b":")
+    assert cluster.run_until(lambda: cluster.leader() is not None, 10)
+    leader = cluster.leader()
+    assert leader is not None
+    leader.submit(done, b"set:k:" + word + b":")
     assert cluster.run_until(done.done, 10)
 
 
@@ -62,7 +62,7 @@ def cluster(request: pytest.FixtureRequest, alarms: list[Alarm]) -> Iterator[Clu
 
 
 def follower(cluster: Cluster) -> Replica:
-    return next(replica for replica in cluster.replicas if replica is not cluster.master())
+    return next(replica for replica in cluster.replicas if replica is not cluster.leader())
 
 
 def test_a_node_sets_an_old_copy_aside_when_it_starts(cluster: Cluster, alarms: list[Alarm]) -> None:
@@ -161,11 +161,11 @@ def test_a_copied_directory_is_found_among_real_nodes(tmp_path: Path) -> None:
     c = Engines(tmp_path)
     try:
         c.start()
-        c.propose(c.wait_master(), b"v")
+        c.propose(c.wait_leader(), b"v")
         c.wait_level()
-        old = 1 + c.wait_master() % 3
+        old = 1 + c.wait_leader() % 3
         shutil.copytree(tmp_path / str(old), tmp_path / "copy")
-        c.propose(c.wait_master(), b"w")
+        c.propose(c.wait_leader(), b"w")
         c.wait_level()
         c.stop(old)
         (tmp_path / str(old)).rename(tmp_path / "gone")
@@ -185,22 +185,22 @@ def test_a_copy_that_runs_beside_its_node_changes_nothing(tmp_path: Path) -> Non
     c = Engines(tmp_path)
     try:
         c.start()
-        c.propose(c.wait_master(), b"v")
+        c.propose(c.wait_leader(), b"v")
         c.wait_level()
-        master = c.wait_master()
-        shutil.copytree(tmp_path / str(master), tmp_path / "copy" / str(master))
+        leader = c.wait_leader()
+        shutil.copytree(tmp_path / str(leader), tmp_path / "copy" / str(leader))
         before = {node: engine.group(0).status().elections for node, engine in c.running.items()}
         copy = Engines(tmp_path / "copy")
-        copy.addresses = c.addresses | {master: copy.addresses[master]}
+        copy.addresses = c.addresses | {leader: copy.addresses[leader]}
         try:
-            copy.start(master)
-            copy.until(lambda: "refused this node" in copy.logs(master))
+            copy.start(leader)
+            copy.until(lambda: "refused this node" in copy.logs(leader))
             for number in range(20):
-                c.propose(master, b"%d" % number)
-            assert c.master() == master
+                c.propose(leader, b"%d" % number)
+            assert c.leader() == leader
             assert {node: engine.group(0).status().elections for node, engine in c.running.items()} == before
             copy.pump()
-            assert copy.values(master) in ([], [b"v"]), "the copy learns nothing and decides nothing"
+            assert copy.values(leader) in ([], [b"v"]), "the copy learns nothing and decides nothing"
         finally:
             copy.stop()
     finally:
@@ -218,10 +218,10 @@ def test_values_that_copies_choose_do_not_reach_their_cluster(seed: int) -> None
         for node in (1, 3):
             cluster.crash(cluster.replicas[node - 1])
         copies = list(cluster.copies.values())
-        assert cluster.run_until(lambda: any(copy.status().role == "master" for copy in copies), 20)
-        master = next(copy for copy in copies if copy.status().role == "master")
+        assert cluster.run_until(lambda: any(copy.status().role == "leader" for copy in copies), 20)
+        leader = next(copy for copy in copies if copy.status().role == "leader")
         done = Done()
-        master.submit(done, b"set:k:theirs:")
+        leader.submit(done, b"set:k:theirs:")
         assert cluster.run_until(done.done, 10)
         cluster.run(1)
         for node in (1, 3):
@@ -270,9 +270,9 @@ def test_a_learner_that_is_removed_restarted_and_added_again_is_not_ignored(seed
     cluster = Cluster(lambda node, before: Registers(), nodes=4, first=3, seed=seed)
     learner = cluster.replicas[3]
     try:
-        master = master_of(cluster)
+        leader = leader_of(cluster)
         ask(cluster, ChangeKind.ADD, 4)
-        assert cluster.run_until(lambda: cluster.world.heard(learner.index, [master.id]) > 0, 10)
+        assert cluster.run_until(lambda: cluster.world.heard(learner.index, [leader.id]) > 0, 10)
         cluster.crash(learner, power=True)
         change(cluster, ChangeKind.REMOVE, 4)
         assert learner.start()
@@ -346,10 +346,10 @@ def test_members_that_copies_have_chosen_are_not_believed(cut_off: bool) -> None
 
     def change(replicas: Iterable[Replica], kind: ChangeKind, node: int) -> None:
         done = Done()
-        assert cluster.run_until(lambda: any(r.up and r.status().role == "master" for r in replicas), 20)
-        master = next(r for r in replicas if r.up and r.status().role == "master")
-        assert master.group is not None
-        master.runtime.cluster.changes.request(done, MembershipChange.checked(kind, node, 0, f"node{node}:7101"), 20)
+        assert cluster.run_until(lambda: any(r.up and r.status().role == "leader" for r in replicas), 20)
+        leader = next(r for r in replicas if r.up and r.status().role == "leader")
+        assert leader.group is not None
+        leader.runtime.cluster.changes.request(done, MembershipChange.checked(kind, node, 0, f"node{node}:7101"), 20)
         assert cluster.run_until(done.done, 20)
 
     def isolate() -> None:
@@ -387,17 +387,17 @@ def test_members_that_copies_have_chosen_are_not_believed(cut_off: bool) -> None
 
 @pytest.mark.parametrize("priority", [0, 1])
 def test_a_node_that_was_cut_off_finds_members_that_it_does_not_know(priority: int) -> None:
-    """All members that it knows are gone. With priority 0, it never looks for a master."""
+    """All members that it knows are gone. With priority 0, it never looks for a leader."""
     cluster = Cluster(lambda node, before: Registers(), nodes=5, first=3, seed=7, own={1: {"priority": priority}})
     one, others = cluster.replicas[0], cluster.replicas[1:]
 
     def change(kind: ChangeKind, node: int) -> None:
         done = Done()
-        assert cluster.run_until(lambda: any(r.up and r.status().role == "master" for r in others), 20)
-        master = next(r for r in others if r.up and r.status().role == "master")
-        assert master.group is not None
+        assert cluster.run_until(lambda: any(r.up and r.status().role == "leader" for r in others), 20)
+        leader = next(r for r in others if r.up and r.status().role == "leader")
+        assert leader.group is not None
         address = f"node{node}:7101" if kind is ChangeKind.ADD else ""
-        master.runtime.cluster.changes.request(done, MembershipChange.checked(kind, node, 0, address), 20)
+        leader.runtime.cluster.changes.request(done, MembershipChange.checked(kind, node, 0, address), 20)
         assert cluster.run_until(done.done, 20)
         assert kind is ChangeKind.REMOVE or cluster.run_until(lambda: cluster.world.votes(node - 1), 20)
         cluster.run(3)
@@ -472,7 +472,7 @@ def test_an_only_voter_starts_although_a_removed_node_knows_its_newest_change() 
         cluster.world.configured = [1, 2]
         assert cluster.run_until(change(ChangeKind.ADD, 2).done, 20)
         assert cluster.run_until(lambda: cluster.world.votes(two.index), 20)
-        assert cluster.master() is one
+        assert cluster.leader() is one
         assert cluster.run_until(change(ChangeKind.REMOVE, 2).done, 20)
         cluster.run(3)
         before = version(one)
@@ -495,7 +495,7 @@ def test_a_node_without_a_vote_does_not_call_itself_the_only_voter() -> None:
 
     try:
         write(cluster, b"first")
-        change(cluster, ChangeKind.ADD_FOLLOWER, 2)
+        change(cluster, ChangeKind.ADD_OBSERVER, 2)
         cluster.run(3)
         cluster.crash(two)
         change(cluster, ChangeKind.ADD, 3)
@@ -520,7 +520,7 @@ def test_a_node_without_a_vote_does_not_call_itself_the_only_voter() -> None:
 def test_a_node_that_is_added_again_does_not_wait_for_a_removed_one(restarted: bool) -> None:
     """Node 6 knows only members that have since been removed. One of them still runs, and ends each connection.
 
-    Without a restart, node 6 also remembers this node as its last master.
+    Without a restart, node 6 also remembers this node as its last leader.
     """
     cluster = Cluster(lambda node, before: Registers(), nodes=6, first=3, seed=7)
     late = cluster.replicas[5]
@@ -531,14 +531,14 @@ def test_a_node_that_is_added_again_does_not_wait_for_a_removed_one(restarted: b
         cluster.world.wipe(late.index)
         change(cluster, ChangeKind.ADD, 6)
         assert late.start()
-        assert cluster.run_until(lambda: late.status().master_id != 0, 20)
+        assert cluster.run_until(lambda: late.status().leader_id != 0, 20)
         if restarted:
             cluster.crash(late)
         cluster.cut([late], cluster.replicas[:5])
-        old = master_of(cluster)
+        old = leader_of(cluster)
         assert old.group.members.now.get(6).incarnation == ""  # type: ignore[union-attr]
         change(cluster, ChangeKind.REMOVE, 6)
-        write(cluster, b"second")  # the log of the old master then says that the change is chosen
+        write(cluster, b"second")  # the log of the old leader then says that the change is chosen
         assert cluster.run_until(lambda: cluster.level(cluster.replicas[:3]), 20)
         cluster.crash(old)
         change(cluster, ChangeKind.ADD, 4, 5)
@@ -571,10 +571,10 @@ def test_a_copy_of_an_earlier_incarnation_cannot_join_in_place_of_its_node(clust
     newest = node.status().incarnation
     cluster.crash(node)
     cluster.run(5)
-    master = cluster.master()
-    assert master is not None
-    assert master.group is not None
-    member = master.group.members.present().get(node.id)
+    leader = cluster.leader()
+    assert leader is not None
+    assert leader.group is not None
+    member = leader.group.members.present().get(node.id)
     assert member is not None
     assert member.incarnation == newest
 
@@ -608,9 +608,9 @@ def test_a_copy_that_started_first_does_not_keep_its_node_out(tmp_path: Path) ->
     copy = Engines(tmp_path / "copy")
     try:
         c.start()
-        c.propose(c.wait_master(), b"v")
+        c.propose(c.wait_leader(), b"v")
         c.wait_level()
-        node = 1 + c.wait_master() % 3
+        node = 1 + c.wait_leader() % 3
         c.stop(node)
         shutil.copytree(tmp_path / str(node), tmp_path / "copy" / str(node))
         copy.addresses = c.addresses | {node: copy.addresses[node]}
@@ -633,7 +633,7 @@ def test_copies_of_all_nodes_do_not_disturb_their_cluster(tmp_path: Path) -> Non
     copies = [Engines(tmp_path / "copies") for _ in range(3)]
     try:
         c.start()
-        c.propose(c.wait_master(), b"v")
+        c.propose(c.wait_leader(), b"v")
         c.wait_level()
         c.stop()
         for node, copy in enumerate(copies, 1):
@@ -642,7 +642,7 @@ def test_copies_of_all_nodes_do_not_disturb_their_cluster(tmp_path: Path) -> Non
             copy.start(node)
         c.start()
         for number in range(20):
-            c.propose(c.wait_master(), b"%d" % number)
+            c.propose(c.wait_leader(), b"%d" % number)
             for copy in copies:
                 copy.pump(0)
         c.wait_level()

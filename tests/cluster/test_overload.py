@@ -1,4 +1,4 @@
-"""Overload: the master at once refuses proposals that would wait too long, and handles the others as fast as before.
+"""Overload: the leader at once refuses proposals that would wait too long, and handles the others as fast as before.
 
 All times are simulated.
 """
@@ -17,13 +17,13 @@ MAX_WAIT = 200 * MS
 
 
 class Load:
-    """Proposes at the master, and keeps the outcomes."""
+    """Proposes at the leader, and keeps the outcomes."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
-        master = cluster.master()
-        assert master is not None
-        self.master: Replica = master
+        leader = cluster.leader()
+        assert leader is not None
+        self.leader: Replica = leader
         self.number = 0
         self.waits: list[int] = []
         self.refused: list[float] = []
@@ -33,7 +33,7 @@ class Load:
     def propose(self) -> None:
         self.number += 1
         try:
-            self.master.submit(Call(self), b"set:k1:%d:" % self.number, 60.0)
+            self.leader.submit(Call(self), b"set:k1:%d:" % self.number, 60.0)
         except paxos.Overloaded as error:
             self.refused.append(error.expected_wait or 0.0)
 
@@ -83,7 +83,7 @@ def load() -> Iterator[Load]:
     """Three nodes whose disks take 10 ms for a write. An instance holds ten values, and one instance is in flight."""
     cluster = Cluster(lambda node, before: Registers(), seed=1, window=1, batch_values=10, max_wait_ns=MAX_WAIT)
     try:
-        assert cluster.run_until(lambda: cluster.master() is not None, 20)
+        assert cluster.run_until(lambda: cluster.leader() is not None, 20)
         for replica in cluster.replicas:
             cluster.world.disk(replica.index, low=9 * MS, high=11 * MS)
         yield Load(cluster)
@@ -92,7 +92,7 @@ def load() -> Iterator[Load]:
 
 
 def peak(load: Load) -> float:
-    """Values per second while the master always has as many proposals as it can finish within one max_wait."""
+    """Values per second while the leader always has as many proposals as it can finish within one max_wait."""
     load.again = True
     for _ in range(100):
         load.propose()
@@ -108,17 +108,17 @@ def peak(load: Load) -> float:
 
 
 def cut_off(load: Load) -> tuple[float, int]:
-    """Cuts the master off and proposes for a while at the peak rate. Returns that rate and the number of waiting
+    """Cuts the leader off and proposes for a while at the peak rate. Returns that rate and the number of waiting
     proposals."""
     rate = peak(load)
-    load.cluster.cut([load.master], [replica for replica in load.cluster.replicas if replica is not load.master])
+    load.cluster.cut([load.leader], [replica for replica in load.cluster.replicas if replica is not load.leader])
     load.cut_off = True
     load.at_rate(rate, 3.0)
-    return rate, int(load.master.status().pending_chunks)
+    return rate, int(load.leader.status().pending_chunks)
 
 
 @pytest.mark.parametrize("times", [2, 10])
-def test_an_overloaded_master_refuses_the_excess_and_keeps_its_throughput(load: Load, times: int) -> None:
+def test_an_overloaded_leader_refuses_the_excess_and_keeps_its_throughput(load: Load, times: int) -> None:
     rate = peak(load)
     load.at_rate(rate * times, 6.0)
     done = len(load.waits)
@@ -148,7 +148,7 @@ def test_a_slow_large_value_does_not_refuse_small_ones(load: Load) -> None:
     peak(load)
     for replica in load.cluster.replicas:
         load.cluster.world.disk(replica.index, low=900 * MS, high=1000 * MS)
-    load.master.submit(Call(load), b"set:k1:large:" + b"." * 60_000, 60.0)
+    load.leader.submit(Call(load), b"set:k1:large:" + b"." * 60_000, 60.0)
     load.cluster.run(0.3)
     assert not load.waits, "the write takes longer than a quarter of max_wait"
     load.propose()
@@ -165,22 +165,22 @@ def test_a_burst_after_a_calm_period_is_accepted(load: Load) -> None:
 
 
 def test_without_a_majority_proposals_for_about_one_max_wait_are_accepted(load: Load) -> None:
-    """The master does not know how long it will be cut off. It keeps the proposals that wait, but their number stays
+    """The leader does not know how long it will be cut off. It keeps the proposals that wait, but their number stays
     bounded."""
     rate, taken = cut_off(load)
     assert 0.2 * rate * MAX_WAIT / 1e9 <= taken <= 2 * rate * MAX_WAIT / 1e9
     load.cluster.world.heal()
     load.cluster.run(5.0)
-    assert int(load.master.status().pending_chunks) == 0
+    assert int(load.leader.status().pending_chunks) == 0
 
 
 @pytest.mark.parametrize("many", [False, True])
-def test_a_stalled_master_accepts_one_proposal_as_a_probe(load: Load, many: bool) -> None:
+def test_a_stalled_leader_accepts_one_proposal_as_a_probe(load: Load, many: bool) -> None:
     _, taken = cut_off(load)
     load.cluster.run(2 * MAX_WAIT / 1e9)  # no proposals arrive
 
     def comes() -> bool:
-        group = load.master.group
+        group = load.leader.group
         assert group is not None
         value = b"set:k1:asks:"
         try:
@@ -193,4 +193,4 @@ def test_a_stalled_master_accepts_one_proposal_as_a_probe(load: Load, many: bool
         return True
 
     assert [comes(), comes()] == [True, False]
-    assert int(load.master.status().pending_chunks) == taken + 1
+    assert int(load.leader.status().pending_chunks) == taken + 1

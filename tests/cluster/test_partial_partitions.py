@@ -1,4 +1,4 @@
-"""Partial partitions: as long as one node reaches a majority, the cluster makes progress, and the mastership comes to
+"""Partial partitions: as long as one node reaches a majority, the cluster makes progress, and the leadership comes to
 rest.
 
 The first three partitions are those of OmniPaxos (EuroSys 2023, section 2). Every node proposes all the time, and the
@@ -43,17 +43,17 @@ class Call:
 
 
 class Run:
-    """A cluster with a master, in which a value is proposed at each node every 20 ms."""
+    """A cluster with a leader, in which a value is proposed at each node every 20 ms."""
 
     def __init__(self, nodes: int, seed: int) -> None:
         self.cluster = cluster = Cluster(lambda node, before: Registers(), nodes=nodes, seed=seed)
         assert cluster.run_until(
-            lambda: all(r.group is not None and r.group.mastership.settled for r in cluster.replicas), 20
+            lambda: all(r.group is not None and r.group.leadership.settled for r in cluster.replicas), 20
         )
-        master = cluster.master()
-        assert master is not None
-        self.master = master
-        self.others = [replica for replica in cluster.replicas if replica is not master]
+        leader = cluster.leader()
+        assert leader is not None
+        self.leader = leader
+        self.others = [replica for replica in cluster.replicas if replica is not leader]
         self.answered: list[tuple[int, int]] = []
         self.number = 0
         self.propose()
@@ -73,63 +73,63 @@ class Run:
         return sum(int(replica.status().elections) for replica in self.cluster.replicas)
 
 
-def quorum_loss(cluster: Cluster, master: Replica, others: list[Replica]) -> None:
+def quorum_loss(cluster: Cluster, leader: Replica, others: list[Replica]) -> None:
     """All nodes reach one node, and no other."""
-    everybody = [master, *others[1:]]
+    everybody = [leader, *others[1:]]
     cluster.cut(everybody, everybody)
 
 
-def constrained(cluster: Cluster, master: Replica, others: list[Replica]) -> None:
-    """As in quorum_loss, and the master reaches no node at all."""
-    quorum_loss(cluster, master, others)
-    cluster.cut([master], others)
+def constrained(cluster: Cluster, leader: Replica, others: list[Replica]) -> None:
+    """As in quorum_loss, and the leader reaches no node at all."""
+    quorum_loss(cluster, leader, others)
+    cluster.cut([leader], others)
 
 
-def chained(cluster: Cluster, master: Replica, others: list[Replica]) -> None:
-    """Each node reaches only its neighbours in a row, and the master stands at one end."""
-    row = [master, *others]
+def chained(cluster: Cluster, leader: Replica, others: list[Replica]) -> None:
+    """Each node reaches only its neighbours in a row, and the leader stands at one end."""
+    row = [leader, *others]
     for i, replica in enumerate(row):
         cluster.cut([replica], row[i + 2 :])
 
 
-def master_is_not_heard(cluster: Cluster, master: Replica, others: list[Replica]) -> None:
-    """The links to a majority work in one direction: the master hears these nodes, but they do not hear it."""
-    cluster.cut([master], others[: 1 + len(others) // 2], both=False)
+def leader_is_not_heard(cluster: Cluster, leader: Replica, others: list[Replica]) -> None:
+    """The links to a majority work in one direction: the leader hears these nodes, but they do not hear it."""
+    cluster.cut([leader], others[: 1 + len(others) // 2], both=False)
 
 
-def master_does_not_hear(cluster: Cluster, master: Replica, others: list[Replica]) -> None:
-    """The links to a majority work in one direction: these nodes hear the master, but it does not hear them."""
-    cluster.cut(others[: 1 + len(others) // 2], [master], both=False)
+def leader_does_not_hear(cluster: Cluster, leader: Replica, others: list[Replica]) -> None:
+    """The links to a majority work in one direction: these nodes hear the leader, but it does not hear them."""
+    cluster.cut(others[: 1 + len(others) // 2], [leader], both=False)
 
 
-def one_link_out(cluster: Cluster, master: Replica, others: list[Replica]) -> None:
-    """One node does not hear the master."""
-    cluster.cut([master], [others[0]], both=False)
+def one_link_out(cluster: Cluster, leader: Replica, others: list[Replica]) -> None:
+    """One node does not hear the leader."""
+    cluster.cut([leader], [others[0]], both=False)
 
 
-def one_link_in(cluster: Cluster, master: Replica, others: list[Replica]) -> None:
-    """The master does not hear one node."""
-    cluster.cut([others[0]], [master], both=False)
+def one_link_in(cluster: Cluster, leader: Replica, others: list[Replica]) -> None:
+    """The leader does not hear one node."""
+    cluster.cut([others[0]], [leader], both=False)
 
 
-def one_link(cluster: Cluster, master: Replica, others: list[Replica]) -> None:
-    """The master and one node do not hear each other. All other links work."""
-    cluster.cut([master], [others[0]])
+def one_link(cluster: Cluster, leader: Replica, others: list[Replica]) -> None:
+    """The leader and one node do not hear each other. All other links work."""
+    cluster.cut([leader], [others[0]])
 
 
 CUTS = [
     quorum_loss,
     constrained,
     chained,
-    master_is_not_heard,
-    master_does_not_hear,
+    leader_is_not_heard,
+    leader_does_not_hear,
     one_link_out,
     one_link_in,
     one_link,
 ]
 
 
-# With seed 15 and five nodes in a row, a master loses its ballot to a candidate that it does not reach. If this master
+# With seed 15 and five nodes in a row, a leader loses its ballot to a candidate that it does not reach. If this leader
 # stood again at once, both could take the ballot from each other for more than ten seconds.
 @pytest.mark.parametrize("seed", [15, *proofs(1, 2)])
 @pytest.mark.parametrize("nodes", [3, 5])
@@ -139,7 +139,7 @@ def test_progress_resumes_within_four_election_timeouts_and_elections_stop(cut: 
     cluster = run.cluster
     try:
         begun = cluster.now
-        cut(cluster, run.master, run.others)
+        cut(cluster, run.leader, run.others)
         cluster.run(5.0)
         elections = run.elections()
         cluster.run(7.0)
@@ -153,15 +153,15 @@ def test_progress_resumes_within_four_election_timeouts_and_elections_stop(cut: 
 
 
 @pytest.mark.parametrize("lease", [0, 2 * SECOND])
-def test_all_nodes_are_served_when_one_link_to_the_master_fails(lease: int) -> None:
-    """Rule 6: one of five nodes reaches a majority, but not the master, which may hold a lease."""
+def test_all_nodes_are_served_when_one_link_to_the_leader_fails(lease: int) -> None:
+    """Rule 6: one of five nodes reaches a majority, but not the leader, which may hold a lease."""
     run = Run(5, 1)
     cluster = run.cluster
     try:
-        assert run.master.handle is not None
-        run.master.handle.group(0).set_lease(lease)
+        assert run.leader.handle is not None
+        run.leader.handle.group(0).set_lease(lease)
         cluster.run(1.0)
-        one_link(cluster, run.master, run.others)
+        one_link(cluster, run.leader, run.others)
         cluster.run(8.0)
         elections = run.elections()
         begun = cluster.now
@@ -174,20 +174,20 @@ def test_all_nodes_are_served_when_one_link_to_the_master_fails(lease: int) -> N
 
 
 @pytest.mark.parametrize("cut", [quorum_loss, chained], ids=lambda cut: str(cut.__name__))
-def test_the_mastership_moves_to_the_node_that_reaches_all(cut: Cut) -> None:
-    """Of three nodes in a row the middle one reaches both others. The master hands over to it, so no further elections
+def test_the_leadership_moves_to_the_node_that_reaches_all(cut: Cut) -> None:
+    """Of three nodes in a row the middle one reaches both others. The leader hands over to it, so no further elections
     follow."""
     run = Run(3, 1)
     cluster = run.cluster
     try:
         before = run.elections()
-        cut(cluster, run.master, run.others)
+        cut(cluster, run.leader, run.others)
         cluster.run(5.0)
         served = Counter(node for at, node in run.answered if at > cluster.now - 2 * SECOND)
         assert run.elections() == before + 1
-        middle = cluster.master()
+        middle = cluster.leader()
         assert middle is not None
-        assert middle is not run.master
+        assert middle is not run.leader
         assert min(served[replica.id] for replica in cluster.replicas) >= 90, "of a hundred at each node"
     finally:
         cluster.close()

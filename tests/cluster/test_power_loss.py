@@ -50,18 +50,18 @@ def test_acknowledged_writes_survive_a_power_loss_of_all_nodes(
 @pytest.mark.proof
 def test_a_node_recovers_from_a_power_loss_while_others_work(make_cluster: MakeCluster, shim_library: Path) -> None:
     cluster = make_cluster(library=shim_library)
-    master = cluster.wait_ready()
+    leader = cluster.wait_ready()
     load = Load(cluster)
     load.start()
     load.wait(50)
-    master.kill()
-    shim.power_loss(master.data, master.state)
+    leader.kill()
+    shim.power_loss(leader.data, leader.state)
     load.wait(50)
-    master.start()
+    leader.start()
     cluster.wait_ready()
     load.stop()
     cluster.wait_level()
-    load.check(master)
+    load.check(leader)
 
 
 @pytest.mark.proof

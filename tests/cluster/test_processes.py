@@ -33,14 +33,14 @@ def test_any_node_takes_writes(make_cluster: MakeCluster) -> None:
         assert node.stop() == 0, node.last_words()
 
 
-@pytest.mark.parametrize("victim", ["master", *proofs("follower")])
+@pytest.mark.parametrize("victim", ["leader", *proofs("follower")])
 def test_writes_go_on_without_a_killed_node_and_it_catches_up(make_cluster: MakeCluster, victim: str) -> None:
     cluster = make_cluster()
-    master = cluster.wait_ready()
+    leader = cluster.wait_ready()
     load = Load(cluster)
     load.start()
     load.wait(100)
-    node = master if victim == "master" else next(other for other in cluster if other is not master)
+    node = leader if victim == "leader" else next(other for other in cluster if other is not leader)
     node.kill()
     load.wait(200)
     survivor = cluster.wait_ready()
@@ -71,15 +71,15 @@ def test_acknowledged_writes_survive_a_kill_of_all_nodes(make_cluster: MakeClust
     assert load.acknowledged >= ROUNDS
 
 
-@pytest.mark.parametrize("victim", ["master", *proofs("follower")])
+@pytest.mark.parametrize("victim", ["leader", *proofs("follower")])
 def test_writes_go_on_while_one_node_is_paused(make_cluster: MakeCluster, victim: str) -> None:
     cluster = make_cluster()
-    master = cluster.wait_ready()
-    node = master if victim == "master" else next(other for other in cluster if other is not master)
+    leader = cluster.wait_ready()
+    node = leader if victim == "leader" else next(other for other in cluster if other is not leader)
     others = [other for other in cluster if other is not node]
     node.pause()
     try:
-        # Any node may become master. Both remaining nodes must be able to write.
+        # Any node may become leader. Both remaining nodes must be able to write.
         for other in others:
             wait_until(lambda other=other: cluster.writes(other), f"a write through node {other.id}")
         with contextlib.closing(others[0].client()) as client:
@@ -95,11 +95,11 @@ def test_writes_go_on_while_one_node_is_paused(make_cluster: MakeCluster, victim
 @pytest.mark.proof
 def test_writes_without_a_quorum_fail_until_it_is_back(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(arguments=["--timeout", "1"])
-    master = cluster.wait_ready()
-    others = [node for node in cluster if node is not master]
+    leader = cluster.wait_ready()
+    others = [node for node in cluster if node is not leader]
     for node in others:
         node.kill()
-    with contextlib.closing(master.client(timeout=60.0)) as client:
+    with contextlib.closing(leader.client(timeout=60.0)) as client:
         with pytest.raises(redis.ResponseError, match=r"^(UNKNOWN|UNAVAILABLE) ") as first:
             client.set("a", "1")
         # By now the node knows that it has no majority. A second write fails too, in either way.
@@ -164,25 +164,25 @@ def test_reads_return_acknowledged_values_without_a_log_write(make_cluster: Make
 def test_a_node_without_a_majority_serves_only_stale_reads(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(start=False, arguments=["--timeout", "1"])
     cluster.start()
-    master = cluster.wait_ready()
-    with contextlib.closing(master.client()) as client:
+    leader = cluster.wait_ready()
+    with contextlib.closing(leader.client()) as client:
         assert client.set("k", "v")
-        others = [node for node in cluster if node is not master]
+        others = [node for node in cluster if node is not leader]
         cluster.wait_level()
         for node in others:
             node.kill()
-        with pytest.raises(redis.ResponseError, match=r"^UNAVAILABLE no master has confirmed the read"):
+        with pytest.raises(redis.ResponseError, match=r"^UNAVAILABLE no leader has confirmed the read"):
             client.get("k")
         others[0].start()
         cluster.wait_ready()
         assert client.get("k") == b"v"
     # The same node again, alone, with the option to read without asking other nodes.
-    for node in (others[0], master):
+    for node in (others[0], leader):
         node.kill()
     cluster.arguments += ["--reads", "stale"]
-    master.start()
-    wait_until(lambda: master.info() is not None, "the node answers")
-    with contextlib.closing(master.client()) as client:
+    leader.start()
+    wait_until(lambda: leader.info() is not None, "the node answers")
+    with contextlib.closing(leader.client()) as client:
         # A node alone does not know that its last value was chosen, so it may not have applied it. Either state is
         # right.
         assert client.get("k") in (b"v", None)

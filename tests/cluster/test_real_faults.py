@@ -64,12 +64,12 @@ class Trial:
         print(self.workload)
 
     def victims(self) -> list[Node]:
-        """One, two or all nodes. In half of the cases the master is among them."""
-        master = self.cluster.wait_ready()
-        others = [node for node in self.cluster if node is not master]
+        """One, two or all nodes. In half of the cases the leader is among them."""
+        leader = self.cluster.wait_ready()
+        others = [node for node in self.cluster if node is not leader]
         self.choose.shuffle(others)
         count = self.choose.choice([1, 1, 1, 2, 3])
-        return [master, *others][:count] if self.choose.random() < 0.5 else [*others, master][:count]
+        return [leader, *others][:count] if self.choose.random() < 0.5 else [*others, leader][:count]
 
     def wait_while_down(self, victims: list[Node], what: str) -> None:
         """Waits while ``victims`` are down: for completed work if the others are a majority, and otherwise for
@@ -167,21 +167,21 @@ def network() -> Iterator[Network]:
 def test_histories_are_linearizable_while_the_network_is_partitioned(
     network: Network, make_cluster: MakeCluster, kind: str
 ) -> None:
-    """Clients still reach every node, including a master that the others have replaced."""
+    """Clients still reach every node, including a leader that the others have replaced."""
     cluster = make_cluster(arguments=OPTIONS, hosts=network.hosts, prefixes=network.prefixes)
     with Trial(cluster) as trial:
-        hit_the_master = trial.choose.random() < 0.5
+        hit_the_leader = trial.choose.random() < 0.5
         for _ in range(ROUNDS):
             for partition in trial.choose.sample(PARTITIONS[kind], k=len(PARTITIONS[kind])):
                 trial.workload.wait(trial.choose.randint(10, 100), "before the next partition")
-                master = cluster.wait_ready()
+                leader = cluster.wait_ready()
                 # The first node is the one that the partition hits hardest.
                 nodes = trial.choose.sample(list(cluster.nodes), k=3)
-                if hit_the_master:
-                    nodes.remove(master.id)
-                    nodes.insert(0, master.id)
-                hit_the_master = not hit_the_master
-                what = f"{partition(network, *nodes)}, the master was node {master.id}"
+                if hit_the_leader:
+                    nodes.remove(leader.id)
+                    nodes.insert(0, leader.id)
+                hit_the_leader = not hit_the_leader
+                what = f"{partition(network, *nodes)}, the leader was node {leader.id}"
                 # This is enough work that the others must notice the partition and react to it.
                 if partition is all_apart:
                     trial.workload.wait(trial.choose.randint(5, 30), what, tried=True)
@@ -269,7 +269,7 @@ def test_the_recorder_keeps_results_and_unknown_outcomes(server: FakeServer) -> 
     assert [one.result for one in recorder.history] == [result for _, _, result in commands]
     recorder.judge()
 
-    server.node.error = NotAvailable("no master")
+    server.node.error = NotAvailable("no leader")
     assert recorder.perform(1, connection, "register", ("set", b"refused")) == "UNAVAILABLE"
     assert len(recorder.history) == len(commands)
     server.node.error = OutcomeUnknown("it left this node")

@@ -56,7 +56,7 @@ def test_a_node_that_missed_deleted_log_installs_a_checkpoint(
     async def story(c: Cluster) -> None:
         await c.write(100)
         await c.level()
-        away = await c.other_than_master()
+        away = await c.other_than_leader()
         await c.stop(away)
         await c.deleted()
         await c.start(away)
@@ -71,7 +71,7 @@ def test_a_node_that_missed_little_needs_no_checkpoint(tmp_path: Path) -> None:
     async def story(c: Cluster) -> None:
         await c.deleted()
         await c.level()
-        away = await c.other_than_master()
+        away = await c.other_than_leader()
         await c.stop(away)
         await c.write(100)
         await c.start(away)
@@ -81,13 +81,13 @@ def test_a_node_that_missed_little_needs_no_checkpoint(tmp_path: Path) -> None:
     run(tmp_path, story, log_hold=100_000)
 
 
-@pytest.mark.parametrize("was", ["master", "follower"])
+@pytest.mark.parametrize("was", ["leader", "follower"])
 def test_a_node_with_an_empty_disk_recovers_while_clients_write(tmp_path: Path, was: str) -> None:
     """No operator acts. No acknowledged value is lost, and the new incarnation has a vote that counts."""
 
     async def story(c: Cluster) -> None:
         await c.deleted()
-        lost = await c.wait_master() if was == "master" else await c.other_than_master()
+        lost = await c.wait_leader() if was == "leader" else await c.other_than_leader()
         signature = c.nodes[lost]._engine.group(0).status().signature  # type: ignore[attr-defined]
         await c.stop(lost)
         shutil.rmtree(tmp_path / str(lost))
@@ -129,7 +129,7 @@ def test_a_damaged_log_is_set_aside_and_the_node_recovers(tmp_path: Path, caplog
     async def story(c: Cluster) -> None:
         await c.write(700)
         await c.level()
-        hurt = await c.other_than_master()
+        hurt = await c.other_than_leader()
         await c.stop(hurt)
         first = min((tmp_path / str(hurt) / "log").glob("*.seg"))
         flip(first, 9000)
@@ -150,7 +150,7 @@ def test_without_quarantine_a_damaged_log_is_refused_and_kept(tmp_path: Path) ->
     async def story(c: Cluster) -> None:
         await c.write(700)
         await c.level()
-        hurt = await c.other_than_master()
+        hurt = await c.other_than_leader()
         await c.stop(hurt)
         log = tmp_path / str(hurt) / "log"
         first = min(log.glob("*.seg"))
@@ -175,7 +175,7 @@ def test_a_damaged_checkpoint_is_not_used(tmp_path: Path, how: str, caplog: pyte
         for node in c.nodes.values():
             await node.admin.checkpoint()
         await c.level()
-        hurt = await c.other_than_master()
+        hurt = await c.other_than_leader()
         await c.stop(hurt)
         data = sorted((tmp_path / str(hurt) / "checkpoints").glob("*-0.data"))
         assert len(data) == 2
@@ -203,7 +203,7 @@ def test_a_new_checkpoint_replaces_a_damaged_one_of_the_same_instance(
     async def story(c: Cluster) -> None:
         await c.write(10)
         await c.level()
-        hurt = await c.other_than_master()
+        hurt = await c.other_than_leader()
         with monkeypatch.context() as patch:  # as after a crash at that moment, the log still has all instances
             patch.setattr("paxos.checkpoints.retention.KeptCheckpoints.trim_log", lambda *_: None)
             made = await c.nodes[hurt].admin.checkpoint()
@@ -230,7 +230,7 @@ def test_a_fetched_checkpoint_replaces_a_damaged_one_of_the_same_instance(tmp_pa
         await c.level()
         made = [await node.admin.checkpoint() for node in c.nodes.values()]
         assert len(set(made)) == 1
-        hurt = await c.other_than_master()
+        hurt = await c.other_than_leader()
         await until(lambda: c.nodes[hurt]._engine.group(0).status().first_kept == made[0], "its log begins there")  # type: ignore[attr-defined]
         await c.stop(hurt)
         (file,) = (f for f in (tmp_path / str(hurt) / "checkpoints").iterdir() if f.name.endswith(suffix))
@@ -264,7 +264,7 @@ def test_a_state_machine_of_files_is_restored_from_a_checkpoint(tmp_path: Path) 
         await c.write(20)
         for node in c.nodes.values():
             await node.admin.checkpoint()
-        lost = await c.other_than_master()
+        lost = await c.other_than_leader()
         await c.stop(lost)
         shutil.rmtree(tmp_path / str(lost))
         await c.start(lost)
@@ -278,8 +278,8 @@ def test_a_state_machine_of_files_is_restored_from_a_checkpoint(tmp_path: Path) 
 def test_a_checkpoint_can_be_requested(tmp_path: Path) -> None:
     async def story(c: Cluster) -> None:
         await c.write(100)
-        master = await c.wait_master()
-        node = c.nodes[master]
+        leader = await c.wait_leader()
+        node = c.nodes[leader]
         made = await node.admin.checkpoint()
         assert made == (await node.status()).applied == (await node.status()).checkpoint
         assert await node.admin.checkpoint() == made, "nothing has happened since"
@@ -287,7 +287,7 @@ def test_a_checkpoint_can_be_requested(tmp_path: Path) -> None:
         await c.write(100)
         both = await asyncio.gather(node.admin.checkpoint(), node.admin.checkpoint())
         assert both[0] == both[1] > made, "a call during the making of a checkpoint waits for that one"
-        names = sorted(file.name for file in (tmp_path / str(master) / "checkpoints").glob("*.manifest"))
+        names = sorted(file.name for file in (tmp_path / str(leader) / "checkpoints").glob("*.manifest"))
         assert len(names) == 2
 
     run(tmp_path, story)
@@ -330,7 +330,7 @@ def test_an_interrupted_transfer_continues_after_a_restart(tmp_path: Path) -> No
         await c.write(10)
         for node in c.nodes.values():
             await node.admin.checkpoint()
-        lost = await c.other_than_master()
+        lost = await c.other_than_leader()
         await c.stop(lost)
         shutil.rmtree(tmp_path / str(lost))
         await c.start(lost, fetch_rate=2 << 20)
@@ -444,8 +444,8 @@ def test_a_checkpoint_is_made_for_a_node_that_needs_one(tmp_path: Path, with_fol
     async def story(c: Cluster) -> None:
         await c.write(250)
         await c.level()
-        master = await c.wait_master()
-        lost, other = (id_ for id_ in (1, 2, 3) if id_ != master)
+        leader = await c.wait_leader()
+        lost, other = (id_ for id_ in (1, 2, 3) if id_ != leader)
         made = await c.nodes[lost].admin.checkpoint()
         await until(lambda: c.nodes[lost]._engine.group(0).status().first_kept == made, "its log begins there")  # type: ignore[attr-defined]
         await c.stop(lost, *(() if with_follower else (other,)))
@@ -457,20 +457,20 @@ def test_a_checkpoint_is_made_for_a_node_that_needs_one(tmp_path: Path, with_fol
             "the node has what it lacked",
         )
         makers = [id_ for id_, each in c.nodes.items() if id_ != lost and (await each.status()).checkpoint]
-        # Even if the follower takes long, the master leaves it to make the checkpoint.
-        assert (other if with_follower else master) in makers
+        # Even if the follower takes long, the leader leaves it to make the checkpoint.
+        assert (other if with_follower else leader) in makers
 
     run(tmp_path, story)
 
 
-def test_a_master_makes_a_checkpoint_only_at_the_third_request(tmp_path: Path) -> None:
+def test_a_leader_makes_a_checkpoint_only_at_the_third_request(tmp_path: Path) -> None:
     async def story(c: Cluster) -> None:
         await c.write(100)
         await c.level()
-        master = await c.wait_master()
-        asker, other = (id_ for id_ in (1, 2, 3) if id_ != master)
-        manager = c.nodes[master]._calls.group.checkpoints  # type: ignore[attr-defined]
-        needed = (await c.nodes[master].status()).applied
+        leader = await c.wait_leader()
+        asker, other = (id_ for id_ in (1, 2, 3) if id_ != leader)
+        manager = c.nodes[leader]._calls.group.checkpoints  # type: ignore[attr-defined]
+        needed = (await c.nodes[leader].status()).applied
         for number, makes in ((1, False), (2, False), (3, True)):
             manager._offer(asker, AskOffer(number, needed))
             assert manager._progress.running == makes, number
@@ -480,11 +480,11 @@ def test_a_master_makes_a_checkpoint_only_at_the_third_request(tmp_path: Path) -
         follower._offer(asker, AskOffer(1, needed))
         assert follower._progress.running
         await until(
-            lambda: all(c.nodes[id_].status().result().checkpoint == needed for id_ in (other, master)),
+            lambda: all(c.nodes[id_].status().result().checkpoint == needed for id_ in (other, leader)),
             "both have made a checkpoint",
         )
         manager._offer(asker, AskOffer(3, needed))
-        assert not manager._progress.running, "the master already has a new enough checkpoint"
+        assert not manager._progress.running, "the leader already has a new enough checkpoint"
 
     run(tmp_path, story)
 
@@ -498,7 +498,7 @@ def test_proposals_inside_an_installed_checkpoint_have_an_unknown_outcome(tmp_pa
     async def story(c: Cluster) -> None:
         await c.write(250)
         await c.level()
-        lost = await c.other_than_master()
+        lost = await c.other_than_leader()
         made = await c.nodes[lost].admin.checkpoint()
         await until(lambda: c.nodes[lost]._engine.group(0).status().first_kept == made, "its log begins there")  # type: ignore[attr-defined]
         await c.stop(lost)
@@ -520,7 +520,7 @@ def test_proposals_inside_an_installed_checkpoint_have_an_unknown_outcome(tmp_pa
         applied = [(await n.status()).applied for id_, n in c.nodes.items() if id_ != lost]
         await until(lambda: node.status().result().chosen >= max(applied), "the node knows that they are chosen")
         await until(lambda: 3 in numbers, "the node asks for the third time")
-        assert numbers == sorted(numbers), "the master relies on rising numbers"
+        assert numbers == sorted(numbers), "the leader relies on rising numbers"
         for manager in managers:
             manager.able = True
         await until(lambda: node.status().result().installed == 1, "the checkpoint is installed")
@@ -538,8 +538,8 @@ def test_proposals_above_an_installed_checkpoint_are_answered(tmp_path: Path) ->
     async def story(c: Cluster) -> None:
         await c.write(250)
         await c.level()
-        master = await c.wait_master()
-        lost, other = (id_ for id_ in (1, 2, 3) if id_ != master)
+        leader = await c.wait_leader()
+        lost, other = (id_ for id_ in (1, 2, 3) if id_ != leader)
         made = await c.nodes[lost].admin.checkpoint()
         await until(lambda: c.nodes[lost]._engine.group(0).status().first_kept == made, "its log begins there")  # type: ignore[attr-defined]
         await c.stop(lost)
@@ -565,29 +565,29 @@ def test_proposals_above_an_installed_checkpoint_are_answered(tmp_path: Path) ->
 
 @pytest.mark.usefixtures("impatient")
 def test_a_node_that_lacks_deleted_log_counts_its_requests(tmp_path: Path) -> None:
-    """The node needs a checkpoint for its log, not for its state machines. Only the master can make one."""
+    """The node needs a checkpoint for its log, not for its state machines. Only the leader can make one."""
 
     async def story(c: Cluster) -> None:
         await c.write(100)
         await c.level()
-        master = await c.wait_master()
-        lost, other = (id_ for id_ in (1, 2, 3) if id_ != master)
+        leader = await c.wait_leader()
+        lost, other = (id_ for id_ in (1, 2, 3) if id_ != leader)
         await c.stop(lost)
         await c.write(1500)
-        for id_ in (other, master):
+        for id_ in (other, leader):
             made = await c.nodes[id_].admin.checkpoint()
             await until(
                 lambda id_=id_, made=made: c.nodes[id_].status().result().first_kept == made, "its log begins there"
             )  # type: ignore[misc]
         await c.write(10)
-        for id_ in (other, master):  # removes the checkpoints of both
+        for id_ in (other, leader):  # removes the checkpoints of both
             manager = c.nodes[id_]._calls.group.checkpoints  # type: ignore[attr-defined]
             manager.withdraw()
             manager._kept.server._withdrawn = False
             manager._kept.newest = None
         c.nodes[other]._calls.group.checkpoints.able = False  # type: ignore[attr-defined]
         await c.start(lost)
-        await until(lambda: c.nodes[lost].status().result().installed == 1, "the master has made a checkpoint")
+        await until(lambda: c.nodes[lost].status().result().installed == 1, "the leader has made a checkpoint")
 
     run(tmp_path, story, log_budget=1 << 30)  # only the test makes checkpoints
 
@@ -597,7 +597,7 @@ def test_a_failed_state_machine_makes_no_checkpoint(tmp_path: Path) -> None:
 
     async def story(c: Cluster) -> None:
         await c.write(100)
-        node = c.nodes[await c.wait_master()]
+        node = c.nodes[await c.wait_leader()]
         made = await node.admin.checkpoint()
         with pytest.raises(paxos.PaxosError):
             await node.propose_many([b"good", b"poison"], timeout=DEADLINE)
@@ -652,7 +652,7 @@ def test_a_checkpoint_found_damaged_while_sending_is_made_again(tmp_path: Path) 
         for node in c.nodes.values():
             await node.admin.checkpoint()
         await c.level()
-        lost = await c.other_than_master()
+        lost = await c.other_than_leader()
         await c.stop(lost)
         shutil.rmtree(tmp_path / str(lost))
         others = [id_ for id_ in (1, 2, 3) if id_ != lost]

@@ -106,7 +106,7 @@ def test_a_running_node_warns_of_its_certificate_and_takes_a_new_one() -> None:
             paxos.Node.open("2", node_id=2, tls=authority.issue(2, 1), **common) as other,
         ):
             await node.propose(b"a", timeout=DEADLINE)
-            master = await node.master()
+            leader = await node.leader()
             await until(lambda: heard, "the warning")
             shutil.copy("certs/node-2/tls.key", "certs/node-1")
             await until(lambda: len(heard) >= 2, "the wrong key is noticed")
@@ -119,7 +119,7 @@ def test_a_running_node_warns_of_its_certificate_and_takes_a_new_one() -> None:
                 lambda: node.status().result().certificate_expires > time.time() + 700 * 86_400, "the new certificate"
             )
             await node.propose(b"b", timeout=DEADLINE)
-            assert await node.master() == master
+            assert await node.leader() == leader
             assert (set((await node.status()).alarms), (await other.status()).alarms) == ({"certificate"}, {})
 
     asyncio.run(story())

@@ -105,7 +105,7 @@ class Operator:
             for replica in self.cluster.replicas:
                 if not replica.up:
                     assert replica.start()
-            if self.cluster.run_until(lambda: self.cluster.level() and self.cluster.master() is not None, 3):
+            if self.cluster.run_until(lambda: self.cluster.level() and self.cluster.leader() is not None, 3):
                 return
             failed = [each for each in self.cluster.replicas if each.group is not None and each.group.error is not None]
             self.refused.clear()

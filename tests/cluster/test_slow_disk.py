@@ -37,7 +37,7 @@ def test_large_values_on_slow_disks_cost_no_election(tmp_path: Path, shim_librar
             nodes[node] = stack.enter_context(closing(worker))
         for worker in nodes.values():
             worker.call("ready", 60)
-        before = [worker.call("status")["mastership"] for worker in nodes.values()]
+        before = [worker.call("status")["leadership"] for worker in nodes.values()]
         for worker in nodes.values():
             assert worker.call("try", [60, 12 * MIB]) == ["", 12 * MIB]
-        assert [worker.call("status")["mastership"] for worker in nodes.values()] == before
+        assert [worker.call("status")["leadership"] for worker in nodes.values()] == before

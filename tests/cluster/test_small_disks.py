@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from calls import Call, master_of
+from calls import Call, leader_of
 from campaign.workload import Registers
 from paxos.errors import DiskFull
 from paxos.testing.cluster import Cluster
@@ -31,7 +31,7 @@ def cluster() -> Iterator[Cluster]:
 
 def test_a_cluster_on_small_disks_takes_writes_for_ever(cluster: Cluster) -> None:
     """The disks have 2 MiB each, and ``log_budget`` is 1 GiB."""
-    master_of(cluster)
+    leader_of(cluster)
     for replica in cluster.replicas:
         cluster.world.disk(replica.index, full=True, room=2 << 20)
     for number in range(1500):
@@ -41,9 +41,9 @@ def test_a_cluster_on_small_disks_takes_writes_for_ever(cluster: Cluster) -> Non
     assert cluster.run_until(cluster.level, 5)
 
 
-def test_a_master_refuses_values_when_most_disks_are_full(cluster: Cluster) -> None:
-    master = master_of(cluster)
-    others = [each for each in cluster.replicas if each is not master]
+def test_a_leader_refuses_values_when_most_disks_are_full(cluster: Cluster) -> None:
+    leader = leader_of(cluster)
+    others = [each for each in cluster.replicas if each is not leader]
     for replica in others:
         cluster.world.disk(replica.index, full=True)
 
@@ -51,26 +51,26 @@ def test_a_master_refuses_values_when_most_disks_are_full(cluster: Cluster) -> N
         cluster.run(0.05)  # faster writes may use up the log before a node has tried to make its next spare segment
         return all(replica.status().disk_full for replica in others)
 
-    work(cluster, master, noticed, size=100)
-    assert cluster.master() is master
+    work(cluster, leader, noticed, size=100)
+    assert cluster.leader() is leader
     cluster.run(0.2)
     with pytest.raises(DiskFull, match="too many nodes"):
-        Call(master, b"set:k:v:")
+        Call(leader, b"set:k:v:")
     for replica in others:
         cluster.world.disk(replica.index, full=False)
     assert cluster.run_until(lambda: not any(each.status().disk_full for each in others), 5)
     cluster.run(0.2)
-    call = Call(master, b"set:k:v:")
+    call = Call(leader, b"set:k:v:")
     assert cluster.run_until(call.done, 5)
     assert call.error is None
 
 
 def test_a_full_log_keeps_room_for_the_records_that_free_it(cluster: Cluster) -> None:
     """Its disk has no room at all until the node is silent. Then there is room for a checkpoint, but for no segment."""
-    master = master_of(cluster)
-    full = next(each for each in cluster.replicas if each is not master)
+    leader = leader_of(cluster)
+    full = next(each for each in cluster.replicas if each is not leader)
     cluster.world.disk(full.index, full=True)
-    work(cluster, master, lambda: full.status().chosen + 20 < master.status().chosen)
+    work(cluster, leader, lambda: full.status().chosen + 20 < leader.status().chosen)
     cluster.world.disk(full.index, full=True, room=40000)
     assert cluster.run_until(lambda: not full.status().disk_full, 100)
     assert cluster.run_until(cluster.level, 10)

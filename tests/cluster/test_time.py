@@ -65,7 +65,7 @@ async def error_at(world: SimCluster, node: int) -> float:
 async def lead(world: SimCluster, node: int) -> None:
     while not leads(world.node(node)):
         with contextlib.suppress(paxos.PaxosError):
-            await (world.master() or world.node(node)).admin.transfer(node)
+            await (world.leader() or world.node(node)).admin.transfer(node)
         await world.sleep(0.1)
 
 
@@ -87,7 +87,7 @@ def test_a_timer_keeps_the_fast_path_and_fires_in_time(sim_cluster: Any, named: 
         await world.sleep(1)
         with patch.object(Machines, "apply", side_effect=AssertionError("the general path")):
             await group.execute(Timer.note(0))
-            await group.execute(Timer.note())  # this instance wakes the state machine, before the master's timer does
+            await group.execute(Timer.note())  # this instance wakes the state machine, before the leader's timer does
             assert len((await group.read(Timer.state()))[2]) == 1
             await world.sleep(1)
             await group.execute(Timer.note(5))
@@ -112,8 +112,8 @@ def test_one_wrong_clock_neither_moves_nor_stops_the_time(sim_cluster: Any, ahea
             await world.sleep(60 if restarted else 0)
             for node in restarted:
                 await world.start(node)
-            for master in (2, 1):
-                await lead(world, master)
+            for leader in (2, 1):
+                await lead(world, leader)
                 for _ in range(3):
                     assert abs(await error_at(world, 3)) < 0.1
                     await world.sleep(6)
@@ -158,7 +158,7 @@ def test_the_time_follows_a_majority_and_goes_back_only_at_a_reset(sim_cluster: 
 
 
 @simulate(Timer, seeds=2, faults="none")
-async def test_an_idle_group_is_woken_once_also_by_another_master(world: SimCluster) -> None:
+async def test_an_idle_group_is_woken_once_also_by_another_leader(world: SimCluster) -> None:
     await lead(world, 1)
     await world.node(1).execute(Timer.note(20))
     await world.crash(1)

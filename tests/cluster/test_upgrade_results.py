@@ -28,7 +28,7 @@ def test_an_upgrade_raises_what_has_become_possible_meanwhile(monkeypatch: pytes
         await sim.install(3, knowing(1, 2))
         assert await upgrade == 2
 
-    monkeypatch.setattr(Versions, "_wait_for_masters", slowly)
+    monkeypatch.setattr(Versions, "_wait_for_leaders", slowly)
     with Failing(Sum) as sim:
         sim.run(story())
 

@@ -317,7 +317,7 @@ def test_in_a_simulated_cluster(examples: int) -> None:
                 except (paxos.VersionRefused, paxos.InvalidValue):
                     if code is surely:
                         raise
-                except paxos.OutcomeUnknown as error:  # the first attempt went to a master that has just restarted
+                except paxos.OutcomeUnknown as error:  # the first attempt went to a leader that has just restarted
                     if code is surely or not isinstance(error.__cause__, paxos.VersionRefused):
                         raise
             await world.settle()

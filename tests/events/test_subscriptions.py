@@ -39,13 +39,13 @@ def publisher(sim: SimCluster, node: int, name: str = "") -> Publisher:
     return (groups.get(name) if name else groups.running[0]).publisher
 
 
-async def leader(sim: SimCluster, group: paxos.Group, node: int) -> None:
-    """Makes a node the master of a group."""
+async def make_leader(sim: SimCluster, group: paxos.Group, node: int) -> None:
+    """Makes a node the leader of a group."""
     await group.wait_ready(10)
-    master, name = await group.master(), group._calls.group.name
-    assert master is not None
-    if master.node_id != node:
-        at = sim.node(master.node_id)
+    leader, name = await group.leader(), group._calls.group.name
+    assert leader is not None
+    if leader.node_id != node:
+        at = sim.node(leader.node_id)
         await (at.group(name) if name else at).admin.transfer(node)
 
 
@@ -121,7 +121,7 @@ def test_each_prefix_of_a_topic_matches_among_many_longer_ones() -> None:
 
 def test_a_node_that_is_behind_a_cursor_waits() -> None:
     async def story(sim: SimCluster) -> None:
-        await leader(sim, sim.node(1), 1)
+        await make_leader(sim, sim.node(1), 1)
         sim.partition([1, 2], [3])
         await sim.node(1).execute(Board.say(times=2))
         events = sim.node(3).events(after=await cursor_of(sim.node(1)), timeout=math.inf)
@@ -139,8 +139,8 @@ def test_a_node_gets_the_events_of_its_own_later_commands_without_a_wait(where: 
 
     async def story(sim: SimCluster) -> None:
         _, group = await handles(sim, where)
-        for master in (1, 3):
-            await leader(sim, group, master)
+        for leader in (1, 3):
+            await make_leader(sim, group, leader)
             for _ in range(10):
                 reading = group.read(Board.said())  # the read of the subscription waits for the end of this one
                 events = group.events()
@@ -448,20 +448,20 @@ def test_a_subscription_follows_a_group_that_moves_or_gets_an_error(where: str) 
 
 
 @everywhere
-@pytest.mark.parametrize("master", [1, 3])
-def test_a_subscriber_at_a_node_that_is_cut_off_moves_or_gets_an_error(where: str, master: int) -> None:
-    """A named group sleeps meanwhile, so not even its master misses a heartbeat."""
+@pytest.mark.parametrize("leader", [1, 3])
+def test_a_subscriber_at_a_node_that_is_cut_off_moves_or_gets_an_error(where: str, leader: int) -> None:
+    """A named group sleeps meanwhile, so not even its leader misses a heartbeat."""
 
     async def story(sim: SimCluster) -> None:
         writer, group = await handles(sim, where, 3, 2)
-        await leader(sim, writer, master)
+        await make_leader(sim, writer, leader)
         events = await group.events(timeout=3).__aenter__()
         await sim.sleep(10)
         sim.partition([1, 2], [3])
         cut = sim.now
         await writer.execute(Board.say(), timeout=30)
         if "node" in where:
-            with pytest.raises(paxos.NotAvailable, match="has no master"):
+            with pytest.raises(paxos.NotAvailable, match="has no leader"):
                 await events.get(30)
             sim.heal()
         assert await numbers(events, 1) == [1]
@@ -470,19 +470,19 @@ def test_a_subscriber_at_a_node_that_is_cut_off_moves_or_gets_an_error(where: st
     simulated(story)
 
 
-def test_a_sleeping_master_that_is_cut_off_steps_down() -> None:
+def test_a_sleeping_leader_that_is_cut_off_steps_down() -> None:
     async def story(sim: SimCluster) -> None:
         writer, group = await handles(sim, "named node")
-        await leader(sim, writer, 3)
+        await make_leader(sim, writer, 3)
         await sim.sleep(10)
-        masters = group.masters()
-        assert (await anext(masters)).node_id == 3  # type: ignore[union-attr]
+        leaders = group.leaders()
+        assert (await anext(leaders)).node_id == 3  # type: ignore[union-attr]
         sim.partition([1], [3], both=False)  # node 3 still hears a majority
         await sim.sleep(5)
-        assert (await group.status()).role == "master"
+        assert (await group.status()).role == "leader"
         sim.partition([1, 2], [3])
         async with asyncio.timeout(3):
-            assert await anext(masters) is None
+            assert await anext(leaders) is None
 
     simulated(story)
 

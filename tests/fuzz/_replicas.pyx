@@ -20,7 +20,7 @@ from paxos._core cimport (
 )
 from paxos.protocol._codec cimport chain_next, out_clear, value_head
 from paxos.protocol._formation cimport Formation, formation_init, formation_restore
-from paxos.protocol._mastership cimport mastership_lease
+from paxos.protocol._leadership cimport leadership_lease
 from paxos.protocol._membership cimport membership_alone, membership_derive, membership_read
 from paxos.protocol._replica cimport Options, Replica, Slot, slot_of
 from paxos.protocol._types cimport (
@@ -189,7 +189,7 @@ cdef void _step(Input *i, uint32_t index, uint32_t event) noexcept nogil:
         replica_install(r, now, nodes[other].chosen, nodes[other].chain, &nodes[other].members)
     elif event == SHOW:
         replica_show(r)
-        mastership_lease(r)
+        leadership_lease(r)
         membership_alone(r)
     elif event == FULL:
         r.disk_full = byte & 2 != 0

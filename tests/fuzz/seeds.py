@@ -10,7 +10,7 @@ from paxos.checkpoints.manifest import PIECE, PLAIN, ZSTD, Entry, Manifest
 ROWS = [f.row(1, address=b"a:1"), f.row(2), f.row(3, f.LEARNER)]
 FIRST = b"".join(struct.pack("<IIQQ", node, f.VOTER, high, low) for node, high, low in f.members(3))
 CHUNK = f.chunk(2, 1, [b"one", b""])
-VALUES = [((0, f.NOOP), b""), ((2, f.BATCH), CHUNK), ((0, f.CHANGE), f.table(ROWS)), ((0, f.MASTER), f.takeover(2))]
+VALUES = [((0, f.NOOP), b""), ((2, f.BATCH), CHUNK), ((0, f.CHANGE), f.table(ROWS)), ((0, f.LEADER), f.takeover(2))]
 BALLOT = f.ballot(1, 2)
 
 

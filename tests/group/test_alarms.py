@@ -17,14 +17,14 @@ import msgspec
 import pytest
 
 import paxos
-from calls import master_of
+from calls import leader_of
 from campaign.workload import Registers
 from diverging import RIGHT, Net, wrong_from
 from handles import leads, submit
 from nodes import DEADLINE, Cluster, Journal, book, cluster, flip, run, table, until
 from paxos.alarm import Alarms, Kind
 from paxos.checkpoints.scrub import Scrub
-from paxos.engine.engine_events import ChainsDiffer, LogLine, MasterChanged, MastershipChosen, MembershipChanged
+from paxos.engine.engine_events import ChainsDiffer, LeaderChanged, LeadershipChosen, LogLine, MembershipChanged
 from paxos.group.divergence import MARK_AGAIN
 from paxos.protocol._codec import checksum
 from paxos.testing.cluster import Cluster as SimulatedNodes
@@ -105,7 +105,7 @@ def test_a_node_replaced_while_it_runs_keeps_its_log(quiet: pytest.LogCaptureFix
     heard: list[paxos.Alarm] = []
     engine = OutsiderEngine(table(*MEMBERS), False)
     g = group(engine, alarms=Alarms(1, heard.append))
-    engine.events = [[MembershipChanged(0, 1), MastershipChosen(0, 2, 5, 0), MasterChanged(0, 2, 5, True)]]
+    engine.events = [[MembershipChanged(0, 1), LeadershipChosen(0, 2, 5, 0), LeaderChanged(0, 2, 5, True)]]
     for _ in range(3):
         drain(g)
         engine.at += 1_000_000_000
@@ -295,7 +295,7 @@ def simulated() -> Iterator[SimulatedNodes]:
 
 
 def test_a_full_disk_raises_an_alarm(simulated: SimulatedNodes, quiet: pytest.LogCaptureFixture) -> None:
-    full = master_of(simulated)
+    full = leader_of(simulated)
     heard: list[paxos.Alarm] = simulated.heard  # type: ignore[attr-defined]
     assert heard == []
     fill(simulated, full)
@@ -313,7 +313,7 @@ def test_a_full_disk_raises_an_alarm(simulated: SimulatedNodes, quiet: pytest.Lo
 
 
 def test_damage_in_the_log_raises_an_alarm(simulated: SimulatedNodes, quiet: pytest.LogCaptureFixture) -> None:
-    hurt = next(each for each in simulated.replicas if each is not master_of(simulated))
+    hurt = next(each for each in simulated.replicas if each is not leader_of(simulated))
     heard: list[paxos.Alarm] = simulated.heard  # type: ignore[attr-defined]
     assert simulated.world.flip(hurt.index) is not None
     assert simulated.run_until(lambda: bool(heard), 10)
@@ -332,7 +332,7 @@ def test_alarms_during_open_are_raised_before_it_returns(
     async def story(c: Cluster) -> None:
         await c.write(700)
         await c.level()
-        hurt = await c.other_than_master()
+        hurt = await c.other_than_leader()
         await c.nodes[hurt].admin.checkpoint()
         await c.stop(hurt)
         directory = tmp_path / str(hurt)
@@ -416,7 +416,7 @@ def test_a_node_with_a_failed_state_machine_alarms_and_still_votes(
             assert "the pager is broken" in quiet.text
             assert (await nodes[1].status()).alarms["apply-failed"] == 1
             chosen_before = (await nodes[1].status()).chosen
-            await until(lambda: any(leads(nodes[i]) for i in (2, 3)), "another node is master")
+            await until(lambda: any(leads(nodes[i]) for i in (2, 3)), "another node is leader")
             await nodes[2].propose(b"goes on", timeout=DEADLINE)
             await until(lambda: nodes[1].status().result().chosen > chosen_before, "the node still votes and learns")
 

@@ -69,12 +69,12 @@ def test_a_node_that_has_applied_nothing_does_not_call_snapshot(tmp_path: Path) 
 @pytest.mark.parametrize(
     ("act", "alarms"),
     [
-        (lambda node: node.on_master_change(leave), {"callback-failed"}),
+        (lambda node: node.on_leader_change(leave), {"callback-failed"}),
         (read, set()),
         (checkpoint, {"checkpoint-failed"}),
         (lambda node: submit(node, b"exit"), {"apply-failed"}),
     ],
-    ids=["on_master_change", "read", "snapshot", "apply"],
+    ids=["on_leader_change", "read", "snapshot", "apply"],
 )
 def test_sys_exit_in_a_callback_does_not_stop_the_node(
     tmp_path: Path, act: Callable[[paxos.SyncNode], object], alarms: set[str]

@@ -81,7 +81,7 @@ class Callers:
             lambda _: node.admin.move(1, self.address, timeout=DEADLINE),
         ]  # fmt: skip
         self._ended = [threading.Event() for _ in calls]
-        calls += [lambda _: list(node.masters()), lambda _: list(node.admin.memberships()), *more]
+        calls += [lambda _: list(node.leaders()), lambda _: list(node.admin.memberships()), *more]
         begun = [
             threading.Thread(target=self._repeat, args=(call, ended), daemon=True)
             for call, ended in itertools.zip_longest(calls, self._ended, fillvalue=threading.Event())
@@ -149,12 +149,12 @@ def play(path: Path, delay: Delay) -> list[str]:
         callers.propose(-1)
         if not callers.served():
             return [*callers.problems, "a call does not end although the node runs"]
-        masters = node.masters()
-        next(masters)
+        leaders = node.leaders()
+        next(leaders)
         # From now on, a thread pauses until the node is closed, if the end of the node does not depend on this thread.
         delay.begin(0.05)
         callers.closing = True
-        callers.start(lambda _: list(masters))
+        callers.start(lambda _: list(leaders))
         closers = [threading.Thread(target=close) for _ in range(2)]
         for thread in closers:
             thread.start()
@@ -209,7 +209,7 @@ async def use(path: Path, delay: Delay) -> list[str]:
         lambda: node.propose_many([b"many"] * 5, timeout=DEADLINE),
         lambda: node.admin.move(1, cluster[1], timeout=DEADLINE),
         lambda: node.admin.set_lease(0.01, DEADLINE),
-        lambda: follow(node.masters()),
+        lambda: follow(node.leaders()),
         lambda: follow(node.admin.memberships()),
     ]  # fmt: skip
     try:

@@ -72,16 +72,16 @@ def test_members_without_a_vote_do_not_decide(
 # ---- the comparison, between nodes that do nothing else ----
 
 
-def test_followers_are_compared_but_do_not_decide() -> None:
+def test_observers_are_compared_but_do_not_decide() -> None:
     net = Net(
-        {1: RIGHT, 2: RIGHT, 3: RIGHT, 4: wrong_from(50), 5: wrong_from(50), 6: wrong_from(50)}, followers=(4, 5, 6)
+        {1: RIGHT, 2: RIGHT, 3: RIGHT, 4: wrong_from(50), 5: wrong_from(50), 6: wrong_from(50)}, observers=(4, 5, 6)
     )
     net.advance(30)
     assert sorted(net.stopped) == [4, 5, 6], "they were more than half of all members"
-    net = Net({1: RIGHT, 2: [], 3: [], 4: wrong_from(0)}, followers=(4,))
+    net = Net({1: RIGHT, 2: [], 3: [], 4: wrong_from(0)}, observers=(4,))
     net.lost = lambda source, target, data: {source, target} & {2, 3} != set()
     net.advance(30)
-    assert net.stopped.keys() <= {4}, "a voter does not stop because of a follower"
+    assert net.stopped.keys() <= {4}, "a voter does not stop because of an observer"
 
 
 def test_equal_nodes_compare_the_newest_instance_of_a_majority() -> None:
@@ -212,11 +212,11 @@ def test_a_log_with_a_wrong_value_is_found_and_set_aside(
     """Rule 28. The record was changed and got a correct checksum, so the log verifies."""
 
     async def story(c: RealCluster) -> None:
-        node = c.nodes[await c.wait_master()]
+        node = c.nodes[await c.wait_leader()]
         for number in range(20):
             await node.propose(b"value %02d" % number, timeout=10)
         await c.level()
-        wrong = await c.other_than_master()
+        wrong = await c.other_than_leader()
         index = c.of(wrong).values.index(b"value 11")
         instance = (await node.status()).chosen - (20 - 11)
         assert index == 11
@@ -265,7 +265,7 @@ def test_a_simulated_node_with_a_wrong_log_stops_and_recovers(
 ) -> None:
     cluster = Cluster(lambda node, before: Registers(), seed=3, segment_size=1 << 20)
     try:
-        assert cluster.run_until(lambda: cluster.master() is not None, 10)
+        assert cluster.run_until(lambda: cluster.leader() is not None, 10)
 
         class Done:
             def __init__(self) -> None:
@@ -281,17 +281,17 @@ def test_a_simulated_node_with_a_wrong_log_stops_and_recovers(
                 raise error
 
         def write(word: bytes) -> None:
-            done, master = Done(), cluster.master()
-            assert master is not None
-            master.submit(done, b"set:k:" + word + b":")
+            done, leader = Done(), cluster.leader()
+            assert leader is not None
+            leader.submit(done, b"set:k:" + word + b":")
             assert cluster.run_until(done.done, 10)
 
         for number in range(10):
             write(b"%04d" % number)
         assert cluster.run_until(cluster.level, 10)
         cluster.run(1.0)
-        master = cluster.master()
-        wrong = next(replica for replica in cluster.replicas if replica is not master)
+        leader = cluster.leader()
+        wrong = next(replica for replica in cluster.replicas if replica is not leader)
         instance = wrong.status().chosen - 5
         cluster.crash(wrong)
         folder = cluster.world.folder(wrong.index)

@@ -7,7 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from paxos.engine.engine_events import MasterChanged
+from paxos.engine.engine_events import LeaderChanged
 from paxos.node.runtime import CHECK_EVERY
 from scripted_engine import Script, chosen, node
 
@@ -100,7 +100,7 @@ def test_a_stream_of_values_does_not_prevent_checkpoints() -> None:
 
 def test_after_ctrl_c_the_remaining_events_come_first() -> None:
     f = First()
-    f.events.append([MasterChanged(0, 3, 7, False)])
+    f.events.append([LeaderChanged(0, 3, 7, False)])
     f.meanwhile.side_effect = KeyboardInterrupt
     f.pokes = 0
     with pytest.raises(KeyboardInterrupt):
@@ -108,7 +108,7 @@ def test_after_ctrl_c_the_remaining_events_come_first() -> None:
     assert f.pokes == 1
     f.runtime.drain()
     f.meanwhile.assert_called_once()  # the engine could apply no later values
-    assert f.first.mastership.master_id == 3
+    assert f.first.leadership.leader_id == 3
 
 
 def test_a_memory_error_stops_the_group_because_events_may_be_lost() -> None:

@@ -14,7 +14,7 @@ import paxos
 from engines import HOUR, Engines, MakeEngines
 from nodes import DEADLINE, Journal, book
 from paxos.alarm import Alarms
-from paxos.engine.engine_events import Chosen, MasterChanged
+from paxos.engine.engine_events import Chosen, LeaderChanged
 from paxos.group.group import Group
 from paxos.protocol._codec import checksum
 from paxos.system.answers import Answer, Verdict
@@ -95,8 +95,8 @@ def test_values_wait_behind_other_events_of_their_group(make_engines: MakeEngine
     s = Sides(make_engines)
     s.propose(1, b"a")
     s.wait(1)
-    earlier = MasterChanged(1, 3, 7, True)
-    assert [type(event) for event in s.take(g1=[earlier])[1]] == [MasterChanged, Chosen]
+    earlier = LeaderChanged(1, 3, 7, True)
+    assert [type(event) for event in s.take(g1=[earlier])[1]] == [LeaderChanged, Chosen]
 
 
 def test_values_that_a_state_machine_has_applied_take_the_long_way(make_engines: MakeEngines) -> None:
@@ -235,7 +235,7 @@ def test_a_group_applies_nothing_ahead_of_a_skip(make_engines: MakeEngines, mach
     else:
         c = make_engines(1)
         c.start()
-        c.propose(c.wait_master(), b"first")
+        c.propose(c.wait_leader(), b"first")
         side = group_of(c.running[1], 0)
         side.applier.applied, side.applier.fast_path = c.last(1), True
     engine, before = side.engine, side.applied

@@ -22,7 +22,7 @@ from engines import HOUR, Engines, MakeEngines
 from handles import submit
 from nodes import DEADLINE, Journal, book
 from paxos.alarm import Alarms
-from paxos.engine.engine_events import AppliedAhead, Chosen, ChunkFailed, LogLine, MasterChanged
+from paxos.engine.engine_events import AppliedAhead, Chosen, ChunkFailed, LeaderChanged, LogLine
 from paxos.engine.engine_status import Recovered
 from paxos.group.group import Group
 from paxos.group.leader_calls import hand_over, set_lease
@@ -44,41 +44,41 @@ def test_a_hand_over_that_happens_during_the_call_is_not_missed() -> None:
     class Elected(Script):
         def membership(self) -> bytes:
             members = super().membership()
-            if g.mastership.now == paxos.Master(1, 1):  # another thread handles the events of the engine
-                g.mastership.heard(2, True)
-                g.mastership.chosen(paxos.Master(2, 2), 0)
+            if g.leadership.now == paxos.Leader(1, 1):  # another thread handles the events of the engine
+                g.leadership.heard(2, True)
+                g.leadership.chosen(paxos.Leader(2, 2), 0)
             return members
 
     g = group(Elected())
-    g.mastership.heard(1, True)
-    g.mastership.chosen(paxos.Master(1, 1), 0)
+    g.leadership.heard(1, True)
+    g.leadership.chosen(paxos.Leader(1, 1), 0)
     new = future()
     hand_over(g, 2, new)
-    assert new.result(0) == paxos.Master(2, 2)
+    assert new.result(0) == paxos.Leader(2, 2)
 
 
 @pytest.mark.parametrize(
-    ("call", "master", "kind", "words"),
+    ("call", "leader", "kind", "words"),
     [
         (lambda g, result: set_lease(g, 5, result), 2, paxos.OutcomeUnknown, "call this on node 2"),
         (lambda g, result: set_lease(g, 5, result), 1, paxos.OutcomeUnknown, "call this again"),
         (lambda g, result: hand_over(g, 2, result), 3, paxos.NotAvailable, "call this on node 3"),
         (lambda g, result: hand_over(g, 0, result), 1, paxos.NotAvailable, "call this again"),
     ],
-    ids=["lease", "lease, same master", "transfer", "resign, same master"],
+    ids=["lease", "lease, same leader", "transfer", "resign, same leader"],
 )
-def test_a_call_at_the_master_ends_when_another_mastership_begins(
-    call: Callable[[Group, Any], None], master: int, kind: type[paxos.PaxosError], words: str
+def test_a_call_at_the_leader_ends_when_another_leadership_begins(
+    call: Callable[[Group, Any], None], leader: int, kind: type[paxos.PaxosError], words: str
 ) -> None:
     g = group(Script())
-    g.mastership.heard(1, True)
-    g.mastership.chosen(paxos.Master(1, 1), 0)
+    g.leadership.heard(1, True)
+    g.leadership.chosen(paxos.Leader(1, 1), 0)
     result = future()
     call(g, result)
-    g.mastership.heard(0, False)
+    g.leadership.heard(0, False)
     assert not result.done()
-    g.mastership.chosen(paxos.Master(master, 2), 0)
-    g.mastership.heard(master, True)
+    g.leadership.chosen(paxos.Leader(leader, 2), 0)
+    g.leadership.heard(leader, True)
     with pytest.raises(kind, match=words):
         result.result(0)
 
@@ -151,12 +151,12 @@ def test_an_interrupt_in_apply_stops_applying_but_loses_no_event() -> None:
     g = group(script, Machine)
     hit, behind = future(), future()
     g.proposals.submit(hit, b"v", 1.0, 0)
-    script.events = [[chosen(0, b"u"), chosen(1, b"v", seq=1), chosen(2, b"w"), MasterChanged(0, 3, 7, True)]]
+    script.events = [[chosen(0, b"u"), chosen(1, b"v", seq=1), chosen(2, b"w"), LeaderChanged(0, 3, 7, True)]]
     with pytest.raises(KeyboardInterrupt):
         drain(g)
     assert isinstance(hit.exception(timeout=0), paxos.StateMachineFailed)
     drain(g)
-    assert g.mastership.master_id == 3, "the event after the interrupt"
+    assert g.leadership.leader_id == 3, "the event after the interrupt"
     assert g.applied == 0, "an instance that may be half applied is not counted, and no instance is applied after it"
     assert script.may_lead == [False]
     with pytest.raises(paxos.NotAvailable):
@@ -292,12 +292,12 @@ def test_a_timeout_may_be_infinite() -> None:
 
 
 def test_the_status_is_never_older_than_the_events(make_engines: MakeEngines) -> None:
-    """The engine of a new master handed over the news of its mastership, and the instances before it, before it updated
+    """The engine of a new leader handed over the news of its leadership, and the instances before it, before it updated
     the status. The node concluded that its own state machine was ahead of the cluster, and stopped it for good."""
     c = make_engines()
     c.start()
-    master = c.wait_master()
-    engine = c.running[master]
+    leader = c.wait_leader()
+    engine = c.running[leader]
     late: list[tuple[int, int]] = []
     seen = 0
 
@@ -321,7 +321,7 @@ def test_the_status_is_never_older_than_the_events(make_engines: MakeEngines) ->
         propose()
     watcher = threading.Thread(target=watch, daemon=True)
     watcher.start()
-    c.until(lambda: not watcher.is_alive(), silent=[master])
+    c.until(lambda: not watcher.is_alive(), silent=[leader])
     assert late == []
 
 
@@ -404,10 +404,10 @@ def test_a_value_too_large_for_an_old_log_does_not_end_the_process(make_engines:
     old_log(c, 3)
     c.start(1, 2)
     c.start(3, max_value=64 << 10, batch_bytes=64 << 10)
-    master = c.wait_master()
-    if master == 3:
+    leader = c.wait_leader()
+    if leader == 3:
         c.running[3].group(0).allow_leading(False)
-        c.until(lambda: c.master() in (1, 2))
+        c.until(lambda: c.leader() in (1, 2))
     c.propose(1, os.urandom(1 << 20))
     c.until(lambda: c.running[3].group(0).status().frames_refused["length"] > 0)
     c.until(
@@ -546,9 +546,9 @@ def test_a_forked_child_neither_uses_nor_blocks_its_parents_node(tmp_path: Path)
     assert lines[2] == "applied 3"
 
 
-def test_only_a_master_elected_later_proves_a_state_machine_ahead() -> None:
+def test_only_a_leader_elected_later_proves_a_state_machine_ahead() -> None:
     """Found by simulation: a durable state machine had applied instance 133, and its node restarted. The node first
-    heard an older master that had taken over and knew 133 instances, and stopped a healthy state machine for good."""
+    heard an older leader that had taken over and knew 133 instances, and stopped a healthy state machine for good."""
 
     class Durable(Journal):
         def last_applied(self) -> int:
@@ -557,11 +557,11 @@ def test_only_a_master_elected_later_proves_a_state_machine_ahead() -> None:
     script = Script()
     script.heard = 133
     g = group(script, Durable)
-    script.events = [[MasterChanged(0, 2, 5, True)], [MasterChanged(0, 1, 6, True)]]
+    script.events = [[LeaderChanged(0, 2, 5, True)], [LeaderChanged(0, 1, 6, True)]]
     drain(g)
     assert g.error is None
     drain(g)
-    assert isinstance(g.error, paxos.ConfigError), "its own mastership began after the process did"
+    assert isinstance(g.error, paxos.ConfigError), "its own leadership began after the process did"
     g = group(script, Durable)
     script.events = [[AppliedAhead(0, 90)]]
     drain(g)

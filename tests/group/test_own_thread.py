@@ -240,15 +240,15 @@ def test_a_node_gives_up_a_group_whose_apply_hangs(tmp_path: Path) -> None:
         groups = {id_: node.group("hanging") for id_, node in c.nodes.items()}
         for group in groups.values():
             await group.wait_ready(DEADLINE)
-        stuck = (await until(lambda: groups[1].master().result(), "the group has a master")).node_id
+        stuck = (await until(lambda: groups[1].leader().result(), "the group has a leader")).node_id
         leading.append(groups[stuck]._calls.group.applier.by_id[0])
         call = groups[stuck].propose(b"stop", timeout=DEADLINE)
         await stopped(groups[stuck])
         other = groups[stuck % 3 + 1]
 
         def moved() -> bool:
-            master = other.master().result()
-            return master is not None and master.node_id != stuck
+            leader = other.leader().result()
+            return leader is not None and leader.node_id != stuck
 
         await until(moved, "another node leads the group")
         assert await other.propose(b"x", timeout=DEADLINE) == 2
@@ -268,7 +268,7 @@ def test_a_group_that_hangs_on_all_nodes_is_dropped_without_force(tmp_path: Path
         call = slow.propose(b"stop", timeout=DEADLINE)
         try:
             groups = [node.group("slow")._calls.group for node in c.nodes.values()]
-            await until(lambda: all(group.state.hangs for group in groups), "all nodes give up the mastership")
+            await until(lambda: all(group.state.hangs for group in groups), "all nodes give up the leadership")
             await c.nodes[1].drop_group("slow", timeout=DEADLINE / 2)
         finally:
             gate.open.set()

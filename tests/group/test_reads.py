@@ -571,26 +571,26 @@ def test_a_confirmed_read_reveals_a_state_machine_that_is_ahead(index: int, ahea
     assert call.result == (None if ahead else "a")
 
 
-@pytest.mark.parametrize("at_the_master", [True, False])
-def test_a_read_needs_one_round_trip_even_on_slow_links(at_the_master: bool) -> None:
+@pytest.mark.parametrize("at_the_leader", [True, False])
+def test_a_read_needs_one_round_trip_even_on_slow_links(at_the_leader: bool) -> None:
     """The round trip takes longer than the time after which a question is repeated. The repetition must not void the
     answers."""
     cluster = SimulatedCluster(lambda node, before: Registers(), seed=1)
     try:
         assert cluster.run_until(
-            lambda: all(r.group is not None and r.group.mastership.settled for r in cluster.replicas), 20
+            lambda: all(r.group is not None and r.group.leadership.settled for r in cluster.replicas), 20
         )
         cluster.world.network(delay=(60 * MS, 60 * MS))
         cluster.run(1.0)
-        master = cluster.master()
-        assert master is not None
-        replica = master if at_the_master else next(r for r in cluster.replicas if r is not master)
+        leader = cluster.leader()
+        assert leader is not None
+        replica = leader if at_the_leader else next(r for r in cluster.replicas if r is not leader)
         call = Call()
         begun = cluster.now
         replica.read(call, b"key")
         assert cluster.run_until(call.done, 5)
         assert call.error is None
-        assert cluster.now - begun < (1 if at_the_master else 2) * 2 * 60 * MS + 40 * MS
+        assert cluster.now - begun < (1 if at_the_leader else 2) * 2 * 60 * MS + 40 * MS
     finally:
         cluster.close()
 

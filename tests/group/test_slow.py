@@ -90,11 +90,11 @@ class Scene:
 
 
 def play(
-    story: Callable[[Scene], Awaitable[None]], bank: type[Bank] = Bank, way: str = "master", limit: float = 0.2
+    story: Callable[[Scene], Awaitable[None]], bank: type[Bank] = Bank, way: str = "leader", limit: float = 0.2
 ) -> None:
     async def main() -> None:
-        master = (await sim.node(1).status()).master_id
-        scene = Scene(sim, master % 3 + 1 if way == "follower" else master, "tenant" if way == "named" else "", bank)
+        leader = (await sim.node(1).status()).leader_id
+        scene = Scene(sim, leader % 3 + 1 if way == "follower" else leader, "tenant" if way == "named" else "", bank)
         if way == "named":
             scene.group = await scene.group.create_group("tenant", kind="bank")
         if way == "client":
@@ -108,7 +108,7 @@ def play(
         sim.run(main())
 
 
-WAYS = [(Bank, "master"), (Bank, "follower"), (Bank, "named"), (Bank, "client"), (ThreadBank, "master")]
+WAYS = [(Bank, "leader"), (Bank, "follower"), (Bank, "named"), (Bank, "client"), (ThreadBank, "leader")]
 
 
 @pytest.mark.parametrize(("bank", "way"), WAYS)

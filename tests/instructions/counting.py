@@ -26,13 +26,13 @@ COMPILER = (environ.get("CC") or sysconfig.get_config_var("CC") or "cc").split()
 ROWS = {
     "core step": ("propose", "native", ("paxos._core.", "paxos.protocol.")),
     "engine and log": ("propose", "native", ("paxos.engine.", "paxos.log.")),
-    "submit and settle": ("propose", "master", ()),
+    "submit and settle": ("propose", "leader", ()),
     "apply": ("propose", "follower", ()),
-    "execute: send and settle": ("execute", "master", ()),
+    "execute: send and settle": ("execute", "leader", ()),
     "execute: apply": ("execute", "follower", ()),
-    "with a key: send and settle": ("keyed", "master", ()),
+    "with a key: send and settle": ("keyed", "leader", ()),
     "with a key: apply": ("keyed", "follower", ()),
-    "typed read": ("read", "master", ()),
+    "typed read": ("read", "leader", ()),
 }
 
 #: Runs a script after it has used some memory for names, and some version numbers of classes.

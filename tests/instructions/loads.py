@@ -1,4 +1,4 @@
-"""The program whose instructions are counted. Tasks call ``propose``, ``execute`` or ``read`` at the master of three nodes.
+"""The program whose instructions are counted. Tasks call ``propose``, ``execute`` or ``read`` at the leader of three nodes.
 
 The cluster is simulated. It has no threads and no real clock, so the load of the machine cannot change what it does.
 
@@ -29,10 +29,10 @@ from paxos.testing.loop import SimLoop
 VALUE = b"v" * 100
 #: The number of values for each number of callers. One caller shows the cost of an instance, many that of a value.
 LOADS = {1: 300, 1000: 5000}
-#: The native threads of all nodes, the event loop of the master, and that of one other node.
-SIDES = ("native", "master", "follower")
+#: The native threads of all nodes, the event loop of the leader, and that of one other node.
+SIDES = ("native", "leader", "follower")
 #: The sides that are counted for each call. The native threads do the same work for all calls.
-CALLS = {"propose": SIDES, "execute": SIDES[1:], "keyed": SIDES[1:], "read": ("master",)}
+CALLS = {"propose": SIDES, "execute": SIDES[1:], "keyed": SIDES[1:], "read": ("leader",)}
 
 Counted = Callable[[Callable[[], Any]], Any]
 
@@ -104,8 +104,8 @@ def play(call: str, callers: int, side: str, counted: Counted, end: Callable[[],
     readers = {node: call.args[2] for node, call in zip((1, 2, 3), add_reader.call_args_list, strict=True)}
     with cluster:
         cluster.run(cluster.settle())
-        master = cluster.master()
-        del readers[master.status().result().node_id]
+        leader = cluster.leader()
+        del readers[leader.status().result().node_id]
         followers = list(readers.values())
         run, select = asyncio.Handle._run, cluster.loop._selector.select
 
@@ -117,7 +117,7 @@ def play(call: str, callers: int, side: str, counted: Counted, end: Callable[[],
             counting = patch.object(cluster.loop._selector, "select", lambda timeout: counted(partial(select, timeout)))
         else:
             counting = patch.object(asyncio.Handle, "_run", callback)
-        cluster.run(load(master, call, callers, counting, end))
+        cluster.run(load(leader, call, callers, counting, end))
 
 
 def runs() -> list[tuple[str, int, str]]:

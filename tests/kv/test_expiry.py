@@ -348,7 +348,7 @@ def test_an_idle_group_expires_keys_and_follows_the_date(sim_cluster: Any) -> No
 
 
 @pytest.mark.parametrize("seed", [1, *proofs(*range(2, 20))])
-def test_keys_expire_in_time_and_for_good_while_masters_change(sim_cluster: Any, seed: int) -> None:
+def test_keys_expire_in_time_and_for_good_while_leaders_change(sim_cluster: Any, seed: int) -> None:
     service = Service(sim_cluster, seed=seed, checkpoint_instances=20)
     world, ask = service.world, service.ask
     assert world is not None
@@ -375,12 +375,12 @@ def test_keys_expire_in_time_and_for_good_while_masters_change(sim_cluster: Any,
     async def trouble() -> None:
         while world.now < 8:
             await world.sleep(dice.random())
-            if (master := world.master()) is None:
+            if (leader := world.leader()) is None:
                 continue
-            node = (await master.status()).node_id
+            node = (await leader.status()).node_id
             if dice.random() < 0.3:
                 with contextlib.suppress(paxos.PaxosError):
-                    await master.admin.transfer(node % 3 + 1)
+                    await leader.admin.transfer(node % 3 + 1)
             elif dice.random() < 0.5:
                 world.partition([node], [other for other in (1, 2, 3) if other != node])
                 await world.sleep(1.5)

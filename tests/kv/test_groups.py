@@ -327,17 +327,17 @@ def test_the_number_of_groups_is_proposed_only_to_a_new_cluster() -> None:
 
 @pytest.mark.proof
 @pytest.mark.processes
-def test_keys_survive_a_dead_master_and_a_start_with_another_number(make_cluster: MakeCluster) -> None:
+def test_keys_survive_a_dead_leader_and_a_start_with_another_number(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(arguments=["--groups", "4"])
     wait_until(lambda: all(cluster.writes(node) for node in cluster), "all nodes serve")
 
-    def masters() -> set[str]:
+    def leaders() -> set[str]:
         with cluster.nodes[1].client() as client:
             groups = client.execute_command("INFO", "groups")
         assert list(groups) == ["keys-1", "keys-2", "keys-3", "keys-4"]
         return {line.split(",")[0] for line in groups.values()}
 
-    wait_until(lambda: masters() == {f"master_id={node}" for node in (1, 2, 3)}, "each node leads a group")
+    wait_until(lambda: leaders() == {f"leader_id={node}" for node in (1, 2, 3)}, "each node leads a group")
 
     with cluster.nodes[1].client() as client, pytest.raises(redis.ResponseError, match="must stay on all nodes"):
         client.execute_command("PAXOS.MEMBER", "voters", "keys-1", "2,3")

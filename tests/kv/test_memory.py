@@ -144,7 +144,7 @@ def test_a_node_offers_its_limit_once_the_cluster_answers(monkeypatch: pytest.Mo
 
     async def main() -> None:
         node = FakeNode()
-        node.error = paxos.NotAvailable("no master")
+        node.error = paxos.NotAvailable("no leader")
         offer = asyncio.create_task(offer_memory(node, retry=0.001))
         await asyncio.sleep(0.01)
         assert not offer.done()

@@ -120,7 +120,7 @@ def test_the_server_can_use_stale_reads() -> None:
 @pytest.mark.parametrize(
     ("error", "text"),
     [
-        (paxos.NotAvailable("no master has confirmed it"), "UNAVAILABLE no master has confirmed it"),
+        (paxos.NotAvailable("no leader has confirmed it"), "UNAVAILABLE no leader has confirmed it"),
         (paxos.Overloaded("too many"), "UNAVAILABLE too many"),
         (paxos.NodeClosed("closed"), "UNAVAILABLE closed"),
         (RuntimeError("a bug"), "ERR internal error: RuntimeError"),
@@ -446,7 +446,7 @@ def test_redis_py_works_as_a_client(protocol: int) -> None:
             assert (only["paxos_reads"], only["paxos_read_rounds"]) == (60, 6)
             assert only["paxos_alarms"] == {"disk-full": 2, "log-damaged": 1}
             assert "redis_mode" not in only
-            assert (only["paxos_node_id"], only["paxos_master_id"], only["paxos_checksum"]) == (1, 1, 12345)
+            assert (only["paxos_node_id"], only["paxos_leader_id"], only["paxos_checksum"]) == (1, 1, 12345)
             for name in ("chosen", "applied", "commits", "log_writes", "log_bytes"):
                 assert f"paxos_{name}" in only
             pipe = client.pipeline(transaction=False)
@@ -494,14 +494,14 @@ def test_a_result_that_cannot_be_encoded_keeps_the_connection_open() -> None:
 
 @pytest.mark.processes
 def test_reads_under_a_lease_need_no_round_of_messages(make_cluster: MakeCluster) -> None:
-    """The master sets the length of leases. After that a GET there needs no round of messages, and still returns the
+    """The leader sets the length of leases. After that a GET there needs no round of messages, and still returns the
     newest value."""
     cluster = make_cluster(arguments=["--reads", "lease", "--lease", "0.2"])
-    master = cluster.wait_ready()
-    client = master.client()
+    leader = cluster.wait_ready()
+    client = leader.client()
 
     def rounds() -> int:
-        info = master.info()
+        info = leader.info()
         assert info is not None
         return int(info["paxos_read_rounds"])
 

@@ -54,7 +54,7 @@ def test_a_hard_link_keeps_all_bytes(old: Old, tmp_path: Path) -> None:
 
 @pytest.mark.linux_calls
 def test_a_closing_node_frees_the_rest_at_once(tmp_path: Path) -> None:
-    """A master hands over only after its background work has ended."""
+    """A leader hands over only after its background work has ended."""
 
     async def main() -> None:
         async with cluster(tmp_path, 1) as nodes:

@@ -111,11 +111,11 @@ def test_a_reader_finds_all_values_of_running_nodes(tmp_path: Path) -> None:
     engines = Engines(tmp_path, segment_size=2 << 20, max_value=1 << 18)
     try:
         engines.start()
-        master = engines.wait_master()
+        leader = engines.wait_leader()
         dice = random.Random(1)
         for i in range(60):
             values = [dice.randbytes(dice.randrange(30000)) for _ in range(dice.randrange(1, 4))]
-            engines.propose(master, *values, machine=i % 2)
+            engines.propose(leader, *values, machine=i % 2)
         engines.wait_level()
         for node, engine in engines.running.items():
             status = engine.group(0).status()
@@ -142,14 +142,14 @@ def test_a_reader_finds_values_that_the_node_fetched(tmp_path: Path) -> None:
     engines = Engines(tmp_path)
     try:
         engines.start()
-        master = engines.wait_master()
-        away = next(node for node in engines.running if node != master)
+        leader = engines.wait_leader()
+        away = next(node for node in engines.running if node != leader)
         engines.stop(away)
-        master = engines.wait_master()
+        leader = engines.wait_leader()
         for i in range(20):
-            engines.propose(master, b"%d" % i)
+            engines.propose(leader, b"%d" % i)
         engines.start(away)
-        engines.propose(master, b"last")
+        engines.propose(leader, b"last")
         engines.wait_level()
         status = engines.running[away].group(0).status()
         with LogReader(

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from paxos.config import MAX_MEMBERS
-from paxos.members.group_members import followers, next_members, staying_voters, wanted_hosts, wanted_voters
-from paxos.members.member_table import FOLLOWER, LEARNER, LEAVING, VOTER, Row, Table
+from paxos.members.group_members import next_members, observers, staying_voters, wanted_hosts, wanted_voters
+from paxos.members.member_table import LEARNER, LEAVING, OBSERVER, VOTER, Row, Table
 
 
 def table(**roles: int) -> Table:
@@ -54,10 +54,10 @@ def test_a_group_waits_until_its_learner_votes() -> None:
     assert next_members(group, group, {1, 2, 4}) is None
 
 
-def test_a_group_gets_the_followers_of_the_cluster() -> None:
-    cluster = table(n1=VOTER, n2=VOTER, n3=VOTER, n4=FOLLOWER)
-    joining = Table(1, 0, (*THREE.rows, Row(4, FOLLOWER)))
-    assert (followers(cluster), followers(joining)) == ({4}, frozenset())
+def test_a_group_gets_the_observers_of_the_cluster() -> None:
+    cluster = table(n1=VOTER, n2=VOTER, n3=VOTER, n4=OBSERVER)
+    joining = Table(1, 0, (*THREE.rows, Row(4, OBSERVER)))
+    assert (observers(cluster), observers(joining)) == ({4}, frozenset())
     after = next_members(THREE, cluster, {1, 2, 3}, {4})
     assert after == cluster
     assert next_members(cluster, cluster, {1, 2, 3}, {4}) is None
@@ -69,22 +69,22 @@ def test_a_group_gets_the_followers_of_the_cluster() -> None:
     assert removed.find(4) is None
 
 
-def test_a_follower_stays_in_the_groups_while_it_is_promoted() -> None:
+def test_an_observer_stays_in_the_groups_while_it_is_promoted() -> None:
     """The groups removed it, and added it again a second later."""
-    group = table(n1=VOTER, n2=VOTER, n3=VOTER, n4=FOLLOWER)
+    group = table(n1=VOTER, n2=VOTER, n3=VOTER, n4=OBSERVER)
     cluster = table(n1=VOTER, n2=VOTER, n3=VOTER, n4=LEARNER)
-    assert next_members(group, cluster, cluster.voters, followers(cluster)) is None
+    assert next_members(group, cluster, cluster.voters, observers(cluster)) is None
 
 
-@pytest.mark.parametrize(("old", "new"), [(FOLLOWER, FOLLOWER), (LEARNER, VOTER)])
+@pytest.mark.parametrize(("old", "new"), [(OBSERVER, OBSERVER), (LEARNER, VOTER)])
 def test_a_full_group_loses_a_member_before_it_gets_another(old: int, new: int) -> None:
     """The new table had 32 rows, so the engine refused it each second."""
-    others = {f"n{node}": VOTER if node < 4 else FOLLOWER for node in range(1, MAX_MEMBERS)}
+    others = {f"n{node}": VOTER if node < 4 else OBSERVER for node in range(1, MAX_MEMBERS)}
     group, cluster = table(**others, n31=old), table(**others, n32=new)
-    removed = next_members(group, cluster, cluster.voters, followers(cluster))
+    removed = next_members(group, cluster, cluster.voters, observers(cluster))
     assert removed is not None
     assert removed.find(31) is None
-    added = next_members(removed, cluster, cluster.voters, followers(cluster))
+    added = next_members(removed, cluster, cluster.voters, observers(cluster))
     assert added is not None
     assert added.find(32) is not None
     assert len(added.rows) == MAX_MEMBERS
@@ -96,7 +96,7 @@ def test_a_node_that_has_not_joined_the_cluster_joins_no_group() -> None:
 
 
 def test_a_group_on_some_nodes_keeps_its_size_when_a_node_leaves() -> None:
-    cluster = table(n1=VOTER, n2=VOTER, n3=VOTER, n4=VOTER, n5=VOTER, n6=FOLLOWER)
+    cluster = table(n1=VOTER, n2=VOTER, n3=VOTER, n4=VOTER, n5=VOTER, n6=OBSERVER)
     assert wanted_hosts(staying_voters(cluster.members(0), {3: 0}), (1, 2, 3), 3, {4: 9, 5: 2}) == {1, 2, 5}
     assert wanted_hosts({1, 2}, (1, 2, 3), 3, {}) == {1, 2}
 

@@ -41,7 +41,7 @@ def test_a_membership_table_decodes_to_members_with_roles() -> None:
     assert (members.version, members.pending) == (9, False)
     assert TABLE.members(100).pending, "the change is pending until instance e itself is chosen"
     assert members.ids == (1, 2, 3, 4, 5)
-    assert (members.voters, members.learners, members.followers, members.leaving) == ((1, 2), (3,), (4,), (5,))
+    assert (members.voters, members.learners, members.observers, members.leaving) == ((1, 2), (3,), (4,), (5,))
     assert members.get(3) == Member(3, "learner", "h:3", "", 2)
     assert members.get(1) == Member(1, "voter", "h:1", "0000000000000001" * 2, None)
     assert members.get(9) is None
@@ -55,10 +55,10 @@ def test_a_membership_table_decodes_to_members_with_roles() -> None:
     ("change", "changed"),
     [
         (MembershipChange(ChangeKind.ADD, 6, address="h:6"), {1: Row(6, 1, address="h:6")}),
-        (MembershipChange(ChangeKind.ADD_FOLLOWER, 6, address="h:6"), {1: Row(6, 2, address="h:6")}),
+        (MembershipChange(ChangeKind.ADD_OBSERVER, 6, address="h:6"), {1: Row(6, 2, address="h:6")}),
         (MembershipChange(ChangeKind.ADD, 3, address="h:3"), None),
         (MembershipChange(ChangeKind.ADD, 1, address="h:1"), None),
-        (MembershipChange(ChangeKind.ADD_FOLLOWER, 4, address="h:4"), None),
+        (MembershipChange(ChangeKind.ADD_OBSERVER, 4, address="h:4"), None),
         (MembershipChange(ChangeKind.REMOVE, 1), {0: Row(1, 3, 1, 1, 7, 0, "h:1")}),
         # Node 3, which was to replace node 2, becomes an ordinary learner.
         (MembershipChange(ChangeKind.REMOVE_FORCED, 2), {2: Row(2, 3, 2, 2, 7, 0, "h:2"), 3: Row(3, 1, address="h:3")}),
@@ -91,19 +91,19 @@ def test_each_operation_gives_the_expected_next_table(change: MembershipChange, 
 @pytest.mark.parametrize(
     ("change", "why"),
     [
-        (MembershipChange(ChangeKind.ADD, 4, address="h:4"), "node 4 is a follower: use promote to give it a vote"),
-        (MembershipChange(ChangeKind.ADD_FOLLOWER, 3, address="h:3"), "node 3 is a learner already"),
+        (MembershipChange(ChangeKind.ADD, 4, address="h:4"), "node 4 is an observer: use promote to give it a vote"),
+        (MembershipChange(ChangeKind.ADD_OBSERVER, 3, address="h:3"), "node 3 is a learner already"),
         (MembershipChange(ChangeKind.REMOVE, 2), "no connection to node 9"),
         (
             MembershipChange(ChangeKind.REPLACE, 6, 4, "h:6"),
-            "node 4 is a follower, no voter.*add node 6, and remove node 4",
+            "node 4 is an observer, no voter.*add node 6, and remove node 4",
         ),
         (MembershipChange(ChangeKind.REPLACE, 6, 5, "h:6"), "node 5 is leaving, no voter"),
         (MembershipChange(ChangeKind.REPLACE, 1, 99, "h:1"), "node 99 is no member; there are nodes 1, 2, 3, 4, 5"),
         (MembershipChange(ChangeKind.REPLACE, 3, 99, "h:3"), "node 99 is no member"),
         (
             MembershipChange(ChangeKind.REPLACE, 4, 5, "h:4"),
-            "node 5 has no vote any more, and node 4 is a follower: use promote",
+            "node 5 has no vote any more, and node 4 is an observer: use promote",
         ),
         (MembershipChange(ChangeKind.REPLACE, 3, 1, "h:3"), "node 3 is already replacing node 2"),
         (MembershipChange(ChangeKind.PROMOTE, 5), "being removed"),
@@ -151,7 +151,7 @@ def test_a_cluster_has_at_most_31_members() -> None:
 
 
 def test_a_change_stores_only_the_address_that_it_names() -> None:
-    """The master's own cluster= may be wrong, so its addresses must not become those of the whole cluster."""
+    """The leader's own cluster= may be wrong, so its addresses must not become those of the whole cluster."""
     table = Table(0, 0, (Row(1), Row(2), Row()))
     here = ClusterView({1: "0.0.0.0:1", 2: "c:2", 3: "c:3"}, {1, 2})
     found = judge(table, MembershipChange(ChangeKind.ADD, 6, address="h:6"), here)

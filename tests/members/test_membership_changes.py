@@ -48,8 +48,8 @@ def test_requests_that_arrive_together_are_judged_once(monkeypatch: pytest.Monke
     engine.change_members = lambda change: None  # type: ignore[attr-defined]
     g = group(engine)
     deliver_an_event(g, engine)
-    g.mastership.chosen(paxos.Master(1, 1), 0)
-    g.mastership.heard(1, True)
+    g.leadership.chosen(paxos.Leader(1, 1), 0)
+    g.leadership.heard(1, True)
     judged: list[MembershipChange] = []
     monkeypatch.setattr(change_requests, "judge", lambda table, change, situation: judged.append(change) or table)
     engine.events = [[carried(number) for number in range(MOST + 10)]]
@@ -78,8 +78,8 @@ def test_requests_above_the_limit_are_refused() -> None:
 
 
 def answered(g: Any, engine: OutsiderEngine, kind: type[ChangeDone | ChangeRefused], *fields: Any) -> None:
-    """Lets the master, node 2, answer the first request of node 1."""
-    g.mastership.chosen(paxos.Master(2, 1), 0)
+    """Lets the leader, node 2, answer the first request of node 1."""
+    g.leadership.chosen(paxos.Leader(2, 1), 0)
     engine.events = [[PeerMessage(0, 2, encode(kind((engine.restart_count << 32) + 1, *fields)))]]
     drain(g)
 
@@ -130,10 +130,10 @@ def test_closing_a_node_leaves_waiting_requests_with_unknown_outcome() -> None:
     future = request(g)
     drain(g)
     lease: Future[None] = Future()
-    g.mastership.wait(lease, paxos.Master(1, 1), lambda mastership: False, lambda now: paxos.NotAvailable())
+    g.leadership.wait(lease, paxos.Leader(1, 1), lambda leadership: False, lambda now: paxos.NotAvailable())
     g.tasks.close(g.state.gone)
     g.engine.runtime.tasks.close(g.state.gone)
-    g.mastership.end()
+    g.leadership.end()
     for each in (future, lease):
         with pytest.raises(paxos.OutcomeUnknown, match="may still happen"):
             each.result(0)

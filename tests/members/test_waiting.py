@@ -6,7 +6,7 @@ import pytest
 
 from paxos.members.member_table import Member, Members, Role
 from paxos.members.wait_reasons import group_waits_for, waits_for
-from paxos.status import GroupInfo, Master
+from paxos.status import GroupInfo, Leader
 
 
 def cluster(*roles: Role, pending: bool = False) -> Members:
@@ -15,17 +15,17 @@ def cluster(*roles: Role, pending: bool = False) -> Members:
 
 def group(name: str = "a", joining: tuple[int, ...] = (), *, led: bool = True, here: bool = True) -> GroupInfo:
     """Returns a group on the nodes 1 to 3 that node 3 leaves."""
-    master, instance = Master(1, 1) if led else None, 5 if here else None
-    return GroupInfo(name, "kind", 1, (1, 2, 3), master, instance, 0, joining, (3,), False, 3)
+    leader, instance = Leader(1, 1) if led else None, 5 if here else None
+    return GroupInfo(name, "kind", 1, (1, 2, 3), leader, instance, 0, joining, (3,), False, 3)
 
 
 @pytest.mark.parametrize(
     ("members", "reached", "said"),
     [
-        (cluster("voter", "voter", "voter", "follower"), {1, 2}, []),
+        (cluster("voter", "voter", "voter", "observer"), {1, 2}, []),
         (cluster("voter", pending=True), {1}, ["not in force yet"]),
         (
-            cluster("voter", "voter", "follower"),
+            cluster("voter", "voter", "observer"),
             {1, 3},
             ["majority of the voters must be up, but there is no connection to node 2"],
         ),
@@ -45,7 +45,7 @@ def test_the_cluster_says_what_it_waits_for(members: Members, reached: set[int],
     ("info", "reached", "said"),
     [
         (group(led=False), {1}, "no majority without nodes 2, 3"),
-        (group(led=False), {1, 2}, "no master"),
+        (group(led=False), {1, 2}, "no leader"),
         (group(led=False, here=False), {1, 2}, "not moved yet"),
         (group(joining=(4, 5)), {1, 2, 4}, "waiting for node 5, to which there is no connection"),
         (group(joining=(4,)), {1, 2, 4}, "waiting for node 4 to catch up"),
@@ -59,6 +59,6 @@ def test_a_group_says_what_it_waits_for(info: GroupInfo, reached: set[int], said
 def test_only_a_member_must_be_kept_for_its_groups() -> None:
     groups = [group("a"), group("b", led=False), group("c")]
     assert waits_for(cluster("voter", "voter", "leaving"), groups, {1, 2, 3}) == [
-        "node 3 still votes in groups, so keep it and its data directory ('a', 'c': not moved yet; 'b': no master)"
+        "node 3 still votes in groups, so keep it and its data directory ('a', 'c': not moved yet; 'b': no leader)"
     ]
     assert waits_for(cluster("voter", "voter"), groups, {1, 2}) == [], "the groups were given up"

@@ -13,7 +13,7 @@ from prometheus_client import CollectorRegistry, generate_latest
 
 import paxos
 from handles import leads
-from nodes import DEADLINE, book, cluster, master_of, until
+from nodes import DEADLINE, book, cluster, leader_of, until
 from paxos.metrics import Collector, Health
 from paxos.metrics.catalog import OF_GROUP, OF_NODE
 from process_cluster import wait_until
@@ -138,21 +138,21 @@ def test_proposals_without_results_are_counted_by_outcome(tmp_path: Path) -> Non
 def test_three_nodes_share_a_registry(tmp_path: Path) -> None:
     async def main() -> None:
         async with cluster(tmp_path) as nodes:
-            master = await master_of(nodes)
-            at = str((await master.status()).node_id)
+            leader = await leader_of(nodes)
+            at = str((await leader.status()).node_id)
             registry = CollectorRegistry()
             registry.register(collector := Collector(*nodes.values()))
             begun, names = time.monotonic(), ("round_trip_duration_seconds", "log_write_duration_seconds")
             before = {name: figure(collector, f"{name}_sum", node_id=at) for name in names}
             for _ in range(10):
-                await master.propose(b"x", timeout=DEADLINE)
+                await leader.propose(b"x", timeout=DEADLINE)
             for name in names:
                 assert figure(collector, f"{name}_count", node_id=at) >= 10
                 assert 0 < figure(collector, f"{name}_sum", node_id=at) - before[name] < time.monotonic() - begun + 1
             assert (
-                figure(collector, "role", role="master", node_id=at) == figure(collector, "led_groups", node_id=at) == 1
+                figure(collector, "role", role="leader", node_id=at) == figure(collector, "led_groups", node_id=at) == 1
             )
-            assert figure(collector, "applied_instances", node_id=at) == (await master.status()).applied
+            assert figure(collector, "applied_instances", node_id=at) == (await leader.status()).applied
             page = generate_latest(registry).decode()
             assert [name for name in OF_NODE | OF_GROUP if f"# TYPE paxos_{name} " not in page] == [
                 "commands_total",
@@ -161,12 +161,12 @@ def test_three_nodes_share_a_registry(tmp_path: Path) -> None:
             ]
 
             await until(lambda: all(Health.of(node).ready for node in nodes.values()), "all nodes are ready")
-            others = [id_ for id_, node in nodes.items() if node is not master]
+            others = [id_ for id_, node in nodes.items() if node is not leader]
             for id_ in others:
                 await nodes[id_].close()
-            await until(lambda: str(others) in Health.of(master).reason, "a master without a majority is not ready")
-            assert Health.of(master) == Health(
-                True, False, f"this node knows no master, and has no connection to the nodes {others}"
+            await until(lambda: str(others) in Health.of(leader).reason, "a leader without a majority is not ready")
+            assert Health.of(leader) == Health(
+                True, False, f"this node knows no leader, and has no connection to the nodes {others}"
             )
             assert figure(collector, "peer_connected", node_id=at, peer=str(others[0])) == 0
             assert figure(collector, "healthy", node_id=str(others[0])) == 0
@@ -216,13 +216,13 @@ def test_a_node_is_not_ready_while_it_lags(tmp_path: Path, monkeypatch: pytest.M
     asyncio.run(main())
 
 
-def test_a_learner_is_not_ready_but_a_follower_is(tmp_path: Path) -> None:
+def test_a_learner_is_not_ready_but_an_observer_is(tmp_path: Path) -> None:
     async def main() -> None:
         both = book(2)
         async with cluster(tmp_path, addresses={1: both[1]}, machine=Slow) as nodes:
-            await nodes[1].admin.add(2, both[2], follower=True)
+            await nodes[1].admin.add(2, both[2], observer=True)
             async with paxos.Node.open(tmp_path / "2", node_id=2, cluster=both, state_machine=Slow) as node:
-                await until(lambda: Health.of(node).ready, "the follower is ready")
+                await until(lambda: Health.of(node).ready, "the observer is ready")
                 with pytest.MonkeyPatch.context() as patch:  # a real learner gets its vote within milliseconds
                     patch.setattr(node._calls.group.members, "now", Mock(get=lambda node_id: Mock(role="learner")))
                     assert Health.of(node).reason == "this node has no vote yet"
@@ -238,7 +238,7 @@ def test_a_node_waits_once_for_its_groups(tmp_path: Path, monkeypatch: pytest.Mo
 
             async def lead(allowed: bool) -> None:
                 group._calls.group.engine.allow_leading(allowed)
-                await until(lambda: leads(group) == allowed, "the master has changed")
+                await until(lambda: leads(group) == allowed, "the leader has changed")
 
             await lead(True)
             await lead(False)
@@ -250,6 +250,6 @@ def test_a_node_waits_once_for_its_groups(tmp_path: Path, monkeypatch: pytest.Mo
             await until(lambda: Health.of(node).ready, "the node is ready")
             await lead(False)
             assert Health.of(node).ready
-            assert figure(Collector(node), "groups", state="no_master") == 1
+            assert figure(Collector(node), "groups", state="no_leader") == 1
 
     asyncio.run(main())

@@ -61,7 +61,7 @@ def test_the_page_has_a_past_and_no_values(tmp_path: Path, monkeypatch: pytest.M
         node.propose(b"private", timeout=DEADLINE)
         wait_until(lambda: any(point[2] for point in facts(at)["points"]), "the plots have the write")
         fail_a_group(node, "shop")
-        node._runtime.first.alarms.sound("callback-failed", "on_master raised %r", KeyError("private"))
+        node._runtime.first.alarms.sound("callback-failed", "on_leader raised %r", KeyError("private"))
         seen = wait_until(
             lambda: "callback-failed" in (text := get(at, "/status.json")[1]) and text, "the alarm is shown"
         )
@@ -145,23 +145,23 @@ class WithPages(Cluster):
 
 @pytest.mark.programs
 @pytest.mark.processes
-def test_a_browser_sees_the_master_die_and_then_its_own_node(tmp_path: Path) -> None:
+def test_a_browser_sees_the_leader_die_and_then_its_own_node(tmp_path: Path) -> None:
     with chromium(tmp_path) as browser, closing(WithPages(tmp_path / "cluster")) as cluster:
         cluster.start()
-        master = cluster.wait_ready()
-        own = next(node for node in cluster if node is not master)
+        leader = cluster.wait_ready()
+        own = next(node for node in cluster if node is not leader)
         browser.open(f"http://{own.page}/")
-        browser.wait_for("#members", "master")
-        before = wait_until(lambda: re.match(r"Node (\d) is the master", browser.text("#summary")), "a master is shown")
+        browser.wait_for("#members", "leader")
+        before = wait_until(lambda: re.match(r"Node (\d) is the leader", browser.text("#summary")), "a leader is shown")
         browser.wait_for("#plots", "highest")
-        master.kill()
-        browser.wait_for("#problems", f"Node {master.id} is down or cut off")
+        leader.kill()
+        browser.wait_for("#problems", f"Node {leader.id} is down or cut off")
         browser.wait_for("#health", "The cluster is degraded")
         browser.wait_for("#members", "unreachable")
         wait_until(
-            lambda: re.match(f"Node [^{master.id}] is the master", browser.text("#summary")), "another one leads"
+            lambda: re.match(f"Node [^{leader.id}] is the leader", browser.text("#summary")), "another one leads"
         )
-        if int(before[1]) == master.id:  # a busy machine may have caused an election earlier
+        if int(before[1]) == leader.id:  # a busy machine may have caused an election earlier
             browser.wait_for("#summary", "It took over from node")
         own.pause()  # no connection is refused, so only the time limit of the page can tell
         browser.wait_for("#health", f"Node {own.id} does not answer")

@@ -45,7 +45,7 @@ from raw_peer import (
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Engines]:
     c = Engines(tmp_path_factory.mktemp("engines"))
     c.start()
-    c.wait_master()
+    c.wait_leader()
     yield c
     c.stop()
 
@@ -124,9 +124,9 @@ REFUSALS = {
 def test_a_refused_handshake_is_answered_with_the_reason(cluster: Engines, reason: str) -> None:
     options, text = REFUSALS[reason]
     reason = reason.partition(":")[0]
-    if reason == "other_incarnation":  # the node whose id is used must be heard, so it is the master or answers it
-        master = cluster.wait_master()
-        options = {"sender": master if master != 1 else 2, **options}
+    if reason == "other_incarnation":  # the node whose id is used must be heard, so it is the leader or answers it
+        leader = cluster.wait_leader()
+        options = {"sender": leader if leader != 1 else 2, **options}
     before = refused(cluster, reason)
     with connect(cluster) as s:
         s.sendall(hello(cluster, **options))  # type: ignore[arg-type]
@@ -329,7 +329,7 @@ def test_a_node_accepts_connections_without_free_descriptors(tmp_path: Path) -> 
     c = Engines(tmp_path)
     try:
         c.start()
-        c.wait_master()
+        c.wait_leader()
         with no_free_descriptors() as taken:
             os.close(taken.pop())  # for the socket of this test
             with connect(c) as s:
@@ -344,19 +344,19 @@ def test_a_wiped_node_returns_once_its_old_incarnation_is_silent(tmp_path: Path)
     c = Engines(tmp_path)
     try:
         c.start()
-        c.wait_master()
+        c.wait_leader()
         c.propose(1, b"v")
         c.stop(3)
         (c.directory / "3").rename(c.directory / "3.gone")
         c.start(3)
         c.until(lambda: "empty data directory" in c.logs(3))
-        c.wait_master([1, 2])  # if node 3 was the master, a proposal made meanwhile may have an unknown outcome
+        c.wait_leader([1, 2])  # if node 3 was the leader, a proposal made meanwhile may have an unknown outcome
         c.propose(1, b"w")
         c.until(lambda: c.values(3) == c.values(1) and c.running[3].group(0).status().votes)
         assert c.running[3].group(0).status().membership_version == 1
         # The new node 3 votes, so it and one other node are a majority.
         c.stop(2)
-        c.wait_master([1, 3])
+        c.wait_leader([1, 3])
         c.propose(3, b"x")
     finally:
         c.stop()
@@ -366,12 +366,12 @@ def test_a_cluster_option_that_differs_from_the_membership_is_logged(tmp_path: P
     c = Engines(tmp_path)
     try:
         c.start()
-        c.wait_master()
+        c.wait_leader()
         c.stop()
         c.addresses[4] = ("127.0.0.1", 1)
         c.start(1, 2, 3)
         c.until(lambda: "the members are the nodes [1, 2, 3]" in c.logs(1))
-        c.propose(c.wait_master(), b"v")
+        c.propose(c.wait_leader(), b"v")
     finally:
         c.stop()
 
@@ -412,7 +412,7 @@ def test_a_closed_socket_gets_no_events_even_if_a_child_holds_it(tmp_path: Path)
     copies = []
     try:
         c.start()
-        c.wait_master()
+        c.wait_leader()
         for fd in map(int, os.listdir("/proc/self/fd")):
             if not stat.S_ISSOCK(_mode(fd)):
                 continue

@@ -21,7 +21,7 @@ from paxos.network._engine import Engine
 def test_three_nodes_form_a_cluster_and_deliver_the_same_values(make_engines: MakeEngines) -> None:
     c = make_engines()
     c.start()
-    c.wait_master()
+    c.wait_leader()
     for node in c.running:
         for i in range(20):
             c.propose(node, b"%d of %d" % (i, node), machine=node)
@@ -54,7 +54,7 @@ def test_a_single_node_forms_a_cluster(make_engines: MakeEngines) -> None:
 def test_adjacent_chunks_of_one_state_machine_are_merged(make_engines: MakeEngines) -> None:
     c = make_engines(1, window=1)
     c.start()
-    c.wait_master()
+    c.wait_leader()
     engine = c.running[1]
     blocker = b"x" * 120_000  # during this write the others wait, and are packed together
     seqs = [engine.group(0).submit(9, [blocker], engine.now() + HOUR)]
@@ -75,57 +75,57 @@ def test_adjacent_chunks_of_one_state_machine_are_merged(make_engines: MakeEngin
 def test_in_steady_state_a_value_costs_one_round_and_one_write(make_engines: MakeEngines) -> None:
     c = make_engines()
     c.start()
-    master = c.wait_master()
-    c.propose(master, b"warm up")
+    leader = c.wait_leader()
+    c.propose(leader, b"warm up")
     c.wait_level()
     before = {n: e.group(0).status() for n, e in c.running.items()}
     for _ in range(50):
-        c.propose(master, b"v")
+        c.propose(leader, b"v")
     c.wait_level()
     # A late node may deliver a chosen value before its own log holds it.
     c.until(lambda: all(e.group(0).status().log_records >= before[n].log_records + 50 for n, e in c.running.items()))
     after = {n: e.group(0).status() for n, e in c.running.items()}
-    rounds = after[master].rounds - before[master].rounds
-    assert rounds == after[master].proposed_values - before[master].proposed_values == 50
+    rounds = after[leader].rounds - before[leader].rounds
+    assert rounds == after[leader].proposed_values - before[leader].proposed_values == 50
     for n in c.running:
         writes = after[n].log_writes - before[n].log_writes
         records = after[n].log_records - before[n].log_records
         # One record for each value. If the machine pauses, the log may fall idle and be sealed, once after each value.
-        # A late node may write two values at once. The master cannot, because the next value comes only after the
+        # A late node may write two values at once. The leader cannot, because the next value comes only after the
         # previous one is applied.
         assert 50 <= records <= 101
         assert writes <= records
-        assert n != master or writes >= 50
+        assert n != leader or writes >= 50
 
 
 def test_a_stopped_node_restarts_from_disk_and_catches_up(make_engines: MakeEngines) -> None:
     c = make_engines()
     c.start()
-    master = c.wait_master()
-    c.propose(master, b"before")
+    leader = c.wait_leader()
+    c.propose(leader, b"before")
     c.wait_level()
-    c.stop(master)
+    c.stop(leader)
     left = next(iter(c.running))
-    c.wait_master(but=master)
+    c.wait_leader(but=leader)
     for i in range(100):
         c.propose(left, b"%d" % i)
-    c.start(master)
+    c.start(leader)
     c.wait_level()
-    assert c.values(master) == [b"before", *(b"%d" % i for i in range(100))]
-    assert c.chosen(master) == c.chosen(left)
+    assert c.values(leader) == [b"before", *(b"%d" % i for i in range(100))]
+    assert c.chosen(leader) == c.chosen(left)
 
 
 def test_after_a_restart_only_unapplied_instances_are_replayed(make_engines: MakeEngines) -> None:
     c = make_engines()
     c.start()
-    node = c.wait_master()
+    node = c.wait_leader()
     for i in range(30):
         c.propose(node, b"%d" % i)
     c.wait_level()
     history = c.chosen(1)
     c.stop()
     c.start(applied=9)
-    c.wait_master()
+    c.wait_leader()
     c.propose(1, b"again")
     c.wait_level()
     for n in c.running:
@@ -137,14 +137,14 @@ def test_after_a_restart_only_unapplied_instances_are_replayed(make_engines: Mak
 def test_a_state_machine_ahead_of_the_log_waits_for_it(make_engines: MakeEngines) -> None:
     c = make_engines()
     c.start()
-    node = c.wait_master()
+    node = c.wait_leader()
     for i in range(10):
         c.propose(node, b"%d" % i)
     c.wait_level()
     last = c.last(1)
     c.stop()
     c.start(applied=last)
-    c.wait_master()
+    c.wait_leader()
     c.propose(2, b"new")
     c.until(lambda: all(c.values(n) == [b"new"] for n in c.running))
     assert all(c.chosen(n)[0][0] > last for n in c.running)
@@ -155,19 +155,19 @@ def test_slow_python_code_gets_all_values_from_the_log(make_engines: MakeEngines
     """More than the queue to Python holds (64 MiB) is chosen before the slow node takes any of it."""
     c = make_engines(segment_size=5 << 18, max_value=1 << 20)
     c.start()
-    master = c.wait_master()
-    slow = next(n for n in c.running if n != master)
+    leader = c.wait_leader()
+    slow = next(n for n in c.running if n != leader)
     others = [n for n in c.running if n != slow]
     payload = os.urandom(1 << 20)[4:]
-    engine = c.running[master]
+    engine = c.running[leader]
     for _ in range(10):
         seqs = [engine.group(0).submit(0, [payload], engine.now() + HOUR) for _ in range(10)]
-        c.until(lambda seqs=seqs: set(seqs) <= set(c.settled(master)), [slow])  # type: ignore[misc]
-    c.until(lambda: c.running[slow].group(0).status().chosen == c.running[master].group(0).status().chosen, [slow])
+        c.until(lambda seqs=seqs: set(seqs) <= set(c.settled(leader)), [slow])  # type: ignore[misc]
+    c.until(lambda: c.running[slow].group(0).status().chosen == c.running[leader].group(0).status().chosen, [slow])
     state = c.running[slow].group(0).status()
     assert state.delivered < state.chosen - 20
     c.wait_level()
-    assert c.chosen(slow) == c.chosen(master)
+    assert c.chosen(slow) == c.chosen(leader)
     assert len(c.values(slow)) == 100
     assert all(c.last(n) == c.last(slow) for n in others)
 
@@ -175,9 +175,9 @@ def test_slow_python_code_gets_all_values_from_the_log(make_engines: MakeEngines
 def test_a_node_that_missed_many_values_catches_up(make_engines: MakeEngines) -> None:
     c = make_engines()
     c.start()
-    c.wait_master()
+    c.wait_leader()
     c.stop(3)
-    c.wait_master()
+    c.wait_leader()
     engine = c.running[1]
     for _ in range(50):
         seqs = [engine.group(0).submit(0, [b"%d" % i * 100 for i in range(20)], engine.now() + HOUR) for _ in range(40)]
@@ -234,7 +234,7 @@ def test_after_an_overload_proposals_are_refused_until_there_is_room(make_engine
 def test_settled_proposals_make_room_for_new_ones(make_engines: MakeEngines) -> None:
     c = make_engines(max_pending=2)
     c.start()
-    c.wait_master()
+    c.wait_leader()
     for i in range(50):
         c.propose(1, b"%d" % i)
     assert c.running[1].group(0).status().pending_chunks == 0
@@ -258,7 +258,7 @@ def test_without_a_cluster_a_proposal_ends_at_its_deadline(make_engines: MakeEng
 def test_without_a_quorum_a_proposal_ends_at_its_deadline(make_engines: MakeEngines) -> None:
     c = make_engines()
     c.start()
-    c.wait_master()
+    c.wait_leader()
     c.propose(1, b"first")
     c.stop(2, 3)
     engine = c.running[1]
@@ -283,7 +283,7 @@ def test_the_descriptor_is_readable_when_events_wait(make_engines: MakeEngines) 
     assert not readable(engine)
     assert engine.drain(10) == []
     engine.start(-1)
-    c.wait_master()
+    c.wait_leader()
     for i in range(3):
         engine.group(0).submit(0, [b"%d" % i], engine.now() + HOUR)
     got: list[bytes] = []
@@ -304,7 +304,7 @@ def test_the_descriptor_is_readable_when_events_wait(make_engines: MakeEngines) 
 def test_proposals_of_many_threads_are_all_settled(make_engines: MakeEngines) -> None:
     c = make_engines()
     c.start()
-    c.wait_master()
+    c.wait_leader()
     seqs: list[list[int]] = [[] for _ in range(4)]
 
     def submit(k: int) -> None:
@@ -325,28 +325,28 @@ def test_proposals_of_many_threads_are_all_settled(make_engines: MakeEngines) ->
             assert c.settled(k % 3 + 1)[seq] == [b"%d %d" % (k, i)]
 
 
-def test_resign_moves_the_mastership(make_engines: MakeEngines) -> None:
+def test_resign_moves_the_leadership(make_engines: MakeEngines) -> None:
     c = make_engines()
     c.start()
-    old = c.wait_master()
+    old = c.wait_leader()
     c.running[old].group(0).allow_leading(False)
-    new = c.wait_master(but=old)
+    new = c.wait_leader(but=old)
     c.propose(old, b"from below")
     others = [n for n in c.running if n not in (old, new)]
     # The node may lead again, and must when no other node may.
     c.running[old].group(0).allow_leading(True)
     for n in (new, *others):
         c.running[n].group(0).allow_leading(False)
-    c.until(lambda: c.master() == old)
+    c.until(lambda: c.leader() == old)
 
 
-def test_a_node_with_stuck_python_code_loses_the_mastership(make_engines: MakeEngines) -> None:
+def test_a_node_with_stuck_python_code_loses_the_leadership(make_engines: MakeEngines) -> None:
     c = make_engines(stuck_limit_ns=300_000_000)
     c.start()
-    c.wait_master()
-    # The limit holds for all nodes, so only one is left alone. It does not matter which one is the master by then.
-    old = c.wait_master()
-    new = c.wait_master(silent=[old], but=old)
+    c.wait_leader()
+    # The limit holds for all nodes, so only one is left alone. It does not matter which one is the leader by then.
+    old = c.wait_leader()
+    new = c.wait_leader(silent=[old], but=old)
     c.propose(new, b"goes on", silent=[old])
     c.until(lambda: "takes chosen values again" in c.logs(old))
     assert "stuck_limit" in c.logs(old)
@@ -354,7 +354,7 @@ def test_a_node_with_stuck_python_code_loses_the_mastership(make_engines: MakeEn
     for n in c.running:
         if n != old:
             c.running[n].group(0).allow_leading(False)
-    c.until(lambda: c.master() == old)
+    c.until(lambda: c.leader() == old)
 
 
 def test_the_error_names_a_port_in_use(make_engines: MakeEngines) -> None:

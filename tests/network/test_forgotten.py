@@ -22,11 +22,11 @@ def ends(c: Engines, *nodes: int) -> Iterator[socket.socket]:
 
 
 def formed(c: Engines) -> int:
-    """Waits until all nodes are connected, and have chosen a value. Returns the master."""
+    """Waits until all nodes are connected, and have chosen a value. Returns the leader."""
     c.until(lambda: all(all(engine.group(0).status().peers.values()) for engine in c.running.values()))
-    c.propose(c.wait_master(), b"before")
+    c.propose(c.wait_leader(), b"before")
     c.wait_level()
-    return c.wait_master()
+    return c.wait_leader()
 
 
 @pytest.mark.parametrize("priority", [1, pytest.param(0, marks=pytest.mark.proof)])
@@ -37,15 +37,15 @@ def test_an_election_replaces_forgotten_connections(make_engines: MakeEngines, p
     c = make_engines()
     c.start(1, 2)
     c.start(3, priority=priority)
-    master = formed(c)
-    others = [node for node in c.running if node != master]
+    leader = formed(c)
+    others = [node for node in c.running if node != leader]
     for end in ends(c, *others):
         # The kernel would give up after 5 s. Without these limits, only the election can end a connection.
         end.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 0)
         end.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 0)
         forget(end)
-    c.stop(master)
-    c.propose(c.wait_master(but=master), b"after")
+    c.stop(leader)
+    c.propose(c.wait_leader(but=leader), b"after")
     c.wait_level()
     assert [c.values(node) for node in others] == [[b"before", b"after"]] * 2
 

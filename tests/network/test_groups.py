@@ -20,7 +20,7 @@ from paxos.offline.stopped_node import StoppedNode
 def started(make_engines: MakeEngines, *groups: int, **options: Any) -> Engines:
     c = make_engines(**options)
     c.start()
-    c.wait_master()
+    c.wait_leader()
     c.make_groups(*groups)
     return c
 
@@ -56,14 +56,14 @@ def test_groups_return_from_the_log_after_a_restart(make_engines: MakeEngines) -
         assert all(c.values(node, group) == [b"before %d" % group, b"after %d" % group] for node in c.running)
 
 
-def test_each_group_has_its_own_master(make_engines: MakeEngines) -> None:
+def test_each_group_has_its_own_leader(make_engines: MakeEngines) -> None:
     c = started(make_engines, 1, 2, 3)
     for group in (1, 2, 3):
         c.lead(group, group)
     c.running[2].group(2).allow_leading(False)
-    c.until(lambda: c.master(group=2) in (1, 3))
-    assert c.wait_master(group=1) == 1
-    assert c.wait_master(group=3) == 3
+    c.until(lambda: c.leader(group=2) in (1, 3))
+    assert c.wait_leader(group=1) == 1
+    assert c.wait_leader(group=3) == 3
     c.propose(2, b"2 must not lead", group=2)
 
 
@@ -135,9 +135,9 @@ def test_a_group_may_be_dropped_before_the_cluster_is_formed(make_engines: MakeE
     c.running[1].drop_group(7)
     c.until(lambda: c.running[1].group(0).status().log_writes > 2)
     c.start(2, 3)
-    c.wait_master()
+    c.wait_leader()
     c.make_groups(7)
-    c.until(lambda: c.master((2, 3), group=7) != 0)
+    c.until(lambda: c.leader((2, 3), group=7) != 0)
     assert not c.running[1].group(7).status().votes
 
 
@@ -182,7 +182,7 @@ def test_groups_without_work_send_nothing(make_engines: MakeEngines) -> None:
     wait_quiet(c)
 
 
-def test_sleeping_groups_replace_a_lost_master(make_engines: MakeEngines) -> None:
+def test_sleeping_groups_replace_a_lost_leader(make_engines: MakeEngines) -> None:
     groups = range(1, 7)
     c = started(make_engines, *groups)
     for group in groups:
@@ -191,7 +191,7 @@ def test_sleeping_groups_replace_a_lost_master(make_engines: MakeEngines) -> Non
     wait_quiet(c)
     c.running.pop(3).stop()
     for group in groups:
-        c.until(lambda group=group: c.master(group=group) in (1, 2))  # type: ignore[misc]
+        c.until(lambda group=group: c.leader(group=group) in (1, 2))  # type: ignore[misc]
         c.propose(1, b"after", group=group)
     wait_quiet(c)
     c.start(3)
@@ -208,7 +208,7 @@ def test_a_node_without_its_log_votes_again_in_all_groups(make_engines: MakeEngi
         c.propose(1, b"before", group=group)
     c.stop(3)
     shutil.rmtree(c.directory / "3")
-    c.wait_master()
+    c.wait_leader()
     c.start(3)
     c.until(lambda: c.running[3].group(0).status().formed)
     c.make_groups(*groups, nodes=(3,))
@@ -334,11 +334,11 @@ def test_the_end_of_a_group_is_proven_durable(make_engines: MakeEngines) -> None
 
 def remove(c: Engines, node: int, group: int) -> None:
     """Removes a voter from one group."""
-    master = c.running[c.wait_master(group=group)].group(group)
-    table = Table.decode(master.membership())
+    leader = c.running[c.wait_leader(group=group)].group(group)
+    table = Table.decode(leader.membership())
     rows = tuple(replace(row, role=LEAVING) if row.node == node else row for row in table.rows)
-    master.change_members(replace(table, rows=rows).change())
-    c.until(lambda: Table.decode(master.membership()).find(node) is None)
+    leader.change_members(replace(table, rows=rows).change())
+    c.until(lambda: Table.decode(leader.membership()).find(node) is None)
 
 
 def test_a_change_of_voters_concerns_only_its_group(make_engines: MakeEngines) -> None:
@@ -357,13 +357,13 @@ def test_a_change_of_voters_concerns_only_its_group(make_engines: MakeEngines) -
     c.until(lambda: c.values(1, 1) == [b"needs node 2"])
 
 
-def test_a_group_replaces_a_master_that_left_the_cluster(make_engines: MakeEngines) -> None:
+def test_a_group_replaces_a_leader_that_left_the_cluster(make_engines: MakeEngines) -> None:
     c = started(make_engines, 1)
     c.lead(1, 0)
     c.lead(3, 1)
     wait_quiet(c)
     remove(c, 3, group=0)
-    c.until(lambda: c.master((1, 2), group=1) in (1, 2))
+    c.until(lambda: c.leader((1, 2), group=1) in (1, 2))
 
 
 def test_a_wiped_node_and_a_late_one_choose_nothing(make_engines: MakeEngines) -> None:

@@ -28,10 +28,10 @@ from raw_peer import connect, hello, incarnation, signature
 def started(make: MakeEngines, count: int, **options: int) -> tuple[Engines, int]:
     c = make(count, election_min_ns=1_500_000_000, election_max_ns=2_000_000_000, **options)
     c.start()
-    master = c.wait_master()
-    c.propose(master, b"first")
+    leader = c.wait_leader()
+    c.propose(leader, b"first")
     c.wait_level()
-    return c, master
+    return c, leader
 
 
 def wakes_for_a_value(c: Engines, at: int, node: int, within: float = 0.1) -> bool:
@@ -45,18 +45,18 @@ def wakes_for_a_value(c: Engines, at: int, node: int, within: float = 0.1) -> bo
 
 
 def test_only_awaited_values_wake_python_at_once(make_engines: MakeEngines) -> None:
-    c, master = started(make_engines, 3, wake_every_ns=HOUR)
-    other = master % 3 + 1
+    c, leader = started(make_engines, 3, wake_every_ns=HOUR)
+    other = leader % 3 + 1
     # The engine also wakes Python after a second without a drain(), so a single attempt could go either way.
-    c.until(lambda: not wakes_for_a_value(c, master, other))
+    c.until(lambda: not wakes_for_a_value(c, leader, other))
     c.until(lambda: wakes_for_a_value(c, other, other))
-    c.until(lambda: wakes_for_a_value(c, master, master))
+    c.until(lambda: wakes_for_a_value(c, leader, leader))
 
 
 def test_all_values_wake_python_at_once_under_a_lease(make_engines: MakeEngines) -> None:
-    c, master = started(make_engines, 3, wake_every_ns=HOUR)
-    c.running[master].group(0).set_lease(10**9)
-    c.until(lambda: all(wakes_for_a_value(c, master % 3 + 1, master) for _ in range(4)))
+    c, leader = started(make_engines, 3, wake_every_ns=HOUR)
+    c.running[leader].group(0).set_lease(10**9)
+    c.until(lambda: all(wakes_for_a_value(c, leader % 3 + 1, leader) for _ in range(4)))
 
 
 def test_values_below_a_read_index_wake_python_at_once(make_engines: MakeEngines) -> None:
@@ -65,7 +65,7 @@ def test_values_below_a_read_index_wake_python_at_once(make_engines: MakeEngines
     engine, greeting = c.running[1], hello(c)
     frame = partial(frames.frame, sender=2, signature=signature(c) % 2**64, inc=incarnation(c, 2))
     engine.group(0).allow_leading(False)
-    c.until(lambda: c.master() == 2)
+    c.until(lambda: c.leader() == 2)
     c.stop(2)
 
     def wakes(instance: int) -> bool:
@@ -93,8 +93,8 @@ def test_values_below_a_read_index_wake_python_at_once(make_engines: MakeEngines
 
 def test_other_values_wake_python_a_little_later(make_engines: MakeEngines) -> None:
     """The delay ends after the seal of the log, whose timer would also wake the engine."""
-    c, master = started(make_engines, 3, wake_every_ns=200_000_000, heartbeat_ns=700_000_000)
-    c.until(lambda: all(wakes_for_a_value(c, master, master % 3 + 1, 0.22) for _ in range(4)))
+    c, leader = started(make_engines, 3, wake_every_ns=200_000_000, heartbeat_ns=700_000_000)
+    c.until(lambda: all(wakes_for_a_value(c, leader, leader % 3 + 1, 0.22) for _ in range(4)))
 
 
 def test_the_proposals_of_a_burst_share_an_instance(make_engines: MakeEngines) -> None:
@@ -190,19 +190,19 @@ def test_the_next_values_of_several_groups_are_one_burst(tmp_path: Path) -> None
 
 def test_the_kept_crc_of_a_value_gives_the_checksums_of_the_format(make_engines: MakeEngines) -> None:
     """The receiver checks a frame, and recovery checks a record, by reading all bytes. This test does so for the chain."""
-    c, master = started(make_engines, 3, max_value=1 << 20)
-    engine = c.running[master]
+    c, leader = started(make_engines, 3, max_value=1 << 20)
+    engine = c.running[leader]
     for seq, size in enumerate([8155, 8156, 8157, 65_500, 65_501, 131_072, 777_777], 2):
         status, value = engine.group(0).status(), random.Random(size).randbytes(size)
         tag = int(status.incarnation[-8:], 16)
-        chunk = struct.pack("<IIIIQIII", size + 4, 1, master, status.restart_count, seq, 0, tag, size) + value
-        c.propose(master, value)
+        chunk = struct.pack("<IIIIQIII", size + 4, 1, leader, status.restart_count, seq, 0, tag, size) + value
+        c.propose(leader, value)
         c.wait_level()
         assert engine.group(0).status().chain == checksum(
             struct.pack("<QII", status.chosen, len(chunk), 1) + chunk, status.chain
         )
     assert not any(sum(each.group(0).status().frames_refused.values()) for each in c.running.values())
-    values = c.values(master)
+    values = c.values(leader)
     c.stop()
     c.start(quarantine=False)
     c.until(lambda: all(c.values(node) == values for node in c.running))

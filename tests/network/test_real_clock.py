@@ -40,16 +40,16 @@ def lease(clock: Clock, directory: Path) -> None:
     clock.jump(10 * DAY)
     c = Engines(directory, heartbeat_ns=SECOND // 20, election_min_ns=10 * SECOND, election_max_ns=20 * SECOND)
     c.start()
-    while not (elected := c.master()):
-        clock.jump(SECOND // 10)  # the election timeout is long, so that the master below does not step down early
+    while not (elected := c.leader()):
+        clock.jump(SECOND // 10)  # the election timeout is long, so that the leader below does not step down early
         c.pump(0.005)
-    master = c.running[elected]
-    master.group(0).set_lease(20 * SECOND)
-    c.until(lambda: master.group(0).lease() >= 0)
-    c.stop(*(node for node, engine in list(c.running.items()) if engine is not master))
-    assert master.group(0).lease() >= 0
+    leader = c.running[elected]
+    leader.group(0).set_lease(20 * SECOND)
+    c.until(lambda: leader.group(0).lease() >= 0)
+    c.stop(*(node for node, engine in list(c.running.items()) if engine is not leader))
+    assert leader.group(0).lease() >= 0
     clock.jump(20 * SECOND)
-    assert master.group(0).lease() == -1
+    assert leader.group(0).lease() == -1
     c.stop()
 
 
@@ -57,13 +57,13 @@ def sleep(clock: Clock, directory: Path) -> None:
     """All nodes work as before after a suspend, and idle nodes wake only when a timer is due."""
     c = Engines(directory)
     c.start()
-    c.propose(c.wait_master(), b"before")
+    c.propose(c.wait_leader(), b"before")
     clock.jump(DAY)
-    # All timers are due at once, so the master may change. The first value may fail then, but it must not wait for ever.
+    # All timers are due at once, so the leader may change. The first value may fail then, but it must not wait for ever.
     group = c.running[1].group(0)
     seq = group.submit(0, [b"first"], group.now() + DAY)
     c.until(lambda: seq in c.settled(1))
-    c.propose(c.wait_master(), b"after")
+    c.propose(c.wait_leader(), b"after")
     c.wait_level()
     waits, begin = clock.waits.value, time.monotonic()
     while time.monotonic() < begin + 0.5:

@@ -27,7 +27,7 @@ from ports import free_ports
 from proof._names import use_python
 from raw_peer import ANSWER, HELLO, REFUSE, answering, connect, frame, hello, incarnation
 
-LEARNER, FOLLOWER, LEAVING = 1, 2, 3
+LEARNER, OBSERVER, LEAVING = 1, 2, 3
 UNKNOWN = socket.gaierror(socket.EAI_NONAME, "Name or service not known")
 
 
@@ -108,13 +108,13 @@ def change(
 ) -> None:
     """Replaces each row by ``edit(row)``, and adds ``new``. Waits until the nodes ``among``, or all running ones, know
     it."""
-    master = c.wait_master(among)
-    version, old = rows(c.running[master])
+    leader = c.wait_leader(among)
+    version, old = rows(c.running[leader])
     table = [*map(edit, old), *([new] if new else [])]
     data = struct.pack("<II", version, len(table))
     for *fields, address in table:
         data += struct.pack("<IIQQQII", *fields, len(address)) + address.encode()
-    c.running[master].group(0).change_members(data)
+    c.running[leader].group(0).change_members(data)
     c.until(lambda: all(rows(c.running[node])[0] > version for node in among or c.running))
 
 
@@ -130,12 +130,12 @@ def test_a_host_name_is_resolved_at_each_connect(c: Engines, names: Names) -> No
     names.book["db3.test"] = ["127.0.0.1"]
     c.start(1, 2)
     c.start(3, bind=(host, port))
-    c.propose(c.wait_master(), b"before")
+    c.propose(c.wait_leader(), b"before")
     c.stop(3)
     names.book["db3.test"] = ["127.0.0.2"]
     c.start(3, bind=("127.0.0.2", port))
     c.until(lambda: connected(c))
-    c.propose(c.wait_master(), b"behind")
+    c.propose(c.wait_leader(), b"behind")
     c.wait_level()
 
 
@@ -151,7 +151,7 @@ def test_an_unresolved_name_is_logged_and_tried_again(c: Engines, names: Names) 
     c.until(lambda: words in c.logs(1) and words in c.logs(2))
     assert not c.running[1].group(0).status().formed
     names.book["db3.test"] = ["127.0.0.1"]
-    c.wait_master()
+    c.wait_leader()
     c.until(lambda: connected(c))
 
 
@@ -161,7 +161,7 @@ def test_without_an_answer_the_last_known_address_is_used(c: Engines, names: Nam
     names.book["db3.test"] = ["127.0.0.1"]
     c.start(1, 2)
     c.start(3, bind=(host, port))
-    c.wait_master()
+    c.wait_leader()
     c.until(lambda: connected(c))
     names.book["db3.test"] = lost or threading.Event()
     c.stop(3)
@@ -176,18 +176,18 @@ def test_each_attempt_tries_the_next_address(c: Engines, names: Names) -> None:
     c.start(1, 2)
     c.start(3, bind=(host, port))
     c.until(lambda: connected(c))
-    c.wait_master()
+    c.wait_leader()
 
 
 def test_a_hanging_name_lookup_delays_neither_work_nor_shutdown(c: Engines, names: Names) -> None:
     c.start()
-    c.wait_master()
+    c.wait_leader()
     c.stop()
     by_name(c)
     hanging = names.book["db3.test"] = threading.Event()
     c.start(1, 2)
     c.until(lambda: "does not resolve (no answer within 1 s)" in c.logs(1) + c.logs(2))
-    c.propose(c.wait_master(), b"v")
+    c.propose(c.wait_leader(), b"v")
     assert names.asked == ["db3.test"] * 2, "each node asks once, and keeps waiting for the answer"
     c.stop()
     hanging.set()  # only now can the lookups end
@@ -195,7 +195,7 @@ def test_a_hanging_name_lookup_delays_neither_work_nor_shutdown(c: Engines, name
 
 def test_a_lookup_leaves_no_descriptor_behind(c: Engines, names: Names) -> None:
     c.start()
-    c.wait_master()
+    c.wait_leader()
     c.stop()
     gc.collect()  # objects of earlier tests must not close their files in between
     before = len(os.listdir("/proc/self/fd"))
@@ -234,7 +234,7 @@ def test_the_address_in_the_membership_is_used(c: Engines, names: Names, name: s
     names.book["db3.test"] = ["127.0.0.2"]
     (port,) = free_ports(1)
     c.start()
-    c.wait_master()
+    c.wait_leader()
     old = c.addresses[3]
     c.stop(3)
     change(c, address_of(3, f"{name}:{port}"))
@@ -261,33 +261,33 @@ def test_a_node_with_a_wrong_address_in_the_membership_is_still_found(c: Engines
     """Node 3 stays where it is. The membership names an address where nobody listens, one that every node finds at
     itself, and text that is no address. The right address is in cluster= of the other nodes."""
     c.start()
-    c.wait_master()
+    c.wait_leader()
     real = f"127.0.0.1:{c.addresses[3][1]}"
     for wrong in (f"127.0.0.1:{free_ports(1)[0]}", f"0.0.0.0:{c.addresses[1][1]}", "elsewhere"):
         change(c, address_of(3, wrong), 1, 2)
         words = f"node 3 does not answer at {wrong}, its address in the membership. This node has found it at {real}"
         c.until(lambda words=words: words in c.logs(1) and words in c.logs(2))  # type: ignore[misc]
         c.until(lambda: connected(c))
-        c.propose(c.wait_master(), b"v")
+        c.propose(c.wait_leader(), b"v")
     c.wait_level()
 
 
 def test_a_node_without_another_address_is_found_where_it_says(c: Engines) -> None:
     """The cluster= of node 1 names only some of the members."""
     c.start()
-    c.wait_master()
+    c.wait_leader()
     c.stop(1)
     c.addresses = {node: c.addresses[node] for node in (1, 2)}
     c.start(1)
     c.until(lambda: connected(c))
-    c.propose(c.wait_master(), b"v")
+    c.propose(c.wait_leader(), b"v")
     c.wait_level()
 
 
 def test_a_copy_that_names_its_own_address_is_not_dialled(c: Engines) -> None:
     """Rule 29. Node 2 is down, and a copy of its data directory runs elsewhere."""
     c.start()
-    c.wait_master()
+    c.wait_leader()
     own = incarnation(c, 2)
     c.stop(2)
     with socket.create_server(("127.0.0.1", 0)) as elsewhere, connect(c) as s:
@@ -305,10 +305,10 @@ def test_a_copy_that_names_its_own_address_is_not_dialled(c: Engines) -> None:
 def test_only_a_hello_is_sent_before_the_right_answer(c: Engines, stranger: str) -> None:
     """Rule 29. Another process has taken over the address of node 2."""
     c.start()
-    c.wait_master()
+    c.wait_leader()
     signature = int(c.running[1].group(0).status().signature, 16)
     c.stop(2)
-    c.wait_master([1, 3])
+    c.wait_leader([1, 3])
     c.until(lambda: not c.running[1].group(0).status().peers[2])  # the connection below may be that of node 3
     with socket.create_server(c.addresses[2]) as listening:
         listening.settimeout(PATIENCE)
@@ -327,9 +327,9 @@ def test_only_a_hello_is_sent_before_the_right_answer(c: Engines, stranger: str)
 
 def test_a_new_node_is_reached_at_its_address_in_the_membership(c: Engines) -> None:
     c.start()
-    c.propose(c.wait_master(), b"v")
+    c.propose(c.wait_leader(), b"v")
     own = ("127.0.0.1", free_ports(1)[0])
-    change(c, lambda row: row, new=(4, FOLLOWER, 0, 0, 0, 0, ""))
+    change(c, lambda row: row, new=(4, OBSERVER, 0, 0, 0, 0, ""))
     words = "node 4 has no address, neither in the membership nor in cluster="
     c.until(lambda: all(words in c.logs(node) for node in (1, 2, 3)))
     change(c, address_of(4, f"{own[0]}:{own[1]}"))
@@ -341,7 +341,7 @@ def test_a_new_node_is_reached_at_its_address_in_the_membership(c: Engines) -> N
 
 def test_a_removed_node_is_disconnected_and_told_why(c: Engines) -> None:
     c.start()
-    gone = next(node for node in (1, 2, 3) if node != c.wait_master())
+    gone = next(node for node in (1, 2, 3) if node != c.wait_leader())
     stay = [node for node in (1, 2, 3) if node != gone]
     change(c, lambda row: (row[0], LEAVING, *row[2:]) if row[0] == gone else row)
     c.until(lambda: all(gone not in c.running[node].group(0).status().peers for node in stay))
@@ -351,14 +351,14 @@ def test_a_removed_node_is_disconnected_and_told_why(c: Engines) -> None:
     assert [c.running[node].group(0).status().frames_refused["not_admitted"] for node in stay] == [0, 0], (
         "its connections were closed"
     )
-    c.propose(c.wait_master(stay), b"v")
+    c.propose(c.wait_leader(stay), b"v")
     c.wait_level(*stay)
 
 
 def test_differences_between_cluster_option_and_membership_are_logged(c: Engines) -> None:
     """It is normal that cluster= names only some of the members."""
     c.start()
-    c.wait_master()
+    c.wait_leader()
     three = c.addresses
     for told, level in (({1: three[1], 2: three[2]}, 20), ({**three, 9: ("127.0.0.1", 9)}, 30)):
         c.stop(1)
@@ -375,7 +375,7 @@ def test_differences_between_cluster_option_and_membership_are_logged(c: Engines
 def test_a_node_refused_before_it_was_added_becomes_a_member(c: Engines) -> None:
     """One of the nodes that refused node 4 is down."""
     c.start()
-    c.wait_master()
+    c.wait_leader()
     own = c.addresses[4] = ("127.0.0.1", free_ports(1)[0])
     c.start(4)
     c.until(lambda: all(f"node {node} refused this node" in c.logs(4) for node in (1, 2, 3)))
@@ -390,7 +390,7 @@ def test_refusals_by_strangers_do_not_prove_a_removal(c: Engines) -> None:
     """Rule 30. Node 3 may have the last copy of the data, and processes of another cluster answer at the addresses of
     the other nodes."""
     c.start()
-    c.wait_master()
+    c.wait_leader()
     c.stop(1, 2)
     text = b"node 3 is no member of\x1b[2J\nthis cluster"
     for node in (1, 2):
@@ -436,7 +436,7 @@ def test_only_a_newer_table_of_members_proves_a_removal(c: Engines, newer: int) 
 def test_a_removed_node_gets_the_members_with_the_refusal(c: Engines) -> None:
     """Rule 30. Node 3 was stopped while it was removed."""
     c.start()
-    c.wait_master()
+    c.wait_leader()
     c.stop(3)
     change(c, lambda row: (row[0], LEAVING, *row[2:]) if row[0] == 3 else row)
     c.until(lambda: all(3 not in c.running[node].group(0).status().peers for node in (1, 2)))
@@ -452,7 +452,7 @@ def test_the_first_start_names_the_missing_nodes(c: Engines) -> None:
     c.start(1, 2)
     c.until(lambda: all("It waits for node 3. Start the missing nodes" in c.logs(node) for node in (1, 2)))
     c.start(3)
-    c.wait_master()
+    c.wait_leader()
 
 
 def test_idle_connections_are_probed_every_second(c: Engines) -> None:
@@ -526,7 +526,7 @@ def test_a_node_opens_although_names_of_others_do_not_resolve(tmp_path: Path, na
             tmp_path / "1", node_id=1, cluster=cluster, bind=f"127.0.0.1:{first}", state_machine=Journal, insecure=True
         ) as node:
             socket.create_connection(("127.0.0.1", first), PATIENCE).close()
-            assert not (await node.status()).master_id
+            assert not (await node.status()).leader_id
 
     asyncio.run(main())
     with paxos.SyncNode.open(

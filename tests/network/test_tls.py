@@ -48,7 +48,7 @@ def c(tmp_path: Path) -> Iterator[Engines]:
 def form(c: Engines, authority: Authority) -> None:
     for node in c.addresses:
         c.start(node, credentials=certified(authority.issue(node, 1)))
-    c.wait_master()
+    c.wait_leader()
 
 
 def peers(c: Engines, node: int) -> dict[int, bool]:
@@ -199,7 +199,7 @@ def test_many_large_values_pass_a_slow_link_encrypted(c: Engines) -> None:
         thread.start()
         c.start(2, bind=hidden, priority=0)
         c.start(1)
-        c.wait_master()
+        c.wait_leader()
         dice = random.Random(1)
         values = [b"private" + dice.randbytes(dice.choice([10, 16384, (1 << 21) - 7])) for _ in range(110)]
         for value in values:

@@ -45,7 +45,7 @@ def test_the_first_group_may_have_its_own_thread(tmp_path: Path) -> None:
 def test_a_closed_node_is_freed_although_its_callback_refers_to_it(tmp_path: Path) -> None:
     def used() -> weakref.ref[paxos.SyncNode]:
         with paxos.SyncNode.open(tmp_path, node_id=1, cluster=book(1), state_machine=Journal) as node:
-            node.on_master_change(lambda master: leads(node))
+            node.on_leader_change(lambda leader: leads(node))
         return weakref.ref(node)
 
     gone = used()
@@ -54,7 +54,7 @@ def test_a_closed_node_is_freed_although_its_callback_refers_to_it(tmp_path: Pat
 
 
 def test_the_reason_of_a_refused_group_is_not_hidden_by_the_deadline() -> None:
-    """The last attempt began at the deadline. So the caller read that no master could be reached."""
+    """The last attempt began at the deadline. So the caller read that no leader could be reached."""
 
     async def story(cluster: SimCluster) -> None:
         await cluster.deploy(3, kinds={"other": Journal})

@@ -15,9 +15,9 @@ from nodes import Journal, table
 from paxos.alarm import Alarms
 from paxos.checkpoints.manager import CheckpointManager
 from paxos.checkpoints.policy import CheckpointPolicy, StoredSizes
-from paxos.engine.engine_events import ClusterFormed, MasterChanged
+from paxos.engine.engine_events import ClusterFormed, LeaderChanged
 from paxos.errors import ConfigError, NotAvailable
-from paxos.members.known_leader import Master
+from paxos.members.known_leader import Leader
 from paxos.members.member_table import Table
 from paxos.node.runtime import NodeRuntime
 from paxos.system.group_table import GroupRow, GroupTable
@@ -107,9 +107,9 @@ def restore(engine: Other, last: int) -> None:
 def test_events_of_a_group_that_is_not_open_yet_are_ignored() -> None:
     engine, make = Other(), Mock()
     runtime = node_of(engine, make)
-    engine.events = [[MasterChanged(0, Script.node_id, 1, True), MasterChanged(7, 3, 1, False)]]
+    engine.events = [[LeaderChanged(0, Script.node_id, 1, True), LeaderChanged(7, 3, 1, False)]]
     runtime.drain()
-    assert (runtime.first.mastership.master_id, runtime.first.mastership.settled) == (Script.node_id, True)
+    assert (runtime.first.leadership.leader_id, runtime.first.leadership.settled) == (Script.node_id, True)
     make.assert_not_called()
 
 
@@ -144,7 +144,7 @@ def test_a_node_without_log_makes_its_groups_after_it_has_joined() -> None:
 
 def test_the_events_of_many_groups_are_handled_in_slices() -> None:
     """With 10,000 groups, a busy node handled events for more than 10 s without a break. So the engine took the Python
-    side for dead, and this node gave up all masterships."""
+    side for dead, and this node gave up all leaderships."""
     engine, at = Other(), 0
     seen, handled = [0], []
 
@@ -173,7 +173,7 @@ def test_the_events_of_many_groups_are_handled_in_slices() -> None:
     restore(engine, 5)
     handled.clear()
     engine.poke = Mock()  # type: ignore[method-assign]
-    engine.events = [[MasterChanged(id_, 1, 1, True) for id_ in named(runtime)], [MasterChanged(1, 1, 1, True)]]
+    engine.events = [[LeaderChanged(id_, 1, 1, True) for id_ in named(runtime)], [LeaderChanged(1, 1, 1, True)]]
     drains = 0
     while len(handled) <= 30:
         before = len(handled)
@@ -231,7 +231,7 @@ def test_a_tick_costs_idle_groups_nothing() -> None:
         side.divergence.catch_up.return_value = False
     turns(runtime, 2)
     assert turns(runtime, 3) == [0, 0]
-    engine.events = [[MasterChanged(2, 1, 1, True)]]
+    engine.events = [[LeaderChanged(2, 1, 1, True)]]
     runtime.drain()
     assert turns(runtime, 3) == [0, 1]
 
@@ -263,7 +263,7 @@ def test_timed_checkpoints_of_many_groups_begin_a_few_at_a_time() -> None:
 
 
 def test_a_node_that_still_votes_in_a_group_that_moves_away_runs_it() -> None:
-    """It may be the master, and then nobody else can change the members of the group."""
+    """It may be the leader, and then nobody else can change the members of the group."""
     engine, own = Other(), Script.node_id
     runtime = node_of(engine)
     table = runtime.groups.table
@@ -298,8 +298,8 @@ def test_a_checkpoint_that_had_to_wait_goes_on() -> None:
     done.assert_called_once()
 
 
-def test_masterships_go_to_voters_that_take_them() -> None:
-    """This node handed its groups over to a follower for ever, or to a node with priority=0. One group without a master
+def test_leaderships_go_to_voters_that_take_them() -> None:
+    """This node handed its groups over to an observer for ever, or to a node with priority=0. One group without a leader
     stopped this, too."""
     engine, at = Other(), 1
     runtime = node_of(engine)
@@ -310,10 +310,10 @@ def test_masterships_go_to_voters_that_take_them() -> None:
         runtime.groups.table.change(5, CreateGroup(name, "ledger", voters, True))
     follow(engine)
     without, *sides = named(runtime).values()
-    without.mastership.now = None
+    without.leadership.now = None
     for side in sides:
         side.leads.return_value = True
-        side.mastership.now = Master(1, 1)
+        side.leadership.now = Leader(1, 1)
     engine.peers = lambda: {2: True, 3: True, 4: True}  # type: ignore[method-assign]
     engine.now = lambda: at  # type: ignore[method-assign]
 
@@ -344,7 +344,7 @@ def test_a_refused_change_of_members_does_not_stop_the_others() -> None:
 
 
 def test_a_group_whose_events_wait_follows_the_cluster_later() -> None:
-    """This node became the master during a slow method of the state machine. The group kept its old members."""
+    """This node became the leader during a slow method of the state machine. The group kept its old members."""
     engine = Other()
     runtime = node_of(engine)
     fill(runtime.groups.table, "a")
@@ -385,7 +385,7 @@ def test_a_group_is_made_after_its_voters_were_replaced() -> None:
     engine.now = lambda: at  # type: ignore[method-assign]
     runtime = node_of(engine)
     runtime.groups.table.change(1, KnownKinds(1, ("ledger",)))
-    runtime.first.mastership.heard(1, True)
+    runtime.first.leadership.heard(1, True)
     leaving = runtime.cluster._leaving = Mock(return_value=[1, 2, 3])  # type: ignore[method-assign]
     background: Any = runtime.tasks.background
     runtime.cluster.create_group(done, "a", "ledger", None, 1.0)

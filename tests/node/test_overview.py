@@ -152,22 +152,22 @@ async def test_a_new_group_does_not_inherit_the_alarms_of_its_name(sim: SimClust
 
 
 @simulated
-async def test_full_disks_of_a_majority_are_an_outage_although_there_is_a_master(sim: SimCluster) -> None:
+async def test_full_disks_of_a_majority_are_an_outage_although_there_is_a_leader(sim: SimCluster) -> None:
     await sim.node(1).create_group("shop", kind="k")
     await sim.sleep(3)
-    master = (await look(sim)).master
-    assert master is not None
-    full = [node for node in (1, 2, 3) if node != master]
+    leader = (await look(sim)).leader
+    assert leader is not None
+    full = [node for node in (1, 2, 3) if node != leader]
     for node in full:
         sim.cluster.world.disk(node - 1, full=True, room=0)
     for _ in range(400):
         with suppress(paxos.DiskFull):
-            await sim.node(master).propose(bytes(3000))
+            await sim.node(leader).propose(bytes(3000))
     await sim.sleep(5)
     with pytest.raises(paxos.DiskFull):
-        await sim.node(master).group("shop").propose(b"two")
-    seen, why = await look(sim, master), f"takes no writes, because the disk is full on nodes {full[0]}, {full[1]}"
-    assert (seen.health, seen.master, problems(seen)) == ("down", master, [f"the cluster {why}"])
+        await sim.node(leader).group("shop").propose(b"two")
+    seen, why = await look(sim, leader), f"takes no writes, because the disk is full on nodes {full[0]}, {full[1]}"
+    assert (seen.health, seen.leader, problems(seen)) == ("down", leader, [f"the cluster {why}"])
     assert [group.problems for group in seen.groups] == [[why]]
     for node in full:
         sim.cluster.world.disk(node - 1, full=False)

@@ -91,7 +91,7 @@ def test_a_backup_under_writes_is_restored_with_equal_state(tmp_path: Path) -> N
             stop.set()
         for writer in writers:
             writer.result()
-        old, master = state(nodes[0]), nodes[0].master()
+        old, leader = state(nodes[0]), nodes[0].leader()
     assert info == verify_backup(tmp_path / "backup")
     assert restore(tmp_path / "backup", to=tmp_path / "new", nodes=[1, 2]).signature != info.signature
     with running(tmp_path / "new", 2) as nodes:
@@ -99,7 +99,7 @@ def test_a_backup_under_writes_is_restored_with_equal_state(tmp_path: Path) -> N
         assert new == state(nodes[0]) == {name: values[: len(new[name])] for name, values in old.items()}
         assert all(len(new[name]) >= count for name, count in before.items())
         nodes[0].group("empty").execute(b"goes on")
-        wait(lambda: (now := nodes[0].master()) and now.version > master.version + 1000, "fencing tokens leap")
+        wait(lambda: (now := nodes[0].leader()) and now.version > leader.version + 1000, "fencing tokens leap")
 
 
 def test_keys_time_and_versions_are_restored(tmp_path: Path) -> None:
@@ -243,7 +243,7 @@ def test_a_waiting_backup_ends_with_its_task_or_its_node(tmp_path: Path, end: ty
     async def main() -> None:
         async with paxos.Node.open(tmp_path / "1", node_id=1, cluster=book(2), state_machine=Listed, **SMALL) as node:
             task = asyncio.create_task(node.admin.backup(tmp_path / "backup", timeout=10 * DEADLINE))
-            await until(lambda: node._calls.group.reads._waiting, "the backup waits for a master")
+            await until(lambda: node._calls.group.reads._waiting, "the backup waits for a leader")
             task.cancel() if end is asyncio.CancelledError else await node.close()
             await until(task.done, "the backup has ended")
             with pytest.raises(end):

@@ -57,7 +57,7 @@ HOSTILE = {
     "file 'a/b' of state machine 0 in the first group.: this piece": changed(3, b"state", b"other", path="a/b"),
     "instance = 0 ": framed(bodies(instance=0)),
     "instance = 18446744073709551615": framed(bodies(instance=2**64 - 1)),
-    "mastership = ": framed(bodies(members=membership_bytes(1, {1: (1, 1)}, mastership=2**64 - 1, settled=0))),
+    "leadership = ": framed(bodies(members=membership_bytes(1, {1: (1, 1)}, leadership=2**64 - 1, settled=0))),
     "members are not valid": framed(bodies(members=b"short")),
     "table of groups is not valid: Rec": framed(bodies(b'\3{"deep":' + b"[" * 500_000, **IN_TABLE)),
     "table of groups is not valid: Validation": framed(bodies(TABLE.replace(b":1", b":1.5"), **IN_TABLE)),

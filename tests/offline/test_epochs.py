@@ -12,7 +12,7 @@ import pytest
 import paxos
 from backups import SMALL
 from paxos.offline import Recovery, make_cluster, restore
-from paxos.recipes import Dict, Lock, Queue, run_on_master
+from paxos.recipes import Dict, Lock, Queue, run_on_leader
 from paxos.system.epochs import epoch_at
 from paxos.testing import SimCluster
 from ports import free_port
@@ -107,7 +107,7 @@ def test_numbers_do_not_repeat_in_a_new_group_although_clocks_are_wrong() -> Non
             await group.execute(Dict.set("k", 0), machine=3)
             async with Dict.on(group, machine=3).watch() as changes:
                 change = await anext(changes)
-            new = [token or 0, (await group.read(Dict.page(""))).newest, await run_on_master(group, job) or 0]
+            new = [token or 0, (await group.read(Dict.page(""))).newest, await run_on_leader(group, job) or 0]
             assert all(earlier < later < 1 << 63 for earlier, later in zip(old, new, strict=True))
             if cursor is not None:
                 with pytest.raises(paxos.EventsLost):

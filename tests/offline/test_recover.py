@@ -120,7 +120,7 @@ def test_nothing_is_kept_after_the_first_missing_instance(tmp_path: Path) -> Non
 
 @pytest.mark.parametrize("above", [-1, 0, 3])
 def test_a_record_above_alpha_proves_that_lower_instances_are_lost(tmp_path: Path, above: int) -> None:
-    """A master proposes nothing at or above chosen + alpha. So a record there proves that the instances below were
+    """A leader proposes nothing at or above chosen + alpha. So a record there proves that the instances below were
     chosen."""
     old = Leftovers(tmp_path, 3)
     old.choose(3)
@@ -284,7 +284,7 @@ def test_a_gap_is_reported_as_lost_and_must_be_accepted(tmp_path: Path) -> None:
         assert not (tmp_path / "new").exists()
         made = make_cluster(recovery, tmp_path / "new", [1], accept_loss=True)
     assert made.chosen == 4 + 3, (
-        "the version of the mastership, the length of leases and the epoch follow the kept values"
+        "the version of the leadership, the length of leases and the epoch follow the kept values"
     )
 
 

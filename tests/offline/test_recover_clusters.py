@@ -21,7 +21,7 @@ import paxos
 import shim
 from handles import leads
 from leftovers import digest, flip
-from nodes import Journal, book, cluster, master_of, until
+from nodes import Journal, book, cluster, leader_of, until
 from paxos.cli import main
 from paxos.kv import KvStateMachine
 from paxos.kv import values as v
@@ -70,7 +70,7 @@ def test_a_recovered_cluster_refuses_nodes_of_the_old_one(tmp_path: Path, caplog
         before = digest(tmp_path / "old")
         with Recovery([tmp_path / "old" / "2"]) as recovery:
             make_cluster(recovery, tmp_path / "new", [1, 2, 3])
-            older = max(survivor.system.mastership for survivor in recovery.survivors)
+            older = max(survivor.system.leadership for survivor in recovery.survivors)
         assert older > 0
         assert digest(tmp_path / "old") == before
         async with started(tmp_path / "new", addresses, [2, 3]) as nodes:
@@ -78,7 +78,7 @@ def test_a_recovered_cluster_refuses_nodes_of_the_old_one(tmp_path: Path, caplog
                 await node.wait_ready(DEADLINE)
             assert await nodes[3].propose(b"more") == 50
             # A fencing token of the old cluster is never used again, whatever its lost nodes did.
-            _, version = nodes[3]._engine.group(0).status().mastership
+            _, version = nodes[3]._engine.group(0).status().leadership
             assert version > older + (1 << 32)
             # The lost node 1 returns, under the same address as node 1 of the new cluster.
             async with started(tmp_path / "old", addresses, [1]) as old:
@@ -126,12 +126,12 @@ def test_a_checkpoint_is_recovered_after_a_member_was_replaced(tmp_path: Path) -
                 **options,
             )
             await until(lambda: nodes[lost].status().result().votes, "the node was taken in again")
-            master = await master_of(nodes)
-            await master.admin.checkpoint()
-            await until(lambda: master.status().result().first_kept > 0, "the log begins at the checkpoint")
-            await put(master, *range(10, 15))
-            left = (await master.status()).node_id
-            chosen = (await master.status()).chosen
+            leader = await leader_of(nodes)
+            await leader.admin.checkpoint()
+            await until(lambda: leader.status().result().first_kept > 0, "the log begins at the checkpoint")
+            await put(leader, *range(10, 15))
+            left = (await leader.status()).node_id
+            chosen = (await leader.status()).chosen
         # The directory of the replaced incarnation does not count as another member, but its values may be used.
         with Recovery([tmp_path / "old" / str(left), tmp_path / "old" / str(lost)]) as recovery:
             assert recovery.report.lost == [id_ for id_ in (1, 2, 3) if id_ != left]
@@ -166,7 +166,7 @@ def test_an_old_membership_change_has_no_effect_in_the_new_cluster(tmp_path: Pat
                 tmp_path / "old" / f"{lost}again", node_id=lost, cluster=addresses, state_machine=Journal, **options
             )
             await until(lambda: nodes[lost].status().result().votes, "the node was taken in again")
-            left = (await (await master_of(nodes)).status()).node_id
+            left = (await (await leader_of(nodes)).status()).node_id
             await nodes[left].propose(b"last")
         with StoppedNode(tmp_path / "old" / str(left)) as node:
             assert node.system().membership_version == 1
@@ -204,7 +204,7 @@ def test_values_before_the_damage_are_recovered(tmp_path: Path) -> None:
             await fresh[1].propose(b"more")
             applied = journal(fresh[1])
             assert applied[:-1] == [b"%d" % number for number in range(len(applied) - 1)]
-            assert len(applied) - 1 == kept - 1, "one instance is the first value of the new master"
+            assert len(applied) - 1 == kept - 1, "one instance is the first value of the new leader"
 
     asyncio.run(story())
 

@@ -38,10 +38,10 @@ def values(cluster: Cluster, name: str, node: int) -> list[bytes]:
 
 
 def token(cluster: Cluster, name: str | None, node: int) -> int:
-    """The mastership version that a node knows. Without a name it is that of the first group."""
+    """The leadership version that a node knows. Without a name it is that of the first group."""
     owner = cluster.nodes[node]
-    master = (owner if name is None else owner.group(name)).master().result()
-    return master.version if master else 0
+    leader = (owner if name is None else owner.group(name)).leader().result()
+    return leader.version if leader else 0
 
 
 async def everywhere(cluster: Cluster, name: str, expected: list[bytes], nodes: list[int]) -> None:
@@ -99,9 +99,9 @@ def test_a_new_cluster_has_all_groups_with_their_values(tmp_path: Path) -> None:
                 await until(
                     lambda name=name: c.nodes[3].group(name).status().result().votes, f"node 3 votes in group {name}"
                 )
-            # It counts the same mastership versions as the others, so they are higher than all old ones.
+            # It counts the same leadership versions as the others, so they are higher than all old ones.
             for name in (None, "saved", "logged"):
-                await until(lambda name=name: token(c, name, 3) == token(c, name, 1) > 0, f"one master of {name}")
+                await until(lambda name=name: token(c, name, 3) == token(c, name, 1) > 0, f"one leader of {name}")
                 assert token(c, name, 3) > 1 << 32
 
     asyncio.run(again())
@@ -332,7 +332,7 @@ def test_a_new_cluster_finishes_a_drop_that_has_begun(tmp_path: Path) -> None:
     async def story(c: Cluster) -> None:
         await c.nodes[3].create_group("a", kind="journal", voters=[3], timeout=DEADLINE)
         await c.stop(3)
-        await c.nodes[1].execute(b"the other nodes have a master", timeout=DEADLINE)
+        await c.nodes[1].execute(b"the other nodes have a leader", timeout=DEADLINE)
         drop = asyncio.create_task(c.nodes[1].drop_group("a", timeout=DEADLINE))
         await until(lambda: any(group.dropping for group in c.nodes[1].groups().result()), "the drop has begun")
         drop.cancel()

@@ -50,17 +50,17 @@ class Story:
             self.old[node].close()
 
     def tenure(self) -> None:
-        """A master is elected, proposes and is lost. It reaches some of the nodes, and their answers may be lost."""
+        """A leader is elected, proposes and is lost. It reaches some of the nodes, and their answers may be lost."""
         dice, nodes = self.dice, self.nodes
         reached = dice.sample(sorted(nodes), dice.choice([self.quorum, dice.randint(self.quorum, self.count)]))
-        master = reached[0]
-        ballot = max(nodes[node].promised for node in reached)[0] + 1, master
+        leader = reached[0]
+        ballot = max(nodes[node].promised for node in reached)[0] + 1, leader
         for node in reached:
             nodes[node].promised = ballot
             self.old[node].promise(ballot)
-        while nodes[master].chosen < max(nodes[node].chosen for node in reached):
-            self.learn(master)
-        me = nodes[master]
+        while nodes[leader].chosen < max(nodes[node].chosen for node in reached):
+            self.learn(leader)
+        me = nodes[leader]
         reports = {
             instance: max(n.accepted[instance] for n in map(nodes.__getitem__, reached) if instance in n.accepted)
             for instance in {i for node in reached for i in nodes[node].accepted if i >= me.chosen}
@@ -80,7 +80,7 @@ class Story:
             instance += 1
             if dice.random() < 0.5 and me.chosen in me.accepted:
                 self.propose(me.chosen, ballot, me.accepted[me.chosen][1], reached)  # proposed again
-                self.advance(master, ballot, instance)
+                self.advance(leader, ballot, instance)
             if dice.random() < 0.3:
                 self.tell(ballot, reached[1:], me.chosen)
             if dice.random() < 0.1:
@@ -101,12 +101,12 @@ class Story:
                 if self.votes[instance, ballot] == self.quorum:
                     assert self.truth.setdefault(instance, (ballot, data))[1] == data, "this Paxos is wrong"
 
-    def advance(self, master: int, ballot: Ballot, end: int) -> None:
+    def advance(self, leader: int, ballot: Ballot, end: int) -> None:
         """Handles the answers of the nodes."""
-        me = self.nodes[master]
+        me = self.nodes[leader]
         while me.chosen < end and self.votes[me.chosen, ballot] >= self.quorum:
-            self.know(master, me.chosen + 1)
-        # The master applies what it knows to be chosen, and acknowledges it.
+            self.know(leader, me.chosen + 1)
+        # The leader applies what it knows to be chosen, and acknowledges it.
         self.acknowledged = max(self.acknowledged, me.chosen)
 
     def tell(self, ballot: Ballot, followers: list[int], chosen: int) -> None:

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from frames import CHANGE, FOLLOWER, LEARNED, LEARNER, LEAVING, VALUE, frame, membership, row, table
+from frames import CHANGE, LEARNED, LEARNER, LEAVING, OBSERVER, VALUE, frame, membership, row, table
 from leftovers import ALPHA, Leftovers, OldLog, flip, judge, refused, segment, value
 from paxos.cli import main
 from paxos.offline import StoppedNode
@@ -27,13 +27,13 @@ def damage_end(log: OldLog) -> None:
 
 
 def test_members_without_a_vote_provide_values_but_no_majority(tmp_path: Path) -> None:
-    """Node 4 is a follower and node 5 a learner. Both logs are undamaged and hold more than that of node 2, the only
+    """Node 4 is an observer and node 5 a learner. Both logs are undamaged and hold more than that of node 2, the only
     voter left."""
     old = Leftovers(tmp_path, 3)
     old.choose(3)
     old.late(4)
     old.late(5)
-    rows = old.rows(_4=FOLLOWER, _5=LEARNER)
+    rows = old.rows(_4=OBSERVER, _5=LEARNER)
     old.change(table(rows), 1, 2, 3)
     old.choose(6, 1, 3)
     for node in (4, 5):
@@ -43,7 +43,7 @@ def test_members_without_a_vote_provide_values_but_no_majority(tmp_path: Path) -
     old.close()
     report = judge(*old.dirs(2, 4, 5))
     assert [(member.node, member.role, member.lost) for member in report.members] == [
-        (1, "voter", True), (2, "voter", False), (3, "voter", True), (4, "follower", False), (5, "learner", False),
+        (1, "voter", True), (2, "voter", False), (3, "voter", True), (4, "observer", False), (5, "learner", False),
     ]  # fmt: skip
     assert (report.voters, report.quorum, report.lost) == ([1, 2, 3], 2, [1, 3])
     assert (report.certain, report.kept, report.may_be_lost_from) == (6, 6, 6)
@@ -189,7 +189,7 @@ def test_values_below_the_membership_of_a_new_member_are_reported_lost(tmp_path:
     old = Leftovers(tmp_path, 3)
     old.choose(5)
     old.late(4)
-    rows = old.rows(_4=FOLLOWER)
+    rows = old.rows(_4=OBSERVER)
     old[4].welcome([old[1], old[2], old[3]], membership(rows, 1, as_of=9))
     old.close()
     report = judge(*old.dirs(2, 4))
@@ -216,7 +216,7 @@ def test_a_new_cluster_has_only_voters_and_ignores_old_changes(
     old = Leftovers(tmp_path / "old", 3)
     old.choose(2)
     old.late(4)
-    rows = old.rows(_4=FOLLOWER)
+    rows = old.rows(_4=OBSERVER)
     old[4].welcome([old[1], old[2], old[3]], membership(rows, 0))
     old.change(table(rows), 1, 2, 3)
     old.change(table([row(1, inc=(1, 1)), *rows[1:]], 1), 1, 2, 3)
@@ -226,7 +226,7 @@ def test_a_new_cluster_has_only_voters_and_ignores_old_changes(
     assert main(["recover", *map(str, old.dirs(2, 4)), "--new-cluster", "--to", str(new), "--yes"]) == 0
     out = capsys.readouterr().out
     assert "4 members, 3 of them voters, a majority is 2" in out
-    assert "node 4       follower; here, and undamaged" in out
+    assert "node 4       observer; here, and undamaged" in out
     assert "below instance 67: nodes 1, 2, 3 vote, a majority is 2" in out
     assert sorted(path.name for path in new.iterdir()) == ["1", "2", "3", "recovered.json"]
     assert json.loads((new / "recovered.json").read_text())["membership"] == 4

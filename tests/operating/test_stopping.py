@@ -144,8 +144,8 @@ def test_a_rolling_restart_behind_a_load_balancer_fails_no_request(tmp_path: Pat
         ThreadPoolExecutor() as pool,
     ):
         cluster.start()
-        master = cluster.wait_ready()
-        nodes = sorted(cluster, key=lambda node: node is not master)  # so at least one node must hand over
+        leader = cluster.wait_ready()
+        nodes = sorted(cluster, key=lambda node: node is not leader)  # so at least one node must hand over
         balancer = Balancer(nodes)
         running = pool.submit(balancer.run)
         try:

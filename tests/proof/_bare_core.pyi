@@ -58,7 +58,7 @@ class Core:
     def submit(self, now: int, seq: int, values: Sequence[bytes], deadline: int, machine: int = 0) -> list[_Effect]: ...
     def pump(self, now: int) -> list[_Effect]: ...
     def read(self, now: int, token: int) -> list[_Effect]:
-        """Asks the master for the read index of a read. ``token`` is the number of the read, and must not be 0.
+        """Asks the leader for the read index of a read. ``token`` is the number of the read, and must not be 0.
 
         The next call of pump() sends the request.
         """
@@ -67,7 +67,7 @@ class Core:
     def deadline(self) -> int: ...
     def peer(self, now: int, index: int, up: bool) -> list[_Effect]: ...
     def transfer(self, now: int, node: int = 0) -> tuple[bool, list[_Effect]]:
-        """Hands the mastership over to ``node``, or to the most suitable node if ``node`` is 0.
+        """Hands the leadership over to ``node``, or to the most suitable node if ``node`` is 0.
 
         Returns (whether the handover has begun, effects).
         """
@@ -93,7 +93,7 @@ class Core:
         chain: int,
         members: Iterable[tuple[int, int, int, int]] | None = None,
         version: int = 0,
-        mastership: tuple[int, int, int, int] | None = None,
+        leadership: tuple[int, int, int, int] | None = None,
         as_of: int = 0,
     ) -> list[_Effect]: ...
     def seal(self) -> list[_Effect]: ...

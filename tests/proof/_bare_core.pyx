@@ -17,7 +17,7 @@ from paxos._core cimport (
     replica_read, replica_receive, replica_replace, replica_restore, replica_restore_base, replica_seal, replica_start,
     replica_submit, replica_tick, replica_transfer,
 )
-from paxos.protocol._mastership cimport mastership_lease
+from paxos.protocol._leadership cimport leadership_lease
 from paxos.protocol._membership cimport (
     MEMBERSHIP_MAX, membership_derive, membership_first, membership_read, membership_size, membership_write, votes,
 )
@@ -25,7 +25,7 @@ from paxos.protocol._replica cimport Chunk, Options, Replica, Slot, slot_of
 from paxos.protocol._starts cimport Starts, starts_greeted, starts_heard, starts_learn, starts_met, starts_own
 from paxos.protocol._types cimport (
     ALPHA, Ballot, ChunkHead, EFFECT_BEHIND, EFFECT_CHOSEN, EFFECT_DIVERGED, EFFECT_FORMED, EFFECT_INSTALLED,
-    EFFECT_LOG, EFFECT_MASTER, EFFECT_MASTERSHIP, EFFECT_MEMBERSHIP, EFFECT_READ, EFFECT_READ_INDEX, EFFECT_SEND,
+    EFFECT_LOG, EFFECT_LEADER, EFFECT_LEADERSHIP, EFFECT_MEMBERSHIP, EFFECT_READ, EFFECT_READ_INDEX, EFFECT_SEND,
     EFFECT_SETTLED, Effect, FRAME_HELLO, Frame, Hello, MAX_MEMBERS, Membership, Outbox, PromiseValue, RING, Start,
     VALUE_BATCH, Value, WIRE_VERSION, incarnation_tag_of, value_new,
 )
@@ -68,8 +68,8 @@ cdef list _effects(Outbox *out):
             result.append(("read", e.peers, e.instance, e.end, e.after))
         elif e.type == EFFECT_SETTLED:
             result.append(("settled", e.instance, e.code))
-        elif e.type == EFFECT_MASTER:
-            result.append(("master", e.code, e.instance, bool(e.end)))
+        elif e.type == EFFECT_LEADER:
+            result.append(("leader", e.code, e.instance, bool(e.end)))
         elif e.type == EFFECT_DIVERGED:
             result.append(("diverged", e.instance, e.code))
         elif e.type == EFFECT_FORMED:
@@ -78,8 +78,8 @@ cdef list _effects(Outbox *out):
             result.append(("membership", e.code, e.instance))
         elif e.type == EFFECT_BEHIND:
             result.append(("behind", e.instance, e.code))
-        elif e.type == EFFECT_MASTERSHIP:
-            result.append(("mastership", e.code, e.instance, e.end))
+        elif e.type == EFFECT_LEADERSHIP:
+            result.append(("leadership", e.code, e.instance, e.end))
         elif e.type == EFFECT_READ_INDEX:
             result.append(("read_index", e.instance, e.after))
         elif e.type == EFFECT_INSTALLED:
@@ -119,8 +119,8 @@ cdef class Core:
     - ``("chosen", instance, kind, count, value)``
     - ``("read", peers, first, end, max_bytes)``
     - ``("settled", seq, code)``
-    - ``("master", node, round, settled)``
-    - ``("mastership", node, version, lease)``
+    - ``("leader", node, round, settled)``
+    - ``("leadership", node, version, lease)``
     - ``("membership", member, since)``
     - ``("diverged", instance, node)``
     - ``("behind", first_kept, node)``
@@ -229,7 +229,7 @@ cdef class Core:
         return _effects(&self.replica.out)
 
     def read(self, int64_t now, uint64_t token):
-        """Asks the master for the read index of the read with number ``token``. The next pump() sends the request."""
+        """Asks the leader for the read index of the read with number ``token``. The next pump() sends the request."""
         if token == 0:
             raise ValueError("the token of a read is not 0")
         replica_read(self.replica, now, token)
@@ -251,7 +251,7 @@ cdef class Core:
         return _effects(&self.replica.out)
 
     def transfer(self, int64_t now, uint32_t node=0):
-        """Hands the mastership over to ``node``, or to the most suitable node if ``node`` is 0.
+        """Hands the leadership over to ``node``, or to the most suitable node if ``node`` is 0.
 
         Returns (whether the handover has begun, effects).
         """
@@ -318,13 +318,13 @@ cdef class Core:
         replica_base(self.replica, now, first, chain)
         return _effects(&self.replica.out)
 
-    def install(self, int64_t now, uint64_t instance, uint32_t chain, members=None, uint32_t version=0, mastership=None,
+    def install(self, int64_t now, uint64_t instance, uint32_t chain, members=None, uint32_t version=0, leadership=None,
                 uint64_t as_of=0):
         """Installs a checkpoint of all instances below ``instance``. ``chain`` is the chain checksum of these
         instances.
 
-        ``members`` and ``mastership`` come from the checkpoint. If one of them is None, the replica keeps its present
-        value. ``mastership`` is (master, version, lease, end). All changes of the mastership in instances before
+        ``members`` and ``leadership`` come from the checkpoint. If one of them is None, the replica keeps its present
+        value. ``leadership`` is (leader, version, lease, end). All changes of the leadership in instances before
         ``end`` are included in it.
         """
         cdef Membership m = self.replica.members
@@ -335,8 +335,8 @@ cdef class Core:
             m.in_force = max([row[3] for row in members])
             for i, row in enumerate(sorted(members)):
                 m.since[i] = row[3]
-        if mastership is not None:
-            m.master, m.mastership, m.lease, m.mastered = mastership
+        if leadership is not None:
+            m.leader, m.leadership, m.lease, m.leader_as_of = leadership
         replica_install(self.replica, now, instance, chain, &m)
         return _effects(&self.replica.out)
 
@@ -360,8 +360,8 @@ cdef class Core:
             if s != NULL and s.ballot.round != 0:
                 accepted.append((i, _ballot(&s.ballot), (<const char *>s.value.data)[:s.value.size]))
         return {
-            "role": ("follower", "asking", "preparing", "master")[r.role],
-            "master": r.master, "settled": bool(r.master_settled),
+            "role": ("follower", "asking", "preparing", "leader")[r.role],
+            "leader": r.leader, "settled": bool(r.leader_settled),
             "promised": _ballot(&r.promised), "ballot": _ballot(&r.ballot), "chosen": r.chosen, "chain": r.chain,
             "accepted": accepted, "next": r.next_instance, "logged": r.logged, "durable": r.durable,
             "queued": queued, "rounds": r.counters.rounds, "proposed": r.counters.proposed_values,
@@ -370,8 +370,8 @@ cdef class Core:
                          r.members.since[i]) for i in range(r.members.count)],
             "roles": [r.members.members[i].role for i in range(r.members.count)], "in_force": r.members.in_force,
             "votes": bool(votes(r)), "extending": bool(r.extending), "attempt": r.attempt,
-            "mastership": (r.members.master, r.members.mastership, r.members.lease),
-            "lease_until": mastership_lease(r), "elections": r.counters.elections,
+            "leadership": (r.members.leader, r.members.leadership, r.members.lease),
+            "lease_until": leadership_lease(r), "elections": r.counters.elections,
             "refused": r.counters.refused_frames, "chosen_values": r.counters.chosen_values,
         }
 

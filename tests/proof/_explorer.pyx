@@ -11,7 +11,7 @@ from libc.stdint cimport uint16_t, uint32_t, uint64_t
 from libc.stdlib cimport free
 from libc.string cimport memcpy, memset
 
-from paxos.protocol._replica cimport ROLE_MASTER
+from paxos.protocol._replica cimport ROLE_LEADER
 from paxos.protocol._types cimport bit, popcount, xrealloc, xzalloc
 from proof._book cimport Book, Message, NODES, book_free, book_init, set_with
 from proof._electorate cimport Verdict, electorate_judge
@@ -76,10 +76,10 @@ cdef struct Search:
     uint64_t chosen                 # number of states in which a value is chosen for some instance
     uint64_t facts                  # mask of all facts that are chosen in some state
     uint64_t filled                 # number of states in which a proposed value is chosen, not only no-ops
-    uint64_t rivals                 # number of states with two masters
+    uint64_t rivals                 # number of states with two leaders
     uint64_t moved                  # number of states in which the voters after a change have chosen a value
     Map results                     # all different sets of chosen facts
-    Map elected                     # all ballots under which a node was master
+    Map elected                     # all ballots under which a node was leader
 
 
 # ---- one node ----
@@ -91,7 +91,7 @@ cdef uint32_t _save(Search *s, Host *h) noexcept nogil:
         s.abouts = number * 2 + 64
         s.about = <About *>xrealloc(s.about, s.abouts * sizeof(About))
     s.about[number] = about
-    if about.role == ROLE_MASTER and map_get(&s.elected, about.ballot) == NOTHING:
+    if about.role == ROLE_LEADER and map_get(&s.elected, about.ballot) == NOTHING:
         map_put(&s.elected, about.ballot, 1)
     return number
 
@@ -247,13 +247,13 @@ cdef void _judge(Search *s, uint32_t number) noexcept nogil:
     cdef Verdict verdict
     cdef uint64_t quorum, facts = 0, chunks = 0, known = 0, refused = 0
     cdef const About *about
-    cdef uint32_t i, masters = 0
+    cdef uint32_t i, leaders = 0
     for i in range(NODES):
         about = nodes[i] = &s.about[_node(s, s.states[number].nodes[i]).local]
         known |= about.facts
         refused |= about.refused
-        masters += about.role == ROLE_MASTER
-    if masters > 1:
+        leaders += about.role == ROLE_LEADER
+    if leaders > 1:
         s.rivals += 1
     if s.scope.moves:
         verdict = electorate_judge(&s.book, &s.scope, nodes)
@@ -500,7 +500,7 @@ cdef class Explorer:
         return {
             "states": s.count, "waiting": s.count - s.next, "transitions": s.transitions, "steps": s.outcome_count,
             "chosen": s.chosen, "filled": s.filled, "outcomes": s.results.count, "rivals": s.rivals, "moved": s.moved,
-            "masters": s.elected.count, "choices": bin(s.facts).count("1"), "depth": s.depth, "frames": s.book.known,
+            "leaders": s.elected.count, "choices": bin(s.facts).count("1"), "depth": s.depth, "frames": s.book.known,
         }
 
     def wrong(self):
@@ -547,7 +547,7 @@ cdef class Explorer:
         - the id of the node, the name of the event and the number k of the event (see Event in _local.pxd);
         - the received frame or None, and the sent frames as [(receiver, frame)];
         - the values that the node now knows to be chosen, but did not know before, as {instance: value with its head};
-        - whether the node is master after the event.
+        - whether the node is leader after the event.
         """
         cdef Search *s = self.search
         cdef uint32_t state = s.wrong_state, event, who, before, after
@@ -580,5 +580,5 @@ cdef class Explorer:
             frame = self._frame(event) if event < FIRST_EVENT else None
             result.append((who + 1, name, event - first, frame,
                            [(to + 1, sent) for to, sent in self._frames(before, after)],
-                           told, s.about[_node(s, after).local].role == ROLE_MASTER))
+                           told, s.about[_node(s, after).local].role == ROLE_LEADER))
         return result

@@ -44,5 +44,5 @@ class Assembly:
 def deaf(node: NodeEngine, pauses: list[int]) -> int:
     """Pauses a long log write of a node. ``pauses`` are times in ns since the present round began.
 
-    Returns how many ns of silence the node does not blame on the master, because it did not listen itself.
+    Returns how many ns of silence the node does not blame on the leader, because it did not listen itself.
     """

@@ -118,11 +118,11 @@ cdef int64_t _at(void *context) noexcept nogil:
 
 def deaf(NodeEngine node not None, list pauses):
     cdef Clock clock = node.host.queues.clock
-    cdef int64_t at, before = node.host.groups[0].replica.heard_master
+    cdef int64_t at, before = node.host.groups[0].replica.heard_leader
     node.host.queues.clock.context = &at
     node.host.queues.clock.now = _at
     for pause in pauses:
         at = node.host.now + <int64_t>pause
         long_write_pause(node.host)
     node.host.queues.clock = clock
-    return node.host.groups[0].replica.heard_master - before
+    return node.host.groups[0].replica.heard_leader - before

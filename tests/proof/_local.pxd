@@ -18,7 +18,7 @@ cdef enum Event:
     EVENT_STAND = 0x10200           # the node stands for election
     EVENT_SUBMIT = 0x10300          # the node gets a value to propose
     EVENT_EXPIRE = 0x10400          # the deadlines of all values of the node pass
-    EVENT_CHANGE = 0x10500          # the node, which is master, is asked for other voters
+    EVENT_CHANGE = 0x10500          # the node, which is leader, is asked for other voters
     EVENT_LOSE = 0x10600            # the node loses its disk, and restarts as another incarnation
 
 cdef enum Wrong:                    # violations; WRONGS in _explorer.pyx describes them

@@ -15,12 +15,12 @@ from paxos._core cimport (
 from paxos.protocol._membership cimport (
     membership_derive, membership_read, membership_remove, membership_size, membership_write, votes,
 )
-from paxos.protocol._replica cimport Options, ROLE_FOLLOWER, ROLE_MASTER, ROLE_PREPARING, Replica
+from paxos.protocol._replica cimport Options, ROLE_FOLLOWER, ROLE_LEADER, ROLE_PREPARING, Replica
 from paxos.protocol._types cimport (
     incarnation_tag_of, Accept, Accepted, Ballot, ChunkHead, EFFECT_CHOSEN, EFFECT_DIVERGED, EFFECT_LOG,
     EFFECT_MEMBERSHIP, EFFECT_READ, EFFECT_SEND, EFFECT_SETTLED, Effect, FRAME_ACCEPT, FRAME_ACCEPTED, FRAME_FORWARD,
     FRAME_HEARTBEAT, FRAME_LEARNED, FRAME_MEMBERS, FRAME_PREPARE, FRAME_PREVOTE, FRAME_PREVOTE_REPLY, FRAME_PROMISE,
-    FRAME_PROMISE_VALUE, FRAME_REJECT, Frame, Learned, MEMBER_FOLLOWER, MEMBER_VOTER, Member, Membership,
+    FRAME_PROMISE_VALUE, FRAME_REJECT, Frame, Learned, MEMBER_OBSERVER, MEMBER_VOTER, Member, Membership,
     MembershipHead, PrevoteReply, Promise, PromiseValue, RECORD_ACCEPT, RecordAccept, Reject, SETTLE_UNKNOWN,
     VALUE_BATCH, Value, ValueHead, ballot_compare, bit, value_new, value_unref,
 )
@@ -38,9 +38,9 @@ from proof._tables cimport Strings, strings_data, strings_number, strings_size
 cdef bint _idle(const Host *h) noexcept nogil:
     """Whether the node will only be acceptor and learner from now on.
 
-    Such a node is neither master nor candidate, will not stand for election, and has nothing to propose.
+    Such a node is neither leader nor candidate, will not stand for election, and has nothing to propose.
 
-    A former master is not idle in scopes with forwarded proposals, because it still answers them.
+    A former leader is not idle in scopes with forwarded proposals, because it still answers them.
     """
     return (not h.scope.plain and h.core.role == ROLE_FOLLOWER and h.elections == h.scope.elections[h.index]
             and h.values == h.scope.values[h.index] and h.core.pending_first == h.core.pending_end
@@ -92,10 +92,10 @@ cdef uint32_t host_save(Host *h, Strings *saved, About *about) noexcept nogil:
     about.may_submit = h.values < h.scope.values[h.index]
     about.may_expire = h.expiries < h.scope.expiries[h.index] and h.core.pending_first < h.core.pending_end
     about.may_crash = h.crashes < h.scope.crashes[h.index]
-    about.may_change = h.changes < h.scope.changes[h.index] and h.core.role == ROLE_MASTER
+    about.may_change = h.changes < h.scope.changes[h.index] and h.core.role == ROLE_LEADER
     about.may_lose = h.losses < h.scope.losses[h.index]
     about.role, about.idle, about.attempt = h.core.role, idle, h.core.attempt
-    about.collects = h.core.role == ROLE_PREPARING or (h.core.role == ROLE_MASTER and h.core.extending)
+    about.collects = h.core.role == ROLE_PREPARING or (h.core.role == ROLE_LEADER and h.core.extending)
     about.chosen[0], about.promised[0] = <uint32_t>h.core.chosen, ballot_number(h.book, &h.core.promised)
     about.chosen[1], about.promised[1] = <uint32_t>h.disk.chosen, ballot_number(h.book, &h.disk.promised)
     about.promised_by[0] = h.promised_lost if h.losses else about.promised[1]
@@ -305,7 +305,7 @@ cdef void _tell_members(Host *h) noexcept nogil:
     cdef Membership m = h.core.members
     if not h.scope.tables or m.version == 0 or h.core.chosen < m.as_of:
         return
-    m.mastership, m.mastered, m.master = 0, 0, 0        # no scope uses these fields
+    m.leadership, m.leader_as_of, m.leader = 0, 0, 0        # no scope uses these fields
     memset(text, 0, sizeof(Frame))
     frame.type = FRAME_MEMBERS
     frame.sender = h.core.options.node
@@ -463,7 +463,7 @@ cdef void _stand(Host *h) noexcept nogil:
     cdef Replica *r = h.core
     cdef uint32_t i
     h.elections += 1
-    if r.role == ROLE_MASTER:           # a master must resign before it can stand for election
+    if r.role == ROLE_LEADER:           # a leader must resign before it can stand for election
         replica_allow_leading(r, NOW, False)
         _take(h)
         replica_allow_leading(r, NOW, True)
@@ -508,7 +508,7 @@ cdef void _expire(Host *h) noexcept nogil:
 
 
 cdef void _change(Host *h) noexcept nogil:
-    """Asks the master for other voters. The present voters are removed, unless they stay voters."""
+    """Asks the leader for other voters. The present voters are removed, unless they stay voters."""
     cdef Replica *r = h.core
     cdef uint32_t wanted = h.scope.wanted[h.index][h.changes]
     cdef Membership next = r.members
@@ -581,7 +581,7 @@ cdef void host_init(Host *h, Book *book, const Scope *scope, uint32_t index) noe
     for i in range(NODES):
         members.members[i].node, members.members[i].inc_hi, members.members[i].inc_lo = (
             i + 1, high_of(i, 0), low_of(i, 0))
-        members.members[i].role = MEMBER_VOTER if scope.voters & bit(i) else MEMBER_FOLLOWER
+        members.members[i].role = MEMBER_VOTER if scope.voters & bit(i) else MEMBER_OBSERVER
     options.node, options.window, options.batch_bytes, options.batch_values = index + 1, scope.window, 1 << 20, 4096
     options.queue_bytes = 1 << 20
     options.priority = 1

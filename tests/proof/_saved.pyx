@@ -3,7 +3,7 @@
 
 The row does not include times, the random generator, counters, and the questions of the learner. get_core sets these
 fields to fixed values, so cores with equal rows behave alike. The row also leaves out an Accept that came too early
-(Replica.late). A real master would send this Accept again, and the explorer can deliver it again at any time.
+(Replica.late). A real leader would send this Accept again, and the explorer can deliver it again at any time.
 
 In a row, the numbers of records count from the last durable record.
 """
@@ -102,10 +102,10 @@ cdef void put_core(Tape *t, Book *b, const Replica *r) noexcept nogil:
     put(t, r.chosen)
     put(t, r.chain & 0xFFFF)
     put(t, r.chain >> 16)
-    put(t, r.master)
-    put(t, ballot_number(b, &r.master_ballot))
-    put(t, r.master_settled)
-    put(t, r.master_settled_at)
+    put(t, r.leader)
+    put(t, ballot_number(b, &r.leader_ballot))
+    put(t, r.leader_settled)
+    put(t, r.leader_settled_at)
     put(t, r.promises)
     put(t, r.attempt)
     put(t, r.prepare_from)
@@ -174,7 +174,7 @@ cdef void _clear_core(Replica *r) noexcept nogil:
     r.may_lead, r.was_member, r.throttled = True, False, False
     r.disk_full, r.full = False, 0
     r.first_kept, r.before_base = 0, False
-    r.master_every = 0              # no scope has nodes with different options
+    r.leader_every = 0              # no scope has nodes with different options
     r.accept_until, r.accept_from, r.shunned, r.shunned_until, r.expecting = 0, 0, 0, 0, 0
     memset(r.expected, 0, sizeof(r.expected))
     r.granted, r.forced, r.forced_at, r.report_until, r.elected_at = 0, 0, 0, 0, NOW
@@ -203,7 +203,7 @@ cdef void get_core(Tape *t, Book *b, Replica *r) noexcept nogil:
     r.durable = 0
     r.heard_chosen, r.heard_from, r.learning, r.learn_deadline, r.learn_peer, r.diverged = 0, 0, False, 0, 0, False
     r.learn_end = 0
-    r.election_deadline, r.heard_master, r.prepare_sent, r.heartbeat_due = FAR, NOW, NOW, FAR
+    r.election_deadline, r.heard_leader, r.prepare_sent, r.heartbeat_due = FAR, NOW, NOW, FAR
     r.accept_at, r.notice_wait, r.awaiting, r.notice_due, r.expire_due, r.forward_due, r.settle_due, r.down = 0, 0, 0, 0, FAR, FAR, FAR, 0
     r.late, r.late_at = 0, 0
     _get_members(t, b, r)
@@ -213,10 +213,10 @@ cdef void get_core(Tape *t, Book *b, Replica *r) noexcept nogil:
     r.chosen = get(t)
     r.chain = get(t)
     r.chain |= get(t) << 16
-    r.master = get(t)
-    r.master_ballot = ballot_of(b, get(t))
-    r.master_settled = get(t) != 0
-    r.master_settled_at = get(t)
+    r.leader = get(t)
+    r.leader_ballot = ballot_of(b, get(t))
+    r.leader_settled = get(t) != 0
+    r.leader_settled_at = get(t)
     r.promises = get(t)
     r.attempt = get(t)
     r.prepare_from = get(t)
@@ -277,11 +277,11 @@ cdef void get_core(Tape *t, Book *b, Replica *r) noexcept nogil:
 
 
 cdef void forget_roles(Replica *r) noexcept nogil:
-    """Clears the fields that are needed only by candidates, masters, and nodes with proposals of their own."""
+    """Clears the fields that are needed only by candidates, leaders, and nodes with proposals of their own."""
     cdef uint32_t i
     cdef Slot *s
-    r.master, r.master_settled, r.master_settled_at = 0, False, 0
-    memset(&r.master_ballot, 0, sizeof(Ballot))
+    r.leader, r.leader_settled, r.leader_settled_at = 0, False, 0
+    memset(&r.leader_ballot, 0, sizeof(Ballot))
     memset(&r.ballot, 0, sizeof(Ballot))
     r.promises, r.attempt, r.prepare_from, r.highest_round = 0, 0, 0, 0
     r.own_from, r.takeover_end, r.next_instance, r.noticed = 0, 0, 0, 0

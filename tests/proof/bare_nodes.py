@@ -29,7 +29,7 @@ class Nodes:
         for node in range(1, count + 1):
             self.world.disk(node - 1, direct=direct)
             self.start(node)
-        self.until(lambda: self.master(0) != 0)
+        self.until(lambda: self.leader(0) != 0)
 
     def start(self, node: int) -> None:
         self.handles[node] = SimEngine(self.world, node - 1, segment_size=SEGMENT, log_budget=4 * SEGMENT, log_hold=0)
@@ -51,19 +51,19 @@ class Nodes:
     def run(self, seconds: float) -> None:
         self.world.run(self.world.now + int(seconds * SECOND))
 
-    def master(self, group: int) -> int:
+    def leader(self, group: int) -> int:
         for node, handle in self.handles.items():
             if group == 0 or group in handle.group_ids():
                 status = handle.group(group).status()
-                if status.role == "master" and status.established:
+                if status.role == "leader" and status.established:
                     return node
         return 0
 
     def lead(self, node: int, group: int) -> None:
-        self.until(lambda: self.master(group) != 0)
-        if self.master(group) != node:
-            self.handles[self.master(group)].group(group).transfer(node)
-        self.until(lambda: self.master(group) == node)
+        self.until(lambda: self.leader(group) != 0)
+        if self.leader(group) != node:
+            self.handles[self.leader(group)].group(group).transfer(node)
+        self.until(lambda: self.leader(group) == node)
 
     def make(self, group: int, *nodes: int, but: int = 0) -> None:
         """Makes a group on these nodes, except ``but``. At the first call, they all are its first members."""
@@ -86,7 +86,7 @@ class Nodes:
 
     def change(self, group: int, change: Callable[[Table], tuple[Row, ...]]) -> None:
         """Changes the members of one group, and waits until the change is chosen."""
-        master = self.handles[self.master(group)].group(group)
-        table = Table.decode(master.membership())
-        master.change_members(replace(table, rows=change(table)).change())
-        self.until(lambda: Table.decode(master.membership()).version > table.version)
+        leader = self.handles[self.leader(group)].group(group)
+        table = Table.decode(leader.membership())
+        leader.change_members(replace(table, rows=change(table)).change())
+        self.until(lambda: Table.decode(leader.membership()).version > table.version)

@@ -162,7 +162,7 @@ class Scene:
         up = [replica for replica in self.cluster.replicas if replica.up]
         self.wait(
             lambda: (
-                self.cluster.master() is not None
+                self.cluster.leader() is not None
                 and self.cluster.level(up)
                 and all(self.cluster.world.votes(replica.index) for replica in up)
             ),
@@ -180,7 +180,7 @@ class Scene:
 
     def _live(self) -> None:
         cluster, victim = self.cluster, self.victim
-        self.wait(lambda: cluster.master() is not None, "there is a master")
+        self.wait(lambda: cluster.leader() is not None, "there is a leader")
         source = victim if self.alone else self.others[0]
         self.put(victim, 4)
         self.level()

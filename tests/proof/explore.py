@@ -11,10 +11,10 @@ events happen in every order:
   the model includes loss, delay, reordering and duplication.
 - The oldest k records of a node become durable, for every k.
 - A node crashes and restarts from its disk. Any number of its oldest pending records may have reached the disk.
-- A node stands for election, even if it is master. The other nodes agree at once, because safety must not depend on
+- A node stands for election, even if it is leader. The other nodes agree at once, because safety must not depend on
   their consent.
 - A node gets a value to propose, or the deadlines of all its values pass.
-- A master is asked for other voters. A follower may become a voter. A voter may be removed, or may return as another
+- A leader is asked for other voters. An observer may become a voter. A voter may be removed, or may return as another
   incarnation. A change that is chosen at instance c comes into force at c + alpha. Here, alpha is 1 or 2.
 - A node loses its disk, and restarts as another incarnation that knows only the first membership.
 - A node that knows a change to be chosen sends the new membership to the others. They may receive it long before they
@@ -57,7 +57,7 @@ of only three numbers. Saved nodes are compared byte by byte, not by hashes.
    - prevotes and answers to heartbeats, because elections do not need them here;
    - questions of learners, because nodes send the answers without being asked;
    - repeated Accepts, because the first Accept can still be delivered, and heartbeats have the same watermark;
-   - the heartbeats of a master before a value is chosen, because its Accepts have the same effect;
+   - the heartbeats of a leader before a value is chosen, because its Accepts have the same effect;
    - the kinds of frames that the scope does not include, because a network may lose them;
    - the watermark of the sender, in frames where it only makes the receiver ask for instances.
 
@@ -67,7 +67,7 @@ of only three numbers. Saved nodes are compared byte by byte, not by hashes.
    its own votes. But all messages can be late anyway, and a late vote of the node has the same effect as late votes of
    other nodes. The exception is a node that is the only voter: its records become durable one by one. A node that
    counts its vote before the vote is durable is still found, by the scopes with crashes.
-4. Some nodes are neither master nor candidate, and will not stand for election or propose again. For such a node, the
+4. Some nodes are neither leader nor candidate, and will not stand for election or propose again. For such a node, the
    fields for these roles are cleared.
 5. A message is dropped if it can never have an effect again. Examples are answers for a ballot that its owner has given
    up, and messages below a promise or watermark that survives every crash.
@@ -98,7 +98,7 @@ from proof import explore_groups
 from proof._explorer import Explorer
 
 PREVOTE = 16
-BATCH, CHANGE, MASTER = 1, 2, 3
+BATCH, CHANGE, LEADER = 1, 2, 3
 KINDS = {
     9: "Members", 18: "Prepare", 19: "Report", 20: "Promise", 21: "Reject", 22: "Accept", 23: "Accepted",
     24: "Heartbeat", 27: "Learned", 28: "Forward", 29: "ForwardRefused",
@@ -129,9 +129,9 @@ class Scope:
     all_crashes: int = 0
     """The maximum number of crashes of all nodes together."""
     voters: str = "123"
-    """The first voters. The other nodes are followers."""
+    """The first voters. The other nodes are observers."""
     changes: tuple[str, str, str] = ("", "", "")
-    """The membership changes that each node is asked for while it is master.
+    """The membership changes that each node is asked for while it is leader.
 
     "13" makes nodes 1 and 3 the voters. "12 123" first makes nodes 1 and 2 the voters, and then all three nodes. 3' is
     node 3 after it has lost its disk.
@@ -151,23 +151,23 @@ class Scope:
 
 
 CI = (
-    Scope("rivals", "two masters, one value each", (1, 1, 0), (1, 1, 0)),
-    Scope("return", "a master comes back after another one; window 1", (2, 1, 0), (1, 0, 0), window=1),
-    Scope("three", "two masters, two values, three instances", (1, 1, 0), (2, 0, 0), instances=3),
-    Scope("voter", "two masters, one value; the third node crashes", (1, 1, 0), (1, 0, 0), (0, 0, 1), 1),
-    Scope("master", "two masters, one value; its proposer crashes", (1, 1, 0), (1, 0, 0), (1, 0, 0), 1),
+    Scope("rivals", "two leaders, one value each", (1, 1, 0), (1, 1, 0)),
+    Scope("return", "a leader comes back after another one; window 1", (2, 1, 0), (1, 0, 0), window=1),
+    Scope("three", "two leaders, two values, three instances", (1, 1, 0), (2, 0, 0), instances=3),
+    Scope("voter", "two leaders, one value; the third node crashes", (1, 1, 0), (1, 0, 0), (0, 0, 1), 1),
+    Scope("leader", "two leaders, one value; its proposer crashes", (1, 1, 0), (1, 0, 0), (1, 0, 0), 1),
     Scope(
         "lives",
-        "one node is master before and after a crash, with a value each time",
+        "one node is leader before and after a crash, with a value each time",
         (2, 0, 0),
         (2, 0, 0),
         (1, 0, 0),
         1,
     ),
-    Scope("twice", "two masters, only no-ops; any two nodes crash", (1, 1, 0), (0, 0, 0), (1, 1, 1), 2),
+    Scope("twice", "two leaders, only no-ops; any two nodes crash", (1, 1, 0), (0, 0, 0), (1, 1, 1), 2),
     Scope(
         "news",
-        "two masters, one value; all frames that report chosen instances",
+        "two leaders, one value; all frames that report chosen instances",
         (1, 1, 0),
         (1, 0, 0),
         carried=VOTING | NEWS,
@@ -180,10 +180,10 @@ CI = (
         all_crashes=1,
         carried=VOTING | NEWS,
     ),
-    Scope("refused", "two masters, one value; refusals", (1, 1, 0), (1, 0, 0), carried=VOTING | REJECTS),
+    Scope("refused", "two leaders, one value; refusals", (1, 1, 0), (1, 0, 0), carried=VOTING | REJECTS),
     Scope(
         "forward",
-        "two masters; the value of the second is forwarded, refused, or given up at its deadline",
+        "two leaders; the value of the second is forwarded, refused, or given up at its deadline",
         elections=(1, 1, 0),
         values=(0, 1, 0),
         expiries=(0, 1, 0),
@@ -191,7 +191,7 @@ CI = (
     ),
     Scope(
         "join",
-        "two voters; one master replaces a voter and then reverses this change, the other asks for all three nodes; "
+        "two voters; one leader replaces a voter and then reverses this change, the other asks for all three nodes; "
         "all frames",
         elections=(1, 1, 0),
         carried=VOTING | NEWS | TABLES,
@@ -203,7 +203,7 @@ CI = (
     ),
     Scope(
         "newcomer",
-        "two voters and a new one; each is master once; all frames that report chosen instances",
+        "two voters and a new one; each is leader once; all frames that report chosen instances",
         elections=(1, 1, 1),
         carried=VOTING | NEWS | TABLES,
         instances=4,
@@ -213,7 +213,7 @@ CI = (
     ),
     Scope(
         "shrink",
-        "two voters, two masters; one asks for node 3 as the only voter, the other for node 1",
+        "two voters, two leaders; one asks for node 3 as the only voter, the other for node 1",
         elections=(1, 1, 0),
         carried=VOTING | TABLES,
         instances=4,
@@ -223,7 +223,7 @@ CI = (
     ),
     Scope(
         "grow",
-        "one voter; one master asks for all three nodes as voters, the other for node 3 alone",
+        "one voter; one leader asks for all three nodes as voters, the other for node 3 alone",
         elections=(1, 1, 0),
         carried=VOTING | TABLES,
         instances=4,
@@ -233,7 +233,7 @@ CI = (
     ),
     Scope(
         "dispute",
-        "two voters; each of two masters asks for another change; three elections; refusals",
+        "two voters; each of two leaders asks for another change; three elections; refusals",
         elections=(2, 1, 0),
         carried=VOTING | LEARNING | REJECTS,
         window=1,
@@ -244,7 +244,7 @@ CI = (
     ),
     Scope(
         "busy",
-        "two voters; a new node replaces one of them and becomes master; both nodes forward a value",
+        "two voters; a new node replaces one of them and becomes leader; both nodes forward a value",
         elections=(1, 0, 1),
         values=(0, 1, 1),
         carried=VOTING | LEARNING | FORWARDS,
@@ -255,7 +255,7 @@ CI = (
     ),
     Scope(
         "remove",
-        "three voters; two masters ask to remove different voters",
+        "three voters; two leaders ask to remove different voters",
         elections=(1, 1, 0),
         carried=VOTING | LEARNING,
         instances=4,
@@ -264,7 +264,7 @@ CI = (
     ),
     Scope(
         "resume",
-        "two voters, two masters, two changes; any node crashes",
+        "two voters, two leaders, two changes; any node crashes",
         elections=(1, 1, 0),
         crashes=(1, 1, 1),
         all_crashes=1,
@@ -276,7 +276,7 @@ CI = (
     ),
     Scope(
         "replace",
-        "three voters, two masters; the third node loses its disk and becomes a member again",
+        "three voters, two leaders; the third node loses its disk and becomes a member again",
         elections=(1, 1, 0),
         carried=VOTING | LEARNING,
         window=1,
@@ -287,7 +287,7 @@ CI = (
     ),
     Scope(
         "catch-up",
-        "as replace, with one master and alpha 2; all frames that report chosen instances",
+        "as replace, with one leader and alpha 2; all frames that report chosen instances",
         elections=(1, 0, 0),
         carried=VOTING | NEWS | TABLES,
         instances=4,
@@ -297,12 +297,12 @@ CI = (
     ),
 )
 LARGE = (
-    Scope("again", "a master comes back after another one", (2, 1, 0), (1, 0, 0)),
-    Scope("tower", "two masters, three values, three instances", (1, 1, 0), (2, 1, 0), instances=3),
+    Scope("again", "a leader comes back after another one", (2, 1, 0), (1, 0, 0)),
+    Scope("tower", "two leaders, three values, three instances", (1, 1, 0), (2, 1, 0), instances=3),
     Scope("stubborn", "three elections, only no-ops; refusals", (2, 1, 0), carried=VOTING | REJECTS),
     Scope(
         "outlived",
-        "three elections, only no-ops; the first master or the third node crashes",
+        "three elections, only no-ops; the first leader or the third node crashes",
         (2, 1, 0),
         (0, 0, 0),
         (1, 0, 1),
@@ -310,7 +310,7 @@ LARGE = (
     ),
     Scope(
         "all-news",
-        "two masters, only no-ops; all frames that report chosen instances; any node crashes",
+        "two leaders, only no-ops; all frames that report chosen instances; any node crashes",
         elections=(1, 1, 0),
         crashes=(1, 1, 1),
         all_crashes=1,
@@ -318,7 +318,7 @@ LARGE = (
     ),
     Scope(
         "notice",
-        "two masters, one value, heartbeats; the third node crashes",
+        "two leaders, one value, heartbeats; the third node crashes",
         elections=(1, 1, 0),
         values=(1, 0, 0),
         crashes=(0, 0, 1),
@@ -327,14 +327,14 @@ LARGE = (
     ),
     Scope(
         "everything",
-        "two masters, one forwarded value; every kind of frame",
+        "two leaders, one forwarded value; every kind of frame",
         elections=(1, 1, 0),
         values=(0, 1, 0),
         carried=frozenset(KINDS.values()),
     ),
     Scope(
         "hearsay",
-        "three voters, two masters; one voter is removed; nodes tell one another who the members are",
+        "three voters, two leaders; one voter is removed; nodes tell one another who the members are",
         elections=(1, 0, 1),
         carried=VOTING | TABLES,
         instances=4,
@@ -343,7 +343,7 @@ LARGE = (
     ),
     Scope(
         "leaver",
-        "three voters, two masters; one voter is removed, and one that stays crashes",
+        "three voters, two leaders; one voter is removed, and one that stays crashes",
         elections=(1, 1, 0),
         crashes=(0, 1, 0),
         all_crashes=1,
@@ -385,10 +385,10 @@ class Result:
     """Different sets of chosen values. Sets that later grow are counted, too."""
     choices: int
     """Different chosen values of each instance, summed over all instances."""
-    masters: int
-    """Ballots under which a node was master."""
+    leaders: int
+    """Ballots under which a node was leader."""
     rivals: int
-    """States in which two nodes are master, each under its own ballot."""
+    """States in which two nodes are leader, each under its own ballot."""
     moved: int
     """States in which the voters after a membership change have chosen a value."""
     frames: int
@@ -406,7 +406,7 @@ class Result:
         return (
             f"{self.scope.name}: {state}, {self.states:,} states, {self.chosen:,} of them with something chosen "
             f"and {self.filled:,} with more than no-ops, {self.choices} values chosen in {self.outcomes} "
-            f"outcomes, {self.masters} ballots with a master, {self.rivals:,} states with two masters, "
+            f"outcomes, {self.leaders} ballots with a leader, {self.rivals:,} states with two leaders, "
             f"{self.moved:,} after a change, {self.transitions:,} transitions, {self.steps:,} steps of the core, "
             f"depth {self.depth}, {self.seconds:.1f} s"
         )
@@ -476,7 +476,7 @@ def _step(
     frame: bytes | None,
     sent: list[tuple[int, bytes]],
     told: dict[int, bytes],
-    master: bool,
+    leader: bool,
 ) -> str:
     text = {
         "receive": "receives ",
@@ -496,8 +496,8 @@ def _step(
         by_text.setdefault(_frame(one), []).append(str(receiver))
     notes += [f"sends {what} to {' and '.join(to)}" for what, to in by_text.items()]
     notes += [f"learns that {_value(value)} is chosen at {instance}" for instance, value in told.items()]
-    if master:
-        notes.append("is master")
+    if leader:
+        notes.append("is leader")
     return f"node {node} {text}" + "".join(f"; {note}" for note in notes)
 
 
@@ -517,7 +517,7 @@ def _value(data: bytes) -> str:
         return _chunks(data)
     if kind == CHANGE:
         return f"change {_table(data)}"
-    return f"node {data[0]} as master" if kind == MASTER else "a no-op"
+    return f"node {data[0]} as leader" if kind == LEADER else "a no-op"
 
 
 def _table(data: bytes) -> str:

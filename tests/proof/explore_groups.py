@@ -133,7 +133,7 @@ class Cluster(Nodes):
             self.world.run(self.world.now + SECOND // 2, what)
 
     def apply_new_value(self, nodes: list[int], group: int) -> None:
-        """Proposes values until these nodes have applied a new one. A change of the master may lose a proposal."""
+        """Proposes values until these nodes have applied a new one. A change of the leader may lose a proposal."""
         new: set[bytes] = set()
         self.expect(
             f"group {group} does not go on at the nodes {nodes}",
@@ -163,12 +163,12 @@ class Cluster(Nodes):
 # ---- scenarios: each prepares the cluster, and then begins the work that the faults disturb ----
 
 
-def _settle(cluster: Cluster, second_master: int) -> None:
+def _settle(cluster: Cluster, second_leader: int) -> None:
     """Node 1 leads the first group. The groups get different numbers of records and instances, so that a mix-up shows."""
     cluster.make(1, *NODES)
-    for group, master in enumerate((1, second_master)):
-        cluster.apply_new_value(list(NODES), group)  # a master hands over only to a node that has answered it
-        cluster.lead(master, group)
+    for group, leader in enumerate((1, second_leader)):
+        cluster.apply_new_value(list(NODES), group)  # a leader hands over only to a node that has answered it
+        cluster.lead(leader, group)
     for group in (1, 0, 0):
         cluster.apply_new_value(list(NODES), group)
 
@@ -236,7 +236,7 @@ class Scope:
 
 CI = (
     Scope("groups-write", "one node leads both groups, and one log write has a value of each", _write),
-    Scope("groups-make", "the second group is made and elects a master, and both choose a value", _make, direct=False),
+    Scope("groups-make", "the second group is made and elects a leader, and both choose a value", _make, direct=False),
     Scope("groups-drop", "the second group is dropped while both choose a value", _drop),
     # A node without a log would need a checkpoint of another node.
     Scope(
@@ -247,7 +247,7 @@ CI = (
     ),
 )
 LARGE = (
-    Scope("groups-swap", "two masters propose a value each, and hand their groups to each other", _swap, direct=False),
+    Scope("groups-swap", "two leaders propose a value each, and hand their groups to each other", _swap, direct=False),
     # A node without a log and a node that is cut off would leave no majority.
     Scope("groups-twice", "as groups-write, with two faults", _write, faults=2, wipes=False, direct=False),
 )

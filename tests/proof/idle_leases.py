@@ -27,7 +27,7 @@ def _start(replica: Replica) -> None:
 def idle(seconds: float, *, seed: int = 0, drift: int = DRIFT) -> dict[str, int]:
     """Simulates an idle cluster for this many seconds and returns counts of what happened.
 
-    From time to time, the simulation pauses, cuts off or kills the present master, asks it to hand over the mastership,
+    From time to time, the simulation pauses, cuts off or kills the present leader, asks it to hand over the leadership,
     or changes the length of leases. Each clock is fast or slow by ``drift`` millionths. Raises Violation if two nodes
     hold a lease at the same moment.
     """
@@ -41,14 +41,14 @@ def idle(seconds: float, *, seed: int = 0, drift: int = DRIFT) -> dict[str, int]
     try:
         turn = dice.randrange(7)
         end = cluster.now + int(seconds * SECOND)
-        cluster.run_until(lambda: cluster.master() is not None, 60)
-        if (first := cluster.master()) is not None and first.group is not None:
+        cluster.run_until(lambda: cluster.leader() is not None, 60)
+        if (first := cluster.leader()) is not None and first.group is not None:
             set_lease(first.group, 2.0, Callback())
             cluster.run(5.0)
         while cluster.now < end:
-            cluster.run_until(lambda: cluster.master() is not None, 60)
-            master = cluster.master()
-            if master is None or master.group is None:
+            cluster.run_until(lambda: cluster.leader() is not None, 60)
+            leader = cluster.leader()
+            if leader is None or leader.group is None:
                 continue
             for replica in cluster.replicas:
                 world.clock(replica.index, ppm=dice.choice([-drift, drift]))
@@ -56,45 +56,45 @@ def idle(seconds: float, *, seed: int = 0, drift: int = DRIFT) -> dict[str, int]
             turn += 1
             try:
                 if kind == 0:
-                    set_lease(master.group, dice.choice([1.0, 2.0, 5.0]), Callback())
+                    set_lease(leader.group, dice.choice([1.0, 2.0, 5.0]), Callback())
                     done["changes"] += 1
                 elif kind == 1:
-                    hand_over(master.group, 0, Callback())
+                    hand_over(leader.group, 0, Callback())
                     done["transfers"] += 1
             except PaxosError:
                 continue
             if kind == 2:
-                world.pause(master.index, dice.randint(1, 10) * SECOND)
+                world.pause(leader.index, dice.randint(1, 10) * SECOND)
                 done["pauses"] += 1
             elif kind == 3:
-                cluster.cut([master], cluster.replicas, both=dice.random() < 0.5)
+                cluster.cut([leader], cluster.replicas, both=dice.random() < 0.5)
                 world.call_at(cluster.now + dice.randint(1, 10) * SECOND, world.heal)
                 done["cuts"] += 1
             elif kind == 4:
-                cluster.crash(master)
-                world.call_at(cluster.now + dice.randint(1, 3) * SECOND, partial(_start, master))
+                cluster.crash(leader)
+                world.call_at(cluster.now + dice.randint(1, 3) * SECOND, partial(_start, leader))
                 done["kills"] += 1
             elif kind == 5:
-                # The master is paused while it holds a lease. Meanwhile, the nodes that granted the lease restart.
-                world.pause(master.index, dice.randint(1, 10) * SECOND)
+                # The leader is paused while it holds a lease. Meanwhile, the nodes that granted the lease restart.
+                world.pause(leader.index, dice.randint(1, 10) * SECOND)
                 for replica in cluster.replicas:
-                    if replica is not master and replica.up:
+                    if replica is not leader and replica.up:
                         cluster.crash(replica)
                         world.call_at(cluster.now + dice.randint(1, 100) * MS, partial(_start, replica))
                 done["sieges"] += 1
             elif kind == 6:
-                # Some answers to heartbeats are delayed, and reach the master after it was cut off.
+                # Some answers to heartbeats are delayed, and reach the leader after it was cut off.
                 world.network(late=(0.5, 3 * SECOND))
                 cluster.run(2.0)
                 world.network(late=(0.0, 0))
-                cluster.cut([master], cluster.replicas)
+                cluster.cut([leader], cluster.replicas)
                 world.call_at(cluster.now + 10 * SECOND, world.heal)
                 done["late cuts"] += 1
             # Most of the time nothing happens, because this simulation is about idle clusters.
             cluster.run(min(dice.expovariate(1 / 50), max((end - cluster.now) / SECOND, 0.001)))
         done["events"] = world.counts()["events"]
         done["events with a lease held"] = world.counts()["leased"]
-        done["masters"] = len(cluster.masters)
+        done["leaders"] = len(cluster.leaders)
     finally:
         cluster.close()
     return done

@@ -39,7 +39,7 @@ class Mutant:
     - ``sql``: campaigns with the writers of a replicated database;
     - ``clients``: campaigns with clients whose connections break;
     - ``events SCENE``: campaigns with subscriptions or a recipe, also at such clients; SCENE is the name of a class;
-    - ``idle``: idle clusters whose master is paused, cut off or killed;
+    - ``idle``: idle clusters whose leader is paused, cut off or killed;
     - ``log``: random tests of a log on its disk (see ``logs``);
     - ``explore SCOPE``: every order of events in a small scope of the bare core. Some bugs of the core appear only
       there, because a real node writes its log before it handles more frames. The scopes ``groups-*`` try every

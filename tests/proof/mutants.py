@@ -18,9 +18,9 @@ from proof.mutants_disk import DISK
 from proof.mutants_events import EVENTS
 from proof.mutants_expiry import EXPIRY
 from proof.mutants_groups import GROUPS
+from proof.mutants_leadership import LEADERSHIP
 from proof.mutants_lock import LOCK
 from proof.mutants_marks import MARKS
-from proof.mutants_mastership import MASTERSHIP
 from proof.mutants_members import MEMBERS
 from proof.mutants_pages import PAGES
 from proof.mutants_queue import QUEUE
@@ -52,11 +52,11 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "own-vote-before-durable",
-        "1: the master counts its own acceptance before it is durable",
+        "1: the leader counts its own acceptance before it is durable",
         "protocol/_proposer.pyx:_propose",
         "    s.rounds = 1\n",
         "    s.acks = bit(r.self)\n    s.rounds = 1\n",
-        hunt="explore master",
+        hunt="explore leader",
     ),
     Mutant(
         "prepare-before-durable",
@@ -189,7 +189,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "accept-below-the-promise",
-        "1: an Accept below the promise is accepted, which acknowledges a stale master",
+        "1: an Accept below the promise is accepted, which acknowledges a stale leader",
         "protocol/_acceptor.pyx:acceptor_accept",
         (
             "    if ballot_compare(&a.ballot, &r.promised) < 0:\n"
@@ -227,10 +227,10 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "vote-of-another-ballot",
-        "5: a master counts votes for older ballots",
+        "5: a leader counts votes for older ballots",
         "protocol/_proposer.pyx:proposer_accepted",
-        "if r.role != ROLE_MASTER or ballot_compare(&body.ballot, &r.ballot) != 0:",
-        "if r.role != ROLE_MASTER:",
+        "if r.role != ROLE_LEADER or ballot_compare(&body.ballot, &r.ballot) != 0:",
+        "if r.role != ROLE_LEADER:",
         hunt="explore lives",
     ),
     # -- rules 6 and 18: forwarded proposals
@@ -245,9 +245,9 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
         "refusal-not-remembered",
         "6: a late copy of a refused proposal is proposed",
         "protocol/_proposer.pyx:proposer_forwarded",
-        "        if _take(r, o, head.seq):\n            if (r.role == ROLE_MASTER and reason",
-        "        if r.role != ROLE_MASTER or _take(r, o, head.seq):\n"
-        "            if ((r.role == ROLE_MASTER or r.role == 0) and reason",
+        "        if _take(r, o, head.seq):\n            if (r.role == ROLE_LEADER and reason",
+        "        if r.role != ROLE_LEADER or _take(r, o, head.seq):\n"
+        "            if ((r.role == ROLE_LEADER or r.role == 0) and reason",
         3000,
     ),
     Mutant(
@@ -276,7 +276,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
         "_settle(r, p, SETTLE_NOT_AVAILABLE if p.state != CHUNK_PROPOSED else SETTLE_UNKNOWN)",
     ),
     Mutant(
-        "proposed-again-by-the-next-master",
+        "proposed-again-by-the-next-leader",
         "6: a proposal made under an older ballot is proposed again under the next ballot",
         "protocol/_proposer.pyx:proposer_elected",
         "        if p != NULL and p.state == CHUNK_QUEUED:\n",
@@ -285,7 +285,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     # -- rules 7 and 9
     Mutant(
         "beyond-alpha",
-        "7: the master proposes without checking the distance to the last chosen instance",
+        "7: the leader proposes without checking the distance to the last chosen instance",
         "protocol/_proposer.pyx:_propose_waiting",
         "    while r.queue_head != NULL and not r.throttled and r.next_instance < end:\n",
         "    while r.queue_head != NULL and r.next_instance < r.chosen + 500:\n",
@@ -493,8 +493,8 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     ),
     # -- rule 25, and other bugs that need a full disk
     Mutant(
-        "full-disk-keeps-the-mastership",
-        "liveness: a node with a full disk remains master",
+        "full-disk-keeps-the-leadership",
+        "liveness: a node with a full disk remains leader",
         "engine/_round.pyx:watch_disk",
         "        queues_alarm(&h.queues, ALARM_DISK_FULL, 40, text)\n        groups_stand(h)\n",
         "        queues_alarm(&h.queues, ALARM_DISK_FULL, 40, text)\n",
@@ -692,8 +692,8 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     *SEGMENTS,
     # -- membership
     *MEMBERS,
-    # -- mastership and leases
-    *MASTERSHIP,
+    # -- leadership and leases
+    *LEADERSHIP,
     # -- checks while a node runs
     *RUNNING,
     # -- rule 20: reads

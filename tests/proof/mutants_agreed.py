@@ -27,7 +27,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "batch-without-a-stamp",
-        "37: a master proposes values before it knows the wall clocks of a majority",
+        "37: a leader proposes values before it knows the wall clocks of a majority",
         "engine/_groups.pyx:group_stamp",
         "r.stamp.time == 0",
         "False",
@@ -51,7 +51,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "intervals-overlap",
-        "45: an interval counts although it may have begun before the stamp of another master",
+        "45: an interval counts although it may have begun before the stamp of another leader",
         "engine/_timeline.pyx:advance",
         " and stamp.learned >= self.others_end",
         "",
@@ -66,10 +66,10 @@ AGREED: Final[tuple[Mutant, ...]] = (
         hunt="service",
     ),
     Mutant(
-        "new-master-keeps-its-measurement",
+        "new-leader-keeps-its-measurement",
         "45: a timer never fires while the nodes restart one after the other",
         "cluster/timestamps.py:_left",
-        "group.leads() and group.mastership.now != seen.master",
+        "group.leads() and group.leadership.now != seen.leader",
         "False",
         hunt="test cluster/test_time.py::test_frequent_elections_do_not_stop_the_steady_time",
     ),
@@ -83,7 +83,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "fast-path-hides-a-timer",
-        "liveness: the master does not notice a timer that an instance on the fast path has set",
+        "liveness: the leader does not notice a timer that an instance on the fast path has set",
         "node/runtime.py:drain",
         "timed.guard(self._versions.notice, timed)",
         "pass",

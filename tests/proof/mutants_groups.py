@@ -34,8 +34,8 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         hunt="test cluster/test_hanging_groups.py::test_a_group_that_hangs_on_all_nodes_holds_no_log",
     ),
     Mutant(
-        "hanging-group-has-no-master",
-        "17: a group whose state machine hangs on all nodes has no master",
+        "hanging-group-has-no-leader",
+        "17: a group whose state machine hangs on all nodes has no leader",
         "group/last_resort.py:_failed",
         "(state.error is not None or state.hangs)",
         "state.error is not None",

@@ -1,4 +1,4 @@
-"""Mutants of the recipes ``Lock`` and ``run_on_master``."""
+"""Mutants of the recipes ``Lock`` and ``run_on_leader``."""
 
 from __future__ import annotations
 
@@ -139,18 +139,18 @@ LOCK: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "job-outlives-its-term",
-        "52: a master without a majority goes on with its job",
+        "52: a leader without a majority goes on with its job",
         "recipes/leader.py:_confirm",
         "asked + self._lease / 2",
         "asked + self._lease * 50",
         hunt="test recipes/test_leader.py::test_a_job_stops_when_no_confirmation_comes",
     ),
     Mutant(
-        "new-master-does-not-wait",
-        "52: a new master begins while the old job cleans up",
+        "new-leader-does-not-wait",
+        "52: a new leader begins while the old job cleans up",
         "recipes/leader.py:_run",
         "await runner.sleep(lease)",
         "pass",
-        hunt="test recipes/test_leader.py::test_a_master_without_a_majority_cancels_the_job_before_another_begins",
+        hunt="test recipes/test_leader.py::test_a_leader_without_a_majority_cancels_the_job_before_another_begins",
     ),
 )

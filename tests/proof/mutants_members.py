@@ -38,7 +38,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "believes-members-of-copies",
         "30: a node believes a list of members that only running copies have chosen",
         "engine/_member_gossip.pyx:_is_alone",
-        "return r.role != ROLE_MASTER and not membership_alone(r) and h.now",
+        "return r.role != ROLE_LEADER and not membership_alone(r) and h.now",
         "return True or h.now",
         hunt="test cluster/test_old_copies.py::test_members_that_copies_have_chosen_are_not_believed",
     ),
@@ -51,16 +51,16 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         hunt="test cluster/test_old_copies.py::test_a_node_that_is_added_again_does_not_wait_for_a_removed_one",
     ),
     Mutant(
-        "removed-master-keeps-a-node-out",
-        "30: each lost connection to its last master counts as news of it, although that node was removed",
-        "protocol/_election.pyx:election_master_lost",
-        "min(r.heard_master, r.now - r.options.election_min)",
+        "removed-leader-keeps-a-node-out",
+        "30: each lost connection to its last leader counts as news of it, although that node was removed",
+        "protocol/_election.pyx:election_leader_lost",
+        "min(r.heard_leader, r.now - r.options.election_min)",
         "r.now - r.options.election_min",
         hunt="test cluster/test_old_copies.py::test_a_node_that_is_added_again_does_not_wait_for_a_removed_one",
     ),
     Mutant(
         "believes-strangers-too-soon",
-        "30: a node that has just reached a member again believes a copy before that member can name a master",
+        "30: a node that has just reached a member again believes a copy before that member can name a leader",
         "engine/_member_gossip.pyx:members_met",
         "h.met_at = h.now",
         "pass",
@@ -295,7 +295,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "elected-by-the-new-voters",
-        "8: the new voters elect a master before their change is in force",
+        "8: the new voters elect a leader before their change is in force",
         "protocol/_election.pyx:election_won",
         "    return is_quorum(&r.members, r.chosen, mask)\n",
         "    return is_majority(r.members.voters, mask)\n",
@@ -303,7 +303,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "takes-over-beyond-alpha",
-        "7: a new master proposes values at instances whose voters are not known yet",
+        "7: a new leader proposes values at instances whose voters are not known yet",
         "protocol/_proposer.pyx:_propose_waiting",
         "    cdef uint64_t end = min(r.chosen + r.alpha, membership_covers(r))\n",
         "    cdef uint64_t end = membership_covers(r)\n",
@@ -319,7 +319,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "ballot-not-promised-by-new-voters",
-        "8: a master continues under a ballot that no majority of the new voters has promised",
+        "8: a leader continues under a ballot that no majority of the new voters has promised",
         "protocol/_membership.pyx:membership_covers",
         (
             "    if is_majority(r.members.voters, r.promises | bit(r.self)):\n"
@@ -331,7 +331,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "new-voters-reports-not-proposed-again",
-        "8: the master does not propose the values that new voters report",
+        "8: the leader does not propose the values that new voters report",
         "protocol/_election.pyx:election_extend",
         "    r.takeover_end = max(r.takeover_end, last)\n",
         "",
@@ -427,16 +427,16 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "read-confirmed-under-a-ballot-that-was-not-extended",
-        "20: new voters confirm a read before they have promised the master's ballot",
+        "20: new voters confirm a read before they have promised the leader's ballot",
         "protocol/_read_index.pyx:read_index_due",
-        " or not r.master_settled or not membership_led(r):\n",
-        " or not r.master_settled:\n",
+        " or not r.leader_settled or not membership_led(r):\n",
+        " or not r.leader_settled:\n",
         hunt="test protocol/test_membership.py::test_new_voters_confirm_no_read_before_they_promise_the_ballot",
     ),
     Mutant(
         "lease-under-a-ballot-that-was-not-extended",
-        "21: new voters grant a lease before they have promised the master's ballot",
-        "protocol/_mastership.pyx:mastership_lease",
+        "21: new voters grant a lease before they have promised the leader's ballot",
+        "protocol/_leadership.pyx:leadership_lease",
         " or r.members.lease == 0 or not membership_led(r):\n",
         " or r.members.lease == 0:\n",
         hunt="test protocol/test_membership.py::test_new_voters_grant_no_lease_before_they_promise_the_ballot",
@@ -451,11 +451,11 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "second-lease-granted-while-one-lasts",
-        "21: a node grants a lease while another master's lease lasts",
-        "protocol/_mastership.pyx:mastership_grant",
-        "    if mastership_bound(r, ballot, NULL):\n        return 0\n",
+        "21: a node grants a lease while another leader's lease lasts",
+        "protocol/_leadership.pyx:leadership_grant",
+        "    if leadership_bound(r, ballot, NULL):\n        return 0\n",
         "",
-        hunt="test protocol/test_mastership.py::test_no_second_lease_is_granted_while_one_lasts",
+        hunt="test protocol/test_leadership.py::test_no_second_lease_is_granted_while_one_lasts",
     ),
     Mutant(
         "nameless-voter",
@@ -494,12 +494,12 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         hunt="test protocol/test_membership.py::test_an_isolated_node_without_a_vote_asks_the_others_in_turn",
     ),
     Mutant(
-        "follower-learns-from-anybody",
-        "liveness: a follower learns from the node that knows most, not from its configured source",
+        "observer-learns-from-anybody",
+        "liveness: an observer learns from the node that knows most, not from its configured source",
         "protocol/_learner.pyx:_source",
         "    for i in range(r.options.follow_count if not votes(r) else 0):\n",
         "    for i in range(0):\n",
-        hunt="test protocol/test_membership.py::test_a_follower_learns_from_its_given_sources_first",
+        hunt="test protocol/test_membership.py::test_an_observer_learns_from_its_given_sources_first",
     ),
     Mutant(
         "formation-not-repeated",
@@ -518,7 +518,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "dead-learner-is-promoted",
-        "liveness: a learner becomes a voter although the present master has never heard from it",
+        "liveness: a learner becomes a voter although the present leader has never heard from it",
         "protocol/_membership_changes.pyx:changes_tick",
         "r.heard[i] <= r.elected_at\n",
         "r.heard[i] == 0\n",
@@ -542,7 +542,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "all-addresses-stored",
-        "29: the first change writes the master's own cluster= to the membership",
+        "29: the first change writes the leader's own cluster= to the membership",
         "members/member_table.py:_add",
         "        return table.put(",
         "        rows = [replace(row, address=situation.address(row)) for row in table.rows]\n"

@@ -19,14 +19,14 @@ READING: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "read-before-the-take-over",
-        "20: a master answers reads before an instance under its own ballot is chosen",
+        "20: a leader answers reads before an instance under its own ballot is chosen",
         "protocol/_read_index.pyx:read_index_due",
-        "    if r.role != ROLE_MASTER or not r.master_settled or not membership_led(r):\n",
-        "    if r.role != ROLE_MASTER:\n",
+        "    if r.role != ROLE_LEADER or not r.leader_settled or not membership_led(r):\n",
+        "    if r.role != ROLE_LEADER:\n",
     ),
     Mutant(
         "read-without-a-quorum",
-        "20: a master answers reads without waiting for any confirmation",
+        "20: a leader answers reads without waiting for any confirmation",
         "protocol/_read_index.pyx:_answered",
         "    return is_quorum_of_all(&r.members, index, mask)\n",
         "    return True\n",
@@ -44,11 +44,11 @@ READING: Final[tuple[Mutant, ...]] = (
         "protocol/_read_index.pyx:_answered",
         "    return is_quorum_of_all(&r.members, index, mask)\n",
         "    return True\n",
-        hunt="test protocol/test_read_index.py::test_a_master_of_five_needs_two_answers_for_a_read",
+        hunt="test protocol/test_read_index.py::test_a_leader_of_five_needs_two_answers_for_a_read",
     ),
     Mutant(
         "read-confirmed-for-who-was-deposed",
-        "20: a node that has promised a higher ballot still confirms reads of the old master",
+        "20: a node that has promised a higher ballot still confirms reads of the old leader",
         "_core.pyx:_receive_heartbeat",
         "        send_reject(r, index, &body.ballot)\n",
         (
@@ -59,14 +59,14 @@ READING: Final[tuple[Mutant, ...]] = (
             "            reply.sent_at = body.sent_at\n"
             "            frame_end(r, NULL)\n"
         ),
-        hunt="test protocol/test_mastership.py::test_a_lease_is_granted_only_after_a_durable_promise",
+        hunt="test protocol/test_leadership.py::test_a_lease_is_granted_only_after_a_durable_promise",
     ),
     Mutant(
         "read-confirmed-under-another-ballot",
         "20: answers to heartbeats under another ballot count",
         "_core.pyx:_receive_heartbeat_reply",
-        "    if r.role == ROLE_MASTER and ballot_compare(&body.ballot, &r.ballot) == 0:\n",
-        "    if r.role == ROLE_MASTER:\n",
+        "    if r.role == ROLE_LEADER and ballot_compare(&body.ballot, &r.ballot) == 0:\n",
+        "    if r.role == ROLE_LEADER:\n",
         hunt="test protocol/test_read_index.py::test_answers_under_another_ballot_do_not_count",
     ),
     Mutant(

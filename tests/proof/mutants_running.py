@@ -40,8 +40,8 @@ RUNNING: Final[tuple[Mutant, ...]] = (
         "self._ask_engine(max(question.instance - 1, 0),",
     ),
     Mutant(
-        "master-records-its-own-results",
-        "19: the master writes its checksums into the log without a majority",
+        "leader-records-its-own-results",
+        "19: the leader writes its checksums into the log without a majority",
         "group/checks.py:_record_if_agreed",
         "(len(voters) + votes) // 2 + 1",
         "1",
@@ -102,15 +102,15 @@ RUNNING: Final[tuple[Mutant, ...]] = (
         "protocol/_election.pyx:election_promise_value",
         "    if ballot_compare(&body.accepted, &s.report_ballot) > 0:\n",
         "    if True:\n",
-        hunt="test protocol/test_reports.py::test_a_new_master_proposes_the_highest_ballot_of_all_reports",
+        hunt="test protocol/test_reports.py::test_a_new_leader_proposes_the_highest_ballot_of_all_reports",
     ),
     Mutant(
         "ring-of-proposals-not-emptied",
-        "liveness: a master takes only the first 65,536 proposals of another node",
+        "liveness: a leader takes only the first 65,536 proposals of another node",
         "protocol/_proposer.pyx:_take",
         "                o.bits[(i % CHUNK_WINDOW) // 64] &= ~(<uint64_t>1 << (i % 64))\n",
         "                pass\n",
-        hunt="test protocol/test_first_numbers.py::test_a_master_takes_more_than_65536_chunks_of_a_node",
+        hunt="test protocol/test_first_numbers.py::test_a_leader_takes_more_than_65536_chunks_of_a_node",
     ),
     Mutant(
         "segment-number-cut-off",
@@ -151,7 +151,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
     # -- chosen by a reader who did not know the tests
     Mutant(
         "late-refusal-waits",
-        "liveness: a proposal that the old master refuses after a hand-over is not sent to the new one",
+        "liveness: a proposal that the old leader refuses after a hand-over is not sent to the new one",
         "protocol/_proposer.pyx:proposer_forward_refused",
         "            if seq < r.pending_scan:\n                r.pending_scan = seq\n",
         "",
@@ -162,7 +162,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
         "engine/_orders.pyx:_for_group",
         "min(h.options.priority, 1) if o.node",
         "1 if o.node",
-        hunt="test cluster/test_mastership.py::test_a_node_of_priority_0_never_leads",
+        hunt="test cluster/test_leadership.py::test_a_node_of_priority_0_never_leads",
     ),
     Mutant(
         "doubt-for-ever",
@@ -174,7 +174,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "silence-counted-again",
-        "liveness: each pause of a long log write excuses the master's silence since the beginning of the write",
+        "liveness: each pause of a long log write excuses the leader's silence since the beginning of the write",
         "engine/_alive.pyx:long_write_pause",
         "now - max(h.now, h.paused_at)",
         "now - h.now",
@@ -191,14 +191,14 @@ RUNNING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "lease-as-long-as-any-grant",
         "21: with five voters, the lease lasts as long as its longest grant, and not as long as those of a majority",
-        "protocol/_mastership.pyx:mastership_lease",
+        "protocol/_leadership.pyx:leadership_lease",
         "r.granted_until[k] >= until",
         "r.granted_until[k] > r.now",
-        hunt="test protocol/test_mastership.py::test_a_lease_lasts_as_long_as_a_quorum_has_granted_it",
+        hunt="test protocol/test_leadership.py::test_a_lease_lasts_as_long_as_a_quorum_has_granted_it",
     ),
     Mutant(
         "lease-off-is-not-told",
-        "21: a master still reads under its lease after the cluster has switched leases off",
+        "21: a leader still reads under its lease after the cluster has switched leases off",
         "engine/_effects.pyx:execute_effects",
         "(g.replica.members.lease or g.leased)",
         "g.replica.members.lease",

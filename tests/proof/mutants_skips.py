@@ -13,17 +13,17 @@ RESCUE: Final = "test cluster/test_rescue.py::"
 
 SKIPS: Final[tuple[Mutant, ...]] = (
     Mutant(
-        "failed-group-has-no-master",
+        "failed-group-has-no-leader",
         "17: a node with a failed state machine never leads",
-        "group/last_resort.py:_stand_in_for_masters",
+        "group/last_resort.py:_stand_in_for_leaders",
         "lead_as_last_resort(True)",
         "lead_as_last_resort(False)",
         hunt=FAILED + "test_a_group_that_has_failed_everywhere_follows_a_change_of_the_members",
     ),
     Mutant(
-        "failed-master-stays",
-        "17: a failed master does not hand over to a node with a working state machine",
-        "group/last_resort.py:_stand_in_for_masters",
+        "failed-leader-stays",
+        "17: a failed leader does not hand over to a node with a working state machine",
+        "group/last_resort.py:_stand_in_for_leaders",
         "self._engine.transfer(0)",
         "pass",
         hunt=FAILED + "test_a_failed_node_leads_only_while_no_other_node_can",
@@ -31,7 +31,7 @@ SKIPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "failed-node-stands-at-once",
         "17: a failed node does not wait for the nodes with a working state machine",
-        "group/last_resort.py:_stand_in_for_masters",
+        "group/last_resort.py:_stand_in_for_leaders",
         "self._stays(0, self._patience)",
         "self._stays(0, 0)",
         hunt=FAILED + "test_a_failed_node_leads_only_while_no_other_node_can",

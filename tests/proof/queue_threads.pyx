@@ -20,7 +20,7 @@ from paxos._kernel cimport wake_clear
 from paxos.engine._admission cimport admission_done, admission_refuses
 from paxos.engine._pending_proposals cimport pend, settle
 from paxos.engine._queues cimport (
-    EVENT_CHOSEN, EVENT_MASTER, EVENT_SETTLED, Event, GroupQueue, GroupStatus, ORDER_ALLOW_LEADING, ORDER_PEER_MESSAGE,
+    EVENT_CHOSEN, EVENT_LEADER, EVENT_SETTLED, Event, GroupQueue, GroupStatus, ORDER_ALLOW_LEADING, ORDER_PEER_MESSAGE,
     ORDER_READ, Order, Queues, Status, Submission, clock_now, pthread_mutex_t, queues_add, queues_chosen,
     queues_disk_full, queues_event, queues_free, queues_gather, queues_group, queues_init, queues_lease, queues_leased,
     queues_log, queues_members, queues_membership, queues_oldest, queues_order, queues_orders, queues_peer_message,
@@ -112,7 +112,7 @@ cdef void *engine(void *context) noexcept nogil:
                 if orders[i].type == ORDER_PEER_MESSAGE and queues_room(&queues):
                     queues_peer_message(&queues, orders[i].group, orders[i].node, orders[i].value)
                 elif orders[i].type == ORDER_ALLOW_LEADING:
-                    queues_event(&queues, EVENT_MASTER, orders[i].group).a = orders[i].node
+                    queues_event(&queues, EVENT_LEADER, orders[i].group).a = orders[i].node
                     queues_log(&queues, 30, "resigned")
                 value_unref(orders[i].value)
         while first < last and queues_room(&queues):

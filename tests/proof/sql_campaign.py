@@ -144,7 +144,7 @@ class Campaign:
         self.pause = len(self.machines) * processes * THREADS / rate
         self.history = History(cluster.base)
         self.counts: Counter[str] = Counter()
-        self.master = 0
+        self.leader = 0
         self._names = itertools.count()
 
     # -- the faults
@@ -247,11 +247,11 @@ class Campaign:
             hit: set[Machine] = set()
             for fault in faults:
                 time.sleep(self.choose.uniform(0, 1))
-                others = [machine for machine in self.machines if machine.id != self.master]
+                others = [machine for machine in self.machines if machine.id != self.leader]
                 self.choose.shuffle(others)
-                others.insert(self.choose.choice([0, 0, 1, 2]), self.cluster.nodes[self.master])
+                others.insert(self.choose.choice([0, 0, 1, 2]), self.cluster.nodes[self.leader])
                 victims = self.machines if fault == "blackout" else others[: self.choose.choice([1, 1, 1, 2, 3])]
-                self.say(f"{fault} at {[machine.id for machine in victims]}; the master was {self.master}")
+                self.say(f"{fault} at {[machine.id for machine in victims]}; the leader was {self.leader}")
                 stack.enter_context(getattr(self, fault)(victims))
                 self.counts[fault] += 1
                 hit.update(victims)
@@ -297,11 +297,11 @@ class Campaign:
                 machine.kill()
                 machine.start()
         if not all(
-            each and all(one.votes and one.master_id and not one.state_machine_error for one in each) for each in found
+            each and all(one.votes and one.leader_id and not one.state_machine_error for one in each) for each in found
         ):
             time.sleep(0.2)  # each look needs new connections
             return False
-        self.master = found[0][1].master_id
+        self.leader = found[0][1].leader_id
         return True
 
     @contextlib.contextmanager

@@ -22,7 +22,7 @@ def test_no_fault_breaks_a_rule(scope: Scope) -> None:
 
 
 @pytest.mark.parametrize(
-    ("name", "values", "masters", "oldest"),
+    ("name", "values", "leaders", "oldest"),
     [
         ("groups-write", [1, 1], [1, 1], 1),
         ("groups-swap", [1, 1], [2, 1], 1),
@@ -32,7 +32,7 @@ def test_no_fault_breaks_a_rule(scope: Scope) -> None:
     ],
 )
 def test_the_work_of_a_scenario_is_done_while_faults_happen(
-    name: str, values: list[int], masters: list[int], oldest: int
+    name: str, values: list[int], leaders: list[int], oldest: int
 ) -> None:
     """Otherwise, a scope would disturb only an idle cluster, and pass."""
     cluster = Cluster(direct=SCOPES[name].direct)
@@ -43,9 +43,9 @@ def test_the_work_of_a_scenario_is_done_while_faults_happen(
         world.record()
         world.run(world.now + WINDOW)
         assert [len(cluster.values[3, group]) - before[group] for group in (0, 1)] == values
-        assert [cluster.master(0), cluster.master(1)] == masters
+        assert [cluster.leader(0), cluster.leader(1)] == leaders
         assert {handle.log_span()[0] for handle in cluster.handles.values()} == {oldest}
-        if name == "groups-write":  # the master has one write with two records
+        if name == "groups-write":  # the leader has one write with two records
             assert [entry[6] for entry in world.timeline() if entry[2:4] == (WRITTEN, 0)] == [2]
 
 

@@ -31,7 +31,7 @@ from proof.explore import (
 )
 from proof.mutating import TESTS, build, find
 
-# For each scope: the numbers of states, of outcomes, and of ballots with a master. They change if an edit of the core
+# For each scope: the numbers of states, of outcomes, and of ballots with a leader. They change if an edit of the core
 # changes its behaviour. If the edit was meant to do this, enter the new numbers here. Much smaller numbers mean that
 # the search misses states.
 SEEN = {
@@ -39,7 +39,7 @@ SEEN = {
     "return": (4_583_890, 11, 6),
     "three": (4_759_189, 32, 4),
     "voter": (1_570_959, 10, 4),
-    "master": (1_085_279, 13, 4),
+    "leader": (1_085_279, 13, 4),
     "lives": (1_435_918, 14, 2),
     "twice": (832_979, 6, 4),
     "news": (1_586_237, 10, 4),
@@ -73,7 +73,7 @@ def test_scope_holds_to_its_end(scope: Scope, record_property: Callable[[str, ob
     record_property("seen", str(result))
     assert result.violation is None, "\n".join([result.violation or "", *result.schedule])
     assert result.complete
-    assert (result.states, result.outcomes, result.masters) == SEEN[scope.name]
+    assert (result.states, result.outcomes, result.leaders) == SEEN[scope.name]
     # Check that values were chosen, and that membership changes took effect.
     assert result.states > result.chosen > result.states // 2
     assert (result.filled > result.chosen // 20) == any(scope.values)
@@ -85,7 +85,7 @@ def test_scope_holds_to_its_end(scope: Scope, record_property: Callable[[str, ob
 SMALL = (
     Scope("value", "", (1, 0, 0), (1, 0, 0)),
     Scope("voter", "", (1, 0, 0), (1, 0, 0), (0, 0, 1), 1),
-    Scope("master", "", (1, 0, 0), (1, 0, 0), (1, 0, 0), 1),
+    Scope("leader", "", (1, 0, 0), (1, 0, 0), (1, 0, 0), 1),
     Scope("rivals", "", (1, 1, 0), instances=1),
     Scope("news", "", (1, 0, 0), (0, 0, 0), (0, 0, 1), 1, carried=VOTING | NEWS),
     Scope("refused", "", (1, 1, 0), instances=1, carried=VOTING | REJECTS),
@@ -124,7 +124,7 @@ def test_what_is_left_out_makes_no_difference(scope: Scope) -> None:
     assert short.complete
     assert plain.complete
     assert short.states * 10 < plain.states
-    assert (short.choices, short.masters, short.frames) == (plain.choices, plain.masters, plain.frames)
+    assert (short.choices, short.leaders, short.frames) == (plain.choices, plain.leaders, plain.frames)
 
 
 @pytest.mark.mutants

@@ -11,7 +11,7 @@ from proof.idle_leases import idle
 
 def test_a_thousand_idle_seconds_violate_no_lease() -> None:
     found = idle(1000)
-    assert found["masters"] > 3, "leases have moved between nodes"
+    assert found["leaders"] > 3, "leases have moved between nodes"
     assert found["events with a lease held"] > found["events"] // 2
     assert all(found[kind] for kind in ("changes", "pauses", "cuts", "kills", "sieges", "late cuts", "transfers")), (
         found

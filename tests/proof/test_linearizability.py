@@ -240,7 +240,7 @@ def test_a_lost_update_is_found() -> None:
 
 
 def test_a_split_brain_is_found() -> None:
-    """Two masters answer from their own states. Each is right by itself, but not both together."""
+    """Two leaders answer from their own states. Each is right by itself, but not both together."""
     left = [op(1, 0, 10, "set", b"left"), op(1, 20, 30, "get", result=b"left"), op(1, 40, 50, "get", result=b"left")]
     right = [
         op(2, 1, 11, "set", b"right"),

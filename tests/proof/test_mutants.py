@@ -27,14 +27,14 @@ def label_of(mutant: Mutant) -> str:
 # The explorer must find these mutants as well: the scope, the maximum number of states until then, and a part of the
 # violation.
 EXPLORED = {
-    "own-vote-before-durable": ("master", 1_000, "without a durable majority under one ballot"),
+    "own-vote-before-durable": ("leader", 1_000, "without a durable majority under one ballot"),
     "vote-counted-twice": ("rivals", 100, "without a durable majority under one ballot"),
-    "half-is-a-quorum": ("master", 1_000, "without a durable majority under one ballot"),
+    "half-is-a-quorum": ("leader", 1_000, "without a durable majority under one ballot"),
     "lowest-ballot-wins": ("return", 200_000, "two values were chosen"),
     "promise-forgets-accepted": ("rivals", 6_000, "two values were chosen"),
     "accept-below-the-promise": ("rivals", 10_000, "two values were chosen"),
     "candidate-does-not-learn-first": ("rivals", 30_000, "two values were chosen"),
-    "acceptance-lost-on-restart": ("master", 20_000, "two values were chosen"),
+    "acceptance-lost-on-restart": ("leader", 20_000, "two values were chosen"),
     "acceptance-implies-no-promise": ("rivals", 200, "before it was durable"),
     "promise-before-durable": ("rivals", 20, "a promise was sent before it was durable"),
     "reply-before-durable": ("rivals", 100, "an acceptance was sent before it was durable"),

@@ -7,8 +7,8 @@ import pytest
 from frames import (
     ACCEPT,
     HEARTBEAT,
+    LEADER,
     LEARNED,
-    MASTER,
     PREPARE,
     PREVOTE,
     PREVOTE_REPLY,
@@ -22,7 +22,7 @@ from frames import (
     short,
     takeover,
 )
-from steps import ALPHA, MS, RING, Effects, T, X, Y, Z, candidate, follower, kinds, master, node
+from steps import ALPHA, MS, RING, Effects, T, X, Y, Z, candidate, follower, kinds, leader, node
 
 # ---- acceptor: prepare ----
 
@@ -120,7 +120,7 @@ def test_an_accepted_higher_ballot_is_promised_by_the_same_record() -> None:
     assert short(core.receive(T, frame(ACCEPT, 2, ballot=ballot(1, 2), instance=3, data=X))) == [
         ("log", 1, "accept", 3, {"ballot": (1, 2), "value": (1, 1)}, X),
         ("send", "accepted", [2], 1, {"ballot": (1, 2), "first": 3, "last": 3}, b""),
-        ("master", 2, 1, False),
+        ("leader", 2, 1, False),
     ]
     assert core.state()["promised"] == ballot(1, 2)
 
@@ -131,7 +131,7 @@ def test_an_accept_of_the_promised_ballot_gets_a_vote() -> None:
     assert short(core.receive(T, frame(ACCEPT, 2, ballot=ballot(3, 2), data=X))) == [
         ("log", 2, "accept", 0, {"ballot": (3, 2), "value": (1, 1)}, X),
         ("send", "accepted", [2], 2, {"ballot": (3, 2)}, b""),
-        ("master", 2, 3, False),
+        ("leader", 2, 3, False),
     ]
 
 
@@ -172,14 +172,14 @@ def test_an_accept_at_a_chosen_instance_is_answered_with_the_value() -> None:
     assert core.state()["chosen"] == 1
     assert short(core.receive(T, frame(ACCEPT, 3, ballot=ballot(2, 3), data=Z))) == [
         ("read", 0b100, 0, 1, 0),
-        ("master", 3, 2, False),
+        ("leader", 3, 2, False),
     ]
 
 
 def test_an_accept_alpha_or_more_above_the_watermark_gets_no_vote() -> None:
     core = node()
     assert kinds(core.receive(T, frame(ACCEPT, 2, ballot=ballot(1, 2), instance=ALPHA - 1, data=X))) == [
-        "log", "accepted", "master"]  # fmt: skip
+        "log", "accepted", "leader"]  # fmt: skip
     assert core.receive(T, frame(ACCEPT, 2, ballot=ballot(1, 2), instance=ALPHA, data=X)) == []
     assert core.receive(T, frame(ACCEPT, 2, ballot=ballot(1, 2), instance=RING, data=X)) == []
     assert [a[0] for a in core.state()["accepted"]] == [ALPHA - 1]
@@ -211,7 +211,7 @@ def test_a_repeated_prevote_grant_counts_once() -> None:
     assert core.state()["role"] == "asking"
 
 
-def test_a_prevote_is_granted_unless_a_master_is_heard() -> None:
+def test_a_prevote_is_granted_unless_a_leader_is_heard() -> None:
     core = node()
     assert short(core.receive(T, frame(PREVOTE, 3, ballot=ballot(4, 3)))) == [
         ("send", "prevote_reply", [3], 0, {"ballot": (4, 3), "granted": 1}, b""),
@@ -225,17 +225,17 @@ def test_a_prevote_is_granted_unless_a_master_is_heard() -> None:
     ]
 
 
-def test_a_master_answers_a_prevote_with_a_refusal_and_a_heartbeat() -> None:
-    core = master()
+def test_a_leader_answers_a_prevote_with_a_refusal_and_a_heartbeat() -> None:
+    core = leader()
     assert short(core.receive(T, frame(PREVOTE, 3, ballot=ballot(4, 3))))[:2] == [
         ("send", "prevote_reply", [3], 0, {"ballot": (4, 3), "promised": (1, 1), "n": 1}, b""),
         ("send", "heartbeat", [3], 1, {"ballot": (1, 1), "settled": 1, "n": 1}, b""),
     ]
 
 
-def test_a_deposed_master_gives_the_next_one_time_to_win() -> None:
-    """The candidate may reach only some nodes, and not this master. The refusal of one of them tells of its ballot."""
-    core, now = master(), 10 * T
+def test_a_deposed_leader_gives_the_next_one_time_to_win() -> None:
+    """The candidate may reach only some nodes, and not this leader. The refusal of one of them tells of its ballot."""
+    core, now = leader(), 10 * T
     core.receive(now, frame(REJECT, 2, ballot=ballot(1, 1), promised=ballot(2, 3)))
     assert core.tick(now + MS) == []
     assert core.deadline() > now + 100 * MS
@@ -257,7 +257,7 @@ def test_a_candidates_own_promise_counts_only_when_it_is_durable() -> None:
     core.receive(T, frame(PREVOTE_REPLY, 2, ballot=ballot(1, 1), granted=1))
     # Prepare waits for the same record, so this answer cannot come in practice. It is no quorum alone.
     assert core.receive(T, frame(PROMISE, 2, ballot=ballot(1, 1), attempt=1)) == []
-    assert short(core.durable(T, 1)) == [("master", 1, 1, False)]
+    assert short(core.durable(T, 1)) == [("leader", 1, 1, False)]
 
 
 def test_a_repeated_promise_counts_once() -> None:
@@ -266,7 +266,7 @@ def test_a_repeated_promise_counts_once() -> None:
     assert core.receive(T, promise) == []
     assert core.receive(T, promise) == []
     assert core.state()["role"] == "preparing"
-    assert short(core.receive(T, frame(PROMISE, 3, ballot=ballot(1, 1), attempt=1))) == [("master", 1, 1, False)]
+    assert short(core.receive(T, frame(PROMISE, 3, ballot=ballot(1, 1), attempt=1))) == [("leader", 1, 1, False)]
 
 
 def test_a_promise_counts_only_with_all_its_reports() -> None:
@@ -277,7 +277,7 @@ def test_a_promise_counts_only_with_all_its_reports() -> None:
     assert core.receive(T, report) == []
     assert core.receive(T, report) == []
     assert core.state()["role"] == "preparing"
-    assert short(core.receive(T, other)) == [("master", 1, 1, False)]
+    assert short(core.receive(T, other)) == [("leader", 1, 1, False)]
 
 
 def test_promises_of_another_ballot_or_attempt_do_not_count() -> None:
@@ -294,7 +294,7 @@ def test_prepare_is_sent_again_to_nodes_that_have_not_promised() -> None:
         ("send", "prepare", [2, 4, 5], 1, {"ballot": (1, 1), "attempt": 1}, b"")]  # fmt: skip
 
 
-def test_a_new_master_proposes_reports_of_highest_ballots_and_fills_holes() -> None:
+def test_a_new_leader_proposes_reports_of_highest_ballots_and_fills_holes() -> None:
     core = node(count=5)
     core.receive(T, frame(ACCEPT, 2, ballot=ballot(2, 2), instance=0, data=X))
     core.receive(T, frame(PREPARE, 3, ballot=ballot(9, 3)))
@@ -315,7 +315,7 @@ def test_a_new_master_proposes_reports_of_highest_ballots_and_fills_holes() -> N
     core.receive(T, frame(PROMISE, 2, ballot=mine, attempt=1, count=2))
     core.receive(T, frame(PROMISE, 3, ballot=mine, attempt=1, count=2))
     found = short(core.pump(T))
-    values = [(0, (1, 1), Z), (1, (0, 0), b""), (2, (1, 1), Y), (3, (0, MASTER), takeover(1))]
+    values = [(0, (1, 1), Z), (1, (0, 0), b""), (2, (1, 1), Y), (3, (0, LEADER), takeover(1))]
     expected: Effects = []
     for number, (instance, head, data) in enumerate(values, 4):
         fields = {"ballot": (10, 1), "value": head} | ({"instance": instance} if instance else {})
@@ -351,5 +351,5 @@ def test_a_candidate_learns_chosen_values_before_it_counts_a_promise() -> None:
     # The promise of the first attempt no longer counts.
     assert core.receive(T, above) == []
     again = frame(PROMISE, 2, chosen=1, chain=chain([(1, X)]), ballot=ballot(1, 1), attempt=2)
-    assert short(core.receive(T, again)) == [("master", 1, 1, False)]
+    assert short(core.receive(T, again)) == [("leader", 1, 1, False)]
     assert core.state()["next"] == 1

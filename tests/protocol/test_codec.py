@@ -18,7 +18,6 @@ from frames import (
     ACCEPT,
     ACCEPTED,
     CHANGE,
-    FOLLOWER,
     FORM,
     FORM_OK,
     FORMED,
@@ -33,6 +32,7 @@ from frames import (
     MEMBERS,
     MEMBERSHIP_HEAD,
     NAMES,
+    OBSERVER,
     PIECE,
     PREPARE,
     PREVOTE_REPLY,
@@ -60,7 +60,7 @@ TABLE = [
     row(2, LEAVING, since=70),
     VACATED,
     row(3, LEARNER, (0, 0), instead=2, address=b"[::1]:65535"),
-    row(9, FOLLOWER, address=b"x" * 255),
+    row(9, OBSERVER, address=b"x" * 255),
 ]
 
 
@@ -81,7 +81,7 @@ def valid(kind: int) -> bytes:
         return frames.frame(kind, 2, data=bytes(48), count=2)
     if kind in (WELCOME, MEMBERS):
         return told(
-            membership(TABLE, 3, mastership=2, mastered=60, lease=10**9, in_force=70, as_of=8, before=0b11), kind
+            membership(TABLE, 3, leadership=2, leader_as_of=60, lease=10**9, in_force=70, as_of=8, before=0b11), kind
         )
     return frames.frame(kind, 2)
 
@@ -291,12 +291,12 @@ def test_valid_member_tables_are_accepted() -> None:
         pytest.param([row(1), row(2, address=b"host:1")[:-1]], id="an address longer than the rest of the table"),
         pytest.param([ROW.pack(1, 0, 7, 11, 0, 0, 200), row(2)], id="an address that reaches into the next row"),
         pytest.param([ROW.pack(1, 0, 7, 11, 0, 0, 0xFFFFFFFF)], id="an address longer than all memory"),
-        pytest.param([row(1), row(2), row(1, FOLLOWER)], id="a node twice"),
+        pytest.param([row(1), row(2), row(1, OBSERVER)], id="a node twice"),
         pytest.param([row(1), row(2, 4)], id="an unknown role"),
         pytest.param([row(1), row(2, 0xFFFFFFFF)], id="a very large role number"),
-        pytest.param([row(2, LEARNER), row(3, FOLLOWER), row(4, LEAVING)], id="no voter"),
+        pytest.param([row(2, LEARNER), row(3, OBSERVER), row(4, LEAVING)], id="no voter"),
         pytest.param([VACATED, VACATED], id="only empty places"),
-        pytest.param([row(1), row(0, FOLLOWER, (0, 0))], id="an empty place with a role"),
+        pytest.param([row(1), row(0, OBSERVER, (0, 0))], id="an empty place with a role"),
         pytest.param([row(1), row(0, inc=(1, 0))], id="an empty place with the high half of an incarnation"),
         pytest.param([row(1), row(0, inc=(0, 1))], id="an empty place with the low half of an incarnation"),
         pytest.param([row(1), ROW.pack(0, 0, 0, 0, 9, 0, 0)], id="an empty place with a vote"),
@@ -470,7 +470,8 @@ def change_values(draw: st.DrawFn) -> bytes:
 def memberships(draw: st.DrawFn) -> bytes:
     rows = draw(st.one_of(tables(), st.just(TABLE), st.just([row(1), row(2, inc=(5, 5)), row(3)])))
     head = {
-        name: draw(numbers) for name in ("version", "mastership", "mastered", "lease", "in_force", "as_of", "master")
+        name: draw(numbers)
+        for name in ("version", "leadership", "leader_as_of", "lease", "in_force", "as_of", "leader")
     }
     return mangled(draw, membership(rows, **head, before=draw(st.one_of(st.integers(0, 31), numbers))))
 
@@ -536,8 +537,8 @@ def test_a_core_survives_any_membership_at_the_start_of_its_log(data: bytes) -> 
     base = frames.BALLOT.pack(1, *frames.incarnation(2), 2, 0) + struct.pack("<II", 77, 1) + data
     core = Core(1, frames.members(3))
     taken = core.restore_base(100, base)
-    version, _, mastership, _, _, in_force, as_of, *_ = MEMBERSHIP_HEAD.unpack_from(data.ljust(56, b"\0"))
-    if version > 1 << 31 or max(mastership, in_force, as_of) > 1 << 56:
+    version, _, leadership, _, _, in_force, as_of, *_ = MEMBERSHIP_HEAD.unpack_from(data.ljust(56, b"\0"))
+    if version > 1 << 31 or max(leadership, in_force, as_of) > 1 << 56:
         return  # other nodes refuse this membership (rule 32)
     assert not (taken and check_frame(told(data))[0] != OK), "the check is the same as for frames of other nodes"
     if taken:

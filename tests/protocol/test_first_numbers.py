@@ -8,9 +8,9 @@ from random import Random
 import pytest
 
 from first_numbers import Cores, First
-from frames import FOLLOWER, FORWARD, VOTER, ballot, chunk, frame, incarnation
+from frames import FORWARD, OBSERVER, VOTER, ballot, chunk, frame, incarnation
 from proof._bare_core import KnownStarts
-from steps import MS, T, master
+from steps import MS, T, leader
 
 
 def life(first: First) -> tuple[object, ...]:
@@ -33,29 +33,29 @@ def life(first: First) -> tuple[object, ...]:
         for node, core in cluster.cores.items():
             cluster.take(node, core.read(cluster.now, first.token + number))
         cluster.run(100)
-    leader = cluster.cores[cluster.master()]
+    leader = cluster.cores[cluster.leader()]
     assert leader.lease(cluster.now, 100 * MS)[0]
     cluster.run(50)
     # One node loses its vote, and gets it back. Each change is in force only after 64 instances.
-    voter = next(node for node in (1, 2, 3) if node != cluster.master())
-    for role in (FOLLOWER, VOTER):
+    voter = next(node for node in (1, 2, 3) if node != cluster.leader())
+    for role in (OBSERVER, VOTER):
         rows = [(node, *incarnation(node), role if node == voter else VOTER, 0, f"host:{node}") for node in (1, 2, 3)]
         assert leader.change(cluster.now, rows)[0]
         cluster.run(50)
         assert cluster.cores[voter].state()["votes"] == (role == VOTER)
     # One node misses some values. It restarts, and fetches them from the others.
-    down = next(node for node in (1, 2, 3) if node != cluster.master())
+    down = next(node for node in (1, 2, 3) if node != cluster.leader())
     del cluster.cores[down]
     propose(40)
     seqs[down] = first.seq
     cluster.start(down, first.restart + 1)
     cluster.run(500)
-    begun, effects = cluster.cores[cluster.master()].transfer(cluster.now, down)
+    begun, effects = cluster.cores[cluster.leader()].transfer(cluster.now, down)
     assert begun
-    cluster.take(cluster.master(), effects)
-    propose()  # the old master refuses these proposals, and the new one takes them
+    cluster.take(cluster.leader(), effects)
+    propose()  # the old leader refuses these proposals, and the new one takes them
     cluster.run(200)
-    assert cluster.master() == down
+    assert cluster.leader() == down
     kept = cluster.cores[1].state()
     cluster.take(1, cluster.cores[1].base(cluster.now, kept["chosen"], kept["chain"]))
     del cluster.cores[1]
@@ -73,14 +73,14 @@ def life(first: First) -> tuple[object, ...]:
     return (
         cluster.proposed(), reads, kinds,
         [(state["chosen"] - first.instance, state["version"] - first.version, state["votes"],
-          state["promised"][0] - first.round, state["mastership"][1] - first.mastership, state["first_kept"] - first.instance)
+          state["promised"][0] - first.round, state["leadership"][1] - first.leadership, state["first_kept"] - first.instance)
          for state in states],
     )  # fmt: skip
 
 
 NARROW = First(*[(1 << 16) - 2] * 7)
 WIDE = replace(First(*[(1 << 32) - 2] * 7), restart=(1 << 32) - 50, version=(1 << 31) - 4)
-LAST = First((1 << 56) - 400, (1 << 48) - 20, (1 << 64) - 100, mastership=(1 << 56) - 10, token=(1 << 64) - 10)
+LAST = First((1 << 56) - 400, (1 << 48) - 20, (1 << 64) - 100, leadership=(1 << 56) - 10, token=(1 << 64) - 10)
 
 
 @pytest.mark.parametrize("first", [NARROW, WIDE, LAST], ids=["16 bits", "32 bits", "last"])
@@ -150,9 +150,9 @@ def test_a_log_position_is_known_although_frames_have_32_bits_of_it(blocks: int)
 
 
 @pytest.mark.parametrize("first", [1, (1 << 32) - 70_000, (1 << 64) - 70_000])
-def test_a_master_takes_more_than_65536_chunks_of_a_node(first: int) -> None:
-    """Rule 6: a master remembers the last 65,536 numbers in a ring. So each place of the ring is used again."""
-    core = master()
+def test_a_leader_takes_more_than_65536_chunks_of_a_node(first: int) -> None:
+    """Rule 6: a leader remembers the last 65,536 numbers in a ring. So each place of the ring is used again."""
+    core = leader()
     taken = [0, 65_535, 65_536, 1, 65_537]
     for number, seq in enumerate(taken, 1):
         for each in (seq, *taken[:number]):  # late copies of all earlier chunks follow

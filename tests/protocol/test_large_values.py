@@ -20,7 +20,7 @@ from frames import (
     frame,
 )
 from proof._bare_core import Core
-from steps import MS, Effects, T, candidate, follower, kinds, master, node
+from steps import MS, Effects, T, candidate, follower, kinds, leader, node
 
 MIB = 1 << 20
 RESEND = 100 * MS
@@ -35,7 +35,7 @@ def accept(data: bytes, instance: int, sender: int = 2, inc: tuple[int, int] | N
 
 
 def beat(core: Core, now: int) -> Effects:
-    """The effects when a heartbeat of the master is due and all nodes were heard recently."""
+    """The effects when a heartbeat of the leader is due and all nodes were heard recently."""
     for peer in (2, 3):
         core.receive(now, frame(PREVOTE_REPLY, peer))
     return core.tick(now)
@@ -43,7 +43,7 @@ def beat(core: Core, now: int) -> Effects:
 
 @pytest.mark.parametrize(("size", "patience"), [(65_000, 0), (MIB, PATIENCE)])
 def test_a_large_accept_is_sent_again_later_than_a_small_one(size: int, patience: int) -> None:
-    core = master()
+    core = leader()
     core.submit(T, 1, [bytes(size)], T + 10_000 * MS)
     core.pump(T)
     assert kinds(beat(core, T + RESEND + patience - 1)) == ["heartbeat"]
@@ -51,7 +51,7 @@ def test_a_large_accept_is_sent_again_later_than_a_small_one(size: int, patience
 
 
 def test_a_reconnected_peer_gets_a_large_accept_at_once() -> None:
-    core = master()
+    core = leader()
     core.submit(T, 1, [bytes(MIB)], T + 10_000 * MS)
     core.pump(T)
     assert kinds(core.peer(T + 1, 1, True)) == ["accept", "heartbeat"]
@@ -111,7 +111,7 @@ def test_a_later_accept_triggers_no_fetch_of_an_accepted_value() -> None:
 
 
 def test_a_value_below_own_from_is_fetched_at_once() -> None:
-    """The master has fetched this value itself, so none of its notices covers it. If the node waited for each arriving
+    """The leader has fetched this value itself, so none of its notices covers it. If the node waited for each arriving
     accept, a steady stream of them would delay the fetch for ever."""
     core = follower()
     core.receive(T, accept(SMALL, 0))
@@ -123,17 +123,17 @@ def test_a_value_below_own_from_is_fetched_at_once() -> None:
     assert kinds(core.receive(T + 3, news)) == ["learn"]
 
 
-def test_only_an_accept_of_the_present_master_delays_a_fetch() -> None:
+def test_only_an_accept_of_the_present_leader_delays_a_fetch() -> None:
     core = follower()
     core.arriving(T, accept(LARGE, 0, sender=3)[:200])
     assert kinds(core.receive(T + 1, notice(1, [LARGE]))) == ["learn"]
     core = follower()
     core.arriving(T, accept(LARGE, 0, inc=(8, 8))[:200])
-    assert kinds(core.receive(T + 1, notice(1, [LARGE]))) == ["learn"], "another incarnation of the master"
+    assert kinds(core.receive(T + 1, notice(1, [LARGE]))) == ["learn"], "another incarnation of the leader"
     core = follower()
     core.arriving(T, accept(LARGE, 0)[:200])
     other = frame(HEARTBEAT, 3, ballot=ballot(2, 3), settled=1, chosen=1, chain=1)
-    assert kinds(core.receive(T + 1, other)) == ["master", "learn"]
+    assert kinds(core.receive(T + 1, other)) == ["leader", "learn"]
 
 
 def test_a_large_answer_that_is_arriving_is_not_requested_again() -> None:

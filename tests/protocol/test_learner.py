@@ -7,9 +7,9 @@ import pytest
 from frames import (
     ACCEPT,
     HEARTBEAT,
+    LEADER,
     LEARN,
     LEARNED,
-    MASTER,
     PREPARE,
     PREVOTE,
     PREVOTE_REPLY,
@@ -27,7 +27,7 @@ from frames import (
     takeover,
 )
 from proof._bare_core import Core
-from steps import MS, RING, T, X, Y, Z, follower, kinds, master, node
+from steps import MS, RING, T, X, Y, Z, follower, kinds, leader, node
 
 # ---- learning ----
 
@@ -45,7 +45,7 @@ def test_a_node_that_is_behind_asks_one_node_at_a_time() -> None:
 def test_a_late_answer_does_not_delay_the_next_question() -> None:
     core = follower()
     known = {"chosen": 1, "chain": chain([(1, X)])}
-    # Node 3 calls the first instance chosen, and this node asks for it. Then the master's Accept and notice bring it.
+    # Node 3 calls the first instance chosen, and this node asks for it. Then the leader's Accept and notice bring it.
     assert kinds(core.receive(T, frame(PREVOTE_REPLY, 3, **known))) == ["learn"]
     core.receive(T, frame(ACCEPT, 2, ballot=ballot(1, 2), instance=0, data=X))
     core.receive(T, frame(HEARTBEAT, 2, ballot=ballot(1, 2), settled=1, **known))
@@ -85,16 +85,16 @@ def test_learned_values_above_the_senders_watermark_are_refused() -> None:
 
 
 def test_a_node_serves_values_up_to_its_watermark() -> None:
-    core = master()
+    core = leader()
     assert core.receive(T, frame(LEARN, 2, first=0, end=9, max_bytes=1000)) == [("read", 0b10, 0, 1, 1000)]
     assert core.receive(T, frame(LEARN, 2, first=1, end=9, max_bytes=1000)) == []
     assert core.receive(T, frame(LEARN, 2, first=0, end=0, max_bytes=1000)) == []
 
 
 def test_a_different_chain_checksum_is_reported_once() -> None:
-    core = master()
-    good = frame(PREVOTE_REPLY, 2, chosen=1, chain=chain([(MASTER, takeover(1))]))
-    bad = frame(PREVOTE_REPLY, 2, chosen=1, chain=chain([(MASTER, takeover(1))]) ^ 1)
+    core = leader()
+    good = frame(PREVOTE_REPLY, 2, chosen=1, chain=chain([(LEADER, takeover(1))]))
+    bad = frame(PREVOTE_REPLY, 2, chosen=1, chain=chain([(LEADER, takeover(1))]) ^ 1)
     assert core.receive(T, good) == []
     assert core.receive(T, bad) == [("diverged", 1, 2)]
     assert core.receive(T, bad) == []
@@ -104,7 +104,7 @@ def test_a_different_chain_checksum_is_reported_once() -> None:
 
 
 def test_a_seal_records_the_watermark() -> None:
-    core = master()
+    core = leader()
     assert short(core.seal()) == [("log", 3, "watermark", 0, {"chosen": 1}, b"")]
 
 
@@ -213,7 +213,7 @@ def test_a_watermark_that_goes_back_is_damage() -> None:
 # ---- hints of the host ----
 
 
-def test_a_lost_connection_to_the_master_shortens_the_election_timeout() -> None:
+def test_a_lost_connection_to_the_leader_shortens_the_election_timeout() -> None:
     core = follower()
     before = core.deadline()
     assert core.peer(T, 1, False) == []
@@ -223,13 +223,13 @@ def test_a_lost_connection_to_the_master_shortens_the_election_timeout() -> None
 
 
 def test_a_reconnected_peer_gets_the_instances_in_flight() -> None:
-    core = master()
+    core = leader()
     core.submit(T, 1, [b"a"], T + 2000 * MS)
     core.pump(T)
     assert [e[1:3] for e in short(core.peer(T, 2, True))] == [("accept", [3]), ("heartbeat", [3])]
 
 
-def test_a_reconnected_master_gets_forwarded_proposals_again() -> None:
+def test_a_reconnected_leader_gets_forwarded_proposals_again() -> None:
     core = follower()
     core.submit(T, 1, [b"a"], T + 2000 * MS)
     first = core.pump(T)

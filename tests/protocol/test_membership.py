@@ -13,10 +13,10 @@ from frames import (
     CHANGE,
     HEARTBEAT,
     HEARTBEAT_REPLY,
+    LEADER,
     LEARN,
     LEARNED,
     LOG_TRUNCATED,
-    MASTER,
     NOOP,
     PREPARE,
     PREVOTE,
@@ -35,9 +35,9 @@ from frames import (
 )
 from frames import row as named
 from proof._bare_core import Core
-from steps import ALPHA, MS, Effects, T, X, Y, follower, kinds, master
+from steps import ALPHA, MS, Effects, T, X, Y, follower, kinds, leader
 
-VOTER, LEARNER, FOLLOWER, LEAVING = range(4)
+VOTER, LEARNER, OBSERVER, LEAVING = range(4)
 NOBODY = (0, 0, 0, 0)
 
 Row = tuple[int, int, int, int] | tuple[int, int, int, int, int] | tuple[int, int, int, int, int, str]
@@ -79,7 +79,7 @@ def instances(effects: Effects) -> list[int]:
 
 
 def agree(core: Core, at: int, peers: Sequence[int], now: int = T) -> Effects:
-    """The master's own write becomes durable, and these nodes accept an instance."""
+    """The leader's own write becomes durable, and these nodes accept an instance."""
     effects = list(core.durable(now, core.state()["logged"]))
     for peer in peers:
         effects += core.receive(now, frame(ACCEPTED, peer, ballot=ballot(1, 1), first=at, last=at))
@@ -116,7 +116,7 @@ E = 2 + ALPHA
 def moving() -> tuple[Core, Effects]:
     """Node 1 leads the voters {1, 2, 3}. The change at instance 2 gives the votes to {1, 4, 5} from E on. Returns the
     core and the effects of that step."""
-    core = master()
+    core = leader()
     changed(core, FIVE, [2])
     effects = changed(core, MOVED, [2])
     assert core.state()["in_force"] == E
@@ -151,7 +151,7 @@ def promise(core: Core, sender: int, values: Sequence[tuple[int, int, bytes]] = 
 
 
 def test_a_learner_is_a_member_at_once_and_has_no_vote() -> None:
-    core = master()
+    core = leader()
     assert ("membership", 3, 1 + ALPHA) in changed(core, FIVE, [2])
     assert core.state()["roles"] == [VOTER, VOTER, VOTER, LEARNER, LEARNER]
     assert core.state()["in_force"] == 0
@@ -176,7 +176,7 @@ def test_old_voters_count_below_e_and_new_ones_from_e_on() -> None:
     promise(core, 4)
     effects = core.pump(T)
     assert sent(effects, "accept")[0][0] == [4, 5]
-    assert instances(effects) == [E], "an idle master proposes no-ops until the change is complete"
+    assert instances(effects) == [E], "an idle leader proposes no-ops until the change is complete"
     agree(core, E, [2, 3])
     assert core.state()["chosen"] == E, "old voters do not count any more"
     agree(core, E, [5])
@@ -211,7 +211,7 @@ def test_only_one_change_of_the_voters_can_be_pending() -> None:
 
 def test_a_change_based_on_another_version_is_void() -> None:
     core = follower(3)
-    later = [row(1), row(2), row(3), row(4, FOLLOWER), row(5, FOLLOWER)]
+    later = [row(1), row(2), row(3), row(4, OBSERVER), row(5, OBSERVER)]
     core.receive(T, learned(0, [(CHANGE, change(FIVE)), (CHANGE, change(later, 0)), (CHANGE, change(later, 2))]))
     assert core.state()["version"] == 1
     assert core.state()["roles"] == [VOTER, VOTER, VOTER, LEARNER, LEARNER]
@@ -240,16 +240,16 @@ def test_a_change_chosen_before_the_last_is_complete_is_void() -> None:
     ],
 )
 def test_an_invalid_next_table_is_not_proposed_and_has_no_effect(rows: list[Row]) -> None:
-    core = master()
+    core = leader()
     assert not core.change(T, rows)[0]
     core = follower(3)
     core.receive(T, learned(0, [(CHANGE, change(rows))]))
     assert (core.state()["chosen"], core.state()["version"]) == (1, 0)
 
 
-def test_a_change_needs_a_master_and_the_present_version() -> None:
+def test_a_change_needs_a_leader_and_the_present_version() -> None:
     assert not follower().change(T, FIVE)[0]
-    core = master()
+    core = leader()
     assert not core.change(T, FIVE, version=1)[0]
     assert core.change(T, FIVE, version=0)[0]
 
@@ -268,7 +268,7 @@ def test_from_e_on_a_ballot_needs_promises_of_the_new_voters() -> None:
     effects = promise(core, 4)
     assert not core.state()["extending"]
     assert instances(core.pump(T)) == [E]
-    assert core.state()["role"] == "master"
+    assert core.state()["role"] == "leader"
 
 
 def test_new_voters_are_asked_again_until_they_promise() -> None:
@@ -279,7 +279,7 @@ def test_new_voters_are_asked_again_until_they_promise() -> None:
 
 
 def test_voters_that_have_promised_are_not_asked_again() -> None:
-    core = master()
+    core = leader()
     changed(core, [row(1), row(2), row(3), row(4, LEARNER)], [2])
     effects = changed(core, [row(1), row(2), row(3, LEAVING), row(4, LEARNER)], [2])
     assert sent(effects, "prepare") == [], "nodes 1 and 2 have promised"
@@ -287,7 +287,7 @@ def test_voters_that_have_promised_are_not_asked_again() -> None:
 
 
 def test_values_reported_by_new_voters_are_proposed_first() -> None:
-    """Nodes 3, 4 and 5 have accepted Y at e under a low ballot, which the master of {1, 2, 3} does not know."""
+    """Nodes 3, 4 and 5 have accepted Y at e under a low ballot, which the leader of {1, 2, 3} does not know."""
     core, _ = moving()
     carry_on(core, [2], E)
     core.submit(T, 1, [b"v"], T + 1000 * MS)
@@ -299,7 +299,7 @@ def test_values_reported_by_new_voters_are_proposed_first() -> None:
 
 
 def test_a_new_voter_promises_as_soon_as_it_has_caught_up() -> None:
-    """The node is asked before it may promise, and the master waits for its answer."""
+    """The node is asked before it may promise, and the leader waits for its answer."""
     core = Core(4, [row(1), row(2), row(3), row(4, LEARNER)])
     core.start(T)
     core.receive(T, learned(0, [(CHANGE, change(FIVE)), (CHANGE, change(MOVED, 1))]))
@@ -347,7 +347,7 @@ def test_an_accept_is_resent_to_a_node_that_has_caught_up() -> None:
 def test_an_accept_is_resent_to_a_node_that_was_alpha_behind() -> None:
     """The node was more than alpha instances behind, so it did not know who votes. Its answer shows that it has caught
     up."""
-    core = master(window=8)
+    core = leader(window=8)
     for at in range(1, ALPHA + 8):
         core.submit(T, at, [b"v"], T + 10_000 * MS)
         core.pump(T)
@@ -445,7 +445,7 @@ def test_only_a_node_that_hears_no_majority_takes_a_told_membership() -> None:
 
 def test_a_new_incarnation_in_an_old_place_has_promised_nothing() -> None:
     """Nodes 1 and 2 have promised. Then another incarnation takes the place of node 2, so only node 1 has promised."""
-    core = master()
+    core = leader()
     changed(core, [row(1), row(2), row(3), row(9, LEARNER)], [2])
     effects = changed(core, [row(1), (2, 5, 5, VOTER), row(3), row(9, LEARNER)], [2])
     assert core.state()["extending"]
@@ -453,12 +453,12 @@ def test_a_new_incarnation_in_an_old_place_has_promised_nothing() -> None:
 
 
 def test_the_place_of_a_removed_learner_is_free() -> None:
-    core = master()
+    core = leader()
     changed(core, FIVE, [2])
     effects = changed(core, [row(1), row(2), row(3), NOBODY, row(5, LEARNER)], [2])
     assert ("membership", 3, 0) in effects
     assert core.state()["in_force"] == 0
-    changed(core, [row(1), row(2), row(3), row(9, FOLLOWER), row(5, LEARNER)], [2])
+    changed(core, [row(1), row(2), row(3), row(9, OBSERVER), row(5, LEARNER)], [2])
     assert core.state()["members"][3][:3] == (9, *incarnation(9))
 
 
@@ -472,13 +472,13 @@ def test_a_read_needs_both_quorums_while_a_change_is_pending() -> None:
     answer = {"ballot": ballot(1, 1), "sent_at": round_}
     effects = core.receive(T + 11 * MS, frame(HEARTBEAT_REPLY, 2, **answer))
     effects += core.receive(T + 11 * MS, frame(HEARTBEAT_REPLY, 3, **answer))
-    assert "read_index" not in kinds(effects), "nodes 4 and 5 may already follow another master"
+    assert "read_index" not in kinds(effects), "nodes 4 and 5 may already follow another leader"
     effects = core.receive(T + 11 * MS, frame(HEARTBEAT_REPLY, 4, **answer))
     assert "read_index" not in kinds(effects), "node 4 does not vote yet, so its answer does not count"
 
 
 def confirmed(core: Core, now: int, token: int, nodes: Sequence[int]) -> Effects:
-    """The master reads, and these nodes answer its round. Returns the confirmed reads."""
+    """The leader reads, and these nodes answer its round. Returns the confirmed reads."""
     core.read(now, token)
     rounds = {fields["sent_at"] for _, fields, _ in sent(core.pump(now), "heartbeat") if "sent_at" in fields}
     effects: Effects = []
@@ -489,7 +489,7 @@ def confirmed(core: Core, now: int, token: int, nodes: Sequence[int]) -> Effects
 
 
 def test_new_voters_confirm_no_read_before_they_promise_the_ballot() -> None:
-    """Nodes 4 and 5 may have elected node 4 under a lower ballot, which no follower of this master has seen, and have
+    """Nodes 4 and 5 may have elected node 4 under a lower ballot, which no follower of this leader has seen, and have
     chosen a value at E."""
     core, _ = moving()
     carry_on(core, [3], E)
@@ -498,13 +498,13 @@ def test_new_voters_confirm_no_read_before_they_promise_the_ballot() -> None:
     promise(core, 4, [(1, E, Y)], chosen=E)
     assert not core.state()["extending"]
     core.pump(T + 11 * MS)
-    assert confirmed(core, T + 11 * MS, 2, [4, 5]) == [], "the master does not yet know that their value is chosen"
+    assert confirmed(core, T + 11 * MS, 2, [4, 5]) == [], "the leader does not yet know that their value is chosen"
     agree(core, E, [4], T + 12 * MS)
     assert confirmed(core, T + 12 * MS, 3, [4, 5]) == [("read_index", E + 1, 3)]
 
 
 def test_new_voters_grant_no_lease_before_they_promise_the_ballot() -> None:
-    core = master()
+    core = leader()
     core.lease(T, 3000 * MS)
     at = instances(core.pump(T))[0]
     agree(core, at, [2])
@@ -531,7 +531,7 @@ def test_a_node_bound_by_another_lease_does_not_take_over() -> None:
     lease = 3000 * MS
     core = Core(3, [row(1), row(2), row(3)])
     core.start(T)
-    core.receive(T, learned(0, [(MASTER, lasting(2, lease))]))
+    core.receive(T, learned(0, [(LEADER, lasting(2, lease))]))
     core.durable(T, core.state()["logged"])
     now = T + MS
     granting = frame(HEARTBEAT, 2, ballot=ballot(1, 2), settled=1, sent_at=now, chosen=1)
@@ -554,10 +554,10 @@ def test_a_node_bound_by_another_lease_does_not_take_over() -> None:
 
 
 def test_a_read_below_a_change_is_not_confirmed_by_later_voters() -> None:
-    """Node 1 has lost nodes 3, 4 and 5 to another master. It fetches the values of that master, with a change to the
+    """Node 1 has lost nodes 3, 4 and 5 to another leader. It fetches the values of that leader, with a change to the
     voters {1, 2, 6}. Node 1 no longer knows the voters of the instance where the read arrived, and the answer of node 2
     is older than the change."""
-    core = master(5)
+    core = leader(5)
     core.read(T + 10 * MS, 1)
     (round_,) = {fields["sent_at"] for _, fields, _ in sent(core.pump(T + 10 * MS), "heartbeat")}
     six = [row(1), row(2), row(3), row(4), row(5), row(6, LEARNER)]
@@ -590,8 +590,8 @@ def test_an_isolated_node_without_a_vote_asks_the_others_in_turn() -> None:
     assert len(set(asked)) > 1
 
 
-def test_a_removed_master_hands_over_while_it_still_votes() -> None:
-    core = master()
+def test_a_removed_leader_hands_over_while_it_still_votes() -> None:
+    core = leader()
     now = T + 10 * MS
     for peer in (2, 3):
         core.receive(
@@ -605,7 +605,7 @@ def test_a_removed_master_hands_over_while_it_still_votes() -> None:
 
 def test_one_change_gives_a_replacement_its_vote_and_removes_the_old_node() -> None:
     """Node 4 replaces node 3. When node 4 has caught up, it gets a vote and node 3 leaves."""
-    core = master()
+    core = leader()
     changed(core, [row(1), row(2), row(3), row(4, LEARNER, 3)], [2])
     now = core.deadline()
     assert instances([*core.tick(now), *core.pump(now)]) == [], "node 4 was not heard yet"
@@ -618,7 +618,7 @@ def test_one_change_gives_a_replacement_its_vote_and_removes_the_old_node() -> N
 
 
 def test_a_learner_far_behind_does_not_become_a_voter() -> None:
-    core = master()
+    core = leader()
     changed(core, [row(1), row(2), row(3), row(4, LEARNER)], [2])
     core.receive(T, learned(2, noops(600)))
     now = core.deadline()
@@ -639,15 +639,15 @@ def test_a_learner_can_learn_read_and_propose() -> None:
     assert "promise" not in kinds(core.receive(T, frame(PREPARE, 2, ballot=ballot(9, 2), attempt=1)))
 
 
-# ---- followers ----
+# ---- observers ----
 
 
 def asks(effects: Effects) -> list[int]:
     return [to[0] for to, _, _ in sent(effects, "learn")]
 
 
-def test_a_follower_learns_from_its_given_sources_first() -> None:
-    core = Core(4, [row(1), row(2), row(3), row(4, FOLLOWER)], follow=[3, 2])
+def test_an_observer_learns_from_its_given_sources_first() -> None:
+    core = Core(4, [row(1), row(2), row(3), row(4, OBSERVER)], follow=[3, 2])
     core.start(T)
     news = frame(HEARTBEAT, 1, ballot=ballot(1, 1), settled=1, chosen=3)
     assert asks(core.receive(T, news)) == [3]
@@ -663,13 +663,13 @@ def test_a_follower_learns_from_its_given_sources_first() -> None:
     )
 
 
-def test_a_follower_skips_sources_that_are_down_or_have_deleted_values() -> None:
-    core = Core(4, [row(1), row(2), row(3), row(4, FOLLOWER)], follow=[3, 2])
+def test_an_observer_skips_sources_that_are_down_or_have_deleted_values() -> None:
+    core = Core(4, [row(1), row(2), row(3), row(4, OBSERVER)], follow=[3, 2])
     core.start(T)
     core.peer(T, 2, False)
     news = frame(HEARTBEAT, 1, ballot=ballot(1, 1), settled=1, chosen=3)
     assert asks(core.receive(T, news)) == [2]
-    core = Core(4, [row(1), row(2), row(3), row(4, FOLLOWER)], follow=[3, 2])
+    core = Core(4, [row(1), row(2), row(3), row(4, OBSERVER)], follow=[3, 2])
     core.start(T)
     assert asks(core.receive(T, frame(LOG_TRUNCATED, 3, asked=0, first_kept=2, chosen=3))) == [2]
 
@@ -681,7 +681,7 @@ def test_a_voter_learns_from_the_node_that_knows_most() -> None:
 
 
 def test_a_question_that_comes_too_early_is_answered_later() -> None:
-    """A follower hears of an instance from the master, and asks a node that hears of it a little later."""
+    """A follower hears of an instance from the leader, and asks a node that hears of it a little later."""
     core = follower(2, of=1)
     early = frame(LEARN, 3, first=0, end=9, max_bytes=1000)
     assert [e for e in core.receive(T, early) if e[0] == "read"] == []

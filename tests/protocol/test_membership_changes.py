@@ -10,11 +10,11 @@ from frames import (
     ACCEPT,
     ACCEPTED,
     CHANGE,
-    FOLLOWER,
     HEARTBEAT,
     LEARN,
     LEAVING,
     LOG_TRUNCATED,
+    OBSERVER,
     PREPARE,
     PREVOTE,
     PREVOTE_REPLY,
@@ -53,8 +53,8 @@ from steps import (
     change,
     follower,
     kinds,
+    leader,
     learned,
-    master,
     node,
     noops,
     proposed,
@@ -66,8 +66,8 @@ LONG = 700 * MS  # more than the longest election timeout: a node that was not h
 # ---- a new incarnation is chosen ----
 
 
-def test_a_master_proposes_a_new_incarnation_after_the_old_one_is_silent() -> None:
-    core = master()
+def test_a_leader_proposes_a_new_incarnation_after_the_old_one_is_silent() -> None:
+    core = leader()
     core.receive(T + LONG - 100 * MS, frame(HEARTBEAT, 3, ballot=ballot(0, 3)))
     assert asked(core, T + LONG, 3) == [], "the old incarnation still runs: two processes use one node id"
     later = T + 2 * LONG
@@ -85,7 +85,7 @@ def test_a_master_proposes_a_new_incarnation_after_the_old_one_is_silent() -> No
 def test_a_change_waits_until_the_previous_one_is_in_force() -> None:
     """Node 3 was lost and replaced. Node 2 is paused for a moment, and a second process starts under its id. If node 2
     were replaced before the new node 3 votes, only node 1 would have a vote, and the cluster could not go on."""
-    core = master()
+    core = leader()
     now = T + 2 * LONG
     core.receive(now, frame(ACCEPTED, 2, ballot=ballot(1, 1), first=0, last=0))
     assert asked(core, now, 3) == [(1, change(3))]
@@ -103,7 +103,7 @@ def test_a_change_waits_until_the_previous_one_is_in_force() -> None:
 
 def test_a_new_incarnation_does_not_wait_for_queued_values() -> None:
     """With one instance in flight and a queue that is never empty, the window is always full."""
-    core = master(window=1)
+    core = leader(window=1)
     now = T + 2 * LONG
     core.receive(now, frame(ACCEPTED, 2, ballot=ballot(1, 1), first=0, last=0))
     for seq in range(1, 9):
@@ -114,14 +114,14 @@ def test_a_new_incarnation_does_not_wait_for_queued_values() -> None:
     assert proposed(core.pump(now)) == [(2, change(3))]
 
 
-def test_only_a_master_proposes_a_new_incarnation() -> None:
+def test_only_a_leader_proposes_a_new_incarnation() -> None:
     for core in (node(), candidate(), follower()):
         assert asked(core, T + LONG, 3) == []
 
 
-def test_an_idle_master_proposes_no_ops_until_a_change_is_in_force() -> None:
+def test_an_idle_leader_proposes_no_ops_until_a_change_is_in_force() -> None:
     """Rule 7: otherwise the new incarnation would get its vote only after 64 more proposals."""
-    core = master()
+    core = leader()
     now = T + 2 * LONG
     core.receive(now, frame(ACCEPTED, 2, ballot=ballot(1, 1), first=0, last=0))
     asked(core, now, 3)
@@ -167,14 +167,14 @@ def test_a_change_that_does_not_fit_the_membership_is_void(rows: list[bytes], ve
 def test_a_change_during_a_pending_one_is_void() -> None:
     core = follower()
     core.receive(T, learned(0, [(CHANGE, change(3))]))
-    more = table([row(1), row(2), row(3, inc=NEW), row(4, FOLLOWER, (0, 0))], 1)
+    more = table([row(1), row(2), row(3, inc=NEW), row(4, OBSERVER, (0, 0))], 1)
     core.receive(T, learned(1, [(CHANGE, more)]))
     assert core.state()["version"] == 1
     core.receive(T, learned(2, [*noops(ALPHA - 2), (CHANGE, more)]))
     assert core.state()["version"] == 1, "the first change is pending up to and including e"
     core.receive(T, learned(1 + ALPHA, [(CHANGE, more)]))
     assert core.state()["version"] == 2
-    assert core.state()["roles"] == [VOTER, VOTER, VOTER, FOLLOWER]
+    assert core.state()["roles"] == [VOTER, VOTER, VOTER, OBSERVER]
 
 
 def test_a_repeated_change_counts_once() -> None:
@@ -220,11 +220,11 @@ def carried(core: Core) -> None:
             agree(core, instance, T)
 
 
-def test_a_master_without_promises_of_the_new_voters_asks_for_them() -> None:
-    """If the master went on, it could pass over a new voter that has promised a higher ballot (rule 8). Its ballot is
-    still valid below e. So it remains master, and collects the missing promises under the same ballot."""
+def test_a_leader_without_promises_of_the_new_voters_asks_for_them() -> None:
+    """If the leader went on, it could pass over a new voter that has promised a higher ballot (rule 8). Its ballot is
+    still valid below e. So it remains leader, and collects the missing promises under the same ballot."""
     core, effects = elected_with_the_lost_one()
-    assert core.state()["role"] == "master"
+    assert core.state()["role"] == "leader"
     assert core.state()["extending"]
     wanted = [([2, 3], {"ballot": (1, 1), "first": 1 + ALPHA, "attempt": 2, "n": 2})]
     assert prepares(effects) == wanted
@@ -240,7 +240,7 @@ def test_a_master_without_promises_of_the_new_voters_asks_for_them() -> None:
     assert core.state()["extending"], "this answers the question of the election, not the new one"
     promise(core, 2)
     assert not core.state()["extending"]
-    assert core.state()["role"] == "master"
+    assert core.state()["role"] == "leader"
     assert [instance for instance, _ in proposed(core.pump(T))] == [1 + ALPHA]
 
 
@@ -270,7 +270,7 @@ def test_values_reported_by_new_voters_are_proposed_before_new_ones() -> None:
     assert proposed(core.pump(T))[:2] == [(1 + ALPHA, b""), (2 + ALPHA, Y)]
 
 
-def test_a_higher_promise_of_a_new_voter_ends_the_mastership() -> None:
+def test_a_higher_promise_of_a_new_voter_ends_the_leadership() -> None:
     core, _ = elected_with_the_lost_one()
     higher: Ballot = (2, 3, *NEW)
     core.receive(T, frame(REJECT, 3, inc=NEW, ballot=ballot(1, 1), promised=higher))
@@ -279,10 +279,10 @@ def test_a_higher_promise_of_a_new_voter_ends_the_mastership() -> None:
     assert proposed(core.pump(T)) == []
 
 
-def test_a_master_with_a_quorum_of_other_promises_continues() -> None:
-    core = master()  # elected by nodes 1 and 2
+def test_a_leader_with_a_quorum_of_other_promises_continues() -> None:
+    core = leader()  # elected by nodes 1 and 2
     core.receive(T, learned(1, [(CHANGE, change(3))]))
-    assert core.state()["role"] == "master"
+    assert core.state()["role"] == "leader"
     assert not core.state()["extending"], "nodes 1 and 2 have promised, and are a majority of the new voters"
 
 
@@ -295,7 +295,7 @@ def test_a_candidate_forgets_the_promise_of_a_replaced_incarnation() -> None:
     core.receive(T, frame(PROMISE, 4, chosen=1, chain=core.state()["chain"], ballot=ballot(1, 1), attempt=2))
     assert core.state()["role"] == "preparing", "the promise of the old incarnation of node 4 does not count"
     core.receive(T, frame(PROMISE, 3, chosen=1, chain=core.state()["chain"], ballot=ballot(1, 1), attempt=2))
-    assert core.state()["role"] == "master"
+    assert core.state()["role"] == "leader"
 
 
 # ---- rule 10: which incarnations vote ----
@@ -328,7 +328,7 @@ def test_a_joining_node_learns_from_members_it_does_not_know() -> None:
     core = newcomer()
     asked = core.receive(T, frame(HEARTBEAT, 2, chosen=1, ballot=ballot(1, 2), inc=(5, 5)))
     assert kinds(asked) == ["learn"]
-    assert core.state()["master"] == 0, "but the node does not follow a master that it does not know as a member"
+    assert core.state()["leader"] == 0, "but the node does not follow a leader that it does not know as a member"
     core.receive(T, learned(0, noops(1), inc=(5, 5)))
     assert core.state()["chosen"] == 1
 
@@ -345,7 +345,7 @@ def test_a_new_voter_votes_after_it_knows_all_earlier_instances() -> None:
     effects = core.receive(T, learned(ALPHA - 1, noops(1)))
     (answer,) = [e for e in short(effects) if e[0] == "send" and e[1] == "promise"]
     assert (answer[2], answer[4]) == ([1], {"ballot": (1, 1), "attempt": 1, "n": ALPHA}), (
-        "a master waits for the promise, so it is sent at once"
+        "a leader waits for the promise, so it is sent at once"
     )
     assert "promise" not in kinds(core.tick(T + MS)), "once"
     assert "promise" in kinds(core.receive(T, frame(PREPARE, 1, ballot=ballot(1, 1), attempt=1))), (
@@ -375,8 +375,8 @@ def test_a_member_ignores_the_old_incarnation_and_answers_the_new_one() -> None:
     assert "promise" in kinds(core.receive(T, frame(PREPARE, 3, inc=NEW, ballot=raised, attempt=1)))
 
 
-def test_a_replaced_master_steps_down_and_stays_silent() -> None:
-    core = master()
+def test_a_replaced_leader_steps_down_and_stays_silent() -> None:
+    core = leader()
     effects = core.receive(T, learned(1, [(CHANGE, change(1))]))
     assert core.state()["outsider"]
     assert core.state()["role"] == "follower"
@@ -564,8 +564,8 @@ def test_learning_continues_after_a_checkpoint() -> None:
     assert core.state()["chain"] == chain(noops(10), 20, 4711)
 
 
-def test_a_former_master_that_installs_a_checkpoint_steps_down() -> None:
-    core = master()
+def test_a_former_leader_that_installs_a_checkpoint_steps_down() -> None:
+    core = leader()
     core.install(T, 20, 4711)
     assert core.state()["role"] == "follower"
     core.receive(T, frame(PREVOTE_REPLY, 2, ballot=ballot(1, 1), granted=1))

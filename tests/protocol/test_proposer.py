@@ -13,8 +13,8 @@ from frames import (
     FORWARD,
     FORWARD_REFUSED,
     HEARTBEAT,
+    LEADER,
     LEARNED,
-    MASTER,
     NOT_AVAILABLE,
     OVERLOADED,
     PREPARE,
@@ -32,48 +32,48 @@ from frames import (
     short,
     takeover,
 )
-from steps import ALPHA, MS, T, X, Y, Z, agree, candidate, follower, kinds, master, node
+from steps import ALPHA, MS, T, X, Y, Z, agree, candidate, follower, kinds, leader, node
 
-TAKEN_OVER = ["chosen", "mastership", "master", "heartbeat"]
+TAKEN_OVER = ["chosen", "leadership", "leader", "heartbeat"]
 
-# ---- master: acceptances ----
+# ---- leader: acceptances ----
 
 
-def test_the_masters_own_vote_counts_only_when_it_is_durable() -> None:
-    core = master(takeover=False)
+def test_the_leaders_own_vote_counts_only_when_it_is_durable() -> None:
+    core = leader(takeover=False)
     assert (
         core.receive(T, frame(ACCEPTED, 2, ballot=ballot(1, 1))) == []
-    )  # node 2 alone is no quorum, and the master's own record is not durable yet
+    )  # node 2 alone is no quorum, and the leader's own record is not durable yet
     assert core.state()["chosen"] == 0
     assert short(core.durable(T, 2)) == [
-        ("chosen", 0, MASTER, 0, takeover(1)),
-        ("mastership", 1, 1, 0),
-        ("master", 1, 1, True),
+        ("chosen", 0, LEADER, 0, takeover(1)),
+        ("leadership", 1, 1, 0),
+        ("leader", 1, 1, True),
         ("send", "heartbeat", [2, 3], 1, {"ballot": (1, 1), "settled": 1, "sent_at": T, "n": 1}, b""),
     ]
 
 
-def test_the_masters_write_and_one_more_vote_choose_a_value() -> None:
-    core = master(takeover=False)
+def test_the_leaders_write_and_one_more_vote_choose_a_value() -> None:
+    core = leader(takeover=False)
     assert core.durable(T, 2) == []
     assert kinds(core.receive(T, frame(ACCEPTED, 3, ballot=ballot(1, 1)))) == TAKEN_OVER
 
 
-def test_other_voters_can_choose_a_value_before_the_masters_write() -> None:
-    core = master(takeover=False)
+def test_other_voters_can_choose_a_value_before_the_leaders_write() -> None:
+    core = leader(takeover=False)
     assert core.receive(T, frame(ACCEPTED, 2, ballot=ballot(1, 1))) == []
     assert kinds(core.receive(T, frame(ACCEPTED, 3, ballot=ballot(1, 1)))) == TAKEN_OVER
     assert core.state()["durable"] == 1
 
 
 def test_a_repeated_vote_counts_once() -> None:
-    core = master(takeover=False)
+    core = leader(takeover=False)
     for _ in range(3):
         assert core.receive(T, frame(ACCEPTED, 2, ballot=ballot(1, 1))) == []
 
 
 def test_a_vote_under_another_ballot_does_not_count() -> None:
-    core = master(takeover=False)
+    core = leader(takeover=False)
     core.durable(T, 2)
     for other in (ballot(2, 1), ballot(0, 1), (1, 1, 99, 99)):
         assert core.receive(T, frame(ACCEPTED, 2, ballot=other)) == []
@@ -82,7 +82,7 @@ def test_a_vote_under_another_ballot_does_not_count() -> None:
 
 
 def test_instances_chosen_out_of_order_are_delivered_in_order() -> None:
-    core = master()
+    core = leader()
     core.submit(T, 1, [b"a"], T + 2000 * MS)
     core.pump(T)
     core.submit(T, 2, [b"b"], T + 2000 * MS)
@@ -96,7 +96,7 @@ def test_instances_chosen_out_of_order_are_delivered_in_order() -> None:
 
 
 def test_an_accept_is_sent_again_to_nodes_that_have_not_answered() -> None:
-    core = master(5)
+    core = leader(5)
     core.submit(T, 1, [b"a"], T + 2000 * MS)
     core.pump(T)
     core.receive(T, frame(ACCEPTED, 3, ballot=ballot(1, 1), first=1, last=1))
@@ -108,50 +108,50 @@ def test_an_accept_is_sent_again_to_nodes_that_have_not_answered() -> None:
     assert [effect[1] for effect in found] == ["accept", "heartbeat"]
 
 
-def test_only_a_reject_of_the_present_ballot_ends_the_mastership() -> None:
-    core = master()
+def test_only_a_reject_of_the_present_ballot_ends_the_leadership() -> None:
+    core = leader()
     assert core.receive(T, frame(REJECT, 2, ballot=ballot(0, 1), promised=ballot(5, 2))) == []
-    assert core.receive(T, frame(REJECT, 2, ballot=ballot(1, 1), promised=ballot(5, 2))) == [("master", 0, 0, False)]
+    assert core.receive(T, frame(REJECT, 2, ballot=ballot(1, 1), promised=ballot(5, 2))) == [("leader", 0, 0, False)]
     assert core.state()["role"] == "follower"
     effects = short(core.tick(core.deadline() + 600 * MS))
     assert effects[0] == ("send", "prevote", [2, 3], 0, {"ballot": (6, 1), "n": 1}, b"")
 
 
-def test_a_prepare_of_a_higher_ballot_ends_the_mastership() -> None:
-    core = master()
+def test_a_prepare_of_a_higher_ballot_ends_the_leadership() -> None:
+    core = leader()
     assert short(core.receive(T, frame(PREPARE, 2, ballot=ballot(2, 2), first=1))) == [
-        ("master", 0, 0, False),
+        ("leader", 0, 0, False),
         ("log", 3, "promise", 0, {"ballot": (2, 2)}, b""),
         ("send", "promise", [2], 3, {"ballot": (2, 2), "n": 1}, b""),
     ]
 
 
-def test_a_master_that_hears_no_quorum_steps_down() -> None:
-    core = master()
-    assert core.state()["role"] == "master"
+def test_a_leader_that_hears_no_quorum_steps_down() -> None:
+    core = leader()
+    assert core.state()["role"] == "leader"
     effects = short(core.tick(T + 600 * MS))
     assert effects[0] == ("send", "relieve", [2, 3], 0, {"ballot": (1, 1), "n": 1}, b""), (
-        "the master tells the others that it steps down"
+        "the leader tells the others that it steps down"
     )
-    assert effects[1] == ("master", 0, 0, False)
+    assert effects[1] == ("leader", 0, 0, False)
     assert core.state()["role"] == "follower"
 
 
-def test_a_node_stands_soon_after_its_master_gives_up() -> None:
+def test_a_node_stands_soon_after_its_leader_gives_up() -> None:
     later = T + 50 * MS
     core = node()
     core.receive(T, frame(HEARTBEAT, 2, ballot=ballot(1, 2), settled=1))
     core.receive(later, frame(RELIEVE, 3, ballot=ballot(1, 2), heard=7))
     core.receive(later, frame(RELIEVE, 2, ballot=ballot(0, 2)))
-    assert core.deadline() > T + 250 * MS, "another node says so, or the master of an older ballot"
+    assert core.deadline() > T + 250 * MS, "another node says so, or the leader of an older ballot"
     core.receive(later, frame(RELIEVE, 2, ballot=ballot(1, 2)))
     assert core.deadline() <= later + 50 * MS
     assert kinds(core.tick(core.deadline()))[-1] == "prevote"
 
 
-def test_a_master_that_resigned_does_not_stand_until_it_may() -> None:
-    core = master()
-    assert core.resign(T, False) == [("master", 0, 0, False)]
+def test_a_leader_that_resigned_does_not_stand_until_it_may() -> None:
+    core = leader()
+    assert core.resign(T, False) == [("leader", 0, 0, False)]
     assert core.tick(core.deadline()) == []
     assert core.state()["role"] == "follower"
     core.resign(T + 5000 * MS, True)
@@ -161,10 +161,10 @@ def test_a_master_that_resigned_does_not_stand_until_it_may() -> None:
 # ---- heartbeats and notices ----
 
 
-def test_a_heartbeat_names_the_master_and_is_answered() -> None:
+def test_a_heartbeat_names_the_leader_and_is_answered() -> None:
     core = node()
     assert short(core.receive(T, frame(HEARTBEAT, 2, ballot=ballot(1, 2), settled=1, sent_at=77))) == [
-        ("master", 2, 1, True),
+        ("leader", 2, 1, True),
         ("send", "heartbeat_reply", [2], 0, {"ballot": (1, 2), "sent_at": 77, "priority": 1}, b""),
     ]
 
@@ -175,7 +175,7 @@ def test_a_heartbeat_of_an_old_ballot_is_rejected() -> None:
     assert short(core.receive(T, frame(HEARTBEAT, 2, ballot=ballot(1, 2), sent_at=77))) == [
         ("send", "reject", [2], 1, {"ballot": (1, 2), "promised": (2, 3)}, b""),
     ]
-    assert core.state()["master"] == 0
+    assert core.state()["leader"] == 0
 
 
 def test_a_notice_applies_values_accepted_under_its_ballot() -> None:
@@ -198,7 +198,7 @@ def test_a_newer_notice_does_not_apply_an_older_accepted_value() -> None:
     core.receive(T, frame(ACCEPT, 2, ballot=ballot(1, 2), instance=0, data=X))
     found = short(core.receive(T, frame(HEARTBEAT, 3, chosen=1, chain=chain([(1, Z)]), ballot=ballot(2, 3))))
     assert found == [
-        ("master", 3, 2, False),
+        ("leader", 3, 2, False),
         ("send", "learn", [3], 0, {"end": 1, "max_bytes": 1 << 20}, b""),
     ]
     assert core.state()["chosen"] == 0
@@ -208,12 +208,12 @@ def test_a_notice_does_not_cover_instances_below_own_from() -> None:
     core = node()
     core.receive(T, frame(ACCEPT, 2, ballot=ballot(1, 2), instance=0, data=X))
     found = core.receive(T, frame(HEARTBEAT, 2, chosen=1, chain=chain([(1, Z)]), ballot=ballot(1, 2), own_from=1))
-    assert kinds(found) == ["master", "learn"] or kinds(found) == ["learn"]
+    assert kinds(found) == ["leader", "learn"] or kinds(found) == ["learn"]
     assert core.state()["chosen"] == 0
 
 
 def test_without_a_new_accept_a_heartbeat_carries_the_notice() -> None:
-    core = master()
+    core = leader()
     core.submit(T, 1, [b"a"], T + 2000 * MS)
     core.pump(T)
     core.durable(T, 3)
@@ -228,7 +228,7 @@ def test_without_a_new_accept_a_heartbeat_carries_the_notice() -> None:
 def test_only_notices_that_nobody_waits_for_take_more_time() -> None:
     """A node with many busy groups saves most notices, because the next Accept comes earlier."""
     for own in (True, False):
-        core = master(group=1, notice_wait=30 * MS)
+        core = leader(group=1, notice_wait=30 * MS)
         if own:
             core.submit(T, 1, [b"a"], T + 2000 * MS)
         else:
@@ -243,7 +243,7 @@ def test_only_notices_that_nobody_waits_for_take_more_time() -> None:
 
 
 def test_accepts_save_a_busy_group_most_heartbeats() -> None:
-    core, now, beats = master(group=1), T, []
+    core, now, beats = leader(group=1), T, []
     for i in range(1, 61):
         now += 50 * MS
         core.submit(now, i, [b"a"], now + 2000 * MS)
@@ -259,7 +259,7 @@ def test_accepts_save_a_busy_group_most_heartbeats() -> None:
 # ---- forwarding ----
 
 
-def test_a_proposal_is_forwarded_under_the_masters_ballot() -> None:
+def test_a_proposal_is_forwarded_under_the_leaders_ballot() -> None:
     core = follower()
     assert core.submit(T, 1, [b"a", b"b"], T + 2000 * MS) == []
     core.submit(T, 2, [b"c"], T + 2000 * MS)
@@ -270,8 +270,8 @@ def test_a_proposal_is_forwarded_under_the_masters_ballot() -> None:
     assert core.pump(T) == []
 
 
-def test_nothing_is_forwarded_to_an_unreachable_master() -> None:
-    """The proposal stays queued. At its deadline it is certainly not executed, and the next master can take it."""
+def test_nothing_is_forwarded_to_an_unreachable_leader() -> None:
+    """The proposal stays queued. At its deadline it is certainly not executed, and the next leader can take it."""
     core = follower()
     core.peer(T, 1, False)
     core.submit(T, 1, [b"a"], T + 20 * MS)
@@ -286,7 +286,7 @@ def test_nothing_is_forwarded_to_an_unreachable_master() -> None:
     ]
 
 
-def test_a_master_that_is_heard_counts_as_reachable() -> None:
+def test_a_leader_that_is_heard_counts_as_reachable() -> None:
     core = follower()
     core.peer(T, 1, False)
     core.submit(T, 1, [b"a"], T + 2000 * MS)
@@ -295,7 +295,7 @@ def test_a_master_that_is_heard_counts_as_reachable() -> None:
 
 
 def test_a_forwarded_chunk_is_taken_once_under_the_right_ballot() -> None:
-    core = master()
+    core = leader()
     forward = frame(FORWARD, 2, ballot=ballot(1, 1), restart_count=1, count=2, data=X + Y)
     assert core.receive(T, forward) == []
     assert core.receive(T, forward) == []
@@ -306,7 +306,7 @@ def test_a_forwarded_chunk_is_taken_once_under_the_right_ballot() -> None:
 
 
 def test_a_chunk_forwarded_under_another_ballot_is_not_taken() -> None:
-    core = master()
+    core = leader()
     for other in (ballot(2, 1), (1, 1, 0, 0)):
         assert core.receive(T, frame(FORWARD, 2, ballot=other, restart_count=1, count=1, data=X)) == []
     assert core.state()["queued"] == 0
@@ -316,7 +316,7 @@ def test_a_chunk_forwarded_under_another_ballot_is_not_taken() -> None:
 
 
 def test_a_chunk_of_an_earlier_start_is_not_taken() -> None:
-    core = master()
+    core = leader()
     core.receive(
         T, frame(FORWARD, 2, ballot=ballot(1, 1), restart_count=2, count=1, data=chunk(2, 1, [b"new"], restart_count=2))
     )
@@ -328,7 +328,7 @@ def test_a_chunk_of_an_earlier_start_is_not_taken() -> None:
 def test_a_full_queue_refuses_a_chunk_and_its_late_copies() -> None:
     """An empty queue takes a chunk of any size. Otherwise a node with higher limits could never propose its largest
     values."""
-    core = master(queue_bytes=200)
+    core = leader(queue_bytes=200)
     big = chunk(2, 2, [b"x" * 300])
     forward = frame(FORWARD, 2, ballot=ballot(1, 1), restart_count=1, count=2, data=X + big)
     assert short(core.receive(T, forward)) == [
@@ -349,8 +349,8 @@ def test_a_full_queue_refuses_a_chunk_and_its_late_copies() -> None:
     assert core.pump(T) == []
 
 
-def test_a_master_that_stepped_down_refuses_chunks_and_remembers_them() -> None:
-    core = master()
+def test_a_leader_that_stepped_down_refuses_chunks_and_remembers_them() -> None:
+    core = leader()
     core.receive(T, frame(REJECT, 2, ballot=ballot(1, 1), promised=ballot(1, 1)))
     forward = frame(FORWARD, 2, ballot=ballot(1, 1), restart_count=1, count=1, data=X)
     assert short(core.receive(T, forward)) == [
@@ -366,8 +366,8 @@ def test_a_master_that_stepped_down_refuses_chunks_and_remembers_them() -> None:
     assert core.receive(T, forward) == []
 
 
-def test_a_master_that_steps_down_returns_forwarded_chunks() -> None:
-    core = master(window=1)
+def test_a_leader_that_steps_down_returns_forwarded_chunks() -> None:
+    core = leader(window=1)
     core.submit(T, 1, [b"mine"], T + 2000 * MS)
     core.pump(T)  # fills the window
     core.submit(T, 2, [b"mine too"], T + 2000 * MS)
@@ -377,9 +377,9 @@ def test_a_master_that_steps_down_returns_forwarded_chunks() -> None:
     assert short(core.receive(T, frame(REJECT, 2, ballot=ballot(1, 1), promised=ballot(2, 2)))) == [
         ("send", "forward_refused", [2], 0, refused, struct.pack("<Q", 1)),
         ("send", "forward_refused", [3], 0, {**refused, "incarnation_tag": 33}, struct.pack("<Q", 1)),
-        ("master", 0, 0, False),
+        ("leader", 0, 0, False),
     ]
-    # The chunk that had not left goes to the next master. The proposed one does not.
+    # The chunk that had not left goes to the next leader. The proposed one does not.
     core.receive(T, frame(HEARTBEAT, 2, ballot=ballot(2, 2)))
     assert short(core.pump(T)) == [
         (
@@ -407,29 +407,29 @@ def refusal() -> bytes:
     )
 
 
-def test_a_chunk_refused_after_a_hand_over_goes_to_the_new_master() -> None:
+def test_a_chunk_refused_after_a_hand_over_goes_to_the_new_leader() -> None:
     core = follower()
     core.submit(T, 1, [b"a"], T + 2000 * MS)
     core.pump(T)
     core.receive(T, frame(HEARTBEAT, 3, ballot=ballot(2, 3)))
-    assert core.pump(T) == [], "the old master may still propose the chunk"
+    assert core.pump(T) == [], "the old leader may still propose the chunk"
     assert core.receive(T, refusal()) == []
     assert short(core.pump(T)) == [
         ("send", "forward", [3], 0, {"ballot": (2, 3), "restart_count": 1, "count": 1}, chunk(1, 1, [b"a"]))
     ]
 
 
-def test_a_refused_chunk_goes_only_to_the_next_master() -> None:
+def test_a_refused_chunk_goes_only_to_the_next_leader() -> None:
     core = follower()
     core.submit(T, 1, [b"a"], T + 2000 * MS)
     core.pump(T)
     assert core.receive(T, refusal()) == []
-    assert core.pump(T) == [], "this master would take a second copy for a duplicate"
+    assert core.pump(T) == [], "this leader would take a second copy for a duplicate"
     core.receive(T, frame(HEARTBEAT, 3, ballot=ballot(2, 3)))
     assert short(core.pump(T)) == [
         ("send", "forward", [3], 0, {"ballot": (2, 3), "restart_count": 1, "count": 1}, chunk(1, 1, [b"a"]))
     ]
-    # A late copy of the old refusal does not count for the new master.
+    # A late copy of the old refusal does not count for the new leader.
     assert core.receive(T, refusal()) == []
     core.receive(T, frame(HEARTBEAT, 2, ballot=ballot(3, 2)))
     assert core.pump(T) == []
@@ -460,23 +460,23 @@ def test_an_overload_refusal_settles_the_chunk() -> None:
         assert found == ([("settled", 1, OVERLOADED)] if (restart_count, incarnation_tag) == (1, 11) else [])
 
 
-def test_a_forwarded_chunk_is_unknown_after_the_next_master_is_established() -> None:
+def test_a_forwarded_chunk_is_unknown_after_the_next_leader_is_established() -> None:
     core = follower()
     core.submit(T, 1, [b"a"], T + 2000 * MS)
     core.pump(T)
-    assert core.receive(T, frame(HEARTBEAT, 3, ballot=ballot(2, 3))) == [("master", 3, 2, False)]
-    assert core.receive(T, frame(HEARTBEAT, 3, ballot=ballot(2, 3), settled=1))[0] == ("master", 3, 2, True)
-    # The take-over of the new master ends below instance 1, which is not applied here yet.
+    assert core.receive(T, frame(HEARTBEAT, 3, ballot=ballot(2, 3))) == [("leader", 3, 2, False)]
+    assert core.receive(T, frame(HEARTBEAT, 3, ballot=ballot(2, 3), settled=1))[0] == ("leader", 3, 2, True)
+    # The take-over of the new leader ends below instance 1, which is not applied here yet.
     assert core.state()["chosen"] == 0
     learned = frame(LEARNED, 3, chosen=1, chain=chain([(0, b"")]), count=1, data=VALUE.pack(0, 0, 0, 0))
-    # The old master is still connected, and may yet say that it has not taken the chunk.
+    # The old leader is still connected, and may yet say that it has not taken the chunk.
     assert "settled" not in kinds(core.receive(T, learned))
     assert ("settled", 1, UNKNOWN) not in core.tick(T + 299 * MS)
     assert core.deadline() <= T + 300 * MS
     assert ("settled", 1, UNKNOWN) in core.tick(T + 300 * MS)
 
 
-def test_a_chunk_forwarded_to_a_lost_master_is_unknown_at_once() -> None:
+def test_a_chunk_forwarded_to_a_lost_leader_is_unknown_at_once() -> None:
     core = follower()
     core.submit(T, 1, [b"a"], T + 2000 * MS)
     core.pump(T)
@@ -492,8 +492,8 @@ def test_a_chunk_forwarded_to_a_lost_master_is_unknown_at_once() -> None:
     assert core.receive(T, learned)[-1] == ("settled", 1, UNKNOWN)
 
 
-def test_a_late_refusal_of_the_old_master_still_counts() -> None:
-    """A master that hands over refuses chunks that come too late. The news of the next master may arrive first."""
+def test_a_late_refusal_of_the_old_leader_still_counts() -> None:
+    """A leader that hands over refuses chunks that come too late. The news of the next leader may arrive first."""
     core = follower()
     core.submit(T, 1, [b"a"], T + 2000 * MS)
     core.pump(T)
@@ -528,8 +528,8 @@ def test_an_unsent_proposal_is_not_available_at_its_deadline() -> None:
     assert short(core.pump(T + 20 * MS))[0][5] == chunk(1, 2, [b"b"])
 
 
-def test_a_master_does_not_propose_an_expired_chunk() -> None:
-    core = master(window=1)
+def test_a_leader_does_not_propose_an_expired_chunk() -> None:
+    core = leader(window=1)
     core.submit(T, 1, [b"fills the window"], T + 2000 * MS)
     core.pump(T)
     core.submit(T, 2, [b"late"], T + 10 * MS)
@@ -542,7 +542,7 @@ def test_a_master_does_not_propose_an_expired_chunk() -> None:
 
 @pytest.mark.parametrize("where", ["proposed", "forwarded"])
 def test_a_sent_proposal_is_unknown_at_its_deadline(where: str) -> None:
-    core = master() if where == "proposed" else follower()
+    core = leader() if where == "proposed" else follower()
     core.submit(T, 1, [b"a"], T + 10 * MS)
     assert len(core.pump(T)) > 0
     assert ("settled", 1, UNKNOWN) in core.tick(T + 20 * MS)
@@ -556,7 +556,7 @@ def test_a_proposal_wakes_its_node_only_when_something_is_due() -> None:
 
 
 def test_a_chosen_proposal_does_not_expire() -> None:
-    core = master()
+    core = leader()
     core.submit(T, 1, [b"a"], T + 10 * MS)
     core.pump(T)
     core.durable(T, 3)
@@ -568,7 +568,7 @@ def test_a_chosen_proposal_does_not_expire() -> None:
 
 
 def test_the_window_limits_instances_in_flight_and_waiting_chunks_are_packed() -> None:
-    core = master(window=2)
+    core = leader(window=2)
     for seq in range(1, 6):
         core.submit(T, seq, [b"%d" % seq], T + 2000 * MS)
         core.pump(T)
@@ -587,7 +587,7 @@ def test_the_window_limits_instances_in_flight_and_waiting_chunks_are_packed() -
 )
 def test_batches_keep_their_limits(limits: dict[str, Any], batches: list[list[int]]) -> None:
     """Chunks of 1, 1 and 2 values wait for room in the window. A chunk above a limit is proposed alone."""
-    core = master(window=1, **limits)
+    core = leader(window=1, **limits)
     core.submit(T, 1, [b"a", b"b", b"c", b"d"], T + 2000 * MS)
     for seq in (2, 3, 4):
         core.submit(T, seq, [b"e"] if seq < 4 else [b"f", b"g"], T + 2000 * MS)

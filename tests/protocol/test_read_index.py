@@ -1,4 +1,4 @@
-"""One test for each transition of reads without the log: the answers that count, and what the master and other nodes
+"""One test for each transition of reads without the log: the answers that count, and what the leader and other nodes
 remember."""
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from frames import (
     short,
 )
 from proof._bare_core import Core
-from steps import ALPHA, MS, T, candidate, change, follower, kinds, learned, master, node
+from steps import ALPHA, MS, T, candidate, change, follower, kinds, leader, learned, node
 from steps import asked as replacement
 
 AT = T + 100 * MS  # after the election and the take-over
@@ -46,7 +46,7 @@ def ask(peer: int, token: int, restart_count: int = 1, incarnation_tag: int = 0)
 def told(
     peer: int, token: int, index: int, restart_count: int = 1, incarnation_tag: int = 0, chosen: int = 1
 ) -> tuple[object, ...]:
-    """The master's answer to the question of another node."""
+    """The leader's answer to the question of another node."""
     fields = {
         "token": token,
         "restart_count": restart_count,
@@ -68,7 +68,7 @@ def readable(
     )
 
 
-# ---- the master ----
+# ---- the leader ----
 
 
 def test_a_single_node_confirms_reads_alone() -> None:
@@ -79,7 +79,7 @@ def test_a_single_node_confirms_reads_alone() -> None:
     core.pump(T)
     assert core.read(T, 7) == []
     assert core.pump(T) == [], "no instance of its own ballot is chosen yet"
-    assert [effect[0] for effect in core.durable(T, 2)] == ["chosen", "mastership", "master"]
+    assert [effect[0] for effect in core.durable(T, 2)] == ["chosen", "leadership", "leader"]
     assert core.pump(T) == [("read_index", 1, 7)]
     assert core.pump(T) == []
     core.read(T, 8)
@@ -87,7 +87,7 @@ def test_a_single_node_confirms_reads_alone() -> None:
 
 
 def test_one_round_confirms_all_waiting_reads() -> None:
-    core = master()
+    core = leader()
     assert core.read(AT, 7) == []
     assert core.receive(AT, ask(2, 70, incarnation_tag=22)) == []
     assert core.receive(AT, ask(3, 71, restart_count=4)) == []
@@ -102,8 +102,8 @@ def test_one_round_confirms_all_waiting_reads() -> None:
     assert core.pump(AT) == []
 
 
-def test_a_master_of_five_needs_two_answers_for_a_read() -> None:
-    core = master(5)
+def test_a_leader_of_five_needs_two_answers_for_a_read() -> None:
+    core = leader(5)
     core.read(AT, 7)
     assert short(core.pump(AT)) == [beat(AT, (2, 3, 4, 5))]
     assert core.receive(AT, answer(4, AT)) == []
@@ -111,22 +111,22 @@ def test_a_master_of_five_needs_two_answers_for_a_read() -> None:
     assert core.receive(AT, answer(2, AT)) == [("read_index", 1, 7)]
 
 
-def test_a_master_confirms_no_read_before_it_is_established() -> None:
-    core = master(takeover=False)
+def test_a_leader_confirms_no_read_before_it_is_established() -> None:
+    core = leader(takeover=False)
     core.read(T, 7)
     core.receive(T, ask(2, 70))
     assert core.pump(T) == []
     core.durable(T, core.state()["logged"])
     settled = core.receive(T, frame(ACCEPTED, 2, ballot=ballot(1, 1)))
-    assert kinds(settled) == ["chosen", "mastership", "master", "heartbeat"]
+    assert kinds(settled) == ["chosen", "leadership", "leader", "heartbeat"]
     assert core.receive(T, answer(2, T)) == [], "that heartbeat was not sent for the reads"
     assert short(core.pump(T)) == [beat(T + 1)], "a separate round with its own number"
     assert short(core.receive(T, answer(2, T + 1))) == [("read_index", 1, 7), told(2, 70, 1)]
 
 
 def test_an_answer_to_an_earlier_round_does_not_confirm_a_read() -> None:
-    """Rule 20: another master may have been elected after that answer was sent."""
-    core = master()
+    """Rule 20: another leader may have been elected after that answer was sent."""
+    core = leader()
     assert beat(AT) in short(core.tick(AT))  # its usual heartbeat
     core.read(AT, 7)
     assert short(core.pump(AT)) == [beat(AT + 1)]
@@ -136,7 +136,7 @@ def test_an_answer_to_an_earlier_round_does_not_confirm_a_read() -> None:
 
 
 def test_an_answer_to_a_later_heartbeat_confirms_a_read() -> None:
-    core = master()
+    core = leader()
     core.read(AT, 7)
     core.pump(AT)
     later = AT + 60 * MS
@@ -146,7 +146,7 @@ def test_an_answer_to_a_later_heartbeat_confirms_a_read() -> None:
 
 
 def test_answers_under_another_ballot_do_not_count() -> None:
-    core = master()
+    core = leader()
     core.read(AT, 7)
     core.pump(AT)
     for other in (ballot(0, 1), ballot(2, 1), (1, 1, 99, 99)):
@@ -156,7 +156,7 @@ def test_answers_under_another_ballot_do_not_count() -> None:
 
 
 def test_a_node_without_a_vote_confirms_no_read() -> None:
-    core = master()
+    core = leader()
     core.read(AT, 7)
     core.pump(AT)
     assert core.receive(AT, answer(2, 0)) == []
@@ -165,7 +165,7 @@ def test_a_node_without_a_vote_confirms_no_read() -> None:
 
 
 def test_a_node_that_is_no_member_neither_confirms_nor_reads() -> None:
-    core = master()
+    core = leader()
     core.read(AT, 7)
     assert core.receive(AT, frame(READ_INDEX, 2, token=70, inc=(5, 5))) == []
     core.pump(AT)
@@ -193,7 +193,7 @@ def test_a_new_voter_confirms_reads_after_its_change_is_in_force(since: int, cou
 
 
 def test_questions_and_answers_of_a_replaced_member_are_forgotten() -> None:
-    core = master()
+    core = leader()
     now = T + 1400 * MS
     core.receive(now, frame(ACCEPTED, 2, ballot=ballot(1, 1), first=0, last=0))
     assert replacement(core, now, 3) == [(1, change(3))]
@@ -208,7 +208,7 @@ def test_questions_and_answers_of_a_replaced_member_are_forgotten() -> None:
 
 
 def test_the_read_index_is_the_watermark_when_the_round_began() -> None:
-    core = master()
+    core = leader()
     core.read(AT, 7)
     core.pump(AT)
     core.submit(AT, 1, [b"a"], AT + 2000 * MS)
@@ -222,7 +222,7 @@ def test_the_read_index_is_the_watermark_when_the_round_began() -> None:
 
 
 def test_a_read_during_a_round_waits_for_the_next_one() -> None:
-    core = master()
+    core = leader()
     core.read(AT, 7)
     core.pump(AT)
     core.receive(AT, ask(2, 70))
@@ -232,7 +232,7 @@ def test_a_read_during_a_round_waits_for_the_next_one() -> None:
 
 
 def test_a_newer_question_of_this_node_replaces_the_older_one() -> None:
-    core = master()
+    core = leader()
     core.read(AT, 7)
     core.pump(AT)
     core.read(AT, 8)
@@ -242,7 +242,7 @@ def test_a_newer_question_of_this_node_replaces_the_older_one() -> None:
 
 
 def test_a_repeated_question_starts_no_second_round() -> None:
-    core = master()
+    core = leader()
     core.receive(AT, ask(2, 70))
     assert short(core.pump(AT)) == [beat(AT)]
     core.receive(AT, ask(2, 70))
@@ -254,7 +254,7 @@ def test_a_repeated_question_starts_no_second_round() -> None:
 
 
 def test_a_late_question_does_not_replace_a_newer_one() -> None:
-    core = master()
+    core = leader()
     core.receive(AT, ask(2, 71))
     core.receive(AT, ask(2, 70))
     assert short(core.pump(AT)) == [beat(AT)]
@@ -265,7 +265,7 @@ def test_a_late_question_does_not_replace_a_newer_one() -> None:
 
 def test_a_round_is_not_repeated_while_answers_may_still_come() -> None:
     """Answers may take longer than the time after which a question is repeated."""
-    core = master()
+    core = leader()
     core.receive(AT, ask(2, 70))
     core.read(AT, 7)
     core.pump(AT)
@@ -300,7 +300,7 @@ def test_a_round_is_repeated_when_a_change_comes_into_force() -> None:
 
 
 def test_a_waiting_read_makes_a_cut_off_node_stand() -> None:
-    """Rule 6: a node that reaches a majority, but not the master that the others hear, finally stands for election
+    """Rule 6: a node that reaches a majority, but not the leader that the others hear, finally stands for election
     itself."""
     for waits in (True, False):
         core = follower(of=3)
@@ -319,7 +319,7 @@ def test_a_waiting_read_makes_a_cut_off_node_stand() -> None:
 
 @pytest.mark.parametrize(("restart_count", "incarnation_tag"), [(2, 22), (1, 23)])
 def test_a_token_of_another_restart_or_incarnation_is_a_new_question(restart_count: int, incarnation_tag: int) -> None:
-    core = master()
+    core = leader()
     core.receive(AT, ask(2, 70, incarnation_tag=22))
     core.pump(AT)
     core.receive(AT, ask(2, 70, restart_count, incarnation_tag))
@@ -328,14 +328,14 @@ def test_a_token_of_another_restart_or_incarnation_is_a_new_question(restart_cou
     assert short(core.receive(AT, answer(3, AT + 1))) == [told(2, 70, 1, restart_count, incarnation_tag)]
 
 
-def test_a_master_that_steps_down_keeps_only_its_own_questions() -> None:
-    core = master()
+def test_a_leader_that_steps_down_keeps_only_its_own_questions() -> None:
+    core = leader()
     core.receive(AT, ask(2, 70))
     core.read(AT, 7)
     core.pump(AT)
     core.receive(AT, frame(REJECT, 3, ballot=ballot(1, 1), promised=ballot(1, 1)))
     assert core.state()["role"] == "follower"
-    assert core.receive(AT, answer(2, AT)) == [], "a node that is not the master confirms nothing"
+    assert core.receive(AT, answer(2, AT)) == [], "a node that is not the leader confirms nothing"
     assert core.pump(AT) == []
     # Elected again, under ballot (2, 1).
     now = AT + 700 * MS
@@ -355,8 +355,8 @@ def test_a_master_that_steps_down_keeps_only_its_own_questions() -> None:
 
 def test_a_token_of_0_is_refused() -> None:
     with pytest.raises(ValueError, match="not 0"):
-        master().read(AT, 0)
-    core = master()
+        leader().read(AT, 0)
+    core = leader()
     core.receive(AT, ask(2, 0))
     assert core.pump(AT) == []
 
@@ -364,7 +364,7 @@ def test_a_token_of_0_is_refused() -> None:
 # ---- the other nodes ----
 
 
-def test_a_node_asks_its_master_once_for_the_read_index() -> None:
+def test_a_node_asks_its_leader_once_for_the_read_index() -> None:
     core = follower()
     assert core.read(AT, 7) == []
     assert short(core.pump(AT)) == [
@@ -404,21 +404,21 @@ def test_a_node_repeats_an_unanswered_question() -> None:
     assert core.deadline() > again + 100 * MS, "an answered question is not repeated"
 
 
-def test_a_node_asks_a_new_master_at_once() -> None:
+def test_a_node_asks_a_new_leader_at_once() -> None:
     core = follower()
     core.read(AT, 7)
     core.pump(AT)
     core.receive(AT, frame(HEARTBEAT, 2, ballot=ballot(1, 2)))
-    assert core.pump(AT) == [], "this master has been asked already"
+    assert core.pump(AT) == [], "this leader has been asked already"
     core.receive(AT, frame(HEARTBEAT, 3, ballot=ballot(2, 3)))
     assert short(core.pump(AT)) == [
         ("send", "read_index", [3], 0, {"token": 7, "restart_count": 1, "incarnation_tag": 11}, b"")
     ]
     core.receive(AT, frame(HEARTBEAT, 3, ballot=ballot(3, 3)))
-    assert kinds(core.pump(AT)) == ["read_index"], "under its new ballot the master does not know the question"
+    assert kinds(core.pump(AT)) == ["read_index"], "under its new ballot the leader does not know the question"
 
 
-def test_without_a_reachable_master_no_question_is_sent() -> None:
+def test_without_a_reachable_leader_no_question_is_sent() -> None:
     core = node()
     core.read(T, 7)
     assert core.pump(T) == []
@@ -432,7 +432,7 @@ def test_without_a_reachable_master_no_question_is_sent() -> None:
     assert kinds(core.pump(T)) == ["read_index"]
 
 
-def test_only_a_master_answers_questions() -> None:
+def test_only_a_leader_answers_questions() -> None:
     core = follower()
     assert core.receive(AT, ask(3, 70)) == []
     assert core.receive(AT, answer(3, AT)) == []
@@ -456,7 +456,7 @@ def test_a_waiting_read_is_confirmed_after_its_node_is_elected() -> None:
 
 
 def test_a_node_without_a_vote_says_so_in_its_answer() -> None:
-    """The node answers all the same: the master steps down if it hears no majority."""
+    """The node answers all the same: the leader steps down if it hears no majority."""
     core = Core(3, [(i, *incarnation(i)) for i in (1, 2, 3)], incarnation=OTHER_INCARNATION)
     core.start(T)
     rows = [(1, *incarnation(1), 0), (2, *incarnation(2), 0), (3, *OTHER_INCARNATION, 12)]

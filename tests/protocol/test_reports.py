@@ -35,7 +35,7 @@ from frames import (
 )
 from leading import HEART, LEASE, SHARE, beat, leased, reply
 from proof._bare_core import Core, KnownStarts
-from steps import MS, Effects, T, kinds, learned, master, node, noops, proposed
+from steps import MS, Effects, T, kinds, leader, learned, node, noops, proposed
 
 IN_FORCE = 3
 """The first instance that the new voters decide, if the voters change."""
@@ -66,8 +66,8 @@ class Voters:
         core.start(T)
         return core
 
-    def master(self) -> Core:
-        """Node 1 as master. All nodes have promised its ballot, and have accepted its first value."""
+    def leader(self) -> Core:
+        """Node 1 as leader. All nodes have promised its ballot, and have accepted its first value."""
         core = self.core()
         core.tick(core.deadline())
         for peer in self.others:
@@ -124,10 +124,10 @@ def test_an_election_needs_a_majority_of_the_present_voters(voters: Voters) -> N
                 promised.add(peer)
             core.receive(T, frame(PROMISE, peer, ballot=ballot(1, 1), attempt=1))
         elected = most(voters.old, {1, *some})
-        assert (core.state()["role"] == "master") == elected, some
+        assert (core.state()["role"] == "leader") == elected, some
         core.durable(T, 1)
         for peer in voters.others if elected else ():
-            # Now the master asks the new voters, until a majority of them has promised (rule 8).
+            # Now the leader asks the new voters, until a majority of them has promised (rule 8).
             assert core.state()["extending"] == (not most(voters.new, promised)), promised
             core.receive(T, frame(PROMISE, peer, ballot=ballot(1, 1), attempt=2))
             promised.add(peer)
@@ -138,7 +138,7 @@ def test_an_election_needs_a_majority_of_the_present_voters(voters: Voters) -> N
 def test_a_value_needs_a_majority_of_its_instances_voters(voters: Voters, durable: bool) -> None:
     """Some nodes accept the value of one instance, and all others accept the value of the next instance."""
     for some, at in product(subsets(voters.others), (1, IN_FORCE)):
-        core = voters.master()
+        core = voters.leader()
         for seq in range(1, 9):
             core.submit(T, seq, [b"v"], T + 10_000 * MS)
         core.pump(T)
@@ -165,7 +165,7 @@ def test_a_value_needs_a_majority_of_its_instances_voters(voters: Voters, durabl
 def test_a_read_needs_a_majority_that_answers_its_round(voters: Voters) -> None:
     """Rule 20: answers to an earlier round do not count, and new voters count only after their change is in force."""
     for answered in product(range(3), repeat=len(voters.others)):
-        core = voters.master()
+        core = voters.leader()
         now = T + 2 * HEART
         rounds = [0, beat(core, now), 0]
         core.read(now, 7)
@@ -194,9 +194,9 @@ def test_a_lease_ends_when_the_grants_of_a_majority_end() -> None:
 
 
 @every_electorate
-def test_a_master_refuses_proposals_if_too_many_disks_are_full(voters: Voters) -> None:
+def test_a_leader_refuses_proposals_if_too_many_disks_are_full(voters: Voters) -> None:
     for full in subsets(voters.others):
-        core = voters.master()
+        core = voters.leader()
         now = T + 2 * HEART
         asked = beat(core, now)
         for peer in voters.others:
@@ -220,7 +220,7 @@ def value_of(accepted: Ballot) -> bytes:
 
 
 @pytest.mark.parametrize("order", ["aAbB", "ABba", "baBA", "bABa"])
-def test_a_new_master_proposes_the_highest_ballot_of_all_reports(order: str) -> None:
+def test_a_new_leader_proposes_the_highest_ballot_of_all_reports(order: str) -> None:
     """Rule 4. Nodes 2 and 4 promise. In ``order``, "a" stands for the reports of node 2, and "A" for its promise."""
     mine = ballot(10, 1)
     for held in product(ACCEPTED_UNDER, repeat=3):
@@ -236,7 +236,7 @@ def test_a_new_master_proposes_the_highest_ballot_of_all_reports(order: str) -> 
         core.durable(T, core.state()["logged"])
         missing = {"A", "B"} | {"ab"[who - 1] for who in (1, 2) if at[0][who] or at[1][who]}
         for step in order:
-            assert (core.state()["role"] == "master") == (not missing), (held, missing)
+            assert (core.state()["role"] == "leader") == (not missing), (held, missing)
             missing.discard(step)
             who = "ab".index(step.lower()) + 1
             reports = [(i, under) for i in range(2) if (under := at[i][who]) is not None]
@@ -246,7 +246,7 @@ def test_a_new_master_proposes_the_highest_ballot_of_all_reports(order: str) -> 
             for i, under in reports:
                 body: dict[str, Any] = {"accepted": under, "instance": i, "attempt": 1}
                 core.receive(T, frame(PROMISE_VALUE, 2 * who, ballot=mine, data=value_of(under), **body))
-        assert core.state()["role"] == "master", held
+        assert core.state()["role"] == "leader", held
         known = [max((under for under in each if under is not None), default=None) for each in at]
         while known and known[-1] is None:
             known.pop()
@@ -254,10 +254,10 @@ def test_a_new_master_proposes_the_highest_ballot_of_all_reports(order: str) -> 
         assert proposed(core.pump(T)) == list(enumerate(expected)), held
 
 
-def test_a_master_hands_over_to_the_best_of_all_nodes() -> None:
+def test_a_leader_hands_over_to_the_best_of_all_nodes() -> None:
     """The highest priority decides, then the highest watermark, then the place. Nodes with priority 0 never lead."""
     for told in product(product((0, 1, 2), (0, 1)), repeat=3):
-        core = master(5)
+        core = leader(5)
         now = T + HEART
         asked = beat(core, now)
         for peer, (priority, chosen) in enumerate(told, 3):
@@ -269,9 +269,9 @@ def test_a_master_hands_over_to_the_best_of_all_nodes() -> None:
         assert to == ([[-max(able)[2]]] if able else []), told
 
 
-def test_a_master_hands_over_to_a_node_that_hears_more_voters() -> None:
+def test_a_leader_hands_over_to_a_node_that_hears_more_voters() -> None:
     for mine, his in product(subsets((3, 4, 5)), subsets((1, 3, 4, 5, 6))):
-        core = master(5)
+        core = leader(5)
         now = T + 700 * MS  # longer than the longest election timeout, so only the answers below count
         for peer in (2, *mine):
             reply(core, now, peer, 0)

@@ -35,8 +35,8 @@ def sent_to(peer: int, effects: Effects) -> list[bytes]:
     ]
 
 
-def test_a_deposed_master_gives_no_notice_of_a_fetched_value() -> None:
-    """Rule 5. Node 1 is the master of ballot (1, 1). Node 2 has accepted its take-over at instance 0. Nodes 3, 4 and 5
+def test_a_deposed_leader_gives_no_notice_of_a_fetched_value() -> None:
+    """Rule 5. Node 1 is the leader of ballot (1, 1). Node 2 has accepted its take-over at instance 0. Nodes 3, 4 and 5
     know nothing of it, elect node 5 and choose W at 0. Node 1 has not heard of that ballot, but fetches W from node 4.
     The notice of node 1 must not make node 2 apply the take-over."""
     w = chunk(5, 1, [b"w"])
@@ -59,9 +59,9 @@ def test_a_deposed_master_gives_no_notice_of_a_fetched_value() -> None:
     effects = one.receive(T, learned)
     assert ("chosen", 0, 1, 1, w) in effects
     effects += one.pump(T + 10 * MS) + one.tick(T + 50 * MS)
-    assert not [e for e in effects if e[0] == "master" and e[3]], "no instance of its own ballot is chosen"
+    assert not [e for e in effects if e[0] == "leader" and e[3]], "no instance of its own ballot is chosen"
     notices = [raw for raw in sent_to(2, effects) if parse(raw).kind in (ACCEPT, HEARTBEAT)]
-    assert notices, "the master does not know yet that it is deposed"
+    assert notices, "the leader does not know yet that it is deposed"
     for raw in notices:
         assert not [e for e in two.receive(T + 60 * MS, raw) if e[0] == "chosen"], "an older accepted value was applied"
 

@@ -5,14 +5,14 @@ from __future__ import annotations
 from frames import HEARTBEAT_REPLY, SLEEP, ballot, frame, short
 from leading import reply, sent_at
 from proof._bare_core import Core
-from steps import MS, T, follower, kinds, master, node
+from steps import MS, T, follower, kinds, leader, node
 
 NEVER = (1 << 63) - 1
 LONG = 10**6 * MS
 
 
-def sleeping_master() -> tuple[Core, int]:
-    core = master(group=1)
+def sleeping_leader() -> tuple[Core, int]:
+    core = leader(group=1)
     for _ in range(20):
         now = core.deadline()
         effects = core.tick(now)
@@ -22,26 +22,26 @@ def sleeping_master() -> tuple[Core, int]:
         for peer in (2, 3) if "heartbeat" in kinds(effects) else ():
             reply(core, now, peer, sent_at(effects))
         core.pump(now)
-    raise AssertionError("this master does not fall asleep")
+    raise AssertionError("this leader does not fall asleep")
 
 
-def test_a_master_without_work_sleeps_until_a_frame_arrives() -> None:
-    core, now = sleeping_master()
+def test_a_leader_without_work_sleeps_until_a_frame_arrives() -> None:
+    core, now = sleeping_leader()
     state = core.state()
     level = {"chosen": state["chosen"], "chain": state["chain"], "ballot": state["ballot"]}
     core.receive(now + MS, frame(HEARTBEAT_REPLY, 2, **level))
     assert core.deadline() == NEVER, "this frame answers a heartbeat of before"
     core.receive(now + LONG, frame(SLEEP, 3, ballot=ballot(2, 3)))
-    assert "heartbeat" in kinds(core.tick(core.deadline())), "node 3 has become master without this one"
+    assert "heartbeat" in kinds(core.tick(core.deadline())), "node 3 has become leader without this one"
 
 
-def test_a_sleeping_master_wakes_if_others_know_more() -> None:
-    core, now = sleeping_master()
+def test_a_sleeping_leader_wakes_if_others_know_more() -> None:
+    core, now = sleeping_leader()
     core.receive(now + LONG, frame(HEARTBEAT_REPLY, 2, chosen=9, ballot=ballot(1, 1)))
     assert core.deadline() < NEVER
 
 
-def test_sleep_does_not_count_as_silence_of_the_master() -> None:
+def test_sleep_does_not_count_as_silence_of_the_leader() -> None:
     core = follower(group=1)
     for i in range(3):
         core.receive(T + i * LONG, frame(SLEEP, 2, ballot=ballot(1, 2)))
@@ -51,6 +51,6 @@ def test_sleep_does_not_count_as_silence_of_the_master() -> None:
     assert core.deadline() > now
 
 
-def test_a_node_that_never_leads_asks_for_a_sleeping_master() -> None:
+def test_a_node_that_never_leads_asks_for_a_sleeping_leader() -> None:
     core = node(group=1, priority=0)
     assert short(core.tick(core.deadline()))[0][:2] == ("send", "learn")

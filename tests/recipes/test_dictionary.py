@@ -380,7 +380,7 @@ async def follow(shared: AsyncDict, world: SimCluster, seen: dict[str, Any]) -> 
 
 @pytest.mark.proof
 @pytest.mark.usefixtures("small_pieces")
-@simulate(Dict, seeds=5, faults="network,partition,pause,mastership", seconds=4)
+@simulate(Dict, seeds=5, faults="network,partition,pause,leadership", seconds=4)
 async def test_simulated_watches_see_the_newest_values(world: SimCluster) -> None:
     groups = [world.node(1), world.node(2), await world.connect(3, 1, 2)]
     copies: list[dict[str, Any]] = []

@@ -1,4 +1,4 @@
-"""``run_on_master``: a job that runs on one node only."""
+"""``run_on_leader``: a job that runs on one node only."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ import pytest
 import paxos
 from cancelling import at_every_await
 from handles import leads
-from nodes import DEADLINE, book, cluster, master_of, until
-from paxos.recipes import Counter, run_on_master
+from nodes import DEADLINE, book, cluster, leader_of, until
+from paxos.recipes import Counter, run_on_leader
 from paxos.testing import SimCluster, simulate
 
 
@@ -28,7 +28,7 @@ class Jobs:
         self.running: dict[int, int] = {}
         self.tokens: list[int] = []
         self.most = 0
-        self.tasks = [asyncio.create_task(run_on_master(node, self.of(i), lease=lease)) for i, node in nodes.items()]
+        self.tasks = [asyncio.create_task(run_on_leader(node, self.of(i), lease=lease)) for i, node in nodes.items()]
 
     def of(self, node_id: int) -> Any:
         async def job(token: int) -> None:
@@ -50,12 +50,12 @@ class Jobs:
         assert not self.running, "a cancelled call ends its job"
 
 
-def test_a_job_moves_to_the_next_master(tmp_path: Path) -> None:
+def test_a_job_moves_to_the_next_leader(tmp_path: Path) -> None:
     async def main() -> None:
         async with cluster(tmp_path, machine=Counter) as nodes:
             jobs = Jobs(nodes)
             await until(lambda: jobs.running, "the job begins")
-            first = await master_of(nodes)
+            first = await leader_of(nodes)
             assert list(jobs.running) == [(await first.status()).node_id]
             second = await first.admin.resign(timeout=DEADLINE)
             await until(lambda: list(jobs.running) == [second.node_id], "the job moves")
@@ -69,7 +69,7 @@ def test_a_job_moves_to_the_next_master(tmp_path: Path) -> None:
     asyncio.run(main())
 
 
-def test_a_master_without_a_majority_cancels_the_job_before_another_begins(sim_cluster: Any) -> None:
+def test_a_leader_without_a_majority_cancels_the_job_before_another_begins(sim_cluster: Any) -> None:
     world = sim_cluster(Counter)
 
     async def story() -> None:
@@ -92,7 +92,7 @@ def test_a_master_without_a_majority_cancels_the_job_before_another_begins(sim_c
     world.run(story())
 
 
-@simulate(Counter, seeds=10, faults="network,partition,pause,mastership,election,clock", seconds=20)
+@simulate(Counter, seeds=10, faults="network,partition,pause,leadership,election,clock", seconds=20)
 async def test_simulated_jobs_never_overlap(world: SimCluster) -> None:
     jobs = Jobs({i: world.node(i) for i in (1, 2, 3)}, lease=1.0, cleanup=0.4)
     while world.now < world.seconds:
@@ -121,16 +121,16 @@ def test_the_end_of_a_job_is_the_end_of_the_call(sim_cluster: Any) -> None:
     async def story() -> None:
         await world.node(1).wait_ready()
         node = next(node for node in world.nodes if leads(node))
-        assert await run_on_master(node, five) == 5
+        assert await run_on_leader(node, five) == 5
         with pytest.raises(ValueError, match="1"):
-            await run_on_master(node, wrong)
+            await run_on_leader(node, wrong)
         for bad, words in ((five(1), "give it the function"), (None, "not None")):
             with pytest.raises(TypeError, match=words):
-                await run_on_master(node, bad)  # type: ignore[arg-type]
+                await run_on_leader(node, bad)  # type: ignore[arg-type]
         with pytest.raises(TypeError, match=r"a paxos.SyncNode or one of their groups, not 5"):
-            await run_on_master(5, five)  # type: ignore[arg-type]
+            await run_on_leader(5, five)  # type: ignore[arg-type]
         with pytest.raises(paxos.ConfigError, match="lease=0 must be a number of seconds above 0"):
-            await run_on_master(node, five, lease=0)
+            await run_on_leader(node, five, lease=0)
 
     world.run(story())
 
@@ -148,10 +148,10 @@ def test_cancelling_at_every_await_ends_the_job(sim_cluster: Any) -> None:
     async def story() -> None:
         await world.node(1).wait_ready()
         node = next(node for node in world.nodes if leads(node))
-        async for _ in at_every_await(lambda: run_on_master(node, job)):
+        async for _ in at_every_await(lambda: run_on_leader(node, job)):
             await world.sleep(0.02)
             assert not running
-            assert not [task for task in asyncio.all_tasks() if task.get_name() == "paxos-master"]
+            assert not [task for task in asyncio.all_tasks() if task.get_name() == "paxos-leader"]
 
     world.run(story())
 
@@ -167,7 +167,7 @@ def test_a_job_on_a_thread_moves_and_stops(tmp_path: Path) -> None:
             notes.put(("ends", number, token))
             return "stopped"
 
-        return run_on_master(nodes[number], job, lease=1)
+        return run_on_leader(nodes[number], job, lease=1)
 
     with ThreadPoolExecutor(3) as pool, contextlib.ExitStack() as stack:
         nodes = {
@@ -184,7 +184,7 @@ def test_a_job_on_a_thread_moves_and_stops(tmp_path: Path) -> None:
             pass
         assert note[0] == "begins"
         assert note[2] > token
-        nodes[6 - first - note[1]].close()  # the new master has no majority
+        nodes[6 - first - note[1]].close()  # the new leader has no majority
         assert notes.get(timeout=DEADLINE) == ("ends", *note[1:])
     assert [call.result() for call in calls.values()] == [None] * 3
 
@@ -195,16 +195,16 @@ def test_the_end_of_a_job_on_a_thread_is_the_end_of_the_call(tmp_path: Path) -> 
 
     with paxos.SyncNode.open(tmp_path, node_id=1, cluster=book(1), kinds={"counter": Counter}) as node:
         group = node.create_group("a", kind="counter", timeout=DEADLINE)
-        assert run_on_master(group, lambda token, stop: threading.current_thread()) is threading.current_thread()
+        assert run_on_leader(group, lambda token, stop: threading.current_thread()) is threading.current_thread()
         with pytest.raises(ZeroDivisionError):
-            run_on_master(group, lambda token, stop: token / 0)
+            run_on_leader(group, lambda token, stop: token / 0)
         for wrong in for_asyncio, lambda token: None:
             with pytest.raises(TypeError, match=r"takes `def job\(token, stop\)`"):
-                run_on_master(group, wrong)  # type: ignore[arg-type]
+                run_on_leader(group, wrong)  # type: ignore[arg-type]
 
 
 def test_a_job_stops_when_no_confirmation_comes(sim_cluster: Any) -> None:
-    """The node still believes that it is the master, and its confirmation hangs (rule 52)."""
+    """The node still believes that it is the leader, and its confirmation hangs (rule 52)."""
     world = sim_cluster(Counter)
 
     async def story() -> None:

@@ -49,9 +49,9 @@ async def state(group: paxos.Group, name: str = "a") -> tuple[int | None, int]:
 
 async def follower(world: SimCluster) -> int:
     await world.node(1).wait_ready()
-    master = await world.node(1).master()
-    assert master is not None
-    return master.node_id % 3 + 1
+    leader = await world.node(1).leader()
+    assert leader is not None
+    return leader.node_id % 3 + 1
 
 
 def cut_off(world: SimCluster, node: int) -> paxos.Node:
@@ -529,7 +529,7 @@ def test_callers_behave_as_in_a_queue(plans: list[tuple[float, float, float, lis
 
 @pytest.mark.proof
 @simulate(
-    Lock, seeds=12, faults="network,partition,crash,pause,disk,mastership,election,drift", checkpoint_instances=30
+    Lock, seeds=12, faults="network,partition,crash,pause,disk,leadership,election,drift", checkpoint_instances=30
 )
 async def test_a_lock_never_has_two_holders(world: SimCluster) -> None:
     inside: list[int] = []
@@ -629,12 +629,12 @@ def test_a_thread_renews_and_learns_that_its_lock_is_lost(group: Any) -> None:
     def refuse_renewals(call: Any, **options: Any) -> Any:
         if "renew" in repr(call):
             renewals.release()
-            raise paxos.NotAvailable("no master")
+            raise paxos.NotAvailable("no leader")
         return execute(call, **options)
 
     group.execute = refuse_renewals
     lock = Lock.on(group, "a", lease=1)
-    with pytest.raises(LockLost, match="no master"), lock:  # noqa: PT012
+    with pytest.raises(LockLost, match="no leader"), lock:  # noqa: PT012
         assert renewals.acquire(timeout=DEADLINE)
         with Lock.on(group, "a", lease=1000, wait=DEADLINE):  # this one begins when the lease has ended
             held = lock.is_held()

@@ -90,10 +90,10 @@ def test_each_call_and_command_needs_its_right() -> None:
         b"HELLO",
         b"READY",
         b"STATUS",
-        b"MASTER",
+        b"LEADER",
         b"MEMBERS",
         b"GROUPS",
-        b"NEXTMASTER",
+        b"NEXTLEADER",
         b"NEXTMEMBERS",
         b"NEXTGROUPS",
     }

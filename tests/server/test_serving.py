@@ -155,7 +155,7 @@ def test_the_command_line_reaches_an_embedded_node(tmp_path: Path, capsys: pytes
         assert run("status", *at)["members"][0]["role"] == "voter"
         other = f"127.0.0.1:{free_port()}"
         changes = {
-            ("add", "2", other, "--follower"): {1: "voter", 2: "follower"},
+            ("add", "2", other, "--observer"): {1: "voter", 2: "observer"},
             ("promote", "2"): {1: "voter", 2: "learner"},
             ("move", "2", f"127.0.0.1:{free_port()}"): {1: "voter", 2: "learner"},
             ("remove", "2"): {1: "voter"},

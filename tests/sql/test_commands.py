@@ -270,11 +270,11 @@ def test_nodes_without_code_are_replaced_backed_up_and_restored(tmp_path: Path) 
         nodes.start(4)
         assert soon(nodes.address(4)) == [(7,)]
         nodes.cluster[5] = f"127.0.0.1:{free_port()}"
-        assert main(["member", "add", "5", nodes.cluster[5], "--follower", *at]) == 0
+        assert main(["member", "add", "5", nodes.cluster[5], "--observer", *at]) == 0
         nodes.start(5)
         assert soon(nodes.address(5)) == [(7,)]
         write = ["sql", "shop", "update t set a = 8", "--at", nodes.address(5)]
-        wait_until(lambda: main(write) == 0, "a follower takes a write")
+        wait_until(lambda: main(write) == 0, "an observer takes a write")
         assert main(["backup", str(tmp_path / "backup"), *at]) == 0
         nodes.running[3].terminate()
         assert nodes.running[3].wait(DEADLINE) == 0

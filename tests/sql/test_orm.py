@@ -254,11 +254,11 @@ def test_the_shop_under_gunicorn_sells_each_seat_once_although_a_node_is_killed(
             stack.callback(server.terminate)
         seats = buy("a", 1, 2, 3)
         with paxos.connect_sync(nodes.address(1), timeout=DEADLINE) as client:
-            master = wait_until(client.group("shop").master, "the database has a master").node_id
-        nodes.kill(master)
-        seats |= buy("b", *(me for me in ports if me != master))
-        nodes.start(master)
-        seats |= buy("c", master)
+            leader = wait_until(client.group("shop").leader, "the database has a leader").node_id
+        nodes.kill(leader)
+        seats |= buy("b", *(me for me in ports if me != leader))
+        nodes.start(leader)
+        seats |= buy("c", leader)
         assert sorted(seats.values()) == list(range(1, len(seats) + 1))
         for me in ports:
             assert wait_until(lambda me=me: ask(me, "GET", "/orders"), f"machine {me} reads") == seats

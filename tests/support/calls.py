@@ -1,4 +1,4 @@
-"""A proposal and the master, for tests of simulated clusters."""
+"""A proposal and the leader, for tests of simulated clusters."""
 
 from __future__ import annotations
 
@@ -31,11 +31,11 @@ class Call:
         self.error = error
 
 
-def master_of(cluster: Cluster) -> Replica:
-    assert cluster.run_until(lambda: cluster.master() is not None, 20)
-    master = cluster.master()
-    assert master is not None
-    return master
+def leader_of(cluster: Cluster) -> Replica:
+    assert cluster.run_until(lambda: cluster.leader() is not None, 20)
+    leader = cluster.leader()
+    assert leader is not None
+    return leader
 
 
 def change(cluster: Cluster, kind: ChangeKind, *nodes: int) -> None:
@@ -43,9 +43,9 @@ def change(cluster: Cluster, kind: ChangeKind, *nodes: int) -> None:
     for node in nodes:
         done: list[object] = []
         change = MembershipChange.checked(
-            kind, node, 0, f"node{node}:7101" if kind in (ChangeKind.ADD, ChangeKind.ADD_FOLLOWER) else ""
+            kind, node, 0, f"node{node}:7101" if kind in (ChangeKind.ADD, ChangeKind.ADD_OBSERVER) else ""
         )
-        master_of(cluster).runtime.cluster.changes.request(Callback(done.append), change, 20)  # type: ignore[union-attr]
+        leader_of(cluster).runtime.cluster.changes.request(Callback(done.append), change, 20)  # type: ignore[union-attr]
         assert cluster.run_until(lambda done=done: bool(done), 20)  # type: ignore[misc]
         if kind is ChangeKind.ADD and cluster.replicas[node - 1].up:
             assert cluster.run_until(lambda node=node: cluster.world.votes(node - 1), 20)  # type: ignore[misc]
@@ -55,7 +55,7 @@ def ask(cluster: Cluster, kind: ChangeKind, node: int, other: int = 0, timeout: 
     """Asks for a change of the members. The returned list gets the result or the error."""
     outcome: list[object] = []
     change = MembershipChange.checked(kind, node, other, "" if kind is ChangeKind.REMOVE else f"node{node}:7101")
-    master_of(cluster).runtime.cluster.changes.request(Callback(outcome.append, outcome.append), change, timeout)
+    leader_of(cluster).runtime.cluster.changes.request(Callback(outcome.append, outcome.append), change, timeout)
     return outcome
 
 

@@ -18,8 +18,8 @@ from virtual_time import VirtualTime
 class Net:
     """The Python sides of several nodes and the network between them. Time passes in ``advance``."""
 
-    def __init__(self, chains: dict[int, list[int]], followers: Sequence[int] = ()) -> None:
-        self.followers = followers
+    def __init__(self, chains: dict[int, list[int]], observers: Sequence[int] = ()) -> None:
+        self.observers = observers
         self.time = VirtualTime()
         self.nodes = {id_: Stub(self, id_, own) for id_, own in chains.items()}
         self.lost: Callable[[int, int, bytes], bool] = lambda source, target, data: False
@@ -63,7 +63,7 @@ class Stub(StubEngine):
         return len(self.chains)
 
     def membership(self) -> bytes:
-        return table(*((id_, 2 if id_ in self.net.followers else 0) for id_ in self.net.nodes))
+        return table(*((id_, 2 if id_ in self.net.observers else 0) for id_ in self.net.nodes))
 
     def send(self, node: int, data: bytes) -> bool:
         if not self.net.lost(self.node_id, node, data):

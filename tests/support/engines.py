@@ -82,30 +82,30 @@ class Engines:
                 self.running[node].group(group).start(applied)
 
     # -- conditions to wait for
-    def master(self, among: Iterable[int] | None = None, group: int = 0) -> int:
-        """The established master on which all running nodes, or the named ones, agree, or 0.
+    def leader(self, among: Iterable[int] | None = None, group: int = 0) -> int:
+        """The established leader on which all running nodes, or the named ones, agree, or 0.
 
         The engines run on their own threads, so a second call may give another answer. Use this method only in the
         conditions of ``until``.
         """
-        seen = {self.running[n].group(group).status().master_id for n in (among or self.running)}
+        seen = {self.running[n].group(group).status().leader_id for n in (among or self.running)}
         node = seen.pop()
         if seen or node not in self.running or not self.running[node].group(group).status().established:
             return 0
         return node
 
-    def wait_master(
+    def wait_leader(
         self, among: Iterable[int] | None = None, silent: Iterable[int] = (), *, group: int = 0, but: int = 0
     ) -> int:
-        """Waits for a master that is not the node ``but``, and returns the master that ended the wait."""
-        return self.until(lambda: master if (master := self.master(among, group)) != but else 0, silent)
+        """Waits for a leader that is not the node ``but``, and returns the leader that ended the wait."""
+        return self.until(lambda: leader if (leader := self.leader(among, group)) != but else 0, silent)
 
     def lead(self, node: int, *groups: int) -> None:
-        """Makes a node the master of these groups."""
+        """Makes a node the leader of these groups."""
         for group in groups:
-            if (master := self.wait_master(group=group)) != node:
-                self.running[master].group(group).transfer(node)
-            self.until(lambda group=group: self.master(group=group) == node)  # type: ignore[misc]
+            if (leader := self.wait_leader(group=group)) != node:
+                self.running[leader].group(group).transfer(node)
+            self.until(lambda group=group: self.leader(group=group) == node)  # type: ignore[misc]
 
     def chosen(self, node: int, group: int = 0) -> list[tuple[int, list[tuple[int, list[bytes]]]]]:
         return [(e.instance, e.runs) for e in self.events[node] if isinstance(e, Chosen) and e.group == group]

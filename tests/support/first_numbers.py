@@ -39,14 +39,14 @@ class First:
     restart: int = 1
     version: int = 1
     """The version of the membership."""
-    mastership: int = 1
+    leadership: int = 1
     token: int = 1
     """The number of the first read of each node."""
 
     def base(self) -> bytes:
         """The body of the BASE record."""
         table = membership(
-            [row(node) for node in (1, 2, 3)], self.version, mastership=self.mastership, mastered=self.instance,
+            [row(node) for node in (1, 2, 3)], self.version, leadership=self.leadership, leader_as_of=self.instance,
             in_force=self.instance - 1, as_of=self.instance,
         )  # fmt: skip
         return record(RECORD_BASE, promised=(self.round, 0, 0, 0), chain=77, was_member=1)[:40] + table
@@ -104,8 +104,8 @@ class Cores:
             if source is not None:
                 # The other node has deleted the values, so this node installs a checkpoint.
                 state = source.state()
-                mastership = (*state["mastership"], state["chosen"])
-                self.take(node, core.install(self.now, state["chosen"], state["chain"], mastership=mastership))
+                leadership = (*state["leadership"], state["chosen"])
+                self.take(node, core.install(self.now, state["chosen"], state["chain"], leadership=leadership))
 
     def answer(self, core: Core, node: int, to: int, first: int, end: int) -> None:
         """Sends chosen values, as the host of a core does."""
@@ -139,10 +139,10 @@ class Cores:
             self.settle()
         self.now = end
 
-    def master(self) -> int:
-        """The established master."""
+    def leader(self) -> int:
+        """The established leader."""
         (node,) = [
-            node for node, core in self.cores.items() if core.state()["settled"] and core.state()["role"] == "master"
+            node for node, core in self.cores.items() if core.state()["settled"] and core.state()["role"] == "leader"
         ]
         return node
 

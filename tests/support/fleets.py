@@ -56,7 +56,7 @@ class Fleet(Cluster):
 
     async def remove(self, node_id: int) -> paxos.Members:
         await self.leave(node_id)
-        at = await self.other_than_master(node_id)
+        at = await self.other_than_leader(node_id)
         return await self.nodes[at].admin.remove(node_id, timeout=DEADLINE)
 
     async def write(self, name: bytes) -> None:

@@ -17,8 +17,8 @@ READ_INDEX, READ_INDEX_REPLY, TRANSFER, RELIEVE, SLEEP = range(32, 37)
 RECORD_FORMATION, RECORD_FORMED, RECORD_PROMISE, RECORD_ACCEPT, RECORD_LEARN, RECORD_WATERMARK, RECORD_BASE = range(
     3, 10
 )
-NOOP, BATCH, CHANGE, MASTER = 0, 1, 2, 3
-VOTER, LEARNER, FOLLOWER, LEAVING = 0, 1, 2, 3
+NOOP, BATCH, CHANGE, LEADER = 0, 1, 2, 3
+VOTER, LEARNER, OBSERVER, LEAVING = 0, 1, 2, 3
 NOT_AVAILABLE, OVERLOADED, UNKNOWN = 1, 2, 3
 
 HEAD = struct.Struct("<IIIBBHIIQQQQII")
@@ -84,12 +84,12 @@ LAYOUTS[FORM_OK] = LAYOUTS[FORMED] = LAYOUTS[WELCOME] = LAYOUTS[MEMBERS] = LAYOU
 MEMBERSHIP = [
     ("version", "I"),
     ("count", "I"),
-    ("mastership", "Q"),
-    ("mastered", "Q"),
+    ("leadership", "Q"),
+    ("leader_as_of", "Q"),
     ("lease", "Q"),
     ("in_force", "Q"),
     ("as_of", "Q"),
-    ("master", "I"),
+    ("leader", "I"),
     ("before", "I"),
 ]
 
@@ -174,28 +174,28 @@ def membership(
     rows: list[bytes],
     version: int = 0,
     *,
-    mastership: int = 0,
-    mastered: int = 0,
+    leadership: int = 0,
+    leader_as_of: int = 0,
     lease: int = 0,
     in_force: int = 0,
     as_of: int = 0,
-    master: int = 0,
+    leader: int = 0,
     before: int | None = None,
 ) -> bytes:
     """A membership as a BASE record, a WELCOME frame and the manifest of a checkpoint hold it."""
     if before is None:
         before = sum(1 << i for i, data in enumerate(rows) if data[:4] != bytes(4) and data[4:8] == bytes(4))
-    head = (version, len(rows), mastership, mastered, lease, in_force, as_of, master, before)
+    head = (version, len(rows), leadership, leader_as_of, lease, in_force, as_of, leader, before)
     return MEMBERSHIP_HEAD.pack(*head) + b"".join(rows)
 
 
 def takeover(node: int, above: int = 0) -> bytes:
-    """The value by which a master announces that it has taken over."""
+    """The value by which a leader announces that it has taken over."""
     return struct.pack("<IIQQQ", node, 1, *incarnation(node), above)
 
 
 def lasting(node: int, lease: int) -> bytes:
-    """The value by which a master sets the length of leases, in nanoseconds."""
+    """The value by which a leader sets the length of leases, in nanoseconds."""
     return struct.pack("<IIQQQ", node, 0, *incarnation(node), lease)
 
 

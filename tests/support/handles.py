@@ -10,10 +10,10 @@ from paxos.tasks.completion import ThreadFuture
 
 
 def leads(group: paxos.Group | paxos.SyncGroup) -> bool:
-    """Whether a node in this process believes that it is the master of the group."""
+    """Whether a node in this process believes that it is the leader of the group."""
     local = group._calls.group
-    master = local.mastership.now
-    return master is not None and master.node_id == local.node_id
+    leader = local.leadership.now
+    return leader is not None and leader.node_id == local.node_id
 
 
 def submit(

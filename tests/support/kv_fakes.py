@@ -18,8 +18,8 @@ T = TypeVar("T")
 @dataclass
 class FakeStatus:
     node_id: int = 1
-    role: str = "master"
-    master_id: int = 1
+    role: str = "leader"
+    leader_id: int = 1
     members_version: int = 0
     member_role: str = "voter"
     formed: bool = True
@@ -115,8 +115,8 @@ class FakeNode:
             raise self.error
         return self.table
 
-    async def add(self, node_id: int, address: str, *, follower: bool = False, timeout: float = 10.0) -> paxos.Members:
-        return await self._changed("add", node_id, address, follower, timeout)
+    async def add(self, node_id: int, address: str, *, observer: bool = False, timeout: float = 10.0) -> paxos.Members:
+        return await self._changed("add", node_id, address, observer, timeout)
 
     async def remove(self, node_id: int, *, force: bool = False, timeout: float = 10.0) -> paxos.Members:
         return await self._changed("remove", node_id, force, timeout)

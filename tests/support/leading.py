@@ -1,4 +1,4 @@
-"""Helpers for the tests of mastership, leases and hand-overs."""
+"""Helpers for the tests of leadership, leases and hand-overs."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from frames import (
     BATCH,
     HEARTBEAT,
     HEARTBEAT_REPLY,
-    MASTER,
+    LEADER,
     PREPARE,
     ballot,
     chain,
@@ -20,7 +20,7 @@ from frames import (
     takeover,
 )
 from proof._bare_core import Core
-from steps import MS, Effects, T, kinds, master, node
+from steps import MS, Effects, T, kinds, leader, node
 
 LEASE = 2000 * MS
 SHARE = LEASE // 64  # the share by which the lease is shorter for its holder
@@ -43,12 +43,12 @@ def reply(core: Core, now: int, peer: int, asked: int, lease: int = 0, priority:
 
 
 def beat(core: Core, now: int) -> int:
-    """Sends the next heartbeat of the master, and returns its time."""
+    """Sends the next heartbeat of the leader, and returns its time."""
     return sent_at(core.tick(now))
 
 
 def choose(core: Core, now: int, values: int = 1) -> Effects:
-    """The proposed values become durable at the master and are accepted by node 2 (of five nodes: also by node 3)."""
+    """The proposed values become durable at the leader and are accepted by node 2 (of five nodes: also by node 3)."""
     core.durable(now, core.state()["logged"])
     state = core.state()
     found: Effects = []
@@ -60,17 +60,17 @@ def choose(core: Core, now: int, values: int = 1) -> Effects:
 
 
 def leased(count: int = 3, lease: int = LEASE, **options: Any) -> Core:
-    """A master that has had the length of leases chosen at time T in instance 1, but has no grant yet."""
-    core = master(count, **options)
+    """A leader that has had the length of leases chosen at time T in instance 1, but has no grant yet."""
+    core = leader(count, **options)
     assert core.lease(T, lease) == (True, [])
     core.pump(T)
     choose(core, T)
     core.durable(T, core.state()["logged"])
-    assert core.state()["mastership"] == (1, 1, lease)
+    assert core.state()["leadership"] == (1, 1, lease)
     return core
 
 
-VALUES: list[tuple[int, bytes]] = [(MASTER, takeover(2)), (MASTER, lasting(2, LEASE))]
+VALUES: list[tuple[int, bytes]] = [(LEADER, takeover(2)), (LEADER, lasting(2, LEASE))]
 
 
 def told(values: list[tuple[int, bytes]] = VALUES, **options: Any) -> Core:

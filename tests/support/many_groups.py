@@ -227,17 +227,17 @@ class ManyGroups:
             self.reads[node.index, node.life, group, self.count["reads"]] = self.acknowledged[group]
             view.ask_read(self.count["reads"])
 
-    def _master(self, group: int) -> GroupEngine | None:
+    def _leader(self, group: int) -> GroupEngine | None:
         for node in self.nodes:
             view = node.view(group)
-            if view is not None and view.status().role == "master" and view.status().established:
+            if view is not None and view.status().role == "leader" and view.status().established:
                 return view
         return None
 
     def _make(self) -> None:
         """Creates a group with at least three voters."""
-        master = self._master(0)
-        rows = [row for row in Table.decode(master.membership()).rows if row.node] if master is not None else []
+        leader = self._leader(0)
+        rows = [row for row in Table.decode(leader.membership()).rows if row.node] if leader is not None else []
         if len(self.voters) > 7 or not all(row.inc_hi for row in rows) or not rows:
             return
         chosen = self.dice.sample(rows, self.dice.randrange(3, len(rows) + 1))
@@ -274,15 +274,15 @@ class ManyGroups:
 
     def _demote(self, group: int) -> None:
         """Takes the vote of a member away. The member gets it back as soon as it has caught up."""
-        master = self._master(group)
-        if master is None or not self._healthy():
+        leader = self._leader(group)
+        if leader is None or not self._healthy():
             return
         self.changed_at = self.world.now
         self.count["changes of voters"] += 1
-        table = Table.decode(master.membership())
+        table = Table.decode(leader.membership())
         node = self.dice.choice(sorted(table.voters))
         rows = tuple(replace(row, role=LEARNER) if row.node == node else row for row in table.rows)
-        master.change_members(replace(table, rows=rows).change())
+        leader.change_members(replace(table, rows=rows).change())
 
     def _wipe(self, node: Node) -> None:
         if self._healthy():
@@ -342,8 +342,8 @@ class ManyGroups:
             self.world.disk(node.index, full=dice.random() < 0.5, room=dice.choice([0, 100_000]))
         elif what == "demote":
             self._demote(group)
-        elif what == "lease" and (master := self._master(group)) is not None:
-            master.set_lease(dice.choice([0, 300, 1000]) * MS)
+        elif what == "lease" and (leader := self._leader(group)) is not None:
+            leader.set_lease(dice.choice([0, 300, 1000]) * MS)
 
     # -- a run
 

@@ -1,6 +1,6 @@
 """Clusters of real nodes inside the process of the test, which can stop them, delete their disks and start them again.
 
-The master can change at any time. So a test gets it from ``wait_master`` or ``master_of``, once, and keeps the answer.
+The leader can change at any time. So a test gets it from ``wait_leader`` or ``leader_of``, once, and keeps the answer.
 """
 
 from __future__ import annotations
@@ -65,18 +65,18 @@ async def until(condition: Callable[[], T | None], what: str, deadline: float = 
     return result
 
 
-def _only_master(nodes: dict[int, paxos.Node]) -> int:
-    masters = [id_ for id_, node in nodes.items() if leads(node)]
-    return masters[0] if len(masters) == 1 else 0
+def _only_leader(nodes: dict[int, paxos.Node]) -> int:
+    leaders = [id_ for id_, node in nodes.items() if leads(node)]
+    return leaders[0] if len(leaders) == 1 else 0
 
 
-async def master_of(nodes: dict[int, paxos.Node]) -> paxos.Node:
-    """Waits until exactly one of these nodes is the master, and returns that node."""
-    return nodes[await until(lambda: _only_master(nodes), "one node is the master")]
+async def leader_of(nodes: dict[int, paxos.Node]) -> paxos.Node:
+    """Waits until exactly one of these nodes is the leader, and returns that node."""
+    return nodes[await until(lambda: _only_leader(nodes), "one node is the leader")]
 
 
 class Cluster:
-    """Nodes that the test can stop and start. Inside ``async with``, the cluster is formed and all nodes know the master.
+    """Nodes that the test can stop and start. Inside ``async with``, the cluster is formed and all nodes know the leader.
 
     ``limits`` and ``options`` are options of the nodes.
     """
@@ -118,7 +118,7 @@ class Cluster:
             await self.open(id_, tuple(self.addresses), **options)
 
     async def ready(self) -> None:
-        """Waits until all running nodes know the master."""
+        """Waits until all running nodes know the leader."""
         for node in self.nodes.values():
             await node.wait_ready(DEADLINE)
 
@@ -138,23 +138,23 @@ class Cluster:
     async def __aexit__(self, *exception: object) -> None:
         await self.stop()
 
-    def master(self) -> int:
-        """The id of the only master at this moment, or 0. This is for the conditions of ``until``."""
-        return _only_master(self.nodes)
+    def leader(self) -> int:
+        """The id of the only leader at this moment, or 0. This is for the conditions of ``until``."""
+        return _only_leader(self.nodes)
 
-    async def wait_master(self) -> int:
-        return await until(self.master, "one node is the master")
+    async def wait_leader(self) -> int:
+        return await until(self.leader, "one node is the leader")
 
-    async def other_than_master(self, *but: int) -> int:
-        """Waits for a master, and returns the id of another running node that is not in ``but``."""
-        master = await self.wait_master()
-        return min(id_ for id_ in self.nodes if id_ not in (master, *but))
+    async def other_than_leader(self, *but: int) -> int:
+        """Waits for a leader, and returns the id of another running node that is not in ``but``."""
+        leader = await self.wait_leader()
+        return min(id_ for id_ in self.nodes if id_ not in (leader, *but))
 
     async def write(self, count: int, at: int | None = None) -> None:
-        """Writes this many values of 500 bytes, and waits for all answers, also while the master changes."""
+        """Writes this many values of 500 bytes, and waits for all answers, also while the leader changes."""
         left = count
         while left:
-            node = self.nodes[at or self.master() or min(self.nodes)]
+            node = self.nodes[at or self.leader() or min(self.nodes)]
             with contextlib.suppress(paxos.PaxosError):  # during an election the outcome of a proposal may be unknown
                 await node.propose_many([VALUE] * min(left, 500), timeout=2)
                 left -= min(left, 500)

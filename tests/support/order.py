@@ -6,7 +6,7 @@
 - A Prepare left before the record of its ballot was durable.
 - An Accepted left before the acceptance was durable.
 - A frame named a new cluster before the formation was durable.
-- An Accept left only after the master's own write of that instance had begun. It should leave before.
+- An Accept left only after the leader's own write of that instance had begun. It should leave before.
 
 ``paxos/protocol/_types.pxd`` defines the formats.
 """
@@ -196,5 +196,5 @@ def check(events: Sequence[Event]) -> Report:
     for key, begin in first_accept.items():
         report.seen[ACCEPT] += 1
         if key in own_write and own_write[key] < begin:
-            report.violations.append(f"Accept of instance {key[1]} left only after the master's own write had begun")
+            report.violations.append(f"Accept of instance {key[1]} left only after the leader's own write had begun")
     return report

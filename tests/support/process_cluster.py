@@ -252,20 +252,20 @@ class Cluster:
         return {node.id: fields for node in self.running() if (fields := node.info()) is not None}
 
     def wait_ready(self, deadline: float = DEADLINE) -> Node:
-        """Waits until the running nodes answer, agree on a running master, and take a write. Returns the master."""
+        """Waits until the running nodes answer, agree on a running leader, and take a write. Returns the leader."""
 
         def agreed() -> Node | None:
             for node in self.running():
                 node.check_alive()
             infos = self.info()
-            masters = {fields["paxos_master_id"] for fields in infos.values()}
-            if len(infos) != len(self.running()) or len(masters) != 1:
+            leaders = {fields["paxos_leader_id"] for fields in infos.values()}
+            if len(infos) != len(self.running()) or len(leaders) != 1:
                 return None
-            master = self.nodes.get(int(masters.pop()))
-            return master if master is not None and master.process is not None and self.writes(master) else None
+            leader = self.nodes.get(int(leaders.pop()))
+            return leader if leader is not None and leader.process is not None and self.writes(leader) else None
 
         try:
-            node: Node = wait_until(agreed, "the nodes agree on a master and take a write", deadline)
+            node: Node = wait_until(agreed, "the nodes agree on a leader and take a write", deadline)
             return node
         except AssertionError as error:
             raise AssertionError(f"{error}\n" + "\n".join(node.last_words() for node in self)) from None

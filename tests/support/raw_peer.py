@@ -105,6 +105,6 @@ def until_closed(s: socket.socket) -> bytes:
 
 
 def still_works(c: Engines) -> None:
-    c.wait_master()
+    c.wait_leader()
     c.propose(1, b"still")
     c.wait_level()

@@ -87,7 +87,7 @@ class Script(StubEngine):
         self.may_lead.append(may_lead)
 
     def transfer(self, node: int, any_priority: bool = True) -> None:
-        """The test decides which node becomes the master."""
+        """The test decides which node becomes the leader."""
 
     def set_lease(self, lease_ns: int) -> None:
         """The test decides whether the length is chosen."""

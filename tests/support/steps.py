@@ -47,12 +47,12 @@ def candidate(count: int = 3, core: Core | None = None) -> Core:
     return core
 
 
-def master(count: int = 3, takeover: bool = True, **options: Any) -> Core:
-    """Node 1 as master under ballot (1, 1). With ``takeover`` its first no-op is chosen."""
+def leader(count: int = 3, takeover: bool = True, **options: Any) -> Core:
+    """Node 1 as leader under ballot (1, 1). With ``takeover`` its first no-op is chosen."""
     core = candidate(count, node(count=count, **options))
     for peer in range(2, count // 2 + 2):
         core.receive(T, frame(PROMISE, peer, ballot=ballot(1, 1), attempt=1))
-    assert core.state()["role"] == "master"
+    assert core.state()["role"] == "leader"
     core.pump(T)
     if takeover:
         core.durable(T, core.state()["logged"])
@@ -66,7 +66,7 @@ def master(count: int = 3, takeover: bool = True, **options: Any) -> Core:
 
 
 def follower(number: int = 1, of: int = 2, settled: int = 1, **options: Any) -> Core:
-    """A follower of the master with ballot (1, of)."""
+    """A follower of the leader with ballot (1, of)."""
     core = node(number, **options)
     core.receive(T, frame(HEARTBEAT, of, ballot=ballot(1, of), settled=settled))
     return core
@@ -109,7 +109,7 @@ def asked(core: Core, now: int, of: int, new: tuple[int, int] = NEW) -> list[tup
 
 
 def agree(core: Core, at: int, now: int, peers: tuple[int, ...] = (2,)) -> Effects:
-    """The master's own write becomes durable, and the peers accept the instance."""
+    """The leader's own write becomes durable, and the peers accept the instance."""
     effects = list(core.durable(now, core.state()["logged"]))
     for peer in peers:
         effects += core.receive(now, frame(ACCEPTED, peer, ballot=ballot(1, 1), first=at, last=at))

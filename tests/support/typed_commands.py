@@ -90,7 +90,7 @@ def only_for_the_type_checker(client: paxos.SyncClient, node: paxos.Node) -> Non
     assert_type(client.execute_many([b"x"], timeout=1), list[Any])
     assert_type(client.create_group("a", kind="b"), paxos.SyncGroup)
     assert_type(client.admin.remove(3, force=True), paxos.Members)
-    assert_type(next(client.masters()), paxos.Master | None)
+    assert_type(next(client.leaders()), paxos.Leader | None)
     assert_type(node.propose(b"x").result(), Any)
     assert_type(node.read(("any", "object")).result(), Any)
     client.execute(b"x", kye="k")  # type: ignore[call-overload]

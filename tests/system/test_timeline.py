@@ -1,4 +1,4 @@
-"""The steady time, computed from logs in which the stamps of several masters are in any order (rule 45)."""
+"""The steady time, computed from logs in which the stamps of several leaders are in any order (rule 45)."""
 
 from __future__ import annotations
 

@@ -11,7 +11,7 @@ from random import Random
 import pytest
 from proof._memory_disk import MemoryDisk
 
-from calls import Call, master_of
+from calls import Call, leader_of
 from campaign.runner import Outcome, Plan, run, schedule_of, shrink
 from campaign.workload import Probe, Registers, Workload
 from marks import nightly, proofs
@@ -55,7 +55,7 @@ def test_random_faults_violate_no_guarantee(first: int, seeds: int) -> None:
 
 @pytest.mark.parametrize("seed", [18, 31, 36])
 def test_a_checkpoint_that_hangs_holds_up_no_writes(seed: int) -> None:
-    """The master's log has reached its budget in these seeds."""
+    """The leader's log has reached its budget in these seeds."""
     outcome = run(Plan(nodes=0, seconds=10, kinds=GROUPS["checkpoint"]), seed)
     assert outcome.violation is None
     assert outcome.faults["checkpoint-hangs"]
@@ -156,44 +156,44 @@ def make_registers(request: pytest.FixtureRequest) -> object:
     return make
 
 
-def test_a_round_trip_longer_than_the_resend_time_still_elects_a_master(make_registers) -> None:  # type: ignore[no-untyped-def]
+def test_a_round_trip_longer_than_the_resend_time_still_elects_a_leader(make_registers) -> None:  # type: ignore[no-untyped-def]
     """A Prepare is sent again every 100 ms. Answers that take 140 to 280 ms must still count."""
     cluster = make_registers(5)
     cluster.world.network(delay=(70 * MS, 140 * MS))
-    assert cluster.run_until(lambda: cluster.master() is not None, 60)
+    assert cluster.run_until(lambda: cluster.leader() is not None, 60)
     call = Call(cluster.replicas[0], b"set:k:v:", 20)
     assert cluster.run_until(call.done, 20)
     assert call.error is None
 
 
-def test_a_node_without_a_link_to_the_master_gets_its_value_chosen(make_registers) -> None:  # type: ignore[no-untyped-def]
+def test_a_node_without_a_link_to_the_leader_gets_its_value_chosen(make_registers) -> None:  # type: ignore[no-untyped-def]
     """Rule 6, with a partial partition: the third node reaches both others. While the cut-off node has nothing to
     propose, it starts no election."""
     cluster = make_registers(6)
-    master = master_of(cluster)
-    cut = cluster.replicas[master.id % 3]
+    leader = leader_of(cluster)
+    cut = cluster.replicas[leader.id % 3]
     cluster.run(1)
-    cluster.cut([master], [cut])
+    cluster.cut([leader], [cut])
     ballots = cluster.world.ballots
     cluster.run(5)
     assert cluster.world.ballots == ballots
-    assert cluster.master() is master
+    assert cluster.leader() is leader
     call = Call(cut, b"set:k:mine:", 8)
     assert cluster.run_until(call.done, 8)
     assert call.error is None
-    # Now the first master is the node without a link to the master, as soon as it has learned of the new one.
-    assert cluster.run_until(lambda: master.status().role != "master", 2)
-    call = Call(master, b"set:k:mine,too:", 8)
+    # Now the first leader is the node without a link to the leader, as soon as it has learned of the new one.
+    assert cluster.run_until(lambda: leader.status().role != "leader", 2)
+    call = Call(leader, b"set:k:mine,too:", 8)
     assert cluster.run_until(call.done, 8)
     assert call.error is None
 
 
 def test_a_cluster_works_without_a_minority_of_its_nodes(make_registers) -> None:  # type: ignore[no-untyped-def]
     cluster = make_registers(7, 5)
-    master = master_of(cluster)
-    cluster.crash(master)
-    cluster.crash(cluster.replicas[master.id % 5], power=True)
-    assert cluster.run_until(lambda: cluster.master() is not None, 3)
+    leader = leader_of(cluster)
+    cluster.crash(leader)
+    cluster.crash(cluster.replicas[leader.id % 5], power=True)
+    assert cluster.run_until(lambda: cluster.leader() is not None, 3)
     call = Call(next(replica for replica in cluster.replicas if replica.up), b"set:k:on we go:")
     assert cluster.run_until(call.done, 5)
     assert call.error is None
@@ -201,7 +201,7 @@ def test_a_cluster_works_without_a_minority_of_its_nodes(make_registers) -> None
 
 def test_no_answered_value_is_lost_when_all_nodes_lose_power(make_registers) -> None:  # type: ignore[no-untyped-def]
     cluster = make_registers(8)
-    master_of(cluster)
+    leader_of(cluster)
     answered = []
     for turn in range(30):
         calls = [Call(replica, b"set:k%d:%d:" % (replica.id, turn)) for replica in cluster.replicas]
@@ -217,31 +217,31 @@ def test_no_answered_value_is_lost_when_all_nodes_lose_power(make_registers) -> 
     assert all(result in applied for result in answered)
 
 
-def test_a_master_with_a_hanging_disk_is_replaced(make_registers) -> None:  # type: ignore[no-untyped-def]
+def test_a_leader_with_a_hanging_disk_is_replaced(make_registers) -> None:  # type: ignore[no-untyped-def]
     cluster = make_registers(9)
-    master = master_of(cluster)
-    cluster.world.disk(master.index, hang=20 * SECOND)
-    others = [replica for replica in cluster.replicas if replica is not master]
-    Call(master, b"set:k:stuck:")
-    assert cluster.run_until(lambda: any(replica.status().role == "master" for replica in others), 5)
+    leader = leader_of(cluster)
+    cluster.world.disk(leader.index, hang=20 * SECOND)
+    others = [replica for replica in cluster.replicas if replica is not leader]
+    Call(leader, b"set:k:stuck:")
+    assert cluster.run_until(lambda: any(replica.status().role == "leader" for replica in others), 5)
     call = Call(others[0], b"set:k:goes on:")
     assert cluster.run_until(call.done, 5)
     assert call.error is None
 
 
-def test_a_master_with_stuck_python_steps_down_only_above_stuck_limit(make_registers) -> None:  # type: ignore[no-untyped-def]
-    """Below stuck_limit (10 s) nothing happens. Above it the master steps down."""
+def test_a_leader_with_stuck_python_steps_down_only_above_stuck_limit(make_registers) -> None:  # type: ignore[no-untyped-def]
+    """Below stuck_limit (10 s) nothing happens. Above it the leader steps down."""
     cluster = make_registers(10)
-    master = master_of(cluster)
+    leader = leader_of(cluster)
     cluster.run(1)
     ballots = cluster.world.ballots
-    cluster.world.pause_python(master.index, True)
+    cluster.world.pause_python(leader.index, True)
     cluster.run(9)
     assert cluster.world.ballots == ballots
-    assert master.status().role == "master"
+    assert leader.status().role == "leader"
     cluster.run(5)
-    assert master.status().role != "master"
-    call = Call(cluster.replicas[master.id % 3], b"set:k:v:")
+    assert leader.status().role != "leader"
+    call = Call(cluster.replicas[leader.id % 3], b"set:k:v:")
     assert cluster.run_until(call.done, 5)
     assert call.error is None
 
@@ -258,7 +258,7 @@ def test_a_follower_ahead_of_the_cluster_stops_when_its_proposal_is_chosen() -> 
 
     cluster = Cluster(machine, seed=5)
     try:
-        assert master_of(cluster).id != 3, "as master it would have noticed by itself"
+        assert leader_of(cluster).id != 3, "as leader it would have noticed by itself"
         cluster.run(2)
         Call(cluster.replicas[2], b"set:k:v:")
         with pytest.raises(Violation, match=r"node 3 stopped applying: .*has applied instance 40"):
@@ -363,7 +363,7 @@ def test_different_results_of_replicas_are_reported_with_the_instance(make_regis
             return [self.node] if instance == 7 and values else results
 
     cluster = Cluster(lambda node, before: Private(node), seed=1)
-    master_of(cluster)
+    leader_of(cluster)
 
     def propose() -> None:
         for number in range(20):
@@ -379,7 +379,7 @@ def test_different_results_of_replicas_are_reported_with_the_instance(make_regis
 def test_wrong_answers_to_clients_are_found(make_registers) -> None:  # type: ignore[no-untyped-def]
     cluster = make_registers(3)
     workload = Workload(cluster, Random(1), clients=1, keys=1, rate=10)
-    call = Call(master_of(cluster), b"set:k:1:")
+    call = Call(leader_of(cluster), b"set:k:1:")
     assert cluster.run_until(call.done, 10)
     instance = call.result[0]  # type: ignore[index]
     workload.told.append((b"set:k:1:", (instance, None)))
@@ -397,14 +397,14 @@ def test_wrong_answers_to_clients_are_found(make_registers) -> None:  # type: ig
         with pytest.raises(Violation, match=words):
             workload.judge()
         noted.pop()  # type: ignore[attr-defined]
-    assert cluster.run_until(Call(master_of(cluster), b"set:k:1:").done, 10)
+    assert cluster.run_until(Call(leader_of(cluster), b"set:k:1:").done, 10)
     with pytest.raises(Violation, match="applied twice"):
         workload.judge()
 
 
 def test_a_value_acknowledged_without_a_majority_is_found(make_registers) -> None:  # type: ignore[no-untyped-def]
     cluster = make_registers(2)
-    master_of(cluster)
+    leader_of(cluster)
     cluster.world.acknowledged(cluster.world.chosen + 5)
     with pytest.raises(Violation, match="no node knows to be chosen"):
         cluster.run(1)
@@ -427,7 +427,7 @@ def test_a_schedule_is_shrunk_to_the_faults_that_matter(monkeypatch: pytest.Monk
 def test_a_node_that_gets_no_answers_is_found(make_registers) -> None:  # type: ignore[no-untyped-def]
     """The other nodes continue, but this node gets no answers."""
     cluster = make_registers(4)
-    master_of(cluster)
+    leader_of(cluster)
     workload = Workload(cluster, Random(1), clients=1, keys=1, rate=10)
     probes = [Probe(workload, replica) for replica in cluster.replicas]
     cluster.cut([cluster.replicas[2]], cluster.replicas[:2])
@@ -441,23 +441,23 @@ def test_a_process_may_end_itself_only_if_a_fault_permits_it(  # type: ignore[no
 ) -> None:
     cluster = make_registers(15)
     cluster.on_ended = Faults(cluster).ended
-    master = master_of(cluster)
-    cluster.world.disk(master.index, fails=True)
-    Call(master, b"set:k:1:")
+    leader = leader_of(cluster)
+    cluster.world.disk(leader.index, fails=True)
+    Call(leader, b"set:k:1:")
     cluster.run(3)
-    assert master.up, "the node was started again"
-    assert cluster.world.life(master.index) == 2
+    assert leader.up, "the node was started again"
+    assert cluster.world.life(leader.index) == 2
     monkeypatch.setitem(ENDS, "writing the log failed", ())
-    cluster.world.disk(master.index, fails=True)
-    Call(master, b"set:k:2:")
-    with pytest.raises(Violation, match=f"node {master.id} ended, but no fault permits this: writing the log failed"):
+    cluster.world.disk(leader.index, fails=True)
+    Call(leader, b"set:k:2:")
+    with pytest.raises(Violation, match=f"node {leader.id} ended, but no fault permits this: writing the log failed"):
         cluster.run(3)
 
 
 def test_checkpoints_are_fast_again_after_the_last_fault(make_registers) -> None:  # type: ignore[no-untyped-def]
-    """A master whose log is full takes no values during a checkpoint. So a slow one delayed calls "while all was calm"."""
+    """A leader whose log is full takes no values during a checkpoint. So a slow one delayed calls "while all was calm"."""
     cluster = make_registers(3)
-    assert cluster.run_until(Call(master_of(cluster), b"set:k:v:").done, 10)
+    assert cluster.run_until(Call(leader_of(cluster), b"set:k:v:").done, 10)
     faults = Faults(cluster)
     faults.play([Fault(0, "checkpoint-slow", 1, 2000 * MS)])
     cluster.run(0.1)
@@ -513,9 +513,9 @@ def test_no_checkpoint_is_made_while_one_state_machine_is_ahead(request: pytest.
 
     cluster = Cluster(machines, seed=11)
     request.addfinalizer(cluster.close)
-    node = next(r for r in cluster.replicas if r is not master_of(cluster))
+    node = next(r for r in cluster.replicas if r is not leader_of(cluster))
     for number in range(20):  # one by one, so that each write of the log says what was chosen before
-        assert cluster.run_until(Call(master_of(cluster), b"add:k:%d:" % number).done, 10)
+        assert cluster.run_until(Call(leader_of(cluster), b"add:k:%d:" % number).done, 10)
     assert cluster.run_until(cluster.level, 10)
     for replica in cluster.replicas:
         cluster.crash(replica)
@@ -551,13 +551,13 @@ def test_the_first_write_after_a_start_is_sealed(make_registers) -> None:  # typ
     look like a torn write, and the restart count would be used again. Seeds 3006795, 3014379, 3015963 and 3016470 found
     this."""
     cluster = make_registers(13)
-    assert cluster.run_until(Call(master_of(cluster), b"add:k:1:").done, 10)
+    assert cluster.run_until(Call(leader_of(cluster), b"add:k:1:").done, 10)
 
     def sealed() -> bool:
         return all(cluster.world.sealed(replica.index) for replica in cluster.replicas)
 
     assert cluster.run_until(lambda: cluster.level() and sealed(), 10)
-    node = next(replica for replica in cluster.replicas if replica is not master_of(cluster))
+    node = next(replica for replica in cluster.replicas if replica is not leader_of(cluster))
     cluster.cut([node], [replica for replica in cluster.replicas if replica is not node])
     cluster.crash(node)
     assert node.start()
@@ -575,7 +575,7 @@ def test_an_installed_checkpoint_drops_older_values_from_memory(make_registers) 
 
     def write(values: int) -> None:
         for number in range(values):
-            assert cluster.run_until(Call(master_of(cluster), b"add:k:%d:" % number).done, 10)
+            assert cluster.run_until(Call(leader_of(cluster), b"add:k:%d:" % number).done, 10)
 
     def checkpoint(replica: Replica) -> int:
         told: list[Manifest] = []
@@ -587,7 +587,7 @@ def test_an_installed_checkpoint_drops_older_values_from_memory(make_registers) 
 
     write(5)
     assert cluster.run_until(cluster.level, 10)
-    node = next(replica for replica in cluster.replicas if replica is not master_of(cluster))
+    node = next(replica for replica in cluster.replicas if replica is not leader_of(cluster))
     others = [replica for replica in cluster.replicas if replica is not node]
     node.group.checkpoints.store.remove(checkpoint(node))
     cluster.crash(node)
@@ -595,7 +595,7 @@ def test_an_installed_checkpoint_drops_older_values_from_memory(make_registers) 
         other.group.checkpoints.able = False
     assert node.start()
     write(5)
-    assert cluster.run_until(lambda: node.status().chosen == master_of(cluster).status().chosen, 10)
+    assert cluster.run_until(lambda: node.status().chosen == leader_of(cluster).status().chosen, 10)
     assert node.group.state.needs_checkpoint
     cluster.cut([node], others)
     write(20)

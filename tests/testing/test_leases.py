@@ -7,7 +7,7 @@ from collections import Counter
 
 import pytest
 
-from calls import Call, master_of
+from calls import Call, leader_of
 from campaign.leases import DRIFT, Leases, lease_of
 from campaign.runner import Plan, run, schedule_of
 from campaign.workload import Registers
@@ -17,11 +17,11 @@ from paxos.testing.faults import KINDS, draw
 
 
 def leased(cluster: Cluster, seconds: float = 2.0) -> None:
-    """Gives the master a lease."""
-    master = master_of(cluster)
-    assert master.group is not None
-    set_lease(master.group, seconds, Callback())
-    assert cluster.run_until(lambda: master.handle is not None and master.handle.group(0).lease() >= 0, 5)
+    """Gives the leader a lease."""
+    leader = leader_of(cluster)
+    assert leader.group is not None
+    set_lease(leader.group, seconds, Callback())
+    assert cluster.run_until(lambda: leader.handle is not None and leader.handle.group(0).lease() >= 0, 5)
 
 
 def test_a_third_of_all_runs_use_leases_with_allowed_clock_drift() -> None:
@@ -64,10 +64,10 @@ def test_a_read_under_a_lease_sends_nothing_until_the_lease_ends() -> None:
     cluster = Cluster(lambda node, before: Registers(), seed=1)
     try:
         leased(cluster)
-        master = master_of(cluster)
-        write = Call(master, b"set:k:1:")
+        leader = leader_of(cluster)
+        write = Call(leader, b"set:k:1:")
         assert cluster.run_until(write.done, 5)
-        rounds = master.status().read_rounds
+        rounds = leader.status().read_rounds
 
         class Read:
             result: object = None
@@ -83,33 +83,33 @@ def test_a_read_under_a_lease_sends_nothing_until_the_lease_ends() -> None:
 
         for _ in range(20):
             read = Read()
-            master.read(read, b"k", consistency="lease")
+            leader.read(read, b"k", consistency="lease")
             assert read.done(), "at once"
             assert read.result == (write.result[0], b"1")  # type: ignore[index]
             cluster.run(0.05)
-        assert master.status().read_rounds == rounds
-        # After it is cut off, the master answers reads only until its lease ends. Later reads wait for the next master.
-        others = [replica for replica in cluster.replicas if replica is not master]
-        cluster.cut([master], others)
+        assert leader.status().read_rounds == rounds
+        # After it is cut off, the leader answers reads only until its lease ends. Later reads wait for the next leader.
+        others = [replica for replica in cluster.replicas if replica is not leader]
+        cluster.cut([leader], others)
         cluster.run(0.5)
         read = Read()
-        master.read(read, b"k", consistency="lease")
+        leader.read(read, b"k", consistency="lease")
         assert read.done()
         cluster.run(0.7)
-        assert master.handle is not None
-        assert master.handle.group(0).lease() == -1
+        assert leader.handle is not None
+        assert leader.handle.group(0).lease() == -1
 
-        def leader() -> Replica | None:
+        def successor() -> Replica | None:
             return next(
-                (o for o in others if o.group and o.group.mastership.settled and o.group.mastership.master_id == o.id),
+                (o for o in others if o.group and o.group.leadership.settled and o.group.leadership.leader_id == o.id),
                 None,
             )
 
-        assert cluster.run_until(lambda: leader() is not None, 5)
-        second = Call(leader() or master, b"set:k:2:")
+        assert cluster.run_until(lambda: successor() is not None, 5)
+        second = Call(successor() or leader, b"set:k:2:")
         assert cluster.run_until(second.done, 5)
         read = Read()
-        master.read(read, b"k", consistency="lease", timeout=20.0)
+        leader.read(read, b"k", consistency="lease", timeout=20.0)
         cluster.run(1.0)
         assert not read.done()
         cluster.world.heal()
@@ -126,6 +126,6 @@ def test_the_first_lease_length_is_set_after_the_first_election() -> None:
         lease.begin(cluster, 3.0)
         cluster.run(3.0)
         assert lease.chosen
-        assert master_of(cluster).status().lease_ns in [int(length * SECOND) for length in lease.lengths]
+        assert leader_of(cluster).status().lease_ns in [int(length * SECOND) for length in lease.lengths]
     finally:
         cluster.close()

@@ -38,9 +38,9 @@ def test_the_simulation_runs_real_nodes(sim_cluster: MakeSimCluster) -> None:
         assert await cluster.node(2).propose_many([b"1"] * 10) == list(range(6, 16))
         status = await first.status()
         assert (status.node_id, status.formed, status.log_mode) == (1, True, status.log_mode)
-        master = cluster.master()
-        assert master is not None
-        assert leads(master)
+        leader = cluster.leader()
+        assert leader is not None
+        assert leads(leader)
         with pytest.raises(paxos.ValueTooLarge):
             await first.propose(bytes(1 << 17))
         await cluster.settle()

@@ -84,9 +84,9 @@ func Run(open func(Options) Node) {
 		case "status":
 			leader, role := node.Leader(), "follower"
 			if leader == options.NodeID {
-				role = "master"
+				role = "leader"
 			}
-			say(object{"event": "status", "status": object{"master_id": leader, "role": role}})
+			say(object{"event": "status", "status": object{"leader_id": leader, "role": role}})
 		}
 	}
 }

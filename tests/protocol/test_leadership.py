@@ -1,4 +1,4 @@
-"""One test for each transition of mastership and leases: all effects, with the records that they wait for."""
+"""One test for each transition of leadership and leases: all effects, with the records that they wait for."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from frames import (
     BATCH,
     CHANGE,
     HEARTBEAT_REPLY,
-    MASTER,
+    LEADER,
     OTHER_INCARNATION,
     PREPARE,
     PREVOTE,
@@ -49,51 +49,51 @@ from leading import (
     told,
 )
 from proof._bare_core import Core
-from steps import MS, T, X, kinds, master, node
+from steps import MS, T, X, kinds, leader, node
 
 # ---- the version ----
 
 
-def test_the_first_value_of_a_new_master_raises_the_version() -> None:
-    core = master(takeover=False)
+def test_the_first_value_of_a_new_leader_raises_the_version() -> None:
+    core = leader(takeover=False)
     core.durable(T, 2)
     assert short(core.receive(T, frame(ACCEPTED, 2, ballot=ballot(1, 1), first=0, last=0))) == [
-        ("chosen", 0, MASTER, 0, takeover(1)),
-        ("mastership", 1, 1, 0),
-        ("master", 1, 1, True),
+        ("chosen", 0, LEADER, 0, takeover(1)),
+        ("leadership", 1, 1, 0),
+        ("leader", 1, 1, True),
         ("send", "heartbeat", [2, 3], 1, {"ballot": (1, 1), "settled": 1, "sent_at": T, "n": 1}, b""),
     ]  # fmt: skip
-    assert core.state()["mastership"] == (1, 1, 0)
+    assert core.state()["leadership"] == (1, 1, 0)
 
 
-def test_all_nodes_count_the_same_mastership_version() -> None:
+def test_all_nodes_count_the_same_leadership_version() -> None:
     """Rule 27: each take-over raises the version by one."""
-    core = told([(MASTER, takeover(2)), (BATCH, X), (MASTER, takeover(3))])
-    values: list[tuple[int, bytes]] = [(MASTER, takeover(2)), (BATCH, X), (MASTER, takeover(3))]
+    core = told([(LEADER, takeover(2)), (BATCH, X), (LEADER, takeover(3))])
+    values: list[tuple[int, bytes]] = [(LEADER, takeover(2)), (BATCH, X), (LEADER, takeover(3))]
     assert short(heart(core, T, values=values)) == [
-        ("master", 2, 1, True),
-        ("chosen", 0, MASTER, 0, takeover(2)),
-        ("mastership", 2, 1, 0),
+        ("leader", 2, 1, True),
+        ("chosen", 0, LEADER, 0, takeover(2)),
+        ("leadership", 2, 1, 0),
         ("chosen", 1, BATCH, 1, X),
-        ("chosen", 2, MASTER, 0, takeover(3)),
-        ("mastership", 3, 2, 0),
+        ("chosen", 2, LEADER, 0, takeover(3)),
+        ("leadership", 3, 2, 0),
     ]
 
 
 def test_a_take_over_can_raise_the_version_but_never_lower_it() -> None:
     """Rule 27: the logs of a recovered cluster say how high its versions begin. Its new nodes know only these logs."""
-    values: list[tuple[int, bytes]] = [(MASTER, takeover(2)), (MASTER, takeover(2, 7)), (MASTER, takeover(3, 1))]
-    assert [e for e in heart(told(values), T, values=values) if e[0] == "mastership"] == [
-        ("mastership", 2, 1, 0),
-        ("mastership", 2, 8, 0),
-        ("mastership", 3, 9, 0),
+    values: list[tuple[int, bytes]] = [(LEADER, takeover(2)), (LEADER, takeover(2, 7)), (LEADER, takeover(3, 1))]
+    assert [e for e in heart(told(values), T, values=values) if e[0] == "leadership"] == [
+        ("leadership", 2, 1, 0),
+        ("leadership", 2, 8, 0),
+        ("leadership", 3, 9, 0),
     ]
 
 
-THREE: list[tuple[int, bytes]] = [(MASTER, takeover(2)), (MASTER, lasting(2, LEASE)), (MASTER, takeover(3))]
+THREE: list[tuple[int, bytes]] = [(LEADER, takeover(2)), (LEADER, lasting(2, LEASE)), (LEADER, takeover(3))]
 
 
-def test_master_version_and_lease_are_restored_from_the_log() -> None:
+def test_leader_version_and_lease_are_restored_from_the_log() -> None:
     core = Core(1, [(n, n * 7, n * 11) for n in (1, 2, 3)])
     for instance, (kind, data) in enumerate(THREE):
         assert core.restore(
@@ -101,7 +101,7 @@ def test_master_version_and_lease_are_restored_from_the_log() -> None:
         )
     assert core.restore(RECORD_WATERMARK, 0, record(RECORD_WATERMARK, chosen=3, chain=chain(THREE)))
     assert core.start(T) == []
-    assert core.state()["mastership"] == (3, 2, LEASE)
+    assert core.state()["leadership"] == (3, 2, LEASE)
 
 
 def test_take_overs_in_the_log_base_are_not_counted_twice() -> None:
@@ -111,56 +111,56 @@ def test_take_overs_in_the_log_base_are_not_counted_twice() -> None:
     assert (kind, first) == (RECORD_BASE, 1)
     core = Core(1, [(n, n * 7, n * 11) for n in (1, 2, 3)])
     assert core.restore_base(1, body)
-    assert core.state()["mastership"] == (3, 2, LEASE)
+    assert core.state()["leadership"] == (3, 2, LEASE)
     assert core.restore(RECORD_BASE, 1, body)
     for instance in (1, 2):
         data = record(
-            RECORD_LEARN, chosen=instance, chain=chain(THREE[:instance]), value=(0, MASTER), data=THREE[instance][1]
+            RECORD_LEARN, chosen=instance, chain=chain(THREE[:instance]), value=(0, LEADER), data=THREE[instance][1]
         )
         assert core.restore(RECORD_LEARN, instance, data)
-    assert core.state()["mastership"] == (3, 2, LEASE)
+    assert core.state()["leadership"] == (3, 2, LEASE)
     assert core.state()["chosen"] == 3
 
 
 def test_take_overs_in_a_checkpoint_are_not_counted_twice() -> None:
     core = told(THREE)
-    assert core.install(T, 1, chain(THREE[:1]), mastership=(3, 2, LEASE, 3))[:2] == [
+    assert core.install(T, 1, chain(THREE[:1]), leadership=(3, 2, LEASE, 3))[:2] == [
         ("installed", 1, chain(THREE[:1])),
-        ("mastership", 3, 2, LEASE),
+        ("leadership", 3, 2, LEASE),
     ]
-    assert [e for e in heart(core, T, values=THREE) if e[0] in ("chosen", "mastership")] == [
-        ("chosen", 1, MASTER, 0, THREE[1][1]),
-        ("chosen", 2, MASTER, 0, THREE[2][1]),
+    assert [e for e in heart(core, T, values=THREE) if e[0] in ("chosen", "leadership")] == [
+        ("chosen", 1, LEADER, 0, THREE[1][1]),
+        ("chosen", 2, LEADER, 0, THREE[2][1]),
     ]
-    assert core.state()["mastership"] == (3, 2, LEASE)
+    assert core.state()["leadership"] == (3, 2, LEASE)
 
 
-def test_a_new_master_does_not_undo_a_chosen_lease_length() -> None:
-    """The length was chosen, and a node was told so, before the master died. The next master proposes the length again,
+def test_a_new_leader_does_not_undo_a_chosen_lease_length() -> None:
+    """The length was chosen, and a node was told so, before the leader died. The next leader proposes the length again,
     and its own take-over right after it."""
-    core = told([(MASTER, takeover(2))])
+    core = told([(LEADER, takeover(2))])
     heart(core, T, values=VALUES[:1])
     core.receive(T, frame(ACCEPT, 2, chosen=1, chain=chain(VALUES[:1]), ballot=ballot(1, 2), instance=1,
-                          value=(0, MASTER), data=VALUES[1][1]))  # fmt: skip
+                          value=(0, LEADER), data=VALUES[1][1]))  # fmt: skip
     core.tick(T + 2 * ELECTION)
     core.receive(T + 2 * ELECTION, frame(PREVOTE_REPLY, 3, ballot=ballot(2, 1), granted=1))
     core.durable(T + 2 * ELECTION, core.state()["logged"])
     core.receive(T + 2 * ELECTION, frame(PROMISE, 3, ballot=ballot(2, 1), attempt=1))
     found = [(e[1], e[4], e[5]) for e in short(core.pump(T + 2 * ELECTION)) if e[0] == "send"]
     assert found == [
-        ("accept", {"ballot": (2, 1), "instance": 1, "own_from": 1, "value": (0, MASTER), "n": 1}, lasting(2, LEASE)),
-        ("accept", {"ballot": (2, 1), "instance": 2, "own_from": 1, "value": (0, MASTER), "n": 1}, takeover(1)),
+        ("accept", {"ballot": (2, 1), "instance": 1, "own_from": 1, "value": (0, LEADER), "n": 1}, lasting(2, LEASE)),
+        ("accept", {"ballot": (2, 1), "instance": 2, "own_from": 1, "value": (0, LEADER), "n": 1}, takeover(1)),
     ]
     core.durable(T + 2 * ELECTION, core.state()["logged"])
     core.receive(T + 2 * ELECTION, frame(ACCEPTED, 3, ballot=ballot(2, 1), first=1, last=2))
-    assert core.state()["mastership"] == (1, 2, LEASE)
+    assert core.state()["leadership"] == (1, 2, LEASE)
 
 
 # ---- the length of leases ----
 
 
 def test_the_lease_length_is_chosen_like_a_value_and_then_logged() -> None:
-    core = master()
+    core = leader()
     assert core.lease(T, LEASE) == (True, [])
     assert short(core.pump(T)) == [
         (
@@ -168,25 +168,25 @@ def test_the_lease_length_is_chosen_like_a_value_and_then_logged() -> None:
             "accept",
             [2, 3],
             1,
-            {"ballot": (1, 1), "instance": 1, "value": (0, MASTER), "n": 1},
+            {"ballot": (1, 1), "instance": 1, "value": (0, LEADER), "n": 1},
             lasting(1, LEASE),
         ),
-        ("log", 3, "accept", 1, {"ballot": (1, 1), "chosen": 1, "value": (0, MASTER)}, lasting(1, LEASE)),
+        ("log", 3, "accept", 1, {"ballot": (1, 1), "chosen": 1, "value": (0, LEADER)}, lasting(1, LEASE)),
     ]
     assert core.pump(T) == []
     core.durable(T, 3)
     assert short(core.receive(T, frame(ACCEPTED, 3, ballot=ballot(1, 1), first=1, last=1))) == [
-        ("chosen", 1, MASTER, 0, lasting(1, LEASE)),
-        ("mastership", 1, 1, LEASE),
+        ("chosen", 1, LEADER, 0, lasting(1, LEASE)),
+        ("leadership", 1, 1, LEASE),
         ("log", 4, "watermark", 0, {"chosen": 2}, b""),
     ]
 
 
-def test_only_a_master_sets_the_lease_length_up_to_a_minute() -> None:
+def test_only_a_leader_sets_the_lease_length_up_to_a_minute() -> None:
     assert told().lease(T, LEASE) == (False, [])
-    assert master(takeover=False).lease(T, LEASE) == (False, [])
-    assert master().lease(T, 60_000 * MS + 1) == (False, [])
-    assert master().lease(T, 60_000 * MS) == (True, [])
+    assert leader(takeover=False).lease(T, LEASE) == (False, [])
+    assert leader().lease(T, 60_000 * MS + 1) == (False, [])
+    assert leader().lease(T, 60_000 * MS) == (True, [])
 
 
 @pytest.mark.parametrize("length", [LEASE * 2, LEASE // 2, 0])
@@ -208,7 +208,7 @@ def test_a_new_lease_length_voids_earlier_grants(length: int) -> None:
         asked,
         LEASE,
         chosen=2,
-        chain=chain([(MASTER, takeover(1)), (MASTER, lasting(1, LEASE))]),
+        chain=chain([(LEADER, takeover(1)), (LEADER, lasting(1, LEASE))]),
     )
     assert core.state()["lease_until"] == 0
     reply(core, T + 2 * HEART, 2, asked, length)
@@ -283,14 +283,14 @@ def test_a_member_of_a_pending_change_grants_no_lease() -> None:
     assert core.state()["lease_until"] == asked + LEASE - SHARE
 
 
-def test_only_an_established_master_holds_a_lease() -> None:
+def test_only_an_established_leader_holds_a_lease() -> None:
     core = told()
     heart(core, T)
     core.tick(T + ELECTION)
     core.receive(T + ELECTION, frame(PREVOTE_REPLY, 3, ballot=ballot(2, 1), granted=1))
     core.durable(T + ELECTION, core.state()["logged"])
     core.receive(T + ELECTION, frame(PROMISE, 3, chosen=2, chain=chain(VALUES), ballot=ballot(2, 1), attempt=1))
-    assert core.state()["role"] == "master"
+    assert core.state()["role"] == "leader"
     asked = beat(core, T + ELECTION)
     reply(core, T + ELECTION, 2, asked, LEASE)
     assert core.state()["lease_until"] == 0
@@ -304,7 +304,7 @@ def test_only_an_established_master_holds_a_lease() -> None:
     found = core.receive(
         T + ELECTION + HEART, frame(PREPARE, 3, ballot=ballot(3, 3), chosen=3, chain=core.state()["chain"])
     )
-    assert kinds(found) == ["master", "log", "promise"]
+    assert kinds(found) == ["leader", "log", "promise"]
     assert core.state()["lease_until"] == 0
 
 
@@ -326,11 +326,11 @@ def test_a_single_node_holds_its_lease_alone() -> None:
 def test_no_lease_is_granted_before_its_length_is_durable() -> None:
     core = told()
     assert short(heart(core, T, 77)) == [
-        ("master", 2, 1, True),
-        ("chosen", 0, MASTER, 0, takeover(2)),
-        ("mastership", 2, 1, 0),
-        ("chosen", 1, MASTER, 0, lasting(2, LEASE)),
-        ("mastership", 2, 1, LEASE),
+        ("leader", 2, 1, True),
+        ("chosen", 0, LEADER, 0, takeover(2)),
+        ("leadership", 2, 1, 0),
+        ("chosen", 1, LEADER, 0, lasting(2, LEASE)),
+        ("leadership", 2, 1, LEASE),
         ("log", 3, "watermark", 0, {"chosen": 2}, b""),
         ("send", "heartbeat_reply", [2], 0, {"ballot": (1, 2), "sent_at": 77, "priority": 1, "n": 2}, b""),
     ]
@@ -354,7 +354,7 @@ def test_a_node_without_a_vote_grants_no_lease() -> None:
     core = Core(1, [(n, n * 7, n * 11) for n in (1, 2, 3)], incarnation=OTHER_INCARNATION)
     core.start(T)
     members = [(1, *OTHER_INCARNATION, 70), (2, 14, 22, 0), (3, 21, 33, 0)]
-    core.install(T, 2, chain(VALUES), members, 1, mastership=(2, 1, LEASE, 2))
+    core.install(T, 2, chain(VALUES), members, 1, leadership=(2, 1, LEASE, 2))
     core.durable(T, core.state()["logged"])
     assert not core.state()["outsider"]
     assert granted(heart(core, T, 77)) == 0
@@ -393,7 +393,7 @@ def test_a_prepare_that_names_the_released_ballot_is_promised() -> None:
 
 def test_a_prevote_is_refused_while_another_node_holds_a_lease() -> None:
     core = bound()
-    late = T + 400 * MS  # no master is heard any more
+    late = T + 400 * MS  # no leader is heard any more
     for by, fields in ((3, {}), (2, {"granted": 1})):
         assert short(core.receive(late, frame(PREVOTE, by, chosen=2, chain=chain(VALUES), ballot=ballot(5, by)))) == [
             ("send", "prevote_reply", [by], 0, {"ballot": (5, by), "promised": (1, 2), "n": 2} | fields, b""),
@@ -408,11 +408,11 @@ def test_no_node_stands_while_another_one_holds_a_lease() -> None:
     assert core.tick(T + 2 * ELECTION) == []
     assert core.state()["role"] == "follower"
     assert core.deadline() == END
-    assert kinds(core.tick(END)) == ["master", "prevote"]
+    assert kinds(core.tick(END)) == ["leader", "prevote"]
 
 
 def test_a_lease_is_granted_only_after_a_durable_promise() -> None:
-    """Otherwise a late heartbeat of the previous master, whose ballot is not below the promise, could take the grant
+    """Otherwise a late heartbeat of the previous leader, whose ballot is not below the promise, could take the grant
     back. Two nodes would then hold a lease."""
     core = bound()
     assert granted(heart(core, END, 77, of=3)) == 0
@@ -426,7 +426,7 @@ def test_a_lease_is_granted_only_after_a_durable_promise() -> None:
 
 
 def test_no_second_lease_is_granted_while_one_lasts() -> None:
-    """One master may have been elected by the voters before a change, and the other, under a lower ballot, by the
+    """One leader may have been elected by the voters before a change, and the other, under a lower ballot, by the
     voters after it."""
     core = bound()
     for now in (T + 2 * MS, END - 1):
@@ -491,11 +491,11 @@ def test_a_restarted_node_may_renew_the_lease_of_its_promised_ballot() -> None:
     assert prepare(core, T + 2 * MS, released=ballot(1, 2)) == []
 
 
-def test_an_elected_master_is_not_bound_by_its_earlier_grants() -> None:
+def test_an_elected_leader_is_not_bound_by_its_earlier_grants() -> None:
     """Otherwise it could not promise the ballot of its successor until the previous lease would have ended."""
     core = bound()
     core.receive(T + 2 * MS, frame(TRANSFER, 2, chosen=2, chain=chain(VALUES), ballot=ballot(1, 2)))
     core.durable(T + 2 * MS, core.state()["logged"])
     core.receive(T + 2 * MS, frame(PROMISE, 3, chosen=2, chain=chain(VALUES), ballot=ballot(2, 1), attempt=1))
-    assert core.state()["role"] == "master"
-    assert prepare(core, T + 3 * MS) == ["master", *PROMISED]
+    assert core.state()["role"] == "leader"
+    assert prepare(core, T + 3 * MS) == ["leader", *PROMISED]

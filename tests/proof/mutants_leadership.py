@@ -1,4 +1,4 @@
-"""Mutants of the mastership: its version, leases and hand-overs."""
+"""Mutants of the leadership: its version, leases and hand-overs."""
 
 from __future__ import annotations
 
@@ -6,20 +6,20 @@ from typing import Final
 
 from proof.mutant import Mutant
 
-__all__ = ["MASTERSHIP"]
+__all__ = ["LEADERSHIP"]
 
 _OVER_CHANGES: Final = (
     "test cluster/test_leases_over_changes.py::test_nobody_reads_old_data_under_a_lease_after_a_change"
 )
 
-MASTERSHIP: Final[tuple[Mutant, ...]] = (
+LEADERSHIP: Final[tuple[Mutant, ...]] = (
     Mutant(
         "lease-granted-without-a-promise",
         "21: a node grants a lease for a ballot that it has not promised",
-        "protocol/_mastership.pyx:mastership_grant",
+        "protocol/_leadership.pyx:leadership_grant",
         "    if ballot_compare(&r.promised, ballot) < 0:\n",
         "    if False:\n",
-        hunt="test protocol/test_mastership.py::test_a_lease_is_granted_only_after_a_durable_promise",
+        hunt="test protocol/test_leadership.py::test_a_lease_is_granted_only_after_a_durable_promise",
     ),
     Mutant(
         "lease-forgotten-at-restart",
@@ -32,7 +32,7 @@ MASTERSHIP: Final[tuple[Mutant, ...]] = (
     Mutant(
         "lease-counts-from-the-answer",
         "21: the holder counts its lease from the arrival of the answer, not from the time of the question",
-        "protocol/_mastership.pyx:mastership_answered",
+        "protocol/_leadership.pyx:leadership_answered",
         "<int64_t>(body.sent_at + lease - (lease >> DRIFT_SHIFT))",
         "r.now + <int64_t>(lease - (lease >> DRIFT_SHIFT))",
         hunt="idle",
@@ -40,7 +40,7 @@ MASTERSHIP: Final[tuple[Mutant, ...]] = (
     Mutant(
         "lease-without-a-share-for-clocks",
         "21: the holder uses the full length of a lease",
-        "protocol/_mastership.pyx:mastership_answered",
+        "protocol/_leadership.pyx:leadership_answered",
         "<int64_t>(body.sent_at + lease - (lease >> DRIFT_SHIFT))",
         "<int64_t>(body.sent_at + lease)",
         hunt="idle",
@@ -55,8 +55,8 @@ MASTERSHIP: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "lease-kept-while-handing-over",
-        "21: a master hands over and still reads under its lease",
-        "protocol/_mastership.pyx:mastership_hand",
+        "21: a leader hands over and still reads under its lease",
+        "protocol/_leadership.pyx:leadership_hand",
         "    r.released = True\n",
         "",
         hunt="leases",
@@ -64,7 +64,7 @@ MASTERSHIP: Final[tuple[Mutant, ...]] = (
     Mutant(
         "lease-binds-nobody",
         "21: a node promises a Prepare, or stands for election, while another node holds a lease",
-        "protocol/_mastership.pyx:mastership_bound",
+        "protocol/_leadership.pyx:leadership_bound",
         "    if r.now >= r.grant_until and r.granting == 0:\n",
         "    if True:\n",
         hunt="leases",
@@ -73,7 +73,7 @@ MASTERSHIP: Final[tuple[Mutant, ...]] = (
         "promise-while-bound",
         "21: as lease-binds-nobody, but only for Prepares of other nodes",
         "_core.pyx:_receive_prepare",
-        "    if mastership_bound(r, &body.ballot, &body.released):\n",
+        "    if leadership_bound(r, &body.ballot, &body.released):\n",
         "    if False:\n",
         3000,
         hunt="leases",
@@ -82,15 +82,15 @@ MASTERSHIP: Final[tuple[Mutant, ...]] = (
         "stands-while-bound",
         "21: as lease-binds-nobody, but only for the node's own candidacy",
         "protocol/_election.pyx:_bound",
-        "    return mastership_bound(r, &own, &r.released_by)\n",
+        "    return leadership_bound(r, &own, &r.released_by)\n",
         "    return False\n",
         3000,
         hunt="leases",
     ),
     Mutant(
         "grants-of-an-earlier-reign",
-        "21: a master that gets the mastership back uses grants for its earlier ballot",
-        "protocol/_mastership.pyx:mastership_begin",
+        "21: a leader that gets the leadership back uses grants for its earlier ballot",
+        "protocol/_leadership.pyx:leadership_begin",
         "    memset(r.granted_until, 0, sizeof(r.granted_until))\n",
         "",
         hunt="leases",
@@ -105,7 +105,7 @@ MASTERSHIP: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "lease-resumed-after-a-late-hand-over",
-        "21: a master reads under its lease again, although another node may still obey its request to take over",
+        "21: a leader reads under its lease again, although another node may still obey its request to take over",
         "_core.pyx:replica_tick",
         "        r.released = r.told\n",
         "        r.released = False\n",
@@ -120,33 +120,33 @@ MASTERSHIP: Final[tuple[Mutant, ...]] = (
         hunt="leases",
     ),
     Mutant(
-        "new-master-takes-the-length-back",
-        "21: a new master restores the length of leases that it knew",
-        "protocol/_mastership.pyx:mastership_chosen",
+        "new-leader-takes-the-length-back",
+        "21: a new leader restores the length of leases that it knew",
+        "protocol/_leadership.pyx:leadership_chosen",
         "    else:\n",
         "        r.members.lease = body.number\n    else:\n",
         hunt="leases",
     ),
     Mutant(
-        "mastership-counted-twice",
+        "leadership-counted-twice",
         "27: take-overs that the beginning of the log already includes are counted again",
-        "protocol/_mastership.pyx:mastership_chosen",
-        "    if instance < r.members.mastered:\n        return\n",
+        "protocol/_leadership.pyx:leadership_chosen",
+        "    if instance < r.members.leader_as_of:\n        return\n",
         "",
     ),
     Mutant(
         "recovered-versions-begin-anew",
-        "27: nodes that join a recovered cluster use mastership versions of the old cluster again",
-        "protocol/_mastership.pyx:mastership_chosen",
-        "max(r.members.mastership, body.number) + 1",
-        "r.members.mastership + 1",
-        hunt="test protocol/test_mastership.py::test_a_take_over_can_raise_the_version_but_never_lower_it",
+        "27: nodes that join a recovered cluster use leadership versions of the old cluster again",
+        "protocol/_leadership.pyx:leadership_chosen",
+        "max(r.members.leadership, body.number) + 1",
+        "r.members.leadership + 1",
+        hunt="test protocol/test_leadership.py::test_a_take_over_can_raise_the_version_but_never_lower_it",
     ),
     Mutant(
-        "mastership-not-in-checkpoints",
-        "15: a checkpoint does not say how often the master has changed",
+        "leadership-not-in-checkpoints",
+        "15: a checkpoint does not say how often the leader has changed",
         "protocol/_membership.pyx:membership_install",
-        "        r.members.mastership = m.mastership\n",
+        "        r.members.leadership = m.leadership\n",
         "",
     ),
 )

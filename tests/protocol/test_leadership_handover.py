@@ -9,19 +9,19 @@ import pytest
 from frames import HEARTBEAT, PREPARE, PREVOTE_REPLY, TRANSFER, ballot, chain, chunk, frame, short
 from leading import ELECTION, END, HEART, LEASE, VALUES, beat, bound, choose, leased, reply, told
 from proof._bare_core import Core
-from steps import MS, T, kinds, master, node
+from steps import MS, T, kinds, leader, node
 
 # ---- handing over ----
 
 
 def fit(core: Core, now: int, priority: int = 1) -> Core:
     """Makes node 2 able to take over."""
-    reply(core, now, 2, beat(core, now), core.state()["mastership"][2], priority)
+    reply(core, now, 2, beat(core, now), core.state()["leadership"][2], priority)
     return core
 
 
 def test_a_transfer_waits_for_the_instances_in_flight() -> None:
-    core = fit(master(), T + HEART)
+    core = fit(leader(), T + HEART)
     now = T + HEART
     core.submit(now, 1, [b"a"], T + 5000 * MS)
     assert kinds(core.pump(now)) == ["accept", "log"]
@@ -37,36 +37,36 @@ def test_a_transfer_waits_for_the_instances_in_flight() -> None:
     found = core.receive(
         now + MS, frame(PREPARE, 2, chosen=2, chain=core.state()["chain"], ballot=ballot(2, 2), first=2)
     )
-    assert kinds(found) == ["master", "log", "promise"]
+    assert kinds(found) == ["leader", "log", "promise"]
     core.receive(now + 2 * MS, frame(HEARTBEAT, 2, chosen=2, chain=core.state()["chain"], ballot=ballot(2, 2)))
     assert short(core.pump(now + 2 * MS)) == [
         ("send", "forward", [2], 0, {"ballot": (2, 2), "restart_count": 1, "count": 1, "n": 2}, chunk(1, 2, [b"b"])),
     ]
 
 
-def test_a_master_continues_if_its_successor_does_not_take_over() -> None:
-    core = fit(master(), T + HEART)
+def test_a_leader_continues_if_its_successor_does_not_take_over() -> None:
+    core = fit(leader(), T + HEART)
     assert core.transfer(T + HEART, 2) == (True, [])
     assert kinds(core.pump(T + HEART)) == ["transfer"]
     core.submit(T + HEART, 1, [b"a"], T + 5000 * MS)
     assert core.pump(T + HEART) == []
-    assert "master" not in kinds(core.tick(T + HEART + 300 * MS))
+    assert "leader" not in kinds(core.tick(T + HEART + 300 * MS))
     assert kinds(core.pump(T + HEART + 300 * MS)) == ["accept", "log"]
-    # Now leases are switched on. This ballot has given up its lease for good, so the master needs a new one.
+    # Now leases are switched on. This ballot has given up its lease for good, so the leader needs a new one.
     core.lease(T + HEART + 300 * MS, LEASE)
     core.pump(T + HEART + 300 * MS)
     choose(core, T + HEART + 300 * MS)
-    assert kinds(core.tick(T + HEART + 301 * MS)) == ["master", "prevote"]
+    assert kinds(core.tick(T + HEART + 301 * MS)) == ["leader", "prevote"]
 
 
-def test_after_a_failed_transfer_with_leases_the_master_takes_a_new_ballot() -> None:
+def test_after_a_failed_transfer_with_leases_the_leader_takes_a_new_ballot() -> None:
     core = fit(leased(), T + HEART)
     assert core.state()["lease_until"] > T
     assert core.transfer(T + HEART, 2) == (True, [])
     assert core.state()["lease_until"] == 0  # before any node is told
     assert kinds(core.pump(T + HEART)) == ["transfer"]
     assert short(core.tick(T + HEART + 300 * MS)) == [
-        ("master", 0, 0, False),
+        ("leader", 0, 0, False),
         ("send", "prevote", [2, 3], 0, {"ballot": (2, 1), "n": 2}, b""),
     ]
 
@@ -81,7 +81,7 @@ def test_a_lease_is_resumed_if_no_successor_was_told() -> None:
     assert core.state()["lease_until"] == 0
     fit(core, now + 250 * MS)
     core.tick(now + 300 * MS)  # an instance is still in flight, so no node was told
-    assert core.state()["role"] == "master"
+    assert core.state()["role"] == "leader"
     assert core.state()["lease_until"] == until + 250 * MS
     # The lease is not resumed if another node was told before.
     core = fit(leased(), now)
@@ -90,13 +90,13 @@ def test_a_lease_is_resumed_if_no_successor_was_told() -> None:
     core.submit(now, 1, [b"a"], T + 5000 * MS)
     reply(core, now, 3, beat(core, now + HEART), LEASE)
     assert core.transfer(now, 3)[0]
-    assert "master" in kinds(core.tick(now + HEART + 300 * MS))
+    assert "leader" in kinds(core.tick(now + HEART + 300 * MS))
 
 
 def test_an_appointed_successor_stands_at_once_and_names_the_released_ballot() -> None:
     core = bound()
     assert short(core.receive(T + 2 * MS, frame(TRANSFER, 2, chosen=2, chain=chain(VALUES), ballot=ballot(1, 2)))) == [
-        ("master", 0, 0, False),
+        ("leader", 0, 0, False),
         ("log", 4, "promise", 0, {"ballot": (2, 1)}, b""),
         ("send", "prepare", [2, 3], 4, {"ballot": (2, 1), "released": (1, 2), "first": 2, "attempt": 1, "n": 2}, b""),
     ]
@@ -112,9 +112,9 @@ def test_an_appointed_successor_stands_at_once_and_names_the_released_ballot() -
 @pytest.mark.parametrize(
     ("by", "of"),
     [(2, ballot(2, 2)), (3, ballot(1, 2)), (3, ballot(1, 3))],
-    ids=["another ballot", "the ballot of another node", "a node that is not the master"],
+    ids=["another ballot", "the ballot of another node", "a node that is not the leader"],
 )
-def test_only_the_present_master_can_hand_over(by: int, of: tuple[int, int, int, int]) -> None:
+def test_only_the_present_leader_can_hand_over(by: int, of: tuple[int, int, int, int]) -> None:
     assert bound().receive(T + 2 * MS, frame(TRANSFER, by, chosen=2, chain=chain(VALUES), ballot=of)) == []
 
 
@@ -126,8 +126,8 @@ def test_a_node_that_may_not_lead_ignores_a_transfer() -> None:
     assert core.receive(T + 2 * MS, frame(TRANSFER, 2, chosen=2, chain=chain(VALUES), ballot=ballot(1, 2))) == []
 
 
-def test_a_master_hands_over_only_to_a_suitable_node() -> None:
-    core = fit(master(), T + HEART)
+def test_a_leader_hands_over_only_to_a_suitable_node() -> None:
+    core = fit(leader(), T + HEART)
     assert core.transfer(T + HEART, 3) == (False, [])  # nothing was heard from node 3 yet
     assert core.transfer(T + HEART, 1) == (False, [])
     assert core.transfer(T + HEART, 9) == (False, [])
@@ -136,11 +136,11 @@ def test_a_master_hands_over_only_to_a_suitable_node() -> None:
     core.peer(T + HEART, 1, True)
     assert core.transfer(T + HEART + 300 * MS, 2) == (False, [])  # not heard for an election timeout
     assert told().transfer(T, 2) == (False, [])
-    assert fit(master(), T + HEART, priority=0).transfer(T + HEART, 2) == (False, [])
+    assert fit(leader(), T + HEART, priority=0).transfer(T + HEART, 2) == (False, [])
 
 
-def test_a_resigning_master_appoints_the_best_node_at_once() -> None:
-    core = master(5)
+def test_a_resigning_leader_appoints_the_best_node_at_once() -> None:
+    core = leader(5)
     asked = beat(core, T + HEART)
     for peer, priority, chosen in ((2, 1, 1), (3, 2, 1), (4, 2, 0), (5, 0, 1)):
         known = {} if chosen else {"chosen": 0, "chain": 0}
@@ -149,14 +149,14 @@ def test_a_resigning_master_appoints_the_best_node_at_once() -> None:
     core.pump(T + HEART)
     assert short(core.resign(T + HEART, False)) == [
         ("send", "transfer", [3], 1, {"ballot": (1, 1), "n": 1}, b""),
-        ("master", 0, 0, False),
+        ("leader", 0, 0, False),
     ]
     assert core.transfer(T + HEART) == (False, [])
     assert core.state()["role"] == "follower"
 
 
 def test_a_transfer_without_a_target_goes_to_the_best_node() -> None:
-    core = fit(master(), T + HEART)
+    core = fit(leader(), T + HEART)
     assert core.transfer(T + HEART) == (True, [])
     assert short(core.pump(T + HEART)) == [("send", "transfer", [2], 1, {"ballot": (1, 1), "n": 1}, b"")]
 
@@ -164,8 +164,8 @@ def test_a_transfer_without_a_target_goes_to_the_best_node() -> None:
 # ---- priorities ----
 
 
-def test_a_master_hands_over_to_a_caught_up_node_of_higher_priority() -> None:
-    core = master()
+def test_a_leader_hands_over_to_a_caught_up_node_of_higher_priority() -> None:
+    core = leader()
     now = T
     while now < T + HEART + 2 * ELECTION:
         now += HEART
@@ -178,7 +178,7 @@ def test_a_master_hands_over_to_a_caught_up_node_of_higher_priority() -> None:
 
 def test_each_further_transfer_by_priority_waits_twice_as_long() -> None:
     """Few nodes may hear that node, so that it hands over again. Here it does not take over at all."""
-    core = master()
+    core = leader()
     now, told = T, []
     while len(told) < 4:
         now += HEART
@@ -191,19 +191,19 @@ def test_each_further_transfer_by_priority_waits_twice_as_long() -> None:
 
 
 def test_the_wait_restarts_when_the_higher_priority_was_interrupted() -> None:
-    core = master()
+    core = leader()
     now, turn = T, 0
     while True:
         now, turn = now + HEART, turn + 1
         reply(core, now, 2, beat(core, now), priority=1 if turn == 20 else 2)
         if core.pump(now):
             break
-    # The master compares priorities at each heartbeat, before the answers arrive.
+    # The leader compares priorities at each heartbeat, before the answers arrive.
     assert (turn - 22) * HEART == 2 * ELECTION
 
 
 def test_an_equal_priority_causes_no_transfer() -> None:
-    core = master()
+    core = leader()
     for now in range(T + HEART, T + 5 * ELECTION, HEART):
         reply(core, now, 2, beat(core, now), priority=1)
         assert core.pump(now) == []

@@ -1,4 +1,4 @@
-"""The mastership on real engines: which node is master, hand-overs, priorities and leases."""
+"""The leadership on real engines: which node is leader, hand-overs, priorities and leases."""
 
 from __future__ import annotations
 
@@ -12,30 +12,30 @@ import pytest
 import paxos
 from fleets import Kept
 from handles import leads
-from nodes import DEADLINE, Journal, book, cluster, master_of, until
+from nodes import DEADLINE, Journal, book, cluster, leader_of, until
 from process_cluster import wait_until
 
 
-async def known(nodes: dict[int, paxos.Node], version: int) -> paxos.Master:
-    """Waits until all nodes know the same master, under this version or a later one, and returns it."""
+async def known(nodes: dict[int, paxos.Node], version: int) -> paxos.Leader:
+    """Waits until all nodes know the same leader, under this version or a later one, and returns it."""
 
-    def agreed() -> paxos.Master | None:
-        master, *others = {node.master().result() for node in nodes.values()}
-        return master if master is not None and not others and master.version >= version else None
+    def agreed() -> paxos.Leader | None:
+        leader, *others = {node.leader().result() for node in nodes.values()}
+        return leader if leader is not None and not others and leader.version >= version else None
 
     return await until(
-        agreed, f"all nodes know the master of version {version}: {[await n.master() for n in nodes.values()]}"
+        agreed, f"all nodes know the leader of version {version}: {[await n.leader() for n in nodes.values()]}"
     )
 
 
-def other(nodes: dict[int, paxos.Node], master: int) -> int:
-    return next(i for i in nodes if i != master)
+def other(nodes: dict[int, paxos.Node], leader: int) -> int:
+    return next(i for i in nodes if i != leader)
 
 
-# ---- the present master ----
+# ---- the present leader ----
 
 
-def test_each_change_of_master_raises_the_version_by_one(tmp_path: Path) -> None:
+def test_each_change_of_leader_raises_the_version_by_one(tmp_path: Path) -> None:
     async def main() -> None:
         async with cluster(tmp_path) as nodes:
             first = await known(nodes, 1)
@@ -49,21 +49,21 @@ def test_each_change_of_master_raises_the_version_by_one(tmp_path: Path) -> None
                 assert now == done
                 assert [leads(node) for node in nodes.values()].count(True) == 1
                 seen.append(now)
-            # If a hand-over was disturbed, there may have been one more master in between.
+            # If a hand-over was disturbed, there may have been one more leader in between.
             assert [m.version for m in seen] == sorted({m.version for m in seen})
             assert seen[-1].version == first.version + 4
 
     asyncio.run(main())
 
 
-def test_mastership_version_and_lease_survive_a_restart_of_all_nodes(tmp_path: Path) -> None:
+def test_leadership_version_and_lease_survive_a_restart_of_all_nodes(tmp_path: Path) -> None:
     async def main() -> None:
         addresses = book()
         async with cluster(tmp_path, addresses=addresses) as nodes:
-            master = await known(nodes, 1)
-            await nodes[master.node_id].admin.set_lease(0.2, timeout=DEADLINE)
-            await nodes[master.node_id].admin.transfer(other(nodes, master.node_id), timeout=DEADLINE)
-            before = await known(nodes, master.version + 1)
+            leader = await known(nodes, 1)
+            await nodes[leader.node_id].admin.set_lease(0.2, timeout=DEADLINE)
+            await nodes[leader.node_id].admin.transfer(other(nodes, leader.node_id), timeout=DEADLINE)
+            before = await known(nodes, leader.version + 1)
             # The version must be on all disks: a node need not know what it has not written.
             await until(
                 lambda: len({n.status().result().applied for n in nodes.values()}) == 1, "all nodes have caught up"
@@ -76,14 +76,14 @@ def test_mastership_version_and_lease_survive_a_restart_of_all_nodes(tmp_path: P
     asyncio.run(main())
 
 
-def test_a_restarted_node_learns_the_present_master(tmp_path: Path) -> None:
+def test_a_restarted_node_learns_the_present_leader(tmp_path: Path) -> None:
     async def main() -> None:
         addresses = book()
         async with cluster(tmp_path, addresses=addresses) as nodes:
-            master = await known(nodes, 1)
-            node = nodes[master.node_id]
+            leader = await known(nodes, 1)
+            node = nodes[leader.node_id]
             await node.admin.set_lease(0.2, timeout=DEADLINE)
-            follower = other(nodes, master.node_id)
+            follower = other(nodes, leader.node_id)
             await until(
                 lambda: len({n.status().result().applied for n in nodes.values()}) == 1, "all nodes have caught up"
             )
@@ -94,12 +94,12 @@ def test_a_restarted_node_learns_the_present_master(tmp_path: Path) -> None:
                 cluster=addresses,
                 state_machine=Journal,
             )
-            assert await known(nodes, master.version) == master
+            assert await known(nodes, leader.version) == leader
 
     asyncio.run(main())
 
 
-def test_a_node_learns_the_master_from_a_fetched_checkpoint(tmp_path: Path) -> None:
+def test_a_node_learns_the_leader_from_a_fetched_checkpoint(tmp_path: Path) -> None:
     async def main() -> None:
         addresses = book()
         small = {
@@ -110,13 +110,13 @@ def test_a_node_learns_the_master_from_a_fetched_checkpoint(tmp_path: Path) -> N
             "log_hold": 0,
         }
         async with cluster(tmp_path, machine=Kept, addresses=addresses, mirror=False, **small) as nodes:
-            master = await known(nodes, 1)
-            behind = other(nodes, master.node_id)
+            leader = await known(nodes, 1)
+            behind = other(nodes, leader.node_id)
             await nodes.pop(behind).close()
-            third = other(nodes, master.node_id)
-            await nodes[master.node_id].admin.transfer(third, timeout=DEADLINE)
-            await until(lambda: leads(nodes[third]), "the third node knows that it is master")
-            master = await nodes[third].admin.transfer(master.node_id, timeout=DEADLINE)
+            third = other(nodes, leader.node_id)
+            await nodes[leader.node_id].admin.transfer(third, timeout=DEADLINE)
+            await until(lambda: leads(nodes[third]), "the third node knows that it is leader")
+            leader = await nodes[third].admin.transfer(leader.node_id, timeout=DEADLINE)
             for turn in range(5):
                 await nodes[third].propose(b"%d" % turn, timeout=DEADLINE)
             await until(
@@ -137,7 +137,7 @@ def test_a_node_learns_the_master_from_a_fetched_checkpoint(tmp_path: Path) -> N
                 **small,  # type: ignore[arg-type]
             )
             await until(lambda: nodes[behind].status().result().installed, "a checkpoint was installed")
-            assert await known(nodes, master.version) == master
+            assert await known(nodes, leader.version) == leader
 
     asyncio.run(main())
 
@@ -145,18 +145,18 @@ def test_a_node_learns_the_master_from_a_fetched_checkpoint(tmp_path: Path) -> N
 # ---- reports of changes ----
 
 
-def test_on_master_change_reports_changes_in_order_until_it_is_stopped(tmp_path: Path) -> None:
+def test_on_leader_change_reports_changes_in_order_until_it_is_stopped(tmp_path: Path) -> None:
     async def main() -> None:
         async with cluster(tmp_path) as nodes:
             first = await known(nodes, 1)
             watcher = nodes[next(i for i in nodes if i not in (first.node_id, other(nodes, first.node_id)))]
-            heard: list[paxos.Master | None] = []
+            heard: list[paxos.Leader | None] = []
 
-            def broken(master: paxos.Master | None) -> None:
+            def broken(leader: paxos.Leader | None) -> None:
                 raise RuntimeError("a bug in the user's callback")
 
-            watcher.on_master_change(broken)
-            stop = watcher.on_master_change(heard.append)
+            watcher.on_leader_change(broken)
+            stop = watcher.on_leader_change(heard.append)
             second = await nodes[first.node_id].admin.transfer(other(nodes, first.node_id), timeout=DEADLINE)
             await known(nodes, second.version)
             assert heard[-1] == second
@@ -171,27 +171,27 @@ def test_on_master_change_reports_changes_in_order_until_it_is_stopped(tmp_path:
     asyncio.run(main())
 
 
-def test_masters_yields_present_and_later_masters_until_the_node_closes(tmp_path: Path) -> None:
+def test_leaders_yields_present_and_later_leaders_until_the_node_closes(tmp_path: Path) -> None:
     async def main() -> None:
         async with cluster(tmp_path) as nodes:
             first = await known(nodes, 1)
             watcher = nodes[first.node_id]
-            heard: list[paxos.Master | None] = []
+            heard: list[paxos.Leader | None] = []
 
             async def listen() -> None:
-                async for master in watcher.masters():
-                    heard.append(master)
+                async for leader in watcher.leaders():
+                    heard.append(leader)
 
             task = asyncio.create_task(listen())
-            await until(lambda: heard, "the present master is reported")
+            await until(lambda: heard, "the present leader is reported")
             assert heard == [first]
             second = await watcher.admin.transfer(other(nodes, first.node_id), timeout=DEADLINE)
-            await until(lambda: heard[-1] == second, "the next master is reported")
+            await until(lambda: heard[-1] == second, "the next leader is reported")
             assert not task.done()
             await watcher.close()
             await asyncio.wait_for(task, DEADLINE)
             # An iteration over a closed node ends at once.
-            assert [master async for master in watcher.masters()] == []
+            assert [leader async for leader in watcher.leaders()] == []
 
     asyncio.run(main())
 
@@ -212,38 +212,38 @@ def test_no_proposal_fails_during_hand_overs(tmp_path: Path) -> None:
                     results.append(await node.propose(b"%b%d" % (name, number), timeout=DEADLINE))
 
             clients = [asyncio.create_task(client(node, b"%d." % i)) for i, node in nodes.items() for _ in range(3)]
-            master = await known(nodes, 1)
-            first = master.version
+            leader = await known(nodes, 1)
+            first = leader.version
             for turn in range(6):
                 count = len(results)
                 await until(lambda: len(results) > count + 20, "values are chosen")  # noqa: B023
-                node = nodes[master.node_id]
+                node = nodes[leader.node_id]
                 if turn % 2:
-                    master = await node.admin.resign(timeout=DEADLINE)
+                    leader = await node.admin.resign(timeout=DEADLINE)
                 else:
-                    master = await node.admin.transfer(other(nodes, master.node_id), timeout=DEADLINE)
-                await known(nodes, master.version)
+                    leader = await node.admin.transfer(other(nodes, leader.node_id), timeout=DEADLINE)
+                await known(nodes, leader.version)
             going = False
             await asyncio.gather(*clients)  # raises the error of any client
             assert sorted(results) == list(range(len(results))), "each value was applied once"
-            assert master.version >= first + 6
+            assert leader.version >= first + 6
 
     asyncio.run(main())
 
 
-def test_a_master_hands_over_before_it_closes(tmp_path: Path) -> None:
+def test_a_leader_hands_over_before_it_closes(tmp_path: Path) -> None:
     async def main() -> None:
         # An election by timeout would take 30 s.
         async with cluster(tmp_path, election_timeout=30) as nodes:
-            master = await known(nodes, 1)
-            await nodes.pop(master.node_id).close()
-            after = await known(nodes, master.version + 1)
-            assert after.node_id != master.node_id
+            leader = await known(nodes, 1)
+            await nodes.pop(leader.node_id).close()
+            after = await known(nodes, leader.version + 1)
+            assert after.node_id != leader.node_id
 
     asyncio.run(asyncio.wait_for(main(), DEADLINE))
 
 
-def test_a_master_hands_over_to_a_node_of_higher_priority(tmp_path: Path) -> None:
+def test_a_leader_hands_over_to_a_node_of_higher_priority(tmp_path: Path) -> None:
     async def main() -> None:
         addresses = book()
         async with cluster(tmp_path, 2, addresses=addresses, election_timeout=0.2) as nodes:
@@ -257,10 +257,10 @@ def test_a_master_hands_over_to_a_node_of_higher_priority(tmp_path: Path) -> Non
                 priority=5,
                 election_timeout=0.2,
             )
-            await until(lambda: all((m := n.master().result()) is not None and m.node_id == 2 for n in nodes.values()),
+            await until(lambda: all((m := n.leader().result()) is not None and m.node_id == 2 for n in nodes.values()),
                         "node 2 leads")  # fmt: skip
-            # The mastership stays there.
-            with pytest.raises(paxos.NotAvailable, match="not the master"):
+            # The leadership stays there.
+            with pytest.raises(paxos.NotAvailable, match="not the leader"):
                 await nodes[1].admin.transfer(2)
 
     asyncio.run(main())
@@ -296,24 +296,24 @@ def test_a_node_of_priority_0_never_leads(tmp_path: Path) -> None:
 def test_impossible_hand_overs_and_leases_are_refused(tmp_path: Path) -> None:
     async def main() -> None:
         async with cluster(tmp_path) as nodes:
-            master = await known(nodes, 1)
-            node, follower = nodes[master.node_id], nodes[other(nodes, master.node_id)]
-            for call in (follower.admin.transfer(master.node_id), follower.admin.resign(), follower.admin.set_lease(1)):
-                with pytest.raises(paxos.NotAvailable, match=f"not the master; call this on node {master.node_id}"):
+            leader = await known(nodes, 1)
+            node, follower = nodes[leader.node_id], nodes[other(nodes, leader.node_id)]
+            for call in (follower.admin.transfer(leader.node_id), follower.admin.resign(), follower.admin.set_lease(1)):
+                with pytest.raises(paxos.NotAvailable, match=f"not the leader; call this on node {leader.node_id}"):
                     await call
-            for target in (master.node_id, 9):
-                with pytest.raises(paxos.ConfigError, match=f"node_id={target}: the mastership can be handed over to"):
+            for target in (leader.node_id, 9):
+                with pytest.raises(paxos.ConfigError, match=f"node_id={target}: the leadership can be handed over to"):
                     await node.admin.transfer(target)
             for seconds in (-1, 61, float("nan"), "1", True):
                 with pytest.raises(paxos.ConfigError, match="a lease of"):
                     await node.admin.set_lease(seconds)  # type: ignore[arg-type]
-            down = other(nodes, master.node_id)
+            down = other(nodes, leader.node_id)
             await nodes[down].close()
-            await until(lambda: not node.status().result().peers[down], "the master knows that the node is down")
+            await until(lambda: not node.status().result().peers[down], "the leader knows that the node is down")
             with pytest.raises(paxos.NotAvailable, match=f"node {down} does not answer"):
                 await node.admin.transfer(down, timeout=math.inf)
             assert await node.propose(b"nothing has changed", timeout=DEADLINE) == 0
-            assert await node.master() == master
+            assert await node.leader() == leader
             await node.close()
             with pytest.raises(paxos.NodeClosed):
                 await node.admin.transfer(down)
@@ -327,8 +327,8 @@ def test_impossible_hand_overs_and_leases_are_refused(tmp_path: Path) -> None:
 def test_reads_under_a_lease_send_no_messages(tmp_path: Path) -> None:
     async def main() -> None:
         async with cluster(tmp_path, machine=Kept) as nodes:
-            master = await known(nodes, 1)
-            node = nodes[master.node_id]
+            leader = await known(nodes, 1)
+            node = nodes[leader.node_id]
             await node.propose(b"a", timeout=DEADLINE)
             assert await node.read(None, consistency="lease", timeout=DEADLINE) == 1, (
                 "without a lease the read was confirmed by a round of messages"
@@ -344,7 +344,7 @@ def test_reads_under_a_lease_send_no_messages(tmp_path: Path) -> None:
             assert await node.read_many([None, None], consistency="lease") == [count, count]
             assert (await node.status()).read_rounds == 1
             # Other reads are confirmed by a round as before.
-            follower = nodes[other(nodes, master.node_id)]
+            follower = nodes[other(nodes, leader.node_id)]
             assert await follower.read(None, consistency="lease", timeout=DEADLINE) == count
             assert await node.read(None, timeout=DEADLINE) == count
             await until(lambda: node.status().result().read_rounds == 3, "two more rounds")
@@ -358,15 +358,15 @@ def test_reads_under_a_lease_send_no_messages(tmp_path: Path) -> None:
 def test_a_hand_over_ends_the_lease_at_once(tmp_path: Path) -> None:
     async def main() -> None:
         async with cluster(tmp_path, machine=Kept) as nodes:
-            master = await known(nodes, 1)
-            await nodes[master.node_id].admin.set_lease(60, timeout=DEADLINE)  # longer than this test may take
+            leader = await known(nodes, 1)
+            await nodes[leader.node_id].admin.set_lease(60, timeout=DEADLINE)  # longer than this test may take
             for _ in range(6):
-                node = nodes[master.node_id]
+                node = nodes[leader.node_id]
                 await until(lambda: node._engine.group(0).lease() >= 0, "the lease is held")  # type: ignore[attr-defined]  # noqa: B023
-                master = await node.admin.transfer(other(nodes, master.node_id), timeout=DEADLINE)
+                leader = await node.admin.transfer(other(nodes, leader.node_id), timeout=DEADLINE)
                 assert node._engine.group(0).lease() == -1  # type: ignore[attr-defined]
-                await known(nodes, master.version)
-            await nodes[master.node_id].admin.set_lease(0, timeout=DEADLINE)
+                await known(nodes, leader.version)
+            await nodes[leader.node_id].admin.set_lease(0, timeout=DEADLINE)
 
     asyncio.run(main())
 
@@ -374,7 +374,7 @@ def test_a_hand_over_ends_the_lease_at_once(tmp_path: Path) -> None:
 # ---- SyncNode ----
 
 
-def test_a_sync_node_has_the_same_mastership_calls(tmp_path: Path) -> None:
+def test_a_sync_node_has_the_same_leadership_calls(tmp_path: Path) -> None:
     addresses = book()
     nodes = {
         i: paxos.SyncNode.open(tmp_path / str(i), node_id=i, cluster=addresses, state_machine=Kept)  # type: ignore[arg-type]
@@ -383,26 +383,26 @@ def test_a_sync_node_has_the_same_mastership_calls(tmp_path: Path) -> None:
     try:
         for node in nodes.values():
             node.wait_ready(DEADLINE)
-        first = next(m for n in nodes.values() if (m := n.master()) is not None)
+        first = next(m for n in nodes.values() if (m := n.leader()) is not None)
         node, target = nodes[first.node_id], next(i for i in nodes if i != first.node_id)
-        heard: list[paxos.Master | None] = []
+        heard: list[paxos.Leader | None] = []
         changed = threading.Event()
 
-        def call(master: paxos.Master | None) -> None:
-            heard.append(master)
-            if master is not None and master.node_id == target:
+        def call(leader: paxos.Leader | None) -> None:
+            heard.append(leader)
+            if leader is not None and leader.node_id == target:
                 changed.set()
 
-        stop = nodes[target].on_master_change(call)
+        stop = nodes[target].on_leader_change(call)
         node.admin.set_lease(0.2, timeout=DEADLINE)
         assert node.propose(b"a", timeout=DEADLINE) == 0
         assert node.read(None, consistency="lease", timeout=DEADLINE) == 1
-        with pytest.raises(paxos.NotAvailable, match="not the master"):
+        with pytest.raises(paxos.NotAvailable, match="not the leader"):
             nodes[target].admin.transfer(first.node_id)
         with pytest.raises(paxos.ConfigError):
             node.admin.transfer(9)
         second = node.admin.transfer(target, timeout=DEADLINE)
-        assert second == paxos.Master(target, second.version)
+        assert second == paxos.Leader(target, second.version)
         assert second.version > first.version
         assert changed.wait(DEADLINE)
         assert heard[-1] == second
@@ -410,9 +410,9 @@ def test_a_sync_node_has_the_same_mastership_calls(tmp_path: Path) -> None:
         third = nodes[target].admin.resign(timeout=DEADLINE)
         assert third.node_id != target
         assert third.version > second.version
-        wait_until(lambda: leads(nodes[third.node_id]), "the new master knows that it leads")
+        wait_until(lambda: leads(nodes[third.node_id]), "the new leader knows that it leads")
         nodes[target].close()
-        wait_until(lambda: not nodes[third.node_id].status().peers[target], "the master knows that the node is down")
+        wait_until(lambda: not nodes[third.node_id].status().peers[target], "the leader knows that the node is down")
         with pytest.raises(paxos.NotAvailable, match=f"node {target} does not answer"):
             nodes[third.node_id].admin.transfer(target, timeout=threading.TIMEOUT_MAX)
     finally:
@@ -422,11 +422,11 @@ def test_a_sync_node_has_the_same_mastership_calls(tmp_path: Path) -> None:
         nodes[target].admin.resign()
 
 
-def test_a_single_node_is_master_and_cannot_resign(tmp_path: Path) -> None:
+def test_a_single_node_is_leader_and_cannot_resign(tmp_path: Path) -> None:
     async def main() -> None:
         async with cluster(tmp_path, 1) as nodes:
-            assert await master_of(nodes) is nodes[1]
-            assert await known(nodes, 1) == paxos.Master(1, 1)
+            assert await leader_of(nodes) is nodes[1]
+            assert await known(nodes, 1) == paxos.Leader(1, 1)
             with pytest.raises(paxos.NotAvailable, match="no other voter answers"):
                 await nodes[1].admin.resign(timeout=math.inf)
 
