@@ -206,7 +206,9 @@ def measure(run: Run, nodes: SqlNodes, budget: int) -> None:
     shutil.rmtree(nodes.folder / "3")
     os.sync()
     with paxos.connect_sync(nodes.address(1)) as client:
-        assert client.group("shop").status().first_kept or run.rows * ROW < 100 * MB, "the repair needs a checkpoint"
+        assert client.group("shop").status().first_instance or run.rows * ROW < 100 * MB, (
+            "the repair needs a checkpoint"
+        )
     with run.step("repair"):
         nodes.start(3)
         run.read_at(3)

@@ -82,7 +82,7 @@ from paxos.protocol._leadership cimport (
     leadership_hand, leadership_now, leadership_leave, leadership_tell,
 )
 from paxos.protocol._membership cimport (
-    membership_advance, membership_first, membership_has, membership_install, membership_place, membership_self,
+    membership_advance, membership_first, membership_has, membership_install, membership_index, membership_self,
     remote_leader, votes,
 )
 from paxos.protocol._proposer cimport (
@@ -340,7 +340,7 @@ cdef void _receive_reject(Replica *r, const Reject *body) noexcept nogil:
 
 cdef void replica_receive(Replica *r, int64_t now, const Frame *frame) noexcept nogil:
     cdef const uint8_t *data = <const uint8_t *>frame + sizeof(Frame)
-    cdef uint32_t index = membership_place(&r.members, frame.sender)
+    cdef uint32_t index = membership_index(&r.members, frame.sender)
     cdef Value *value
     cdef bint level
     _now(r, now)
@@ -425,7 +425,7 @@ cdef void replica_receive(Replica *r, int64_t now, const Frame *frame) noexcept 
 
 cdef void replica_arriving(Replica *r, int64_t now, const Frame *frame) noexcept nogil:
     cdef const uint8_t *data = <const uint8_t *>frame + sizeof(Frame)
-    cdef uint32_t index = membership_place(&r.members, frame.sender)
+    cdef uint32_t index = membership_index(&r.members, frame.sender)
     _now(r, now)
     if index == NOWHERE or index == r.self:
         return
@@ -553,7 +553,7 @@ cdef bint replica_transfer(Replica *r, int64_t now, uint32_t node) noexcept nogi
     cdef uint32_t index
     cdef int64_t until
     _wake(r, now)
-    index = leadership_best(r) if node == 0 else membership_place(&r.members, node)
+    index = leadership_best(r) if node == 0 else membership_index(&r.members, node)
     if r.role != ROLE_LEADER or not r.leader_settled or index == NOWHERE:
         return False
     if r.hand_to != 0 and (node == 0 or r.hand_to == index + 1):
@@ -580,7 +580,7 @@ cdef void replica_seal(Replica *r) noexcept nogil:
 
 
 cdef void replica_replace(Replica *r, int64_t now, uint32_t node, uint64_t inc_hi, uint64_t inc_lo) noexcept nogil:
-    cdef uint32_t index = membership_place(&r.members, node)
+    cdef uint32_t index = membership_index(&r.members, node)
     _now(r, now)
     if index != NOWHERE:
         changes_join(r, index, inc_hi, inc_lo)
@@ -617,13 +617,13 @@ cdef void replica_install(Replica *r, int64_t now, uint64_t instance, uint32_t c
 
 cdef void replica_base(Replica *r, int64_t now, uint64_t first, uint32_t chain) noexcept nogil:
     _now(r, now)
-    if r.first_kept < first <= r.chosen:
+    if r.first_instance < first <= r.chosen:
         learner_base(r, first, chain)
 
 
 cdef bint replica_base_again(Replica *r, int64_t now) noexcept nogil:
     _now(r, now)
-    if (r.first_kept == 0 and r.options.group == 0) or r.first_kept != r.chosen:
+    if (r.first_instance == 0 and r.options.group == 0) or r.first_instance != r.chosen:
         return False
     learner_base(r, r.chosen, r.chain)
     return True
@@ -647,9 +647,9 @@ cdef int replica_restore(Replica *r, uint8_t type, uint64_t instance, const uint
     cdef Slot *s
     cdef int result = 0
     if type == RECORD_BASE:
-        if not r.before_base and instance != r.first_kept:
+        if not r.before_base and instance != r.first_instance:
             return -1               # replica_restore_base did not get the newest RECORD_BASE
-        if instance == r.first_kept:
+        if instance == r.first_instance:
             r.before_base = False   # a repeated RECORD_BASE changes nothing: see replica_base_again
         return 0
     if type == RECORD_PROMISE:
@@ -675,7 +675,7 @@ cdef int replica_restore(Replica *r, uint8_t type, uint64_t instance, const uint
             # A node may accept a value while another leader holds a lease from it. So this record does not show which
             # leader holds the lease.
             memset(&r.grant, 0, sizeof(Ballot))
-        if r.before_base and instance < r.first_kept:
+        if r.before_base and instance < r.first_instance:
             return 0
         if not in_ring(r, instance):
             return -1

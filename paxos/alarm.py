@@ -92,7 +92,7 @@ ADVICE: Final = {
     "values-differ": "Wait until the wrong node raises the alarm `diverged`",
 }
 #: A node remembers this number of alarms, and this number of characters of each, and of its exception.
-_KEPT, _KEPT_TEXT, _KEPT_ERROR = 1000, 2000, 300
+_KEPT, _LONGEST_TEXT, _LONGEST_ERROR = 1000, 2000, 300
 
 
 def ends_process(error: BaseException) -> bool:
@@ -227,9 +227,11 @@ class Alarms:
         logger.log(level, text, *arguments, exc_info=error, stacklevel=2, extra={"node_id": self._node_id})
         self._counts[kind] = self._counts.get(kind, 0) + 1
         said = text % arguments if arguments else text
-        kept = said[:_KEPT_TEXT]
-        if error is not None and (cause := error_repr(error)[:_KEPT_ERROR]) not in kept:
-            kept = f"{kept[: _KEPT_TEXT - _KEPT_ERROR]}. The exception: {cause}"  # `paxos status` has no traceback
+        kept = said[:_LONGEST_TEXT]
+        if error is not None and (cause := error_repr(error)[:_LONGEST_ERROR]) not in kept:
+            kept = (
+                f"{kept[: _LONGEST_TEXT - _LONGEST_ERROR]}. The exception: {cause}"  # `paxos status` has no traceback
+            )
         self._raised.pop((kind, self._group), None)
         self._raised[kind, self._group] = Raised(kind, self._group, self._group_id, kept, self._now())
         if len(self._raised) > _KEPT:  # thousands of groups must not push out the alarms of the node

@@ -59,7 +59,7 @@ class NodeStatus:
     """One of these:
 
     - ``follower``: the node follows a leader, or waits for one.
-    - ``asking``: it asks the other nodes whether they would agree to an election.
+    - ``pre-candidate``: it asks the other nodes whether they would agree to an election.
     - ``preparing``: it asks for promises, to become the leader.
     - ``leader``: it is the leader, or is taking over.
     """
@@ -115,7 +115,7 @@ class NodeStatus:
     """The number of refused frames and connections, by reason."""
     groups: int
     """Number of groups of the cluster besides the first one, as far as this node knows."""
-    first_kept: int
+    first_instance: int
     """The first instance in the log. Older instances are in a checkpoint."""
     log_segments: int
     """Number of segments that the log uses. Spare segments are not counted, although they take disk space."""

@@ -20,7 +20,7 @@ from paxos.client.link_thread import LinkThread
 from paxos.client.remote import RemoteNode
 from paxos.errors import NodeClosed
 from paxos.rpc.addresses import give_up
-from paxos.rpc.cluster_identity import Home
+from paxos.rpc.cluster_identity import ClusterIdentity
 from paxos.rpc.login import File, Login
 from paxos.rpc.replies import VERSION
 from paxos.tasks.completion import Completion, complete_with
@@ -86,9 +86,11 @@ class Client(FirstGroup):
         await self.close()
 
 
-async def _linked(addresses: str | Sequence[str], timeout: float, home: Home, login: Login) -> Link:
+async def _linked(
+    addresses: str | Sequence[str], timeout: float, cluster_identity: ClusterIdentity, login: Login
+) -> Link:
     """Returns a link that has reached a node."""
-    link = Link(addresses, home, login)
+    link = Link(addresses, cluster_identity, login)
     try:
         reached: asyncio.Future[object] = asyncio.get_running_loop().create_future()
         link.begin(Call(reached, Target(), "HELLO", timeout, (VERSION,), False))
@@ -128,7 +130,9 @@ def connect(
     """
 
     async def connected() -> Client:
-        return Client(await _linked(address, timeout, Home(), Login(user, password, tls_ca, tls_cert, tls_key)))
+        return Client(
+            await _linked(address, timeout, ClusterIdentity(), Login(user, password, tls_ca, tls_cert, tls_key))
+        )
 
     return Opening(connected())
 
@@ -158,7 +162,7 @@ class _ClientThread:
         self._addresses = addresses
         self._login = login
         self._timeout = timeout
-        self._home = Home()  # a forked child stays in the cluster of its parent
+        self._cluster_identity = ClusterIdentity()  # a forked child stays in the cluster of its parent
         self._locks: dict[str, threading.Lock] = {}  # `setdefault` lets all threads get the same new lock
         self._closed = False
         self._make()
@@ -177,7 +181,7 @@ class _ClientThread:
             if self._closed:
                 raise NodeClosed("this client was closed")
             if self._made is None:
-                self._made = LinkThread(_linked(self._addresses, self._timeout, self._home, self._login))
+                self._made = LinkThread(_linked(self._addresses, self._timeout, self._cluster_identity, self._login))
             return self._made
 
     def forked(self) -> None:

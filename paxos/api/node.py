@@ -232,7 +232,7 @@ class Node(FirstGroup, AnyNode):
         if self._server is not None:
             await self._server.stop()
         self._loop.remove_reader(self._engine.fileno())
-        self._runtime.first.guard(self._runtime.note_tails)
+        self._runtime.first.guard(self._runtime.note_shutdown_checksums)
         await asyncio.to_thread(self._runtime.stop)
         await asyncio.to_thread(self._engine.stop)
         await asyncio.to_thread(self._runtime.close_files)

@@ -106,7 +106,7 @@ class SyncNode(SyncFirstGroup, AnyNode):
         while not self._runtime.first.closed:
             poll.poll(1000)  # the groups end late calls, even if the engine reports nothing because its disk hangs
             self._runtime.first.alarms.run_callback("the thread that applies values", self._drain)
-        self._runtime.first.guard(self._runtime.note_tails)
+        self._runtime.first.guard(self._runtime.note_shutdown_checksums)
 
     def _drain(self) -> None:
         self._runtime.drain()

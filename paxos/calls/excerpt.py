@@ -92,7 +92,7 @@ def _records(groups: Groups, name: str, first: int | None, end: int, pins: ExitS
     log = ChosenLog(directory, node.node_id, node.incarnation, group.id, store.files, status.chosen, status.chain, pace)
     skipped = [pair for each in skips.instances.values() for pair in each.items()]
     manifest = None if start is None else start.encode()
-    oldest = log.oldest(status.first_kept)
+    oldest = log.oldest(status.first_instance)
     yield _encode(Head(row, groups.first.agreed.schemas, skipped, manifest, oldest, status.chosen))
     if start is not None:
         for index, entry in enumerate(start.entries):
@@ -115,12 +115,12 @@ def _records(groups: Groups, name: str, first: int | None, end: int, pins: ExitS
 def _instances(group: Group, log: ChosenLog, first: int, checkpoints: list[Manifest]) -> Iterator[tuple[int, Runs]]:
     """Leaves out the instances that the node deletes meanwhile. A slow reader must not keep the log from getting shorter."""
     while True:
-        oldest = log.oldest(group.engine.first_kept())
+        oldest = log.oldest(group.engine.first_instance())
         try:
             for instance, runs in log.since(max(first, oldest), oldest, checkpoints):
                 yield instance, runs
                 first = instance + 1
             return
         except (StorageError, FileNotFoundError):
-            if log.oldest(group.engine.first_kept()) == oldest:
+            if log.oldest(group.engine.first_instance()) == oldest:
                 raise

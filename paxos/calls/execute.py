@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final
 
-from paxos.calls.expiry import Term, Timing
+from paxos.calls.expiry import Expiry, Timing
 from paxos.errors import Fenced, NotAvailable, OutcomeUnknown, PartialOutcome, PaxosError, ResultNotKept, ValueTooLarge
 from paxos.group._batches import FastSender, Together
 from paxos.group._caller import deliver
@@ -87,7 +87,7 @@ class Sending(Timing):
         self._ticket: Ticket | None = None
         self._expiry = 0
 
-    def take_over(self, ticket: Ticket | None, term: Term, proposed_at: int) -> None:
+    def take_over(self, ticket: Ticket | None, term: Expiry, proposed_at: int) -> None:
         """Takes over a batch whose first attempt was made at ``proposed_at``. The time limit has begun then."""
         self._until -= self._group.engine.now() - proposed_at
         self._ticket, self._term, self._expiry, self._proposed_at = ticket, term, term.expiry, proposed_at
@@ -102,10 +102,10 @@ class Sending(Timing):
             return
         if (name := self._name) is None:
             if self._ticket is None:
-                self._term = self._find_term()
+                self._term = self._find_expiry()
                 if self._term is None:
                     return
-                self._expiry = self._term.kept + self._lasts
+                self._expiry = self._term.lifetime_start + self._lasts
                 self._ticket = proposals.numbers.open(self._new_id)
             name = (*proposals.numbers.name(self._ticket), self._expiry)
         values = self._values
@@ -140,7 +140,7 @@ class Sending(Timing):
         if answer is None or not self._is_proposed():
             super().set_result(answer)
             return
-        self._stamps.note_answer(self._group, self._proposed_at)
+        self._timestamps.note_answer(self._group, self._proposed_at)
         if answer.verdict is Verdict.EXPIRED:
             self.end(NotAvailable("the call has expired before its value was chosen"))
         elif answer.result is None:
@@ -175,7 +175,7 @@ class Sender(FastSender):
         self._node, self._group = node, group
         proposals = group.proposals
         owners = {id_: each.commands_of for id_, each in proposals.machines.items() if not proposals.validates(id_)}
-        super().__init__(group, node.cluster.versions.stamps.bounds, owners, sizes, MARGIN, LONGEST)
+        super().__init__(group, node.cluster.versions.timestamps.bounds, owners, sizes, MARGIN, LONGEST)
 
     def _sending(self, batch: Together) -> Sending:
         return Sending(self._node, self._group, batch, batch.values, batch.timeout, batch.machine)
@@ -183,9 +183,11 @@ class Sender(FastSender):
     def send(self, batch: Together) -> None:
         self._sending(batch).attempt()
 
-    def resume(self, batch: Together, ticket: Ticket | None, kept: int, expiry: int, proposed_at: int) -> Sending:
+    def resume(
+        self, batch: Together, ticket: Ticket | None, lifetime_start: int, expiry: int, proposed_at: int
+    ) -> Sending:
         sending = self._sending(batch)
-        sending.take_over(ticket, Term(kept, expiry), proposed_at)
+        sending.take_over(ticket, Expiry(lifetime_start, expiry), proposed_at)
         return sending
 
     def fail(self, batch: Together, error: BaseException) -> None:

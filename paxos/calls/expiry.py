@@ -12,7 +12,7 @@ from paxos.system.answers import Answer
 from paxos.system.records import EMPTY, EVENT_LIMITS, EventLimit, KeyLimit, Lifetime, ResetTime
 from paxos.tasks.completion import Completion, complete, complete_with, in_doubt, nanoseconds
 
-__all__ = ["Term", "Timing", "reset_time", "set_event_limit", "set_key_lifetime", "set_key_limit"]
+__all__ = ["Expiry", "Timing", "reset_time", "set_event_limit", "set_key_lifetime", "set_key_limit"]
 
 #: Seconds until the second attempt, and the longest time between later ones.
 FIRST_AGAIN: Final = 0.005
@@ -23,15 +23,15 @@ MOST_KEYS: Final = 10**9
 _NO_MAJORITY: Final = "this node has not reached a majority in time; the value was not executed"
 
 
-class Term(NamedTuple):
+class Expiry(NamedTuple):
     """The steady times in ns that all attempts of one call share; see :mod:`paxos.system.keys`."""
 
-    kept: int
+    lifetime_start: int
     expiry: int
 
 
 class Timing:
-    """A call that gets the :class:`Term` for a call of ``length`` seconds.
+    """A call that gets the :class:`Expiry` for a call of ``length`` seconds.
 
     The first such call of a process in a group proposes an empty record, to learn the steady time of the group. So does a
     call after the group was quiet for half the lifetime of keys.
@@ -46,8 +46,8 @@ class Timing:
         self._length = max(nanoseconds(length), 0) + MARGIN
         self._pause = FIRST_AGAIN
         self._doubt = False
-        self._stamps = node.cluster.versions.stamps
-        self._term: Term | None = None
+        self._timestamps = node.cluster.versions.timestamps
+        self._term: Expiry | None = None
         self._proposed_at = 0
         self._has_time = False  # whether the empty record of this call was applied
 
@@ -60,10 +60,10 @@ class Timing:
             self.set_exception(error)
 
     def _attempt(self) -> None:
-        if (term := self._find_term()) is not None:
+        if (term := self._find_expiry()) is not None:
             complete(self._completion, term)
 
-    def _find_term(self) -> Term | None:
+    def _find_expiry(self) -> Expiry | None:
         """Returns the term. None: this call has proposed an empty record, and the next attempt follows its answer."""
         group = self._group
         if (refusal := group.state.refusal(None)) is not None:
@@ -72,12 +72,12 @@ class Timing:
             raise NotAvailable(_NO_MAJORITY)
         # In this order: a lifetime that is replaced meanwhile was still in force at the time that was seen.
         seen, lifetime = group.agreed.times.steady, group.agreed.keys.lifetime
-        now = self._stamps.steady_bound(group)
+        now = self._timestamps.steady_bound(group)
         if now is None or (now > seen + lifetime // 2 and not self._has_time):
             group.proposals.submit_record(self, EMPTY, self._begin_proposal())
             return None
         now = max(now, seen)  # the clock of this node may be slow
-        return Term(max(now, 1), min(now + self._length, seen + lifetime))  # a later abandon() outlasts this expiry
+        return Expiry(max(now, 1), min(now + self._length, seen + lifetime))  # a later abandon() outlasts this expiry
 
     def _begin_proposal(self) -> float:
         """Notes the time of a proposal. Returns the seconds that are left for it."""
@@ -91,7 +91,7 @@ class Timing:
         """Takes the result of the pause before the next attempt, which is None, or that of the empty record."""
         if answer is not None:
             self._has_time = True
-            self._stamps.note_answer(self._group, self._proposed_at)
+            self._timestamps.note_answer(self._group, self._proposed_at)
         self.attempt()
 
     def set_exception(self, error: BaseException, /) -> None:

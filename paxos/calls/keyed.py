@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from paxos.calls.execute import Sender, Sending, checked, limits
-from paxos.calls.expiry import Term, Timing
+from paxos.calls.expiry import Expiry, Timing
 from paxos.errors import (
     Fenced,
     InvalidValue,
@@ -85,7 +85,7 @@ def _refusal(machine: StateMachine, version: int, value: bytes) -> PaxosError | 
 
 
 def _chunk(
-    group: Group, machine: int, kept: int, expiry: int, requests: list[Request], values: list[bytes]
+    group: Group, machine: int, lifetime_start: int, expiry: int, requests: list[Request], values: list[bytes]
 ) -> list[bytes]:
     """Returns the record of a batch and its values, or a record that contains its only value."""
     # The record names one version, because the node knows the schema of no later one. So a command that gets its key always
@@ -96,8 +96,8 @@ def _chunk(
         values = [b"" if at in wrong else value for at, value in enumerate(values)]
     digests = fingerprints(machine, owner, requests)
     if len(values) == 1:
-        return [KeyedCalls(0, machine, 0, version, kept, expiry, digests + values[0]).encode()]
-    return [KeyedCalls(0, machine, len(values), version, kept, expiry, digests).encode(), *values]
+        return [KeyedCalls(0, machine, 0, version, lifetime_start, expiry, digests + values[0]).encode()]
+    return [KeyedCalls(0, machine, len(values), version, lifetime_start, expiry, digests).encode(), *values]
 
 
 class _SendingKeyed(Sending):
@@ -118,7 +118,7 @@ class _SendingKeyed(Sending):
         machine: int,
         outcomes: dict[int, object],
         callers: Sequence[Completion] = (),
-        term: Term | None = None,
+        term: Expiry | None = None,
     ) -> None:
         super().__init__(node, group, completion, values, timeout, machine)
         self._requests, self._outcomes, self._callers, self._term = requests, outcomes, callers, term
@@ -129,7 +129,7 @@ class _SendingKeyed(Sending):
         if self._completion.done():
             return
         if self._term is None:
-            self._term = self._find_term()
+            self._term = self._find_expiry()
             if self._term is None:
                 return
         # A cancelled call makes no new attempt, because its caller may have abandoned the key long ago.
@@ -199,8 +199,8 @@ class _KeyedSender(Sender):
         count = min(count, (largest - KeyedCalls.LAYOUT.size) // KeyedCalls.EACH)  # the record is a value, too
         super().__init__(node, group, (size, count, largest - HEAD, KeyedCalls.EACH))
 
-    def keyed_chunk(self, batch: Together, kept: int, expiry: int) -> list[bytes]:
-        return _chunk(self._group, batch.machine, kept, expiry, batch.requests, batch.values)
+    def keyed_chunk(self, batch: Together, lifetime_start: int, expiry: int) -> list[bytes]:
+        return _chunk(self._group, batch.machine, lifetime_start, expiry, batch.requests, batch.values)
 
     def _sending(self, batch: Together) -> Sending:
         calls = batch.requests, batch.values, batch.timeout, batch.machine
@@ -235,7 +235,7 @@ def execute_keyed(
     values: Sequence[bytes],
     timeout: float,
     machine: int,
-    term: Term,
+    term: Expiry,
 ) -> None:
     """Begins a batch of a client. ``completion`` is served as by :class:`Sending`. A value that is refused fails alone."""
     requests: list[Request] = list(zip(keys, values, strict=True))
@@ -263,14 +263,14 @@ class Abandoning(Timing):
         completion: Completion,
         key: bytes,
         timeout: float,
-        term: Term | None = None,
+        term: Expiry | None = None,
     ) -> None:
         super().__init__(node, group, completion, timeout, timeout)
         self._key, self._term = key, term
 
     def _attempt(self) -> None:
         if self._term is None:
-            self._term = self._find_term()
+            self._term = self._find_expiry()
         if self._term is not None:
             record = AbandonKey(*self._term, key_checksum(self._key))
             self._group.proposals.submit_record(self, record.encode(), self._begin_proposal())

@@ -16,7 +16,7 @@ from paxos.calls.backup_stream import BackupStream
 from paxos.calls.expiry import reset_time, set_event_limit, set_key_lifetime, set_key_limit
 from paxos.calls.keyed import Abandoning
 from paxos.cluster.lookups import Absent, Reference
-from paxos.engine._receiver import plain_size
+from paxos.engine._receiver import raw_size
 from paxos.errors import NodeClosed, NotAvailable, PaxosError, UnknownGroup
 from paxos.group.group import Group
 from paxos.group.leader_calls import hand_over, set_lease
@@ -100,7 +100,7 @@ class LocalGroup:
         reference = self._reference
         if reference is not None and self._has_group:
             group = self.group
-            if group.id == reference.seen and (group.state.sealed or group.closed):
+            if group.id == reference.seen and (group.state.tombstoned or group.closed):
                 reference.bind(group.id)  # the handle was made for this group, so it must not work in a later one
             if group.id == reference.id:
                 self._reference = reference = None
@@ -196,7 +196,7 @@ class LocalGroup:
             return
         proposals = self._last.proposals
         into = proposals.choice.only if machine is None else machine
-        if into is None or not proposals.submit_plain(done, value, timeout, into):
+        if into is None or not proposals.submit_fast_path(done, value, timeout, into):
             _propose(value, machine, self.group, done, timeout)
 
     def propose_many(self, done: Completion, values: Sequence[_Value], timeout: float, machine: int | None) -> None:
@@ -348,7 +348,7 @@ def _all_encoded(
     group: Group, done: Completion, values: Sequence[_Value], machine: int
 ) -> tuple[Completion, Sequence[bytes]]:
     """Is :func:`_encoded` for a list of values. Returns the completion for their results, and their bytes."""
-    if plain_size(cast("list[_Value]", values)) >= 0:
+    if raw_size(cast("list[_Value]", values)) >= 0:
         data = cast("list[bytes]", values)
         group.proposals.check_commands(data, machine)
         return done, data

@@ -36,7 +36,7 @@ from paxos.checkpoints.files import (
     read_manifest,
     write_manifest,
 )
-from paxos.checkpoints.manifest import INFLATES, PIECE, PLAIN, SMALL, ZSTD, Entry, Manifest, check_path
+from paxos.checkpoints.manifest import INFLATES, PIECE, SMALL, UNCOMPRESSED, ZSTD, Entry, Manifest, check_path
 from paxos.checkpoints.progress import Copy
 from paxos.errors import CheckpointFailed, DamagedCheckpoint, StorageError
 from paxos.kernel import sync_all, sync_data
@@ -144,7 +144,7 @@ class CheckpointStore:
         for index, entry in enumerate(manifest.entries):
             if (entry.machine, entry.path) == (machine, path):
                 stream = StreamReader(self._piece_file(manifest, index), self.reading.step)
-                return io.BufferedReader(stream, min(entry.plain + 1, PIECE))
+                return io.BufferedReader(stream, min(entry.raw_size + 1, PIECE))
         raise StorageError(f"checkpoint {manifest.instance} has no {path or 'stream'} of state machine {machine}")
 
     def extract(self, manifest: Manifest, machine: int, directory: str | os.PathLike[str]) -> None:
@@ -441,11 +441,11 @@ class StreamWriter:
         self._file = file
         self._open = True
         self._first: bytearray | None = bytearray()  # first bytes of the stream, until `_decide` chooses the codec
-        self._codec = PLAIN
+        self._codec = UNCOMPRESSED
         self._frame: zstandard.ZstdCompressionObj | None = None
         self._pending = bytearray()  # bytes of the next piece, which is not complete yet
         self._pieces: list[int] = []
-        self._plain = self._stored = self._crc = self._unsynced = 0
+        self._raw_size = self._stored = self._crc = self._unsynced = 0
 
     @property
     def what(self) -> str:
@@ -484,7 +484,7 @@ class StreamWriter:
             raise
         self._stop_writing()
         self.entry = Entry(
-            self.machine, self.path, self._stored, self._plain, self._codec, self._crc, tuple(self._pieces)
+            self.machine, self.path, self._stored, self._raw_size, self._codec, self._crc, tuple(self._pieces)
         )
         if self.path:
             self.make_durable()
@@ -518,7 +518,7 @@ class StreamWriter:
 
     def _take(self, data: memoryview) -> None:
         self._copy.took(len(data))
-        self._plain += len(data)
+        self._raw_size += len(data)
         if self._first is None:
             self._feed(data)
             return
@@ -542,7 +542,7 @@ class StreamWriter:
             self._store_bytes(data)
             return
         self._store_bytes(self._frame.compress(data))
-        if self._plain > SMALL // 2 + INFLATES * (self._stored + len(self._pending)):
+        if self._raw_size > SMALL // 2 + INFLATES * (self._stored + len(self._pending)):
             # Other nodes would refuse a file that is compressed so much: see Manifest.inflated().
             self._store_bytes(self._frame.flush() + FILLER)
             self._frame = _compressor().compressobj()

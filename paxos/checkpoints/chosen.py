@@ -38,9 +38,9 @@ class ChosenLog(Struct, frozen=True):
     end_chain: int
     pace: Callable[[], object] | None = None
 
-    def oldest(self, first_kept: int) -> int:
-        """Returns the oldest instance that is there. The log itself begins with ``first_kept``."""
-        return reach(unapplied_in(self.files, self.incarnation)[0], first_kept)
+    def oldest(self, first_instance: int) -> int:
+        """Returns the oldest instance that is there. The log itself begins with ``first_instance``."""
+        return reach(unapplied_in(self.files, self.incarnation)[0], first_instance)
 
     def since(self, first: int, oldest: int, checkpoints: Iterable[Manifest]) -> Iterator[tuple[int, Runs]]:
         """Is :meth:`instances` for any ``first`` from ``oldest`` on. The ``checkpoints`` have chain checksums."""

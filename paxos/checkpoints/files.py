@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 import zstandard
 from typing_extensions import Buffer
 
-from paxos.checkpoints.manifest import MAX_MANIFEST, PIECE, PLAIN, Entry, Manifest
+from paxos.checkpoints.manifest import MAX_MANIFEST, PIECE, UNCOMPRESSED, Entry, Manifest
 from paxos.errors import DamagedCheckpoint
 from paxos.log._files import File, Files
 from paxos.protocol._codec import checksum
@@ -216,11 +216,11 @@ class StreamReader(io.RawIOBase):
         self._step = step
         self._file = file
         self._stored = _Stored(file)
-        self._left = file.entry.plain
-        self._plain: io.RawIOBase = self._stored
-        if file.entry.codec != PLAIN:
+        self._left = file.entry.raw_size
+        self._uncompressed: io.RawIOBase = self._stored
+        if file.entry.codec != UNCOMPRESSED:
             codec = zstandard.ZstdDecompressor(max_window_size=_WINDOW)
-            self._plain = codec.stream_reader(  # type: ignore[assignment]
+            self._uncompressed = codec.stream_reader(  # type: ignore[assignment]
                 self._stored, read_size=PIECE, read_across_frames=True
             )
 
@@ -234,7 +234,7 @@ class StreamReader(io.RawIOBase):
         entry = self._file.entry
         if self._left == 0:
             if self._next(bytearray(1)) or self._stored.taken != entry.stored or self._stored.read(1):
-                raise self._damaged(f"the file has more than the {entry.plain} bytes that the manifest names")
+                raise self._damaged(f"the file has more than the {entry.raw_size} bytes that the manifest names")
             return 0
         size = self._next(memoryview(buffer)[: self._left])
         if size == 0:
@@ -244,7 +244,7 @@ class StreamReader(io.RawIOBase):
 
     def _next(self, room: Buffer) -> int:
         try:
-            return self._plain.readinto(room) or 0
+            return self._uncompressed.readinto(room) or 0
         except zstandard.ZstdError as error:
             raise self._damaged(f"the data cannot be decompressed ({error})") from error
 

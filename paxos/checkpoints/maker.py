@@ -187,12 +187,12 @@ class Maker:
         if self._factory is None:
             return False
         # A mirror restores the newest checkpoint, and then needs all later instances.
-        first, first_kept = newest.instance if newest is not None else 0, self._engine.first_kept()
-        if first < first_kept:
+        first, first_instance = newest.instance if newest is not None else 0, self._engine.first_instance()
+        if first < first_instance:
             there, _ = unapplied_in(self._store.files, self._engine.node.incarnation)
-            if first < reach(there, first_kept):
+            if first < reach(there, first_instance):
                 return False
-        if newest is not None and newest.plain > SMALL:
+        if newest is not None and newest.raw_size > SMALL:
             return True
         self._large = self._large or _exceeds(self._applied.by_id.values(), SMALL_IN_MEMORY)
         return self._large
@@ -235,7 +235,7 @@ class Maker:
             self._rate is None  # this limit would keep the copy in memory for long
             and not self._engine.alone  # no other node checks the results and the state, so the mirror must
             and self._engine.node.log_used() >= LONG_LOG
-            and (newest is None or newest.plain <= self._holdable)
+            and (newest is None or newest.raw_size <= self._holdable)
             and can_be_held(self._applied.by_id)
         )
 

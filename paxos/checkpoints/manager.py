@@ -30,7 +30,7 @@ from paxos.checkpoints.manifest import Manifest
 from paxos.checkpoints.mirror import MirrorDiffers, OtherCode
 from paxos.checkpoints.policy import CheckpointPolicy, Schedule, StoredSizes
 from paxos.checkpoints.progress import HANGS, STALLS, Failures, FolderWatch, Progress
-from paxos.checkpoints.retention import KeptCheckpoints
+from paxos.checkpoints.retention import Retention
 from paxos.checkpoints.snapshot import Cut, bytes_below, has_checkpoints, restore_machines
 from paxos.checkpoints.transfer import Fetch, Server
 from paxos.checkpoints.unapplied import Unapplied
@@ -118,7 +118,7 @@ class CheckpointManager:
         self._alarms = alarms
         self._directory = directory
         server = Server(peers, tasks.background, store, engine.now, self.on_damage)
-        self._kept = KeptCheckpoints(engine, store, server, tasks, self._schedule, alarms)
+        self._retention = Retention(engine, store, server, tasks, self._schedule, alarms)
         #: The values that are neither in a checkpoint nor in the log, because no checkpoint was possible.
         self.unapplied = Unapplied(engine, store.files, tasks.background, alarms)
         self._foreign: Manifest | None = None  # checkpoint that was restored before the cluster was formed
@@ -145,7 +145,7 @@ class CheckpointManager:
     @property
     def store(self) -> CheckpointStore:
         """The files of the checkpoints."""
-        return self._kept.store
+        return self._retention.store
 
     @property
     def timed(self) -> bool:
@@ -175,12 +175,12 @@ class CheckpointManager:
     @property
     def newest(self) -> int:
         """The instance of this node's newest checkpoint, or 0 if the node has no checkpoint."""
-        return self._kept.newest_instance
+        return self._retention.newest_instance
 
     @property
     def size(self) -> int:
         """The bytes of this node's newest checkpoint on the disk, or 0 if the node has no checkpoint."""
-        return self._kept.newest.stored if self._kept.newest is not None else 0
+        return self._retention.newest.stored if self._retention.newest is not None else 0
 
     @property
     def pinned(self) -> bool:
@@ -213,10 +213,10 @@ class CheckpointManager:
 
         None: no checkpoint advances. The bytes of a mirror are not known.
         """
-        newest, taken = self._kept.newest, self._maker.taken
+        newest, taken = self._retention.newest, self._maker.taken
         if not self._progress.running or self.stalls:
             return None
-        return taken, max(taken + 1, 0 if newest is None else newest.plain)
+        return taken, max(taken + 1, 0 if newest is None else newest.raw_size)
 
     def _stored(self) -> set[int]:
         """Returns the ids of the state machines that keep their state on disk."""
@@ -245,8 +245,8 @@ class CheckpointManager:
         call ``restore_newest``.
         """
         log = self._engine.recovered()
-        first_kept = self.unapplied.open(log.first_kept)
-        needed = min(last.values()) + 1 < first_kept
+        first_instance = self.unapplied.open(log.first_instance)
+        needed = min(last.values()) + 1 < first_instance
         stored = self._stored()
 
         def unneeded(manifest: Manifest) -> set[int]:
@@ -254,15 +254,15 @@ class CheckpointManager:
                 return set()  # the log will continue after this checkpoint
             return {id_ for id_ in stored if not restore or last[id_] >= manifest.instance - 1}
 
-        self._kept.open(log.signature if log.formed else None, unneeded if stored else None)
-        if self._kept.unverified:
-            self._tasks.start(self._kept.verify_rest(self._found_damaged))
-        chosen = self._kept.newest
-        if stored and self.newest < (lost := max([first_kept, *self._kept.damaged])):
+        self._retention.open(log.signature if log.formed else None, unneeded if stored else None)
+        if self._retention.unverified:
+            self._tasks.start(self._retention.verify_rest(self._found_damaged))
+        chosen = self._retention.newest
+        if stored and self.newest < (lost := max([first_instance, *self._retention.damaged])):
             self._tasks.start(self._replace_lost(lost))
-        if chosen is None or chosen.instance < first_kept:
+        if chosen is None or chosen.instance < first_instance:
             if needed and self._engine.alone and not self._state.stopped:
-                raise self._no_checkpoint(first_kept)
+                raise self._no_checkpoint(first_instance)
             return None
         if self._state.stopped:
             return None  # these state machines only stand in for those that could not be made, or restored
@@ -286,10 +286,10 @@ class CheckpointManager:
             self._foreign = chosen
         return chosen
 
-    def _no_checkpoint(self, first_kept: int) -> DamagedCheckpoint:
-        damaged = self._kept.damaged
+    def _no_checkpoint(self, first_instance: int) -> DamagedCheckpoint:
+        damaged = self._retention.damaged
         return DamagedCheckpoint(
-            f"the log begins at instance {first_kept}, but no checkpoint with the earlier instances verifies "
+            f"the log begins at instance {first_instance}, but no checkpoint with the earlier instances verifies "
             f"({'damaged: ' + ', '.join(map(str, damaged)) if damaged else 'none is damaged'}). No "
             "other node has the data: restore a backup, or repair the disk"
             + (". Keep this directory: its stored state may be newer than the backup" if self._stored() else "")
@@ -300,7 +300,7 @@ class CheckpointManager:
         if self._state.applied + 1 >= manifest.instance:
             self.on_damage(manifest.instance, why)  # the state can replace it
         else:
-            self._kept.refuse(manifest, why)
+            self._retention.refuse(manifest, why)
 
     def _restore(self, manifest: Manifest, machines: list[int]) -> None:
         with self._state.restoring(manifest, machines):
@@ -308,8 +308,8 @@ class CheckpointManager:
 
     def restore_newest(self) -> None:
         """Restores the state machines from the newest checkpoint of this node. They may do so on their own thread."""
-        assert self._kept.newest is not None
-        self._run_restore(self._kept.newest, lambda error: None)
+        assert self._retention.newest is not None
+        self._run_restore(self._retention.newest, lambda error: None)
 
     def _older(self, manifest: Manifest) -> list[int]:
         """Returns the state machines that need a checkpoint. One that stores its own state may be newer, and keeps it."""
@@ -318,7 +318,7 @@ class CheckpointManager:
     def _run_restore(self, manifest: Manifest, then: Callable[[BaseException | None], object]) -> None:
         """Restores the state machines. Afterwards, calls ``then`` with the error or with None."""
         older = self._older(manifest)
-        unread = manifest in self._kept.unverified and not self._stored().isdisjoint(older)
+        unread = manifest in self._retention.unverified and not self._stored().isdisjoint(older)
         folders = FolderWatch(self._tasks.background)
 
         def progress() -> int:
@@ -362,10 +362,10 @@ class CheckpointManager:
 
     def _restore_another(self, damaged: Manifest, why: str) -> None:
         """Lets the replay go on with an older checkpoint, with the log, or with a checkpoint of another node."""
-        self._kept.refuse(damaged, why)
-        first_kept = self._engine.first_kept()
-        if self._engine.alone and self.unapplied.end(max(self.newest, self._state.applied + 1)) < first_kept:
-            self._state.fail(self._no_checkpoint(first_kept))
+        self._retention.refuse(damaged, why)
+        first_instance = self._engine.first_instance()
+        if self._engine.alone and self.unapplied.end(max(self.newest, self._state.applied + 1)) < first_instance:
+            self._state.fail(self._no_checkpoint(first_instance))
         self._state.suspend()
 
     def formed(self) -> None:
@@ -426,8 +426,8 @@ class CheckpointManager:
             not self._schedule.paused
             and not self._progress.running
             and self._postponed is None
-            and not self._kept.doubted
-            and self._kept.proven
+            and not self._retention.doubted
+            and self._retention.proven
             and not self._fetching
             and not self._state.suspended
             and not self._state.unproven()
@@ -460,12 +460,12 @@ class CheckpointManager:
     def _begin(self, here: bool) -> None:
         here = here or bool(self._postponed)
         self._postponed = None
-        if self._state.applying or self._state.suspended or not self._kept.proven:
+        if self._state.applying or self._state.suspended or not self._retention.proven:
             self._postponed = here
             return
         applied, chain = self._state.applied, self._state.chain
-        if self._kept.newest is not None and applied + 1 == self.newest and not self._state.stopped:
-            self._answer_callers(self._kept.newest, None)  # nothing was applied since the newest checkpoint
+        if self._retention.newest is not None and applied + 1 == self.newest and not self._state.stopped:
+            self._answer_callers(self._retention.newest, None)  # nothing was applied since the newest checkpoint
             return
         if self.able and not self._state.stopped and self._state.unproven():
             self._postponed = here
@@ -483,12 +483,12 @@ class CheckpointManager:
             self._postponed = here
             return
         # A damaged checkpoint of the same instance has the name that the new one needs. The state can replace it.
-        if self._kept.doubt_again(applied + 1):
+        if self._retention.doubt_again(applied + 1):
             self._tasks.start(self._replace_if_damaged(applied + 1, after=0))
-        if applied + 1 in self._kept.doubted:
+        if applied + 1 in self._retention.doubted:
             self._postponed = here
             return
-        mirror = not here and self._maker.needs_mirror(self._kept.newest)
+        mirror = not here and self._maker.needs_mirror(self._retention.newest)
         if not self._may_begin(mirror):
             self._postponed = here
             return
@@ -500,7 +500,7 @@ class CheckpointManager:
         try:
             self._tell_engine(brief=not mirror)
             cut = Cut(applied + 1, chain, bytes.fromhex(self._engine.node.signature()), membership)
-            self._maker.make(cut, made, self._kept.newest, here=not mirror)
+            self._maker.make(cut, made, self._retention.newest, here=not mirror)
         except BaseException as error:  # snapshot() of the state machine may raise any exception
             made(None, error)
             if ends_process(error):
@@ -606,7 +606,7 @@ class CheckpointManager:
         """Registers a new checkpoint that is durable and verified."""
         self.unapplied.covered(manifest.instance)
         self._state.covered(manifest.instance)
-        self._kept.add(manifest)
+        self._retention.add(manifest)
 
     # -- damage
 
@@ -615,7 +615,7 @@ class CheckpointManager:
 
         This node stops offering the checkpoint to other nodes, and reads it again later.
         """
-        if self._closed or not self._kept.doubt(instance, why):
+        if self._closed or not self._retention.doubt(instance, why):
             return False
         self._tasks.start(self._replace_if_damaged(instance, after=READ_AGAIN))
         return True
@@ -624,7 +624,7 @@ class CheckpointManager:
         # The checkpoint is not removed at once, because the disk may have failed only for a moment. The checkpoint may
         # also be the last copy of values that were deleted from the log.
         await self._tasks.sleep(after)
-        await self._kept.read_again(instance)
+        await self._retention.read_again(instance)
         if self.newest < instance and not self._state.stopped:
             self.make(lambda manifest, error: None, here=True)
         else:
@@ -657,7 +657,7 @@ class CheckpointManager:
 
     async def _fetch_while_needed(self) -> None:
         def needed() -> int:
-            return self._engine.first_kept() if self._log_lacks_next_instance() else self._engine.chosen() + 1
+            return self._engine.first_instance() if self._log_lacks_next_instance() else self._engine.chosen() + 1
 
         # If the log only lacks newer instances, the engine reports that again. So the loop need not repeat for them.
         while not await self._fetch(needed):
@@ -670,23 +670,23 @@ class CheckpointManager:
 
         A suspended group gets this instance from its files.
         """
-        return not self._state.suspended and self._state.applied + 1 < self._engine.first_kept()
+        return not self._state.suspended and self._state.applied + 1 < self._engine.first_instance()
 
     def _free_log_without_checkpoint(self) -> None:
         """Lets the engine delete old log if no new checkpoint of this node is needed for that, or none is possible."""
         engine, state = self._engine, self._state
-        if not self._kept.proven:
+        if not self._retention.proven:
             return  # rule 26
         # A mirror that stalls reads the copied values if it continues later.
         if self.running and not self.hangs and (state.applying or not self.stalls):
             return
         # If the group differs from other nodes, all its values may be needed to find out who is right.
-        newest, first_kept = 0 if state.differs else self.newest, engine.first_kept()
-        covered = self.unapplied.end(max(newest, first_kept))
+        newest, first_instance = 0 if state.differs else self.newest, engine.first_instance()
+        covered = self.unapplied.end(max(newest, first_instance))
         complete = covered >= engine.chosen()
-        if first_kept < covered and (complete or covered > newest):
+        if first_instance < covered and (complete or covered > newest):
             # The engine forgets this at a restart. It may also have kept these instances for other nodes.
-            self._kept.trim_log(covered)
+            self._retention.trim_log(covered)
         used, budget = engine.node.log_used(), self._schedule.budget()
         if complete:
             self._schedule.note_freed()
@@ -750,7 +750,7 @@ class CheckpointManager:
                 "refused a checkpoint with the effects of a skipped value (instance %d)",
                 manifest.instance,
             )
-            self._kept.discard(manifest)
+            self._retention.discard(manifest)
             return None
         return manifest
 
@@ -761,7 +761,7 @@ class CheckpointManager:
         def covered() -> int:
             return unapplied.end(self.newest)  # the own log does not count, because the installation replaces it
 
-        if state.differs or not (offer.copied > engine.chosen() or covered() < engine.first_kept() <= offer.copied):
+        if state.differs or not (offer.copied > engine.chosen() or covered() < engine.first_instance() <= offer.copied):
             return False
         if covered() < offer.instance:
             manifest = self._unless_skipped(await self._transfer(lambda: offer.instance).run([source], None))
@@ -804,7 +804,7 @@ class CheckpointManager:
                 "checkpoint-foreign", "refused a fetched checkpoint of another cluster (instance %d)",
                 manifest.instance, instance=manifest.instance,
             )  # fmt: skip
-            self._kept.discard(manifest)
+            self._retention.discard(manifest)
             return
         state = self._state
         resumes = state.resumes_from is not None and manifest.instance >= state.resumes_from
@@ -831,7 +831,7 @@ class CheckpointManager:
     def _continue_after(self, manifest: Manifest, error: BaseException | None) -> None:
         """Lets the log continue after a fetched checkpoint, unless its restore has ended with ``error``."""
         if isinstance(error, UnknownVersion) and manifest.instance != self.newest:
-            self._kept.discard(manifest)  # otherwise the node could not start again with the same code
+            self._retention.discard(manifest)  # otherwise the node could not start again with the same code
         if error is not None or (self._state.suspended and manifest.instance < self.newest):
             return
         self.installed += 1
@@ -844,13 +844,13 @@ class CheckpointManager:
 
     def withdraw(self) -> None:
         """Stops offering checkpoints to other nodes, because the values of this node are wrong."""
-        self._kept.server.withdraw()
+        self._retention.server.withdraw()
 
     def _offer(self, node: int, question: AskOffer) -> None:
         leader = self._engine.leader_id() == self._engine.node.node_id
         others = leader and any(up for peer, up in self._engine.node.peers().items() if peer != node)
         if (
-            self._kept.server.newest < question.needed <= self._state.applied + 1
+            self._retention.server.newest < question.needed <= self._state.applied + 1
             and question.number > (LEADER_WAITS if others else 0)
             and self.able
             and self.may_make()
@@ -858,7 +858,7 @@ class CheckpointManager:
             # Perhaps no node has a useful checkpoint. In an idle cluster no checkpoint becomes due, so the asking node
             # would wait forever. So this node makes a checkpoint now.
             self.make(lambda manifest, error: None)
-        newest, chosen = self._kept.server.newest, self._engine.chosen()
+        newest, chosen = self._retention.server.newest, self._engine.chosen()
         copied = min(self.unapplied.end(newest), chosen)
         table = self._engine.membership() if copied > newest and not self._state.differs else b""
         # The other node votes only when it has all instances up to these members. So this node must be able to send them.
@@ -879,7 +879,7 @@ class CheckpointManager:
         self._schedule.note_newest(None)
         if self._catching_up is not None:
             self._catching_up.cancel()
-        self._kept.server.close()
+        self._retention.server.close()
 
     def abandon(self) -> None:
         """Ends all waiting requests for a checkpoint with NodeClosed."""

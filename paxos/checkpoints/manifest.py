@@ -19,8 +19,8 @@ __all__ = [
     "MAX_MANIFEST",
     "MAX_MEMBERSHIP",
     "PIECE",
-    "PLAIN",
     "SMALL",
+    "UNCOMPRESSED",
     "ZSTD",
     "Entry",
     "Manifest",
@@ -30,7 +30,7 @@ __all__ = [
 ]
 
 PIECE: Final = 1 << 20
-PLAIN: Final = 0
+UNCOMPRESSED: Final = 0
 ZSTD: Final = 1
 MAX_MEMBERSHIP: Final = 16384
 MAX_PATH: Final = 1024
@@ -63,7 +63,7 @@ class Entry(Struct, frozen=True):
     machine: int
     path: str
     stored: int  # size of the data file in bytes
-    plain: int  # number of bytes that the state machine wrote
+    raw_size: int  # number of bytes that the state machine wrote
     codec: int  # PLAIN or ZSTD
     crc: int  # crc32c of the stored bytes
     pieces: tuple[int, ...]  # crc32c of each piece; a piece has PIECE bytes, but the last piece may be shorter
@@ -109,9 +109,9 @@ class Manifest(Struct, frozen=True):
     entries: tuple[Entry, ...]
 
     @property
-    def plain(self) -> int:
+    def raw_size(self) -> int:
         """The bytes of all streams and files before their compression."""
-        return sum(entry.plain for entry in self.entries)
+        return sum(entry.raw_size for entry in self.entries)
 
     @property
     def stored(self) -> int:
@@ -121,10 +121,10 @@ class Manifest(Struct, frozen=True):
     def inflated(self) -> str | None:
         """Returns the reason to refuse this manifest if it comes from another node: a file is compressed too much."""
         for entry in self.entries:
-            if entry.plain > SMALL + INFLATES * entry.stored:
+            if entry.raw_size > SMALL + INFLATES * entry.stored:
                 return (
                     f"{entry.path!r} of state machine {entry.machine} would grow from {entry.stored} to "
-                    f"{entry.plain} bytes. No node of this release compresses so much"
+                    f"{entry.raw_size} bytes. No node of this release compresses so much"
                 )
         return None
 
@@ -136,7 +136,7 @@ class Manifest(Struct, frozen=True):
         parts = [_BODY.pack(self.instance, self.chain, extra, count, 0, self.signature), self.membership]
         for e in self.entries:
             path = e.path.encode()
-            parts.append(_ENTRY.pack(e.machine, len(path), e.codec, 0, e.stored, e.plain, e.crc, len(e.pieces)))
+            parts.append(_ENTRY.pack(e.machine, len(path), e.codec, 0, e.stored, e.raw_size, e.crc, len(e.pieces)))
             parts.append(path)
             parts.append(struct.pack(f"<{len(e.pieces)}I", *e.pieces))
         body = b"".join(parts)
@@ -209,14 +209,14 @@ def _verify(data: bytes, name: str) -> None:
 
 
 def _entry_wrong(entry: Entry) -> str | None:
-    if not (0 <= entry.machine < 1 << 32 and 0 <= entry.stored < 1 << 63 and 0 <= entry.plain < 1 << 63):
+    if not (0 <= entry.machine < 1 << 32 and 0 <= entry.stored < 1 << 63 and 0 <= entry.raw_size < 1 << 63):
         return "has an id or a size that does not fit"
     if entry.path and (wrong := check_path(entry.path)) is not None:
         return wrong
-    if entry.codec not in (PLAIN, ZSTD):
+    if entry.codec not in (UNCOMPRESSED, ZSTD):
         return f"has the unknown codec {entry.codec}; a later version may know it"
-    if entry.codec == PLAIN and entry.plain != entry.stored:
-        return f"is stored without compression in {entry.stored} bytes, but has {entry.plain}"
+    if entry.codec == UNCOMPRESSED and entry.raw_size != entry.stored:
+        return f"is stored without compression in {entry.stored} bytes, but has {entry.raw_size}"
     if len(entry.pieces) != pieces_of(entry.stored):
         return f"has {len(entry.pieces)} pieces for {entry.stored} bytes"
     return None
@@ -247,7 +247,7 @@ class _Reader:
 
     def entry(self) -> Entry:
         at = self.at
-        machine, size, codec, zero, stored, plain, crc, count = _ENTRY.unpack_from(self.data, self.need(_ENTRY.size))
+        machine, size, codec, zero, stored, raw_size, crc, count = _ENTRY.unpack_from(self.data, self.need(_ENTRY.size))
         if zero:
             raise DamagedCheckpoint(f"{self.name}, offset {at + 7}: a byte that must be zero is not")
         try:
@@ -255,4 +255,4 @@ class _Reader:
         except UnicodeDecodeError as error:
             raise DamagedCheckpoint(f"{self.name}, offset {at}: the path is not UTF-8") from error
         pieces = struct.unpack_from(f"<{count}I", self.data, self.need(4 * count))
-        return Entry(machine, path, stored, plain, codec, crc, pieces)
+        return Entry(machine, path, stored, raw_size, codec, crc, pieces)

@@ -64,7 +64,7 @@ class StoredSizes:
         self.total, self.room = self.total - size, self.room - room
         if newest is not None:
             size = newest.stored
-            room = size + sum(entry.plain for entry in newest.entries if entry.path)  # a folder is filled first
+            room = size + sum(entry.raw_size for entry in newest.entries if entry.path)  # a folder is filled first
             self._groups[group] = size, room
             self.total, self.room = self.total + size, self.room + room
 

@@ -17,7 +17,7 @@ from paxos.errors import DamagedCheckpoint, WrongDirectory
 from paxos.logs import logger
 from paxos.tasks.runner import Tasks
 
-__all__ = ["KeptCheckpoints"]
+__all__ = ["Retention"]
 
 
 DAMAGED: Final = "the checkpoint of instance %d does not verify, so the node uses or fetches another one: %s"
@@ -27,7 +27,7 @@ READ_AT_ONCE = 16 << 20
 AGAIN: Final = 10.0
 
 
-class KeptCheckpoints:
+class Retention:
     """The checkpoints in ``store``. ``server`` offers them to other nodes. Use it on the applying thread only."""
 
     __slots__ = (

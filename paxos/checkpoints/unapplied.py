@@ -102,11 +102,11 @@ def unapplied_in(files: Files, incarnation: str) -> tuple[dict[int, int], dict[s
     return there, damaged
 
 
-def reach(there: Mapping[int, int], first_kept: int) -> int:
-    """Returns the first instance that a log and such files have together. The log begins with ``first_kept``."""
-    while before := [first for first, end in there.items() if first < first_kept <= end]:
-        first_kept = min(before)
-    return first_kept
+def reach(there: Mapping[int, int], first_instance: int) -> int:
+    """Returns the first instance that a log and such files have together. The log begins with ``first_instance``."""
+    while before := [first for first, end in there.items() if first < first_instance <= end]:
+        first_instance = min(before)
+    return first_instance
 
 
 def values_in(files: Files, there: Mapping[int, int], first: int) -> Iterator[tuple[int, int, Runs]]:
@@ -175,9 +175,9 @@ class Unapplied:
 
     # -- at the start
 
-    def open(self, first_kept: int) -> int:
+    def open(self, first_instance: int) -> int:
         """Finds and verifies the files. Returns the first instance that the files or the log have. The log begins with
-        ``first_kept``."""
+        ``first_instance``."""
         if any([name.startswith(FILE) for name in self._files.names()]):
             there, damaged = unapplied_in(self._files, self._engine.node.incarnation)
             for first, end in there.items():
@@ -187,7 +187,7 @@ class Unapplied:
                     damaged[_name(first)] = error
             for name, why in damaged.items():
                 self._damaged(f"the file {name}", why)
-        return reach(self._there, first_kept)
+        return reach(self._there, first_instance)
 
     def _damaged(self, which: str, error: Exception) -> None:
         self._alarms.sound(
@@ -241,7 +241,7 @@ class Unapplied:
             self._moves = False
             return
         self._give_up()
-        first = self.end(max(newest, self._engine.first_kept()))
+        first = self.end(max(newest, self._engine.first_instance()))
         end = self._engine.chosen() if end is None else end
         if first >= end:
             return

@@ -31,15 +31,15 @@ def _describe(machine: StateMachine, value: bytes) -> tuple[str, dict[str, objec
 
 def _call(entry: Entry) -> str:
     if entry.arguments is None:
-        return json_text(plain(entry.value))
-    arguments = ", ".join(f"{name}={json_text(plain(value))}" for name, value in entry.arguments.items())
+        return json_text(to_json(entry.value))
+    arguments = ", ".join(f"{name}={json_text(to_json(value))}" for name, value in entry.arguments.items())
     return f"{entry.command}({arguments})"
 
 
 def _line(entry: Entry, call: str, as_json: bool) -> str:
     time = None if entry.time is None else datetime.fromtimestamp(entry.time, UTC).isoformat(timespec="milliseconds")
     if as_json:
-        fields = {name: plain(getattr(entry, name)) for name in Entry.__slots__ if name != "value"}
+        fields = {name: to_json(getattr(entry, name)) for name in Entry.__slots__ if name != "value"}
         return json_text(fields | {"time": time, "hex": entry.value.hex() if entry.arguments is None else None})
     machine = f"machine {entry.machine}: " if entry.machine else ""
     shown = call if len(call) <= SHOWN else f"{call[:SHOWN]}… ({len(entry.value):,} bytes)"

@@ -150,7 +150,7 @@ def _lines(system: System, outcome: str, newest: int | None) -> Iterator[str]:
     yield f"promise       {promise}"
     yield f"watermark     {system.chosen} instances known to be chosen, chain checksum {system.chain:08x}"
     yield f"accepted      {system.accepted} instances above it"
-    yield f"first kept    {system.first_kept}"
+    yield f"first instance    {system.first_instance}"
     yield "checkpoint    " + ("none" if newest is None else f"of instance {newest}")
 
 
@@ -252,8 +252,10 @@ def _instance(node: StoppedNode, options: LogOptions, instance: int) -> bool:
     state = "chosen" if instance < system.chosen else "accepted, not known to be chosen"
     if not places:
         why = "it is not in the log"
-        if instance < system.first_kept:
-            why = f"the log begins at instance {system.first_kept}; `paxos history` shows older ones if it has a copy"
+        if instance < system.first_instance:
+            why = (
+                f"the log begins at instance {system.first_instance}; `paxos history` shows older ones if it has a copy"
+            )
         elif instance >= system.chosen:
             why = f"only {system.chosen} instances are known to be chosen, and this node has accepted no value for it"
         told = {"kind": "instance", "instance": instance, "state": None, "why": why}

@@ -89,4 +89,4 @@ def _read(
                 id_: each.contents() if isinstance(each, KvStateMachine) else state_of(each)
                 for id_, each in copy.machines.items()
             }
-            return plain(part_of(states if len(states) > 1 else next(iter(states.values())), part), depth), copy.next
+            return to_json(part_of(states if len(states) > 1 else next(iter(states.values())), part), depth), copy.next

@@ -36,7 +36,7 @@ def ask(link: Link, done: Completion, group: Target, name: str, timeout: float, 
             "another client with only the address of the node that you mean"
         )
     # An operator has decided by what was true in the old cluster, so even a first attempt must not follow a move (rule 47).
-    moves = link.home.moves if verb.right not in FOR_PROGRAMS else None
+    moves = link.cluster_identity.moves if verb.right not in FOR_PROGRAMS else None
     changes = verb.effect is not Effect.NONE
     link.begin(Call(Then(done, verb.decode), group, name, timeout, (arguments,), changes, moves=moves, hold=verb.hold))
 
@@ -133,7 +133,7 @@ class _Wait:
         return call.refused and not self._known and not isinstance(error, NodeClosed)
 
     def _hear(self, link: Link, value: Leader | Members | int | None) -> None:
-        if (taken := self._watch.taken(value, link.home.moves)) and taken != self._known:
+        if (taken := self._watch.taken(value, link.cluster_identity.moves)) and taken != self._known:
             self._tell(taken[0])
 
     def _tell(self, value: object) -> None:

@@ -69,7 +69,7 @@ class Attempts:
     def _is_current(self, heard: Heard) -> bool:
         link, terms = self._link, heard.terms
         # The next connection may lead to a restored cluster. A write that was never sent can still be executed there.
-        if not link.connected or heard.moves != link.home.moves or self._moves not in (None, heard.moves):
+        if not link.connected or heard.moves != link.cluster_identity.moves or self._moves not in (None, heard.moves):
             return False
         return not self.keyed or 2e9 * (link.loop.time() - heard.at) < terms.limit - terms.now
 
@@ -111,7 +111,7 @@ class Attempts:
         asked = self._expiry is None
         try:
             terms = Terms.of(reply[0])
-            moves = self._link.home.moves if self._moves is None else self._moves
+            moves = self._link.cluster_identity.moves if self._moves is None else self._moves
             heard = Heard(terms, self._begun, moves)
             self._group.hear(heard)
             if asked:
@@ -126,7 +126,7 @@ class Attempts:
         late = now >= self._begun + self._length / 2
         self._doubt |= unknown
         self._length *= 2 if late else 1
-        moved = self._moves not in (None, self._link.home.moves)
+        moved = self._moves not in (None, self._link.cluster_identity.moves)
         unexpected = type(error.__cause__) is PaxosError  # the next attempt would meet the same fault
         broken = isinstance(error.__cause__, ConnectionError)  # no node has refused the call
         if now >= self._until or moved or unexpected:

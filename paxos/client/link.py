@@ -33,7 +33,7 @@ from paxos.group.numbers import Numbers
 from paxos.kernel import keep_alive
 from paxos.logs import logger
 from paxos.rpc.addresses import parse_endpoint
-from paxos.rpc.cluster_identity import Home, Identity
+from paxos.rpc.cluster_identity import ClusterIdentity, Identity
 from paxos.rpc.login import Login
 from paxos.rpc.replies import VERSION, Raised, Terms, decode_error
 from paxos.rpc.tls_contexts import NEEDS_TLS, reason_of
@@ -142,12 +142,12 @@ class Call:
 class Link:
     """Sends calls to one of the nodes at ``addresses``. Raises ConfigError if an address is not valid.
 
-    The link uses only nodes that ``home`` allows, and keeps ``home`` up to date.
+    The link uses only nodes that ``cluster_identity`` allows, and keeps ``cluster_identity`` up to date.
     """
 
-    def __init__(self, addresses: str | Sequence[str], home: Home, login: Login) -> None:
+    def __init__(self, addresses: str | Sequence[str], cluster_identity: ClusterIdentity, login: Login) -> None:
         self._login = login
-        self.home = home
+        self.cluster_identity = cluster_identity
         if isinstance(addresses, str) or not isinstance(addresses, Sequence):
             addresses = [addresses]
         self.addresses = list(addresses)
@@ -249,7 +249,9 @@ class Link:
         if self.closed:
             raise NodeClosed("this client was closed")
         # If the new link moves to a restored cluster, this one must still make its own move.
-        link = Link(self.addresses[self._next :] + self.addresses[: self._next], replace(self.home), self._login)
+        link = Link(
+            self.addresses[self._next :] + self.addresses[: self._next], replace(self.cluster_identity), self._login
+        )
         self._aparts = [*(each for each in self._aparts if not each.closed), link]
         return link
 
@@ -309,7 +311,7 @@ class Link:
         """Receives the cluster of a node. Ends the connection if the client must not use that node."""
         if wire.cluster and not node.signature:
             return  # the result of HELLO is older than the reply that has named the cluster
-        if refusal := self.home.refusal(node):
+        if refusal := self.cluster_identity.refusal(node):
             if self._refusals.get(wire.address) != node.signature:
                 self._refusals[wire.address] = node.signature
                 logger.warning("a client does not use the node at %s: %s", wire.address, refusal)
@@ -317,7 +319,7 @@ class Link:
             return
         self._refusals.pop(wire.address, None)
         wire.cluster = node.signature
-        self.home.enter(node, wire.address)
+        self.cluster_identity.enter(node, wire.address)
         for other in list(self._wires):
             if other.cluster not in (None, node.signature):
                 if other is self._wire:
@@ -510,7 +512,7 @@ class _Wire(asyncio.BufferedProtocol):
         self._link.lost(self, self.why or (str(exc) if exc is not None else "the node has closed it"))
 
     def send(self, call: Call, timeout: float) -> None:
-        moves, group = self._link.home.moves, call.group
+        moves, group = self._link.cluster_identity.moves, call.group
         if call.moves is None:
             call.moves = moves
         elif call.moves != moves:

@@ -175,12 +175,12 @@ class RemoteGroup:
         check_consistency(consistency, max_staleness)
         staleness = "" if max_staleness is None else float(max_staleness)
         words: tuple[Any, ...]
-        plain = single and not with_cursor
-        if plain and type(query := queries[0]) is Query and len(query.data) <= LARGEST:
+        fast_path = single and not with_cursor
+        if fast_path and type(query := queries[0]) is Query and len(query.data) <= LARGEST:
             options = consistency, staleness, timeout, _machine(machine)
             self._post(writes.read, done, self._target, query.data, query.method.result, query.method.owner, *options)
             return
-        if plain and type(query) is bytes and len(query) <= LARGEST:  # the fast path
+        if fast_path and type(query) is bytes and len(query) <= LARGEST:  # the fast path
             words = _machine(machine), "", consistency, staleness, 1, query
             self._begin(Call(done, self._target, "READ", timeout, words, False))
             return

@@ -10,7 +10,7 @@ from typing import Any, Final
 import msgspec
 
 from paxos.client.link import Call, Link, Target
-from paxos.codec.classes import plain_name
+from paxos.codec.classes import type_name
 from paxos.errors import NodeClosed, NotAvailable, Overloaded, UnknownGroup
 from paxos.machine.events import ClassNames, loaded_class
 from paxos.rpc.channels import HOLD, MOST_ADDED, Added, FeedNews, News, Request, read_news
@@ -53,7 +53,7 @@ class _Member:
         feed, machine = self.feed, self.feed.machine
         after = cursor_text(feed.origin, feed.reached()) if feed.origin else None
         if isinstance(machine, type):
-            return Added(id_, feed.prefix, after, None, (plain_name(machine),))
+            return Added(id_, feed.prefix, after, None, (type_name(machine),))
         return Added(id_, feed.prefix, after, machine, ())
 
 

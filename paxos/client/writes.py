@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from paxos.client.attempts import Attempts
 from paxos.client.link import Call, Heard, Link, Target, Word
-from paxos.codec.classes import plain_name
+from paxos.codec.classes import type_name
 from paxos.errors import NotAvailable, OutcomeUnknown, PartialOutcome, Refused, ValueTooLarge
 from paxos.group._caller import deliver
 from paxos.group.numbers import MOST_BYTES
@@ -116,7 +116,7 @@ def execute(
     kind = group, owner, timeout, machine, key is None
     callers: _Callers | None = link.collected.get(kind)
     if callers is None:
-        callers, words = _Callers(), (machine, plain_name(owner) if owner else "")
+        callers, words = _Callers(), (machine, type_name(owner) if owner else "")
         batch = (_Batch if key is None else _KeyedBatch)(link, group, callers, _until(link, timeout), words)
         link.collect(kind, callers, batch.attempt)
     callers.completions.append(completion)
@@ -293,7 +293,7 @@ def read(
     kind = group, owner, timeout, machine, consistency, staleness
     callers: _Callers | None = link.collected.get(kind)
     if callers is None:
-        callers, words = _Callers(), (machine, plain_name(owner), consistency, staleness)
+        callers, words = _Callers(), (machine, type_name(owner), consistency, staleness)
         link.collect(kind, callers, _Reads(link, group, callers, _until(link, timeout), words).send)
     callers.completions.append(completion)
     callers.forms.append(form)
@@ -329,10 +329,10 @@ class _Reads:
         if common or len(self._callers.values) == 1:
             self._callers.set_exception(error)
         else:
-            self.send(1, self._link.home.moves)
+            self.send(1, self._link.cluster_identity.moves)
 
     def set_raised(self, error: BaseException, /) -> None:
         if len(self._callers.values) == 1:
             complete_raised(self._callers.completions[0], error)
         else:
-            self.send(1, self._link.home.moves)
+            self.send(1, self._link.cluster_identity.moves)

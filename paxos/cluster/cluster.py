@@ -43,7 +43,7 @@ REPORT_AGAIN: Final = 0.25
 #: A refused request for a group is repeated only while this many ns, or half of its time, are left. A later attempt would
 #: run into the deadline, and its error would hide the reason of the refusal.
 LAST_ATTEMPT: Final = 500_000_000
-#: The last stamp of the first group confirms the wall clock of this node if they differ by at most this many ns.
+#: The last timestamp of the first group confirms the wall clock of this node if they differ by at most this many ns.
 CLOCKS_AGREE: Final = 250_000_000
 
 

@@ -3,9 +3,9 @@
 A drop has three steps. Each is a record in a log, so the nodes finish a drop by themselves, also after a restart.
 
 1. ``BeginDrop`` marks the group in the table of groups.
-2. The nodes of the group propose a ``Seal`` in the log of the group. No node applies the instance with this record, or a
+2. The nodes of the group propose a ``Tombstone`` in the log of the group. No node applies the instance with this record, or a
    later one. So no write is acknowledged any more, and no read index is reached.
-3. A node that has seen the seal proposes ``DropGroup``. This record frees the name. Then the nodes delete their files.
+3. A node that has seen the tombstone proposes ``DropGroup``. This record frees the name. Then the nodes delete their files.
 
 A forced drop has only the last step.
 """
@@ -20,7 +20,7 @@ from paxos.errors import OutcomeUnknown, PaxosError, UnknownGroup
 from paxos.group.group import Group
 from paxos.logs import logger
 from paxos.system.group_table import GroupAnswer, GroupRow
-from paxos.system.records import BeginDrop, DropGroup, Seal
+from paxos.system.records import BeginDrop, DropGroup, Tombstone
 from paxos.tasks.runner import Future, Signal, Tasks
 
 __all__ = ["Drops"]
@@ -74,19 +74,19 @@ class Drops:
             while id_ in self._table.dropping and (group := self._running.get(id_)) is not None:
                 deadline = self._tasks.now() + ATTEMPT
                 with contextlib.suppress(PaxosError):  # the next attempt follows
-                    if not group.state.sealed:
-                        await _propose_seal(group, deadline)
-                    if group.state.sealed and id_ in self._table.dropping:
+                    if not group.state.tombstoned:
+                        await _propose_tombstone(group, deadline)
+                    if group.state.tombstoned and id_ in self._table.dropping:
                         await self._first.proposals.commit(DropGroup(group.name, id_).encode(), deadline)
                 await self._tasks.sleep(PAUSE)
         finally:
             self._finishing.discard(id_)
 
 
-async def _propose_seal(group: Group, deadline: int) -> None:
-    """Returns when the proposal has ended. No node applies a seal, so a chosen seal ends its proposal with an error, too."""
+async def _propose_tombstone(group: Group, deadline: int) -> None:
+    """Returns when the proposal has ended. No node applies a tombstone, so a chosen tombstone ends its proposal with an error, too."""
     ended: Future[None] = Future()
-    group.proposals.propose_unapplied(ended, Seal(group.id).encode(), deadline)
+    group.proposals.propose_unapplied(ended, Tombstone(group.id).encode(), deadline)
     await ended.wait()
 
 

@@ -238,7 +238,7 @@ class Groups:
     def _close(self, group: Group, gone: Callable[[], PaxosError]) -> None:
         with self._lock:
             del self.running[group.id], self.appliers[group.id]
-        self._versions.stamps.forget(group)
+        self._versions.timestamps.forget(group)
         group.close(gone)
 
     def free_moved(self) -> None:
@@ -297,7 +297,7 @@ class Groups:
             if row is None or id_ not in (0, row.id) or not self.has_followed(name):
                 return None
             group = self.running.get(row.id)
-            if not id_ and (row.id in self.table.dropping or (group is not None and group.state.sealed)):
+            if not id_ and (row.id in self.table.dropping or (group is not None and group.state.tombstoned)):
                 return None
         try:
             return self.get(name, id_)

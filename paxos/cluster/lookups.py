@@ -1,6 +1,6 @@
 """Finds the group for a call that names it, although the table of groups on this node may be out of date (rule 42).
 
-A call that finds a working group uses it: if that group is dropped already, its log has a seal, and the call cannot succeed.
+A call that finds a working group uses it: if that group is dropped already, its log has a tombstone, and the call cannot succeed.
 Only a call that finds its group unknown or dropped asks the first group, with a linearizable read. Afterwards the table has
 every create and drop that returned before the call.
 """
@@ -160,7 +160,7 @@ class Lookups:
             if self._groups.has_followed(reference.name):
                 break
         group = self._groups.get(reference.name, reference.id)
-        alive = not group.state.sealed
+        alive = not group.state.tombstoned
         # Later calls go with this one. Otherwise a call that finds the group at once could overtake them.
         for wait in list(self._waits):
             other = wait.call

@@ -1,4 +1,4 @@
-"""Tells the engine the wall clock and the version for its stamps, and proposes a batch if an idle group needs a stamp.
+"""Tells the engine the wall clock and the version for its timestamps, and proposes a batch if an idle group needs a timestamp.
 
 Every node does this for all its groups, so a new leader stamps its first batch without waiting for Python (rule 37).
 """
@@ -18,7 +18,7 @@ from paxos.system.records import EMPTY
 from paxos.tasks.completion import NOBODY
 from paxos.tasks.runner import Tasks
 
-__all__ = ["Stamps"]
+__all__ = ["Timestamps"]
 
 #: The shortest wait for a timer, in seconds. It limits the instances of a state machine that always wants to be woken.
 SOON: Final = 0.01
@@ -34,7 +34,7 @@ MOVED: Final = 10**6
 FAR_AHEAD: Final = 60
 #: The steady time advances by this share of the measured time; see engine/_timeline.pyx.
 RATE: Final = 0.999
-#: The arguments of the engine's ``set_stamps`` with which each group begins.
+#: The arguments of the engine's ``set_timestamps`` with which each group begins.
 NO_VERSION: Final = (0, False)
 
 
@@ -54,8 +54,8 @@ class Rules(Protocol):
     def wanted(self, kind: str) -> int: ...
 
 
-class Stamps:
-    """The stamps of all ``running`` groups of a node. Use it on the applying thread, except where a method says otherwise.
+class Timestamps:
+    """The timestamps of all ``running`` groups of a node. Use it on the applying thread, except where a method says otherwise.
 
     ``wall()`` reads the wall clock in ns.
     """
@@ -71,7 +71,7 @@ class Stamps:
         self._wall_offset: int | None = None  # what the engine was told last
         # These have the ids of groups as keys.
         self._told: dict[int, tuple[int, bool]] = {}  # what the engine was told last
-        self._timers: dict[int, int] = {}  # the time in ns at which the stamp is checked again
+        self._timers: dict[int, int] = {}  # the time in ns at which the timestamp is checked again
         self._seen: dict[int, _Seen] = {}
         #: The steady time is at most this number plus the clock of the node. group/_batches.pyx uses and sets it, too.
         self.bounds: dict[int, int] = {}
@@ -140,10 +140,10 @@ class Stamps:
         """Call this after the agreed state of a group has changed. A timer waits at least for ``least`` seconds."""
         agreed, formed = group.agreed, self._versions.formed
         version = self._versions.wanted(group.kind)
-        stamps = version if version > agreed.in_force else 0, agreed.known != UNVERSIONED and not formed
-        if stamps != self._told.get(group.id, NO_VERSION):
-            self._told[group.id] = stamps
-            group.engine.set_stamps(*stamps)
+        timestamps = version if version > agreed.in_force else 0, agreed.known != UNVERSIONED and not formed
+        if timestamps != self._told.get(group.id, NO_VERSION):
+            self._told[group.id] = timestamps
+            group.engine.set_timestamps(*timestamps)
         if agreed.has_timers:
             self.with_timers[group.id] = group
         if agreed.due is None:
@@ -154,7 +154,7 @@ class Stamps:
             self._set_timer(group, max(min(left, LONGEST), least))
 
     def _left(self, group: Group) -> float | None:
-        """Returns the seconds until a group needs a stamp, or None if it needs none."""
+        """Returns the seconds until a group needs a timestamp, or None if it needs none."""
         agreed, seen = group.agreed, self._seen.get(group.id)
         if group.closed or group.error is not None:
             return None
@@ -179,7 +179,7 @@ class Stamps:
         left = self._left(group)
         if left is None:
             return
-        if left <= 0 and group.leads() and not group.applier.suspended:  # else the stamp would not be applied
+        if left <= 0 and group.leads() and not group.applier.suspended:  # else the timestamp would not be applied
             with contextlib.suppress(PaxosError):  # the next timer tries again
                 group.proposals.submit_record(NOBODY, EMPTY, 1)
         self.update(group, AGAIN if left <= 0 else SOON)

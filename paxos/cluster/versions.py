@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from paxos.cluster.kinds import Kinds
 from paxos.cluster.schema_guard import SchemaChecks
-from paxos.cluster.timestamps import Stamps
+from paxos.cluster.timestamps import Timestamps
 from paxos.errors import (
     ConfigError,
     NotAvailable,
@@ -85,7 +85,7 @@ class Versions:
         self._seen: object = None
         self._admitted = 0
         self._reporting: Task | None = None
-        self.stamps = Stamps(first, running, tasks, self, wall)
+        self.timestamps = Timestamps(first, running, tasks, self, wall)
         first.peers.on(AskReport, self._receive)
         first.peers.on(Report, self._receive)
         first.members.watch(lambda members: self._follow_members())
@@ -140,7 +140,7 @@ class Versions:
     def begin(self, first: Group) -> None:
         """Call this after the first group has restored its state, before the engine starts."""
         self._schemas.begin()
-        self.stamps.check_clocks(())
+        self.timestamps.check_clocks(())
         self._update(first)
         if self._automatic:
             self._tasks.start(self._upgrade_when_possible())
@@ -168,7 +168,7 @@ class Versions:
 
     def add(self, group: Group) -> None:
         """Call this after a named group has restored its state, before it starts."""
-        self.stamps.update(group)
+        self.timestamps.update(group)
 
     def learn(self, kind: str, group: str) -> None:
         """Calls the factory of a kind again if it has raised an exception. The first ``group`` of a kind needs its schema."""
@@ -186,12 +186,12 @@ class Versions:
     # -- changes of the agreed state
 
     def wanted(self, kind: str) -> int:
-        """Returns the version that the stamps for groups of a kind must name."""
+        """Returns the version that the timestamps for groups of a kind must name."""
         if kind == FIRST and self._founds and self.formed and self.known[FIRST] != UNVERSIONED:
             # A new cluster has no old state, so it begins with the newest rules.
             status = self._engine.status()
             self._founds = (
-                status.commits == status.first_kept == self._first.members.present().version == 0
+                status.commits == status.first_instance == self._first.members.present().version == 0
                 and (self._first.node_id, self._incarnation) in self.members()
             )
             if self._founds:
@@ -209,11 +209,11 @@ class Versions:
         agreed = self._first.agreed
         seen = self.formed, self.starting, agreed.in_force, agreed.kinds, agreed.rows, agreed.schemas, self._first.error
         if seen == self._seen:
-            self.stamps.update(group)
+            self.timestamps.update(group)
             return
         self._seen = seen
         self._schemas.follow(self.formed)
-        self.stamps.update_all()  # first: a row promises that this node stamps its batches
+        self.timestamps.update_all()  # first: a row promises that this node stamps its batches
         self._follow_members()
 
     def _follow_members(self) -> None:
@@ -318,7 +318,7 @@ class Versions:
             able = {node for node, report in self._reports.items() if report.asked >= begun and report.format >= newest}
             return [node for node, _ in self.members() if node not in {self._first.node_id, *able}]
 
-        if not await self._poll(lambda: not missing(), self._patience(deadline), asking=True):
+        if not await self._poll(lambda: not missing(), self._patience(deadline), ask=True):
             raise VersionRefused(
                 f"the nodes {missing()} are down, or run an older release of paxos. Nothing was upgraded. Start them with "
                 "this release, or remove them. Then upgrade again"
@@ -369,7 +369,7 @@ class Versions:
             )
 
     async def _wait_for_leaders(self, deadline: int) -> None:
-        """Waits until the other nodes know the new versions. Their stamps bring the versions to the groups that they lead."""
+        """Waits until the other nodes know the new versions. Their timestamps bring the versions to the groups that they lead."""
         applied = self._first.applied
         await self._await_reports(lambda report: report.applied >= applied, deadline)
 
@@ -380,7 +380,7 @@ class Versions:
             heard = {node for node, report in self._reports.items() if suffices(report)}
             return all(node in heard for node, up in self._engine.node.peers().items() if up)
 
-        await self._poll(all_heard, self._patience(deadline), asking=True)
+        await self._poll(all_heard, self._patience(deadline), ask=True)
 
     async def _commit(self, record: bytes, deadline: int) -> None:
         """Proposes a record until it is applied. It does no harm if the record is applied twice."""
@@ -401,12 +401,12 @@ class Versions:
         now = self._tasks.now()
         return now + min(PATIENCE, (deadline - now) // 2)
 
-    async def _poll(self, condition: Callable[[], bool], deadline: int, *, asking: bool = False) -> bool:
-        """Returns whether a condition holds by the deadline. With ``asking``, asks the members for reports meanwhile."""
+    async def _poll(self, condition: Callable[[], bool], deadline: int, *, ask: bool = False) -> bool:
+        """Returns whether a condition holds by the deadline. With ``ask``, asks the members for reports meanwhile."""
         async for _ in self._tasks.attempts(deadline, first=PAUSE, most=PAUSE):
             if condition():
                 return True
-            if asking:
+            if ask:
                 self._ask()
         return False
 

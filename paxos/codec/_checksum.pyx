@@ -16,7 +16,7 @@ from fractions import Fraction
 from functools import partial
 
 from paxos.codec import leaves
-from paxos.codec.classes import OLD_MEMBER_NAMES, is_foreign, is_immutable, name_of_member, plain_name
+from paxos.codec.classes import OLD_MEMBER_NAMES, is_foreign, is_immutable, name_of_member, type_name
 from paxos.codec.errors import Unstorable
 
 cdef extern from "Python.h":
@@ -116,7 +116,7 @@ cdef class Checksum:
                 self.visit(<object>key, depth + 1)
                 self.visit(held, depth + 1)
         elif isinstance(value, type):
-            self.mix_blob(13, plain_name(value).encode())
+            self.mix_blob(13, type_name(value).encode())
         else:
             self.left -= OBJECT_STEPS
             try:

@@ -5,7 +5,7 @@ import enum
 from cpython.dict cimport PyDict_GetItem
 from cpython.object cimport PyObject
 
-from paxos.codec.classes import describe, plain_name
+from paxos.codec.classes import describe, type_name
 from paxos.codec.errors import Unstorable
 from paxos.codec.leaves import leaf_of
 
@@ -21,7 +21,7 @@ cdef class Access:
     def __init__(self, kind):
         code = leaf_of(kind)
         self.leaf = -1 if code is None else code
-        self.name = plain_name(kind).encode()
+        self.name = type_name(kind).encode()
         self.is_enum = issubclass(kind, enum.Enum)
         self.is_flag = issubclass(kind, enum.Flag)
         if code is not None or self.is_enum:

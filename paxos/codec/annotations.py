@@ -17,7 +17,7 @@ from typing import Annotated, Any, Final, Literal, NamedTuple, TypeVar
 import typing_extensions
 
 from paxos.codec._shapes import Shape
-from paxos.codec.classes import Description, describe, is_foreign, plain_name
+from paxos.codec.classes import Description, describe, is_foreign, type_name
 from paxos.codec.errors import OR_TRANSIENT, Unstorable
 from paxos.codec.leaves import leaf_of
 from paxos.codec.ordered_set import FrozenOrderedSet, OrderedSet
@@ -149,7 +149,7 @@ class Annotations:
             return self._alias(kind, arguments, place)
         if not isinstance(kind, type) or kind in (Any, object):  # also Self, and the inner name of a recursive alias
             return Shape("Any")
-        return self._of_class(_STANDS_FOR.get(plain_name(kind), kind), arguments, place)
+        return self._of_class(_STANDS_FOR.get(type_name(kind), kind), arguments, place)
 
     @staticmethod
     def _limited(inner: Shape, limits: list[tuple[str, Any]]) -> Shape:
@@ -190,7 +190,7 @@ class Annotations:
             arguments = ()
         inner = [self.shape(each, place) for each in arguments if each is not ... and not isinstance(each, list)]
         texts = [each.text for each in inner] + ["..."] * (... in arguments)
-        name = "None" if kind is type(None) else plain_name(kind)
+        name = "None" if kind is type(None) else type_name(kind)
         shape = Shape(f"{name}[{', '.join(texts)}]" if texts else name)
         if (getattr(kind, "_is_protocol", False) or inspect.isabstract(kind)) and not is_foreign(kind):
             self.abstract.append((kind, place))
@@ -215,7 +215,7 @@ class Annotations:
 
     def _typed_dict(self, kind: Any, place: Place) -> Shape:
         if (kind, *place.use) not in self._named:
-            shape = self._named[kind, *place.use] = Shape(plain_name(kind))
+            shape = self._named[kind, *place.use] = Shape(type_name(kind))
             hints = annotations_of(kind, kind)
             items = {key: self.shape(hint, place.within(f"{kind.__name__}.{key}")) for key, hint in hints.items()}
             # With `from __future__ import annotations`, the class itself cannot see Required and NotRequired.

@@ -35,8 +35,8 @@ __all__ = [
     "is_immutable",
     "name_of_member",
     "own_classes",
-    "plain_name",
     "slots_in",
+    "type_name",
     "without_version",
 ]
 
@@ -113,7 +113,7 @@ def without_version(name: str) -> str:
 
 
 @cached
-def plain_name(kind: type) -> str:
+def type_name(kind: type) -> str:
     """Returns the name by which schemas and bytes know a class. It does not depend on the module of a user's class."""
     if kind is re.error:
         return "re.error"  # Python 3.13 has renamed it
@@ -355,6 +355,6 @@ def is_immutable(value: Any) -> bool:
     kind = type(value)
     if isinstance(value, _UNCHANGING) or kind is object or leaf_of(kind) is not None:
         return True
-    if isinstance(value, tuple | frozenset) or plain_name(kind) == "paxos.FrozenOrderedSet":
+    if isinstance(value, tuple | frozenset) or type_name(kind) == "paxos.FrozenOrderedSet":
         return all(map(is_immutable, value))
     return _style(kind)[1] and all(is_immutable(getattr(value, name, None)) for name in describe(kind).fields)

@@ -20,7 +20,7 @@ import msgspec
 from paxos.codec._objects import attributes
 from paxos.codec._shapes import Shape
 from paxos.codec._values import Codec, Layout, set_attribute
-from paxos.codec.classes import FIELDS_SET, Description, describe, name_of_member, plain_name, without_version
+from paxos.codec.classes import FIELDS_SET, Description, describe, name_of_member, type_name, without_version
 from paxos.codec.errors import Malformed, Undeclared, Unknown, Unstorable
 from paxos.codec.leaves import leaf_of
 from paxos.codec.ordered_set import FrozenOrderedSet, OrderedSet
@@ -45,7 +45,7 @@ read_layout: Final = msgspec.msgpack.Decoder(tuple[str, dict[str, int], tuple[st
 
 def names_for(classes: Iterable[type]) -> dict[type, str]:
     """Returns a name for each class. Raises TypeError if two classes have one name."""
-    plain = {kind: plain_name(kind) for kind in classes}
+    plain = {kind: type_name(kind) for kind in classes}
     taken = collections.Counter(plain.values())
     by_name: dict[str, type] = {}
     for kind, name in plain.items():

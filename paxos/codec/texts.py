@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from paxos.codec._checksum import Checksum
 from paxos.codec._objects import attributes
-from paxos.codec.classes import name_of_member, plain_name
+from paxos.codec.classes import name_of_member, type_name
 from paxos.codec.errors import Unstorable
 from paxos.codec.leaves import leaf_of
 
@@ -31,10 +31,10 @@ def exact(value: object) -> str:
     if _is_short(value) or (type(value) in (list, tuple, dict) and not value):
         return ascii(value)
     if isinstance(value, enum.Enum):
-        return f"{plain_name(type(value))}.{name_of_member(value)}"
+        return f"{type_name(type(value))}.{name_of_member(value)}"
     checksum = Checksum(_STEPS)
     checksum.add(value)
-    return f"<{plain_name(type(value))} with the checksum {checksum.value:016x}>"
+    return f"<{type_name(type(value))} with the checksum {checksum.value:016x}>"
 
 
 def brief(value: Any) -> str:

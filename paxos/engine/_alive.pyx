@@ -29,14 +29,14 @@ from libc.string cimport memcpy, memset
 from paxos._core cimport replica_peer, replica_show
 from paxos.engine._busy cimport busy_wake
 from paxos.engine._chosen_cache cimport frame_head
-from paxos.engine._effects cimport execute_effects, group_place, node_places
+from paxos.engine._effects cimport execute_effects, group_member_index, node_member_indexes
 from paxos.engine._queues cimport clock_now
 from paxos.engine._state cimport Group, Host
-from paxos.engine._peer_clocks cimport walls_check_own, walls_note
+from paxos.engine._peer_clocks cimport peer_clocks_check_own, peer_clocks_note
 from paxos.protocol._codec cimport crc32c, out_free
 from paxos.protocol._election cimport election_deaf
 from paxos.protocol._formation cimport formation_admits
-from paxos.protocol._membership cimport membership_place
+from paxos.protocol._membership cimport membership_index
 from paxos.protocol._replica cimport ROLE_LEADER
 from paxos.protocol._types cimport Alive, EFFECT_SEND, Effect, FRAME_ALIVE, HEARTBEAT_MAX, NOWHERE, Outbox, bit, is_quorum
 
@@ -71,29 +71,29 @@ cdef void _send(Host *h, uint32_t peers, bint asks) noexcept nogil:
     h.link.send(h.link.context, peers & ~bit(h.formation.self), out, sizeof(out), NULL)
 
 
-cdef void _rouse(Host *h, Group *g, uint32_t place) noexcept nogil:
+cdef void _rouse(Host *h, Group *g, uint32_t member_index) noexcept nogil:
     """Makes a sleeping leader talk to a member, as after a new connection. One of the two may have missed an election."""
-    if place != NOWHERE and g.replica.asleep and g.replica.role == ROLE_LEADER:
-        replica_peer(g.replica, h.now, place, True)
+    if member_index != NOWHERE and g.replica.asleep and g.replica.role == ROLE_LEADER:
+        replica_peer(g.replica, h.now, member_index, True)
         execute_effects(h, &g.replica.out, g)
 
 
 cdef void _doubt(Host *h) noexcept nogil:
     """Wakes a few sleeping leaders that do not hear all their members. A silent member may have taken over with the others."""
-    cdef uint32_t turns = max(DOUBT_EVERY, h.group_count // DOUBTS_AT_ONCE)
-    cdef uint32_t k = <uint32_t>(h.now // _period(h) % turns) + 1
+    cdef uint32_t elections_begun = max(DOUBT_EVERY, h.group_count // DOUBTS_AT_ONCE)
+    cdef uint32_t k = <uint32_t>(h.now // _period(h) % elections_begun) + 1
     cdef uint32_t i, heard
     cdef bint silent
     cdef Group *g
     while k < h.group_count:
         g = h.groups[k]
-        k += turns
+        k += elections_begun
         if g.replica == NULL:
             continue
         heard, silent = NOWHERE, False
         for i in range(g.replica.members.count):
-            if i != g.replica.self and g.places[i] != NOWHERE:
-                if h.alive[g.places[i]] == 0:
+            if i != g.replica.self and g.member_indexes[i] != NOWHERE:
+                if h.alive[g.member_indexes[i]] == 0:
                     silent = True
                 else:
                     heard = i
@@ -103,20 +103,20 @@ cdef void _doubt(Host *h) noexcept nogil:
 
 cdef void alive_heard(Host *h, const Frame *frame) noexcept nogil:
     cdef Alive body
-    cdef uint32_t i, place
+    cdef uint32_t i, member_index
     if not formation_admits(&h.formation, frame):
         return
     memcpy(&body, frame + 1, sizeof(Alive))
-    place = membership_place(&h.formation.members, frame.sender)
-    if h.alive[place] == 0:
+    member_index = membership_index(&h.formation.members, frame.sender)
+    if h.alive[member_index] == 0:
         for i in range(1, h.group_count):
             if h.groups[i].replica != NULL:
-                _rouse(h, h.groups[i], group_place(h.groups[i], place))
+                _rouse(h, h.groups[i], group_member_index(h.groups[i], member_index))
     # The sender may have other options than this node.
-    h.alive[place] = h.now + max(h.options.election_min, 3 * <int64_t>min(body.every, <uint64_t>HEARTBEAT_MAX))
+    h.alive[member_index] = h.now + max(h.options.election_min, 3 * <int64_t>min(body.every, <uint64_t>HEARTBEAT_MAX))
     if body.asks:
-        _send(h, bit(place), False)
-    if walls_note(h, frame.sender, body.wall):
+        _send(h, bit(member_index), False)
+    if peer_clocks_note(h, frame.sender, body.wall):
         for i in range(h.group_count):      # batches may wait for this clock
             if h.groups[i].replica != NULL and h.groups[i].replica.queue_head != NULL:
                 busy_wake(h, h.groups[i])
@@ -129,7 +129,7 @@ cdef void _check_majority(Host *h, Group *g) noexcept nogil:
     """
     cdef uint32_t i, silent = 0
     for i in range(g.replica.members.count):
-        if i != g.replica.self and g.places[i] != NOWHERE and h.alive[g.places[i]] == 0:
+        if i != g.replica.self and g.member_indexes[i] != NOWHERE and h.alive[g.member_indexes[i]] == 0:
             silent |= bit(i)
     if not is_quorum(&g.replica.members, g.replica.chosen, ~(silent | g.replica.down)):
         for i in range(g.replica.members.count):
@@ -139,15 +139,15 @@ cdef void _check_majority(Host *h, Group *g) noexcept nogil:
 
 
 cdef void _lost(Host *h, uint32_t index) noexcept nogil:
-    cdef uint32_t i, place
+    cdef uint32_t i, member_index
     cdef Group *g
     for i in range(1, h.group_count):
         g = h.groups[i]
-        place = group_place(g, index)
-        if place != NOWHERE and g.replica.leader == h.formation.members.members[index].node:
-            replica_peer(g.replica, h.now, place, False)
+        member_index = group_member_index(g, index)
+        if member_index != NOWHERE and g.replica.leader == h.formation.members.members[index].node:
+            replica_peer(g.replica, h.now, member_index, False)
             execute_effects(h, &g.replica.out, g)
-        elif place != NOWHERE and g.replica.role == ROLE_LEADER:
+        elif member_index != NOWHERE and g.replica.role == ROLE_LEADER:
             _check_majority(h, g)
 
 
@@ -157,15 +157,15 @@ cdef void alive_check(Host *h) noexcept nogil:
     if up & ~h.alive_peers:
         _send(h, up & ~h.alive_peers, True)     # a new leader should know all wall clocks before its first batch
     h.alive_peers = up
-    if h.walls_wanted and h.now - h.walls_asked >= h.options.heartbeat:
-        h.walls_asked = h.now
+    if h.peer_clocks_wanted and h.now - h.peer_clocks_asked >= h.options.heartbeat:
+        h.peer_clocks_asked = h.now
         _send(h, h.formation.members.present, True)
-    h.walls_wanted = False
+    h.peer_clocks_wanted = False
     if h.now >= h.alive_told + _period(h):
         h.alive_told = h.now
         _send(h, h.formation.members.present, False)
         if h.wall_known and h.groups[0].begun:
-            walls_check_own(h)
+            peer_clocks_check_own(h)
         _doubt(h)
     for i in range(h.formation.members.count):
         if h.alive[i] != 0 and h.now >= h.alive[i]:
@@ -202,7 +202,7 @@ cdef void _show(Host *h, Group *g) noexcept nogil:
     for i in range(g.replica.out.count):
         e = &g.replica.out.effects[i]
         if e.type == EFFECT_SEND and e.after <= g.replica.durable:
-            h.link.send(h.link.context, node_places(g, e.peers), g.replica.out.arena + e.head, e.head_size, e.value)
+            h.link.send(h.link.context, node_member_indexes(g, e.peers), g.replica.out.arena + e.head, e.head_size, e.value)
     out_free(&g.replica.out)
     g.replica.out = out
 

@@ -132,13 +132,13 @@ cdef void busy_delay_election(Host *h, Group *g) noexcept nogil:
     cdef Replica *r = g.replica
     if g.id == 0 or r.asleep or r.role == ROLE_LEADER or h.now < r.election_deadline:
         return
-    if g.turn + h.options.election_min < h.now:     # the group has no time for its election, or has not used that time
-        g.turn = h.next_turn = max(h.next_turn, h.now)
-        h.next_turn += TURN
-    if h.now < g.turn:
-        r.election_deadline = g.turn
-    elif h.turns == AT_ONCE:
+    if g.election_at + h.options.election_min < h.now:     # the group has no time for its election, or has not used that time
+        g.election_at = h.next_election_at = max(h.next_election_at, h.now)
+        h.next_election_at += TURN
+    if h.now < g.election_at:
+        r.election_deadline = g.election_at
+    elif h.elections_begun == AT_ONCE:
         r.election_deadline = h.now + 1     # in the next round. A busy node has long rounds, and so fewer elections
     else:
-        h.turns += 1
-        g.turn = 0
+        h.elections_begun += 1
+        g.election_at = 0

@@ -176,7 +176,7 @@ cdef bint cache_behind(const Group *g) noexcept nogil:
     - The instance was deleted from the log. Python can get it only with a checkpoint.
     - The instance waits for room in the log. Python gets it after it has been written to the log.
     """
-    return (g.replica != NULL and g.delivers and g.replica.first_kept <= g.cursor < g.replica.chosen
+    return (g.replica != NULL and g.delivers and g.replica.first_instance <= g.cursor < g.replica.chosen
             and (g.tail_count == 0 or g.cursor < g.tail_first) and index_get(&g.index, g.cursor) != NOT_LOGGED)
 
 

@@ -19,9 +19,9 @@ cdef void held_free(HeldQueue *q) noexcept nogil
 # Copies the membership of a replica to all other parts of this node.
 cdef void members_changed(Host *h, Group *g) noexcept nogil
 # Translates bits of members of a group into bits of members of the first group. The network uses the latter.
-cdef uint32_t node_places(const Group *g, uint32_t members) noexcept nogil
+cdef uint32_t node_member_indexes(const Group *g, uint32_t members) noexcept nogil
 # Returns the place in a group of the node that has the place `index` in the first group, or NOWHERE.
-cdef uint32_t group_place(const Group *g, uint32_t index) noexcept nogil
+cdef uint32_t group_member_index(const Group *g, uint32_t index) noexcept nogil
 cdef void tell_lease(Host *h, Group *g) noexcept nogil          # tells Python whether this node holds the lease
 cdef void make_replica(Host *h, Group *g, const Membership *members) noexcept nogil
 cdef void begin(Host *h, Group *g) noexcept nogil               # starts a replica; a second call does nothing

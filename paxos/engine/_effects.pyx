@@ -21,7 +21,7 @@ from paxos.engine._queues cimport (
 )
 from paxos.engine._chosen_cache cimport cache_chosen, cache_jump
 from paxos.protocol._leadership cimport leadership_lease
-from paxos.protocol._membership cimport membership_place, membership_size, membership_write
+from paxos.protocol._membership cimport membership_index, membership_size, membership_write
 from paxos.engine._state cimport HeldSend, ReadJob, group_of, may_stand
 from paxos.protocol._replica cimport Replica
 from paxos.log._store cimport highs_note, index_set, index_set_chain
@@ -137,7 +137,7 @@ cdef void execute_effects(Host *h, Outbox *out, Group *g) noexcept nogil:
         if h.hooks.watch != NULL:
             h.hooks.watch(h.hooks.context, h, g, e)
         if e.type == EFFECT_SEND:
-            peers = node_places(g, e.peers)
+            peers = node_member_indexes(g, e.peers)
             if e.after <= durable:
                 send(h, peers, out.arena + e.head, e.head_size, e.value)
             else:
@@ -155,7 +155,7 @@ cdef void execute_effects(Host *h, Outbox *out, Group *g) noexcept nogil:
             if e.value != NULL and e.value.kind == VALUE_BATCH:
                 _note_learned(h, g, e.instance + 1)
         elif e.type == EFFECT_READ:
-            peers = node_places(g, e.peers)
+            peers = node_member_indexes(g, e.peers)
             for k in range(h.formation.members.count):
                 if peers & bit(k):
                     job = &g.reads[k]
@@ -210,37 +210,37 @@ cdef void tell_lease(Host *h, Group *g) noexcept nogil:
 
 # ---- members ----
 
-cdef uint32_t node_places(const Group *g, uint32_t members) noexcept nogil:
+cdef uint32_t node_member_indexes(const Group *g, uint32_t members) noexcept nogil:
     cdef uint32_t i, mask = 0
     if g == NULL or g.id == 0:
         return members
     for i in range(g.replica.members.count):
-        if members & bit(i) and g.places[i] != NOWHERE:
-            mask |= bit(g.places[i])
+        if members & bit(i) and g.member_indexes[i] != NOWHERE:
+            mask |= bit(g.member_indexes[i])
     return mask
 
 
-cdef uint32_t group_place(const Group *g, uint32_t index) noexcept nogil:
+cdef uint32_t group_member_index(const Group *g, uint32_t index) noexcept nogil:
     cdef uint32_t i
     if g.id == 0:
         return index
     for i in range(g.replica.members.count):
-        if g.places[i] == index:
+        if g.member_indexes[i] == index:
             return i
     return NOWHERE
 
 
-cdef void _find_places(Host *h, Group *g) noexcept nogil:
+cdef void _find_member_indexes(Host *h, Group *g) noexcept nogil:
     cdef uint32_t i
     for i in range(g.replica.members.count):
-        g.places[i] = membership_place(&h.formation.members, g.replica.members.members[i].node)
+        g.member_indexes[i] = membership_index(&h.formation.members, g.replica.members.members[i].node)
 
 
 cdef void _without_leader(Host *h, Group *g) noexcept nogil:
     """Ends the sleep of a group whose leader is no member of the first group any more. No other message would do so."""
-    cdef uint32_t place = membership_place(&g.replica.members, g.replica.leader)
-    if place != NOWHERE and place != g.replica.self and g.places[place] == NOWHERE:
-        replica_peer(g.replica, h.now, place, False)
+    cdef uint32_t member_index = membership_index(&g.replica.members, g.replica.leader)
+    if member_index != NOWHERE and member_index != g.replica.self and g.member_indexes[member_index] == NOWHERE:
+        replica_peer(g.replica, h.now, member_index, False)
         execute_effects(h, &g.replica.out, g)
 
 
@@ -267,10 +267,10 @@ cdef void members_changed(Host *h, Group *g) noexcept nogil:
             memset(h.alive, 0, sizeof(h.alive))
         for i in range(1, h.group_count if moved else 1):
             busy_wake(h, h.groups[i])           # a sleeping group names the place of its leader
-            _find_places(h, h.groups[i])
+            _find_member_indexes(h, h.groups[i])
             _without_leader(h, h.groups[i])
         return
-    _find_places(h, g)
+    _find_member_indexes(h, g)
     outside = r.outsider and not r.was_member and r.self != NOWHERE
     h.outside = h.outside + outside - g.outside
     g.outside = outside
@@ -294,7 +294,7 @@ cdef int restore_record(Group *g, uint8_t type, uint64_t instance, const uint8_t
     cdef size_t i
     if replica_restore(g.replica, type, instance, body, size) != 0:
         return -1
-    if (type == RECORD_ACCEPT or type == RECORD_LEARN) and instance >= g.replica.first_kept:
+    if (type == RECORD_ACCEPT or type == RECORD_LEARN) and instance >= g.replica.first_instance:
         index_set(&g.index, instance, position)
         highs_note(&g.highs, segment, instance)
     for i in range(g.replica.out.count):
@@ -306,7 +306,7 @@ cdef int restore_record(Group *g, uint8_t type, uint64_t instance, const uint8_t
 
 cdef void begin(Host *h, Group *g) noexcept nogil:
     """Starts a replica. Tells the replica which members are connected, and whether it may lead."""
-    cdef uint32_t i, place
+    cdef uint32_t i, member_index
     cdef uint32_t up = h.link.connected(h.link.context)
     if g.begun:
         return
@@ -321,9 +321,9 @@ cdef void begin(Host *h, Group *g) noexcept nogil:
         replica_allow_leading(g.replica, h.now, False)
         execute_effects(h, &g.replica.out, g)
     for i in range(h.formation.members.count):
-        place = group_place(g, i)
-        if up & bit(i) and place != NOWHERE:
-            replica_peer(g.replica, h.now, place, True)
+        member_index = group_member_index(g, i)
+        if up & bit(i) and member_index != NOWHERE:
+            replica_peer(g.replica, h.now, member_index, True)
             execute_effects(h, &g.replica.out, g)
 
 
@@ -340,8 +340,8 @@ cdef void begin_delivery(Host *h, Group *g, uint64_t instance) noexcept nogil:
         event.instance = r.members.lease
     if r.leader != 0:
         tell_leader(h, g.id, r.leader, r.leader_ballot.round, r.leader_settled)
-    if g.cursor < r.first_kept:
-        queues_event(&h.queues, EVENT_BEHIND, g.id).instance = r.first_kept
+    if g.cursor < r.first_instance:
+        queues_event(&h.queues, EVENT_BEHIND, g.id).instance = r.first_instance
 
 
 cdef void form(Host *h) noexcept nogil:

@@ -18,7 +18,7 @@ cdef void groups_log(Host *h) noexcept nogil
 cdef int groups_restore(Host *h, const uint8_t *body, uint32_t size, uint64_t segment) noexcept nogil
 # Asks for the places of this node in groups that know only an earlier incarnation of it (rule 10).
 cdef void groups_ask(Host *h) noexcept nogil
-# Gives a replica the stamp for new batches (rule 37). Returns False if these batches must wait.
+# Gives a replica the timestamp for new batches (rule 37). Returns False if these batches must wait.
 cdef bint group_stamp(Host *h, Group *g) noexcept nogil
 # Tells one replica, or all of them, whether they may lead now: see may_stand.
 cdef void group_stand(Host *h, Group *g) noexcept nogil

@@ -17,11 +17,11 @@ from libc.string cimport memcpy, memmove, memset
 from paxos._core cimport replica_base_again, replica_free, replica_allow_leading
 from paxos.engine._busy cimport busy_add, busy_remove, busy_unsealed
 from paxos.engine._chosen_cache cimport cache_free, frame_head
-from paxos.engine._effects cimport begin, execute_effects, held_free, make_replica, node_places, send
+from paxos.engine._effects cimport begin, execute_effects, held_free, make_replica, node_member_indexes, send
 from paxos.engine._ids cimport ids_free
 from paxos.engine._queues cimport clock_now
 from paxos.engine._state cimport group_of, may_stand
-from paxos.engine._peer_clocks cimport walls_reached
+from paxos.engine._peer_clocks cimport peer_clocks_reached
 from paxos.log._store cimport highs_free, index_free, store_append
 from paxos.protocol._membership cimport membership_read
 from paxos.protocol._replica cimport Replica
@@ -105,16 +105,16 @@ cdef bint group_stamp(Host *h, Group *g) noexcept nogil:
         r.stamp.reading = clock_now(&h.queues.clock)    # h.now may be older than the proposals in the queue
         r.stamp.learned = g.learned
         r.stamp.learned_at = g.learned_at
-        r.stamp.time = walls_reached(h, g, r.stamp.reading)
+        r.stamp.time = peer_clocks_reached(h, g, r.stamp.reading)
         if r.stamp.time == 0:
-            h.walls_wanted = True
+            h.peer_clocks_wanted = True
             return False
     # Only Python knows which version a group needs. Python may never start the group, for example after the state machine
     # of the first group has failed. Then another node must lead.
     if not g.served and h.now - r.elected_at > h.options.election_max:
         g.unserved = True
         group_stand(h, g)
-    return g.served and not g.stamps_wait
+    return g.served and not g.timestamps_wait
 
 
 # ---- dropped groups ----
@@ -226,13 +226,13 @@ cdef void _join(Host *h, const Group *g) noexcept nogil:
     join.inc_lo = f.inc_lo
     memcpy(out, &f, sizeof(Frame))
     memcpy(out + sizeof(Frame), &join, sizeof(Join))
-    send(h, node_places(g, g.replica.members.present & ~bit(g.replica.self)), out, sizeof(out), NULL)
+    send(h, node_member_indexes(g, g.replica.members.present & ~bit(g.replica.self)), out, sizeof(out), NULL)
 
 
 cdef bint _endangered(const Group *g, uint32_t connected) noexcept nogil:
     """Whether a group has a majority without this node, but would lose it with one more node."""
     cdef uint32_t voters = g.replica.members.voters
-    return popcount(node_places(g, voters & ~bit(g.replica.self)) & connected) == popcount(voters) // 2 + 1
+    return popcount(node_member_indexes(g, voters & ~bit(g.replica.self)) & connected) == popcount(voters) // 2 + 1
 
 
 cdef void groups_ask(Host *h) noexcept nogil:

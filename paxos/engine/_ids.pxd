@@ -11,13 +11,13 @@ cdef struct Ids:                    # a hash table. After a collision, an id is 
     size_t room                     # number of places: a power of two, or 0 while the map was never used
     size_t count
 
-cdef inline size_t _ids_home(const Ids *x, uint32_t id) noexcept nogil:
+cdef inline size_t _ids_bucket(const Ids *x, uint32_t id) noexcept nogil:
     return <size_t>(<uint64_t>id * <uint64_t>2654435769 >> 12) & (x.room - 1)
 
 
 cdef inline size_t _ids_at(const Ids *x, uint32_t id) noexcept nogil:
     """Returns the place of an id, or the free place where the id belongs."""
-    cdef size_t at = _ids_home(x, id)
+    cdef size_t at = _ids_bucket(x, id)
     while x.ids[at] != 0 and x.ids[at] != id:
         at = (at + 1) & (x.room - 1)
     return at
@@ -60,7 +60,7 @@ cdef inline void ids_remove(Ids *x, uint32_t id) noexcept nogil:
         at = (at + 1) & (x.room - 1)
         if x.ids[at] == 0:
             break
-        if ((at + x.room - _ids_home(x, x.ids[at])) & (x.room - 1)) >= ((at + x.room - hole) & (x.room - 1)):
+        if ((at + x.room - _ids_bucket(x, x.ids[at])) & (x.room - 1)) >= ((at + x.room - hole) & (x.room - 1)):
             x.ids[hole] = x.ids[at]
             x.items[hole] = x.items[at]
             hole = at

@@ -8,7 +8,7 @@ from paxos._core cimport replica_change, replica_members, replica_replace
 from paxos.engine._effects cimport execute_effects
 from paxos.engine._queues cimport ALARM_NEWER_MEMBERS, queues_alarm
 from paxos.protocol._formation cimport formation_newer
-from paxos.protocol._membership cimport membership_alone, membership_has, membership_place, membership_rows
+from paxos.protocol._membership cimport membership_alone, membership_has, membership_index, membership_rows
 from paxos.engine._state cimport group_of
 from paxos.protocol._replica cimport ROLE_LEADER, Replica
 from paxos.protocol._starts cimport starts_answered, starts_newest
@@ -80,7 +80,7 @@ cdef void members_told(Host *h, const Frame *frame, bint answers) noexcept nogil
     """
     cdef Membership members
     cdef Group *g = h.groups[0]     # the sender's membership is that of the first group
-    cdef bint known = membership_place(&h.formation.members, frame.sender) != NOWHERE
+    cdef bint known = membership_index(&h.formation.members, frame.sender) != NOWHERE
     if g.replica == NULL or not (answers or (starts_newest(&h.formation.starts, frame) if known
                                              else _is_alone(h, g.replica))):
         if g.replica != NULL and not known:
@@ -94,13 +94,13 @@ cdef void members_told(Host *h, const Frame *frame, bint answers) noexcept nogil
 cdef bint members_heard(const Host *h, const Frame *frame) noexcept nogil:
     cdef const Replica *r = h.groups[0].replica
     cdef const Member *m
-    cdef uint32_t place
+    cdef uint32_t member_index
     if r == NULL:
         return False
-    place = membership_place(&r.members, frame.sender)
-    m = &r.members.members[place]
-    return (place != NOWHERE and (m.inc_hi != frame.inc_hi or m.inc_lo != frame.inc_lo)
-            and r.heard[place] != 0 and h.now - r.heard[place] < h.options.election_max)
+    member_index = membership_index(&r.members, frame.sender)
+    m = &r.members.members[member_index]
+    return (member_index != NOWHERE and (m.inc_hi != frame.inc_hi or m.inc_lo != frame.inc_lo)
+            and r.heard[member_index] != 0 and h.now - r.heard[member_index] < h.options.election_max)
 
 
 cdef bint _keeps_majority(const Host *h, const Membership *next) noexcept nogil:

@@ -4,7 +4,7 @@ from libc.stdint cimport int64_t, uint64_t
 from paxos.engine._histogram cimport Histogram
 from paxos.engine._queues cimport Clock
 from paxos.engine._state cimport Timings
-from paxos.machine._command_timer cimport Laps
+from paxos.machine._command_timer cimport CommandTimer
 
 cdef enum:
     SAMPLES = 2048
@@ -27,7 +27,7 @@ cdef class Meter:
     cdef public bint counts
     cdef public int64_t limit, notable, grain
     cdef int64_t busy               # time in which the applying thread has run state machines
-    cdef Laps laps                  # for the applying thread
+    cdef CommandTimer command_timer                  # for the applying thread
     cdef int64_t called             # the newest result of `call_begins`
     cdef object called_object
     cdef uint64_t moment            # of the instance whose callers get their results; see `unpack`
@@ -41,7 +41,7 @@ cdef class Meter:
     cdef readonly dict errors
     cdef Track applying, writing
 
-    cdef Laps new_laps(self)
+    cdef CommandTimer new_command_timer(self)
     # Notes that a state machine has run on the applying thread from `begun` until `now`.
     cdef void ran(self, int64_t begun, int64_t now) noexcept
     cpdef int64_t log_time(self, int64_t now) noexcept

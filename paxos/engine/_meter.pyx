@@ -4,7 +4,7 @@ cimport cython
 from libc.stdint cimport int64_t
 from paxos.engine._histogram cimport BOUNDS, BUCKETS, Histogram, shared_get
 from paxos.engine._queues cimport clock_now, clock_real
-from paxos.machine._command_timer cimport Cost, Laps
+from paxos.machine._command_timer cimport Cost, CommandTimer
 
 cdef object WRAP = 4294967296
 
@@ -34,14 +34,14 @@ cdef class Meter:
         self.errors, self.called_object = {}, 0
         self.limit = self.notable = self.grain = 1LL << 61
         clock_real(&self.clock)
-        self.laps = Laps()
-        self.laps.costs = {}
-        self.laps = self.new_laps()
+        self.command_timer = CommandTimer()
+        self.command_timer.costs = {}
+        self.command_timer = self.new_command_timer()
 
-    cdef Laps new_laps(self):
-        cdef Laps laps = Laps.__new__(Laps)
-        laps.now, laps.context, laps.costs = self.clock.now, self.clock.context, self.laps.costs
-        return laps
+    cdef CommandTimer new_command_timer(self):
+        cdef CommandTimer command_timer = CommandTimer.__new__(CommandTimer)
+        command_timer.now, command_timer.context, command_timer.costs = self.clock.now, self.clock.context, self.command_timer.costs
+        return command_timer
 
     cdef void ran(self, int64_t begun, int64_t now) noexcept:
         self.busy += now - begun
@@ -89,7 +89,7 @@ cdef class Meter:
         return ticks << 14, written * 16_000
 
     def commands(self):
-        return {name: ((<Cost>cost).calls, (<Cost>cost).time / 1e9) for name, cost in self.laps.costs.copy().items()}
+        return {name: ((<Cost>cost).calls, (<Cost>cost).time / 1e9) for name, cost in self.command_timer.costs.copy().items()}
 
     def histograms(self):
         return histogram_read(&self.apply), histogram_read(&self.whole)

@@ -98,7 +98,7 @@ class NodeEngine:
         The node gives up the leadership. Then the node neither votes nor answers other nodes.
         """
     def set_wall_clock(self, offset: int) -> None:
-        """Says that the wall clock shows ``now() + offset``, in ns. From the first call on, each new batch gets a stamp."""
+        """Says that the wall clock shows ``now() + offset``, in ns. From the first call on, each new batch gets a timestamp."""
 
     # -- the log
     @property
@@ -196,8 +196,8 @@ class GroupEngine:
         """Delivers the chosen values after instance ``applied``, also those that were delivered before."""
     def pause_delivery(self) -> None:
         """Ends the delivery of the chosen values of this group, until ``deliver_after`` is called."""
-    def set_stamps(self, version: int, wait: bool) -> None:
-        """Says what the stamps of new batches name while this node leads this group (rule 38).
+    def set_timestamps(self, version: int, wait: bool) -> None:
+        """Says what the timestamps of new batches name while this node leads this group (rule 38).
 
         ``version``: this version of the rules; 0: none. ``wait``: this node proposes no new batches.
         """
@@ -290,7 +290,7 @@ class GroupEngine:
     # -- the state of the group
     def chosen(self) -> int:
         """Returns the chosen watermark."""
-    def first_kept(self) -> int:
+    def first_instance(self) -> int:
         """Returns the first instance of this group in the log."""
     def leader_id(self) -> int:
         """Returns the id of the leader that this node follows, or 0."""

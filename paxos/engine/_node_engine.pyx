@@ -15,14 +15,14 @@ from paxos.engine._meter cimport Meter, histogram_read
 from paxos.engine._queues cimport (
     GroupQueue, GroupStatus, ORDER_ALLOW_LEADING, ORDER_CHAIN, ORDER_CHANGE, ORDER_CHECKPOINT, ORDER_DAMAGED_SEGMENT,
     ORDER_DELIVER, ORDER_GROUP_DROP, ORDER_GROUP_MAKE, ORDER_INSTALL, ORDER_LEASE, ORDER_MEMBERS,
-    ORDER_PEER_MESSAGE, ORDER_PROMOTE_ONLY, ORDER_READ, ORDER_STAMPS, ORDER_STOP_VOTING, ORDER_TRANSFER, ORDER_TRIM_LOG,
+    ORDER_PEER_MESSAGE, ORDER_PROMOTE_ONLY, ORDER_READ, ORDER_TIMESTAMPS, ORDER_STOP_VOTING, ORDER_TRANSFER, ORDER_TRIM_LOG,
     ORDER_ABSTAIN, ORDER_WALL,
     REASONS, Status, clock_now, queues_add, queues_alive, queues_disk_full, queues_forget, queues_gather, queues_group,
     queues_leased, queues_members, queues_membership, queues_order, queues_poke, queues_remove, queues_status,
 )
 from paxos.protocol._formation cimport STATE_EMPTY, STATE_FORMED, formation_init
 from paxos.log._log cimport SEGMENT_FOR_ANY, SEGMENT_MAX, SEGMENT_MIN, RecordRef
-from paxos.protocol._membership cimport MEMBERSHIP_MAX, membership_place, membership_read, membership_rows
+from paxos.protocol._membership cimport MEMBERSHIP_MAX, membership_index, membership_read, membership_rows
 from paxos.engine._round cimport host_free, host_restore, host_restore_first, host_restored
 from paxos.log._data_dir cimport DataDir
 from paxos.log._segments cimport LogStore
@@ -47,7 +47,7 @@ from paxos.errors import ConfigError, DamagedLog, DiskFull, NodeClosed, NotAvail
 
 logger = logging.getLogger("paxos")
 
-cdef tuple ROLES = ("follower", "asking", "preparing", "leader")
+cdef tuple ROLES = ("follower", "pre-candidate", "preparing", "leader")
 cdef tuple REASON_NAMES = (
     "magic", "version", "length", "crc", "type", "body", "not_for_me", "other_cluster", "not_member",
     "other_incarnation", "other_config", "no_common_version", "old_copy", "no_hello", "sender", "not_admitted",
@@ -313,7 +313,7 @@ cdef class NodeEngine:
                                f"The node forms no new cluster: {others.value}")
         memset(&m, 0, sizeof(Membership))
         membership_read(&m, <const uint8_t *><const char *>table, len(table))
-        if membership_place(&m, self.host.options.node) == NOWHERE:
+        if membership_index(&m, self.host.options.node) == NOWHERE:
             return 0                    # this node was removed, and only cluster= can say where it belongs now
         memset(&self.host.configured, 0, sizeof(Membership))
         for i in range(m.count):
@@ -516,7 +516,7 @@ cdef class NodeEngine:
     def new_meter(self):
         cdef Meter meter = Meter()
         meter.engine, meter.clock, meter.timings = self, self.host.queues.clock, &self.host.timings
-        meter.laps = meter.new_laps()
+        meter.command_timer = meter.new_command_timer()
         return meter
 
     def histograms(self):
@@ -600,9 +600,9 @@ cdef class GroupEngine:
         if not self.node.stopped:
             self.order(ORDER_DELIVER, 0, <uint64_t>(applied + 1), 0, NULL)
 
-    def set_stamps(self, uint32_t version, bint wait):
+    def set_timestamps(self, uint32_t version, bint wait):
         if not self.node.stopped:
-            self.order(ORDER_STAMPS, wait, 0, version, NULL)
+            self.order(ORDER_TIMESTAMPS, wait, 0, version, NULL)
 
     # -- reads and the leadership
 
@@ -636,9 +636,9 @@ cdef class GroupEngine:
         cdef const Host *h = self.host
         if self.id == 0 and h.groups[0].replica != NULL:        # the engine's thread is not running yet
             return Recovered(h.formation.state == STATE_FORMED, hex_id(h.formation.sig_hi, h.formation.sig_lo),
-                             h.groups[0].replica.first_kept, h.groups[0].replica.chosen)
+                             h.groups[0].replica.first_instance, h.groups[0].replica.chosen)
         queues_status(&self.host.queues, self.id, &s)
-        return Recovered(bool(s.formed), hex_id(s.sig_hi, s.sig_lo), s.group.first_kept, s.group.chosen)
+        return Recovered(bool(s.formed), hex_id(s.sig_hi, s.sig_lo), s.group.first_instance, s.group.chosen)
 
     def files(self):
         files = self.node.log.files()
@@ -739,10 +739,10 @@ cdef class GroupEngine:
         self.read_status(&s)
         return s.group.chosen
 
-    def first_kept(self):
+    def first_instance(self):
         cdef Status s
         self.read_status(&s)
-        return s.group.first_kept
+        return s.group.first_instance
 
     def leader_id(self):
         cdef Status s
@@ -782,7 +782,7 @@ cdef class GroupEngine:
         return EngineStatus(
             group=self.id, role=ROLES[g.role], leader_id=g.leader, leader_round=g.leader_round,
             established=bool(g.established), chosen=g.chosen, heard_chosen=g.heard_chosen, chain=g.chain,
-            delivered=g.delivered, first_kept=g.first_kept, outsider=bool(g.outsider), votes=bool(g.votes),
+            delivered=g.delivered, first_instance=g.first_instance, outsider=bool(g.outsider), votes=bool(g.votes),
             replaced=bool(g.replaced), membership_version=m.version, leadership=(m.leader, m.leadership),
             lease_ns=m.lease, commits=g.chosen_values, core_refused=g.core_refused, read_rounds=g.read_rounds,
             rounds=g.rounds, proposed_values=g.proposed_values, elections=g.elections,

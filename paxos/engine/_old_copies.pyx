@@ -19,7 +19,7 @@ from paxos.engine._effects cimport execute_effects
 from paxos.log._store cimport store_append
 from paxos.protocol._codec cimport crc32c
 from paxos.protocol._formation cimport REFUSE_NONE, REFUSE_OLD_COPY, STATE_FORMED, formation_try
-from paxos.protocol._membership cimport membership_place
+from paxos.protocol._membership cimport membership_index
 from paxos.protocol._replica cimport Replica
 from paxos.protocol._starts cimport (
     STARTS_FRAME, STARTS_MAX, Starts, start_follows, starts_copied, starts_find, starts_greeted, starts_learn,
@@ -36,7 +36,7 @@ cdef void _claimed(Host *h, uint32_t node, const Start *claim) noexcept nogil:
     cdef const Start *own
     if not starts_proved(&h.formation.starts, node):
         return
-    h.greeted_by |= bit(membership_place(&h.formation.members, node))
+    h.greeted_by |= bit(membership_index(&h.formation.members, node))
     if h.old_copy_reason[0] or not starts_copied(&h.formation.starts, claim):
         return
     own = &h.formation.starts.own[h.formation.starts.own_count - 1]
@@ -60,14 +60,14 @@ cdef bint _lives(Host *h, const Start *next) noexcept nogil:
     """Whether another start of the sender is alive. That start then keeps its connections."""
     cdef const Replica *r = h.groups[0].replica
     cdef const Starts *s = &h.formation.starts
-    cdef uint32_t place = membership_place(&h.formation.members, next.node), at = 0
+    cdef uint32_t member_index = membership_index(&h.formation.members, next.node), at = 0
     while at < s.count and s.rows[at].node != next.node:
         at += 1
-    if (r == NULL or place == NOWHERE or at == s.count or s.rows[at].number == next.number
-            or s.greeted[at] == 0 or s.greeted[at] != s.rows[at].number or r.down & bit(place)):
+    if (r == NULL or member_index == NOWHERE or at == s.count or s.rows[at].number == next.number
+            or s.greeted[at] == 0 or s.greeted[at] != s.rows[at].number or r.down & bit(member_index)):
         return False
     if s.rows[at].inc_hi == next.inc_hi and s.rows[at].inc_lo == next.inc_lo:
-        return r.heard[place] != 0 and h.now - r.heard[place] < h.options.election_max
+        return r.heard[member_index] != 0 and h.now - r.heard[member_index] < h.options.election_max
     # The sender is a copy of an earlier incarnation, or the node has lost its log and answers at its address.
     return s.met[at].number != next.number
 
@@ -91,7 +91,7 @@ cdef int copies_hello(Host *h, const Frame *frame) noexcept nogil:
 cdef void copies_answer(Host *h, const Frame *frame) noexcept nogil:
     cdef Hello hello
     memcpy(&hello, frame + 1, sizeof(Hello))
-    if membership_place(&h.formation.members, frame.sender) == NOWHERE:
+    if membership_index(&h.formation.members, frame.sender) == NOWHERE:
         # Only cluster= names the sender. The sender may run on a copy itself, so the rest of its HELLO has no effect.
         if hello.state == STATE_FORMED and hello.config > h.formation.members.version:
             h.outgrown = frame.sender

@@ -13,7 +13,7 @@ from paxos.engine._prune cimport prune_base, prune_install
 from paxos.engine._queues cimport (
     EVENT_CHAIN, Event, ORDER_ALLOW_LEADING, ORDER_CHAIN, ORDER_CHANGE, ORDER_CHECKPOINT, ORDER_DAMAGED_SEGMENT,
     ORDER_DELIVER, ORDER_GROUP_DROP, ORDER_GROUP_MAKE, ORDER_INSTALL, ORDER_LEASE, ORDER_MEMBERS,
-    ORDER_PEER_MESSAGE, ORDER_PROMOTE_ONLY, ORDER_READ, ORDER_STAMPS, ORDER_STEP_LOG, ORDER_STOP_VOTING, ORDER_TRANSFER,
+    ORDER_PEER_MESSAGE, ORDER_PROMOTE_ONLY, ORDER_READ, ORDER_TIMESTAMPS, ORDER_STEP_LOG, ORDER_STOP_VOTING, ORDER_TRANSFER,
     ORDER_ABSTAIN, ORDER_WALL,
     ORDER_TRIM_LOG, Order, queues_event, queues_orders,
 )
@@ -22,7 +22,7 @@ from paxos.engine._step_log cimport step_log_switch
 from paxos.log._store cimport index_chain
 from paxos.protocol._codec cimport chain_next, crc32c
 from paxos.protocol._formation cimport STATE_FORMED
-from paxos.protocol._membership cimport membership_place, membership_read
+from paxos.protocol._membership cimport membership_index, membership_read
 from paxos.protocol._replica cimport Replica, Slot, slot_of
 from paxos.protocol._types cimport FRAME_PEER_MESSAGE, NOWHERE, Frame, Membership, Value, bit, value_unref
 
@@ -101,14 +101,14 @@ cdef void _for_group(Host *h, Group *g, const Order *o) noexcept nogil:
     the status, or its call ends with a timeout.
     """
     cdef Membership members
-    cdef uint32_t place
+    cdef uint32_t member_index
     if o.type == ORDER_ALLOW_LEADING:
         g.may_lead = o.node != 0
         group_stand(h, g)
     elif o.type == ORDER_ABSTAIN:
         g.abstains = True
-    elif o.type == ORDER_STAMPS:
-        g.stamps_wait = o.node != 0
+    elif o.type == ORDER_TIMESTAMPS:
+        g.timestamps_wait = o.node != 0
         g.version = o.chain
     elif o.type == ORDER_CHAIN:
         tell_chain(h, g, o.instance)
@@ -136,8 +136,8 @@ cdef void _for_group(Host *h, Group *g, const Order *o) noexcept nogil:
     elif o.type == ORDER_TRANSFER:
         # If the handover cannot begin, nothing changes, and the call in Python ends with a timeout.
         # With chain 0, a node with a lower priority is left out, because that node would hand the leadership back.
-        place = membership_place(&g.replica.members, o.node)
-        if o.chain or (place != NOWHERE and g.replica.priority[place] >= g.replica.options.priority):
+        member_index = membership_index(&g.replica.members, o.node)
+        if o.chain or (member_index != NOWHERE and g.replica.priority[member_index] >= g.replica.options.priority):
             replica_transfer(g.replica, h.now, o.node)
     elif o.type == ORDER_PROMOTE_ONLY:
         g.replica.admitted = o.node

@@ -1,7 +1,7 @@
 # cython: language_level=3
-"""The wall clocks of all nodes, as this node knows them (rule 37). The stamps of all groups take their time from here.
+"""The wall clocks of all nodes, as this node knows them (rule 37). The timestamps of all groups take their time from here.
 
-Python tells the engine the wall clock of this node. ALIVE frames bring the other clocks, so no stamp waits for the Python
+Python tells the engine the wall clock of this node. ALIVE frames bring the other clocks, so no timestamp waits for the Python
 code of another node. Each wall clock is kept as its difference to the steady clock of this node. A frame that is late
 makes a wall clock seem earlier, but never later.
 """
@@ -9,8 +9,8 @@ from libc.stdint cimport int64_t, uint32_t
 from libc.stdio cimport snprintf
 
 from paxos.engine._queues cimport ALARM_CLOCK_WRONG, clock_now, queues_alarm
-from paxos.engine._state cimport Group, Host, Wall
-from paxos.protocol._membership cimport membership_place
+from paxos.engine._state cimport Group, Host, PeerClock
+from paxos.protocol._membership cimport membership_index
 from paxos.protocol._replica cimport Replica
 from paxos.protocol._types cimport NOWHERE, bit, popcount
 
@@ -20,8 +20,8 @@ cdef int64_t FAR = 5 * SECOND           # a larger difference to the majority ra
 cdef int64_t LATEST = <int64_t>1 << 62  # later times could overflow
 
 
-cdef bint walls_note(Host *h, uint32_t node, int64_t wall) noexcept nogil:
-    cdef Wall *known = &h.walls[membership_place(&h.formation.members, node)]
+cdef bint peer_clocks_note(Host *h, uint32_t node, int64_t wall) noexcept nogil:
+    cdef PeerClock *known = &h.peer_clocks[membership_index(&h.formation.members, node)]
     cdef int64_t now = clock_now(&h.queues.clock)      # h.now may be older than the frame
     cdef bint new = known.node != node or now - known.heard >= FRESH
     if not 0 < wall < LATEST:
@@ -34,17 +34,17 @@ cdef bint walls_note(Host *h, uint32_t node, int64_t wall) noexcept nogil:
 
 cdef uint32_t _offsets(const Host *h, const Group *g, uint32_t voters, int64_t *out) noexcept nogil:
     """Writes the offsets of the known wall clocks of these voters to `out`, the latest first. Returns their number."""
-    cdef uint32_t i, at, place, node, count = 0
+    cdef uint32_t i, at, member_index, node, count = 0
     cdef int64_t offset
     for i in range(g.replica.members.count):
         if not voters & bit(i):
             continue
         node = g.replica.members.members[i].node
-        place = i if g.id == 0 else g.places[i]
+        member_index = i if g.id == 0 else g.member_indexes[i]
         if node == h.options.node:
             offset = h.wall_offset
-        elif place != NOWHERE and h.walls[place].node == node and h.now - h.walls[place].heard < FRESH:
-            offset = h.walls[place].offset
+        elif member_index != NOWHERE and h.peer_clocks[member_index].node == node and h.now - h.peer_clocks[member_index].heard < FRESH:
+            offset = h.peer_clocks[member_index].offset
         else:
             continue
         at = count
@@ -56,7 +56,7 @@ cdef uint32_t _offsets(const Host *h, const Group *g, uint32_t voters, int64_t *
     return count
 
 
-cdef int64_t walls_reached(const Host *h, const Group *g, int64_t now) noexcept nogil:
+cdef int64_t peer_clocks_reached(const Host *h, const Group *g, int64_t now) noexcept nogil:
     cdef const Replica *r = g.replica
     cdef int64_t offsets[32]
     cdef uint32_t voters = r.members.before if r.next_instance < r.members.in_force else r.members.voters
@@ -64,7 +64,7 @@ cdef int64_t walls_reached(const Host *h, const Group *g, int64_t now) noexcept 
     return max(now + offsets[majority - 1], 1) if _offsets(h, g, voters, offsets) >= majority else 0
 
 
-cdef void walls_check_own(Host *h) noexcept nogil:
+cdef void peer_clocks_check_own(Host *h) noexcept nogil:
     cdef const Group *first = h.groups[0]
     cdef int64_t offsets[32]
     cdef char text[256]

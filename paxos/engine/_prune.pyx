@@ -60,7 +60,7 @@ cdef bint prune_rotates(const Host *h) noexcept nogil:
 cdef void _rewritten(Host *h, Group *g, uint64_t segment) noexcept nogil:
     """Call this after a RECORD_BASE was appended to the log. The record is in `segment` or in a newer segment."""
     g.base_segment = segment
-    index_trim(&g.index, g.replica.first_kept)
+    index_trim(&g.index, g.replica.first_instance)
     h.pruning = True
     if g.id == 0:
         _rewrite_node(h, segment)
@@ -95,10 +95,10 @@ cdef void prune_base(Host *h, Group *g, uint64_t instance) noexcept nogil:
             if g.reading & bit(i) and g.reads[i].next < first:
                 first = g.reads[i].next
     first = min(first, g.cursor)    # Python still has to get the instances from g.cursor on
-    if first == g.replica.first_kept and _damaged(h) and g.base_segment <= h.damaged_segment < segment:
+    if first == g.replica.first_instance and _damaged(h) and g.base_segment <= h.damaged_segment < segment:
         if not replica_base_again(g.replica, h.now):
             return                  # the checkpoint does not cover all chosen instances; wait for a later checkpoint
-    elif first <= g.replica.first_kept or first > g.replica.chosen or index_get(&g.index, first - 1) == 0:
+    elif first <= g.replica.first_instance or first > g.replica.chosen or index_get(&g.index, first - 1) == 0:
         return
     else:
         replica_base(g.replica, h.now, first, index_chain(&g.index, first - 1))
@@ -136,15 +136,15 @@ cdef void prune_install(Host *h, Group *g, uint64_t instance, uint32_t chain, co
 
 cdef bint _pins(Group *g, uint64_t segment) noexcept nogil:
     """Returns whether the log needs a segment, or an older one, because of this group."""
-    return g.base_segment <= segment or not highs_below(&g.highs, segment, g.replica.first_kept)
+    return g.base_segment <= segment or not highs_below(&g.highs, segment, g.replica.first_instance)
 
 
 cdef bint _can_move(const Group *g) noexcept nogil:
     """Returns whether a checkpoint covers everything that the group has chosen."""
     cdef const Replica *r = g.replica
-    if r.chosen != max(g.covered, r.first_kept):
+    if r.chosen != max(g.covered, r.first_instance):
         return False
-    if g.delivers and r.first_kept <= g.cursor < r.chosen:
+    if g.delivers and r.first_instance <= g.cursor < r.chosen:
         return False                # Python still has to get these instances from the log
     return g.id != 0 or r.chosen != 0       # without a checkpoint, the first group needs its log from the beginning
 
@@ -152,7 +152,7 @@ cdef bint _can_move(const Group *g) noexcept nogil:
 cdef void _move(Host *h, Group *g) noexcept nogil:
     """Logs everything again that a group needs from the log."""
     cdef uint64_t segment = h.store.writer.segment
-    if g.replica.first_kept < g.replica.chosen:
+    if g.replica.first_instance < g.replica.chosen:
         replica_base(g.replica, h.now, g.replica.chosen, g.replica.chain)
     else:
         replica_base_again(g.replica, h.now)
@@ -207,7 +207,7 @@ cdef uint64_t prune_next(Host *h) noexcept nogil:
         if not free:
             break
         free = (oldest < h.groups[i].base_segment
-                and highs_below(&h.groups[i].highs, oldest, h.groups[i].replica.first_kept))
+                and highs_below(&h.groups[i].highs, oldest, h.groups[i].replica.first_instance))
     if not free:
         if h.backlog.count == 0 and not h.moving:
             h.pruning = False       # no segment can be deleted until the next RECORD_BASE is written

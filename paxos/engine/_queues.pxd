@@ -90,7 +90,7 @@ cdef enum OrderType:
     ORDER_GROUP_MAKE = 15           # make the replica of a new group. value: its first membership
     ORDER_GROUP_DROP = 16           # drop the group
     ORDER_MEMBERS = 17              # another node has sent the membership of this group. value: the membership
-    ORDER_STAMPS = 18               # the stamps of new batches of this group. node: Group.stamps_wait; chain: Group.version
+    ORDER_TIMESTAMPS = 18               # the timestamps of new batches of this group. node: Group.timestamps_wait; chain: Group.version
     ORDER_WALL = 19                 # instance: Host.wall_offset
     ORDER_PROMOTE_ONLY = 20         # node: Replica.admitted
     ORDER_ABSTAIN = 21              # take no more values of this group into the log, until the process ends
@@ -119,7 +119,7 @@ cdef struct GroupStatus:            # the state of one group on this node
     uint64_t heard_chosen           # the highest chosen watermark that any member has sent
     uint32_t chain
     uint64_t delivered              # the next instance that will be queued for Python
-    uint64_t first_kept             # first instance in the log; the log no longer holds earlier instances
+    uint64_t first_instance             # first instance in the log; the log no longer holds earlier instances
     bint outsider
     bint votes
     bint replaced                   # this node was a member, but was removed or replaced by another incarnation

@@ -5,7 +5,7 @@ from paxos.engine._queues cimport Event, Queues
 from paxos.engine._timeline cimport Timeline
 from paxos.engine._wakeups cimport Wakeups
 from paxos.machine._checksums cimport Tally
-from paxos.machine._command_timer cimport Laps
+from paxos.machine._command_timer cimport CommandTimer
 
 # The stub _receiver.pyi explains the fields of both classes.
 cdef class Callers:
@@ -20,7 +20,7 @@ cdef class Callers:
     cdef uint64_t read_moment       # of the newest read index; see `Meter.unpack`
     cdef int64_t read_taken         # time when Python took it from the engine
 
-    cdef int applied(self, int64_t begun, int64_t now, Py_ssize_t values, Laps laps) except -1
+    cdef int applied(self, int64_t begun, int64_t now, Py_ssize_t values, CommandTimer command_timer) except -1
     cdef Wakeups answer(self, Wakeups wakeups, object seq, object results, Py_ssize_t start, Py_ssize_t count)
 
 cdef class Receiver:

@@ -16,7 +16,7 @@ _R = TypeVar("_R")
 _T = TypeVar("_T")
 _AfterValues: TypeAlias = Callable[[int, int, list[bytes], list[object]], object]
 
-def plain_size(values: list[Any]) -> int:
+def raw_size(values: list[Any]) -> int:
     """Returns the number of bytes that the values take in a chunk, or -1 unless they all have the type ``bytes``."""
 
 class Batch(list[bytes]):
@@ -52,7 +52,7 @@ class Callers:
         """If it has limits, a subclass needs the methods ``slow_apply``, ``slow_write`` and ``slow_read``."""
     def counted(self, error: _E) -> _E:
         """Counts a proposal that ends with this error. Returns the error."""
-    def submit_plain(self, completion: Any, value: object, timeout: float, machine: int) -> bool:
+    def submit_fast_path(self, completion: Any, value: object, timeout: float, machine: int) -> bool:
         """Proposes bytes that need no check. Returns False if the value needs checks. Raises Overloaded."""
     def answer_all(
         self, results: Sequence[Sequence[object]], settled: Settled, receiver: Receiver | None = None
@@ -88,7 +88,7 @@ class Receiver:
     callers: Callers
     #: The table of callers, with the methods ``enter`` and ``leave``. None: batches of ``execute`` take the general path.
     calls: Any
-    #: Gets the steady time of each instance with a stamp, before its values. None: the group has no keys and no timer.
+    #: Gets the steady time of each instance with a timestamp, before its values. None: the group has no keys and no timer.
     after_stamp: Callable[[int], object] | None
     #: Gets each instance after its values: its number, chain checksum, values and results. None: no timer, and no marks.
     after_values: _AfterValues | None

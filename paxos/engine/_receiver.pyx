@@ -28,7 +28,7 @@ from paxos.engine._timeline cimport Timeline
 from paxos.engine._wakeups cimport Wakeups, complete, complete_in_row
 from paxos.log._values cimport chunk_head, chunk_values
 from paxos.machine._checksums cimport Tally
-from paxos.machine._command_timer cimport Laps, laps_use
+from paxos.machine._command_timer cimport CommandTimer, command_timer_use
 from paxos.protocol._batch_timestamps cimport STAMP_KIND, stamp_at, stamp_read
 from paxos.protocol._types cimport VALUE_BATCH, ChunkHead, Stamp, value_unref
 
@@ -40,7 +40,7 @@ cdef Meter UNUSED = Meter()         # compiled code needs no check for None then
 cdef bytes STAMP_PREFIX = int(STAMP_KIND).to_bytes(4, "little")
 
 
-def plain_size(list values not None):
+def raw_size(list values not None):
     cdef Py_ssize_t size = 0
     for value in values:
         if type(value) is not bytes:
@@ -81,7 +81,7 @@ cdef bint _is_batch(const ChunkHead *head, const uint8_t *body, CallHead *record
 cdef bint _only_for(const Event *e, uint32_t machine, bint batches) noexcept nogil:
     """Returns whether an instance has values, and all of them are for this state machine. `batches`: they may be in batches.
 
-    The instance may also have a stamp that names no version.
+    The instance may also have a timestamp that names no version.
     """
     cdef CallHead record
     cdef ChunkHead head
@@ -107,7 +107,7 @@ cdef bint _only_for(const Event *e, uint32_t machine, bint batches) noexcept nog
 
 
 cdef bint _has_records(const Event *e) noexcept nogil:
-    """Returns whether an event is an instance with records of the library. The stamp and batches do not count."""
+    """Returns whether an event is an instance with records of the library. The timestamp and batches do not count."""
     cdef CallHead record
     cdef ChunkHead head
     cdef size_t at = 0
@@ -142,7 +142,7 @@ cdef class Callers:
     def __init__(self, Meter meter not None=UNUSED):
         self.meter = meter
 
-    def submit_plain(self, completion, value, timeout, machine):
+    def submit_fast_path(self, completion, value, timeout, machine):
         try:
             return self.submit_one is not None and self.submit_one(self, completion, value, timeout, machine)
         except PaxosError as error:
@@ -154,13 +154,13 @@ cdef class Callers:
             self.meter.errors[type(error)] = self.meter.errors.get(type(error), 0) + 1
         return error
 
-    cdef int applied(self, int64_t begun, int64_t now, Py_ssize_t values, Laps laps) except -1:
+    cdef int applied(self, int64_t begun, int64_t now, Py_ssize_t values, CommandTimer command_timer) except -1:
         """Counts an instance with this number of values."""
         if self.meter.counts:
             self.meter.values += <uint64_t>values
             histogram_add(&self.meter.apply, now - begun)
         if now - begun >= self.meter.notable:
-            self.slow_apply(begun, now, *((laps.name, laps.calls, laps.longest) if laps.longest else ()))
+            self.slow_apply(begun, now, *((command_timer.name, command_timer.calls, command_timer.longest) if command_timer.longest else ()))
         return 0
 
     # The results come from Python code. If they do not fit `settled`, that must be an exception and not a crash.
@@ -220,7 +220,7 @@ cdef class Receiver:
 
     def timed(self, apply, instance, runs, bint apart=False):
         cdef Meter meter = self.callers.meter
-        cdef Laps laps = meter.new_laps() if apart else meter.laps
+        cdef CommandTimer command_timer = meter.new_command_timer() if apart else meter.command_timer
         cdef Py_ssize_t count = 0
         for machine, values in runs if meter.counts else ():
             if machine == CALLS:
@@ -228,16 +228,16 @@ cdef class Receiver:
                 continue
             count += len(values) - (machine >= RESERVED and values[len(values) - 1].startswith(STAMP_PREFIX))
         self.begun = clock_now(&meter.clock)
-        laps.longest = 0
-        laps_use(laps)
+        command_timer.longest = 0
+        command_timer_use(command_timer)
         try:
             results = apply(instance, runs)
         finally:
-            laps_use(None)
+            command_timer_use(None)
         self.ended = clock_now(&meter.clock)
         if not apart:
             meter.ran(self.begun, self.ended)
-        self.callers.applied(self.begun, self.ended, count, laps)
+        self.callers.applied(self.begun, self.ended, count, command_timer)
         return results
 
     cdef bint takes(self, const Event *e) noexcept:
@@ -276,15 +276,15 @@ cdef class Receiver:
         self.timeline.context.instance = e.instance
         place = None
         cdef int64_t begun = clock_now(&d.clock), now
-        meter.laps.longest = 0
+        meter.command_timer.longest = 0
         self.applying = True
         try:
-            if self.after_stamp is not None and end != e.value.data + e.value.size:       # the instance has a stamp
+            if self.after_stamp is not None and end != e.value.data + e.value.size:       # the instance has a timestamp
                 self.after_stamp(self.timeline.steady)
             values = entries if places is None else self.unwrap(e.value.data, end, entries, places)
             batch = [values[0]] if len(values) == 1 else Batch(values)      # the state machine may change this list
             if self.typed:
-                laps_use(meter.laps)
+                command_timer_use(meter.command_timer)
             try:
                 found = self.apply_batch(e.instance, batch)
             except BaseException:
@@ -292,7 +292,7 @@ cdef class Receiver:
                 raise
             finally:
                 if self.typed:
-                    laps_use(None)
+                    command_timer_use(None)
             results = found if type(found) is list else list(found)
             if len(results) != len(values):
                 name = type(self.apply_batch.__self__).__name__
@@ -315,7 +315,7 @@ cdef class Receiver:
         now = clock_now(&d.clock)
         meter.ran(begun, now)
         if meter.counts or now - begun >= meter.notable:
-            self.callers.applied(begun, now, len(values), meter.laps)
+            self.callers.applied(begun, now, len(values), meter.command_timer)
         if own:
             meter.moment = e.b if e.b > 1 else 0
             meter.taken, meter.begun, meter.ended, meter.now = begun, begun, now, now

@@ -61,6 +61,6 @@ cdef class Replay:
         cdef uint64_t i
         return {
             "promised": (r.promised.round, r.promised.node, r.promised.inc_hi, r.promised.inc_lo),
-            "chosen": r.chosen, "chain": r.chain, "first_kept": r.first_kept, "outsider": bool(r.outsider),
+            "chosen": r.chosen, "chain": r.chain, "first_instance": r.first_instance, "outsider": bool(r.outsider),
             "accepted": sum([slot_of(self.replica, i) != NULL for i in range(r.chosen, r.chosen + RING)]),
         }

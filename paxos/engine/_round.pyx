@@ -37,7 +37,7 @@ from paxos.engine._queues cimport (
     queues_publish, queues_room, queues_take, queues_tell,
 )
 from paxos.engine._effects cimport (
-    begin, execute_effects, expire, group_place, held_free, held_release, make_replica, members_changed, restore_record,
+    begin, execute_effects, expire, group_member_index, held_free, held_release, make_replica, members_changed, restore_record,
     submit, tell_lease,
 )
 from paxos.engine._groups cimport (
@@ -71,7 +71,7 @@ from paxos.protocol._types cimport (
 from paxos.engine._log_backlog cimport (
     backlog_free, fits_log, log_backlog, log_takes, log_takes_queue, log_too_small,
 )
-from paxos.protocol._membership cimport membership_has, membership_place, votes
+from paxos.protocol._membership cimport membership_has, membership_index, votes
 
 cdef enum:
     SECOND = 1000000000
@@ -118,10 +118,10 @@ cdef void leave_old_copy(Host *h) noexcept nogil:
 cdef bint _superseded(const Host *h, const Group *g, uint32_t node, uint64_t inc_hi, uint64_t inc_lo) noexcept nogil:
     """Whether a named group still has an incarnation of a node, although the first group has replaced it by another one."""
     cdef const Membership *cluster = &h.formation.members
-    cdef uint32_t place = membership_place(cluster, node)
-    if place == NOWHERE or (cluster.members[place].inc_hi == inc_hi and cluster.members[place].inc_lo == inc_lo):
+    cdef uint32_t member_index = membership_index(cluster, node)
+    if member_index == NOWHERE or (cluster.members[member_index].inc_hi == inc_hi and cluster.members[member_index].inc_lo == inc_lo):
         return False
-    return ((cluster.members[place].inc_hi != 0 or cluster.members[place].inc_lo != 0)
+    return ((cluster.members[member_index].inc_hi != 0 or cluster.members[member_index].inc_lo != 0)
             and membership_has(&g.replica.members, node, inc_hi, inc_lo))
 
 
@@ -230,7 +230,7 @@ cdef int round_hello(Host *h, const Frame *frame) noexcept nogil:
 
 
 cdef void round_peer(Host *h, uint32_t index, bint up) noexcept nogil:
-    cdef uint32_t k, place
+    cdef uint32_t k, member_index
     cdef Group *g
     if up:
         members_met(h)
@@ -238,9 +238,9 @@ cdef void round_peer(Host *h, uint32_t index, bint up) noexcept nogil:
         g = h.groups[k]
         if g.replica == NULL:
             continue
-        place = group_place(g, index)
-        if place != NOWHERE:
-            replica_peer(g.replica, h.now, place, up)
+        member_index = group_member_index(g, index)
+        if member_index != NOWHERE:
+            replica_peer(g.replica, h.now, member_index, up)
             execute_effects(h, &g.replica.out, g)
 
 
@@ -335,7 +335,7 @@ cdef void fill_group(const Host *h, const Group *g, GroupStatus *s) noexcept nog
         s.elections = g.replica.counters.elections
         s.core_refused = g.replica.counters.refused_frames
         s.read_rounds = g.replica.counters.read_rounds
-        s.first_kept = g.replica.first_kept
+        s.first_instance = g.replica.first_instance
         s.outsider = g.replica.outsider
         s.votes = votes(g.replica) and not h.stopped_voting
         s.replaced = g.replica.outsider and g.replica.was_member
@@ -602,7 +602,7 @@ cdef bint round_steps(Host *h) noexcept nogil:
         formation_tick(&h.formation, h.now)
         execute_effects(h, &h.formation.out, NULL)
     busy_due(h)
-    h.turns = 0
+    h.elections_begun = 0
     for k in range(h.busy_count):
         busy_ahead(h, k)
         g = h.busy[k]

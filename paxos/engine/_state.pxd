@@ -73,8 +73,8 @@ cdef struct Group:
     # see group_stamp
     bint served                     # true after Python has started this group
     bint unserved                   # true if this replica must not lead until Python has started the group
-    bint stamps_wait                # true while new batches wait, because Python does not know yet which version they need
-    uint32_t version                # the version of the rules that stamps name; 0: none
+    bint timestamps_wait                # true while new batches wait, because Python does not know yet which version they need
+    uint32_t version                # the version of the rules that timestamps name; 0: none
     uint64_t learned                # as in Stamp. Only a batch moves it, so that an election costs no steady time
     int64_t learned_at
     # see _busy
@@ -82,7 +82,7 @@ cdef struct Group:
     uint32_t period                 # the newest period in which the group was busy; see Host.period
     size_t timer                    # index in Host.timers plus 1; 0: none
     int64_t due                     # time at which the timer ends, which may be earlier than necessary
-    int64_t turn                    # time at which the next election of this group may begin
+    int64_t election_at                    # time at which the next election of this group may begin
     Group *next_unsealed            # the next group in the list Host.unsealed
     Index index                     # log positions and chain checksums of the instances
     HeldQueue held                  # frames that wait for log records of this group
@@ -104,7 +104,7 @@ cdef struct Group:
     uint64_t base_segment           # the newest RECORD_BASE is in this or a newer segment; 0: there is no RECORD_BASE
     # For each place in this group's table of members: the place of the same node in the table of the first group, or
     # NOWHERE. The connections and `reads` use the places of the first group.
-    uint32_t places[32]
+    uint32_t member_indexes[32]
     Told told
     ReadJob reads[31]
 
@@ -129,7 +129,7 @@ cdef struct Timings:                # for metrics and health checks. Any thread 
     int64_t round_at                # time when the last round ended
     int64_t stuck_since             # Host.stuck_since at that time
 
-cdef struct Wall:                   # the wall clock of another node; see _walls
+cdef struct PeerClock:                   # the wall clock of another node; see _walls
     uint32_t node                   # 0: the entry is empty
     int64_t offset                  # Host.now plus this number is the time of that clock
     int64_t heard                   # time when the node has last told its clock
@@ -159,8 +159,8 @@ cdef struct Host:
     uint32_t busy_count
     Group **timers                  # the groups that are not busy, as a heap with the earliest timer first
     uint32_t timer_count
-    int64_t next_turn               # earliest time for the next election that busy_delay_election delays
-    uint32_t turns                  # number of delayed elections that have begun in this round
+    int64_t next_election_at               # earliest time for the next election that busy_delay_election delays
+    uint32_t elections_begun                  # number of delayed elections that have begun in this round
     uint32_t period                 # number of the present period of one heartbeat
     int64_t period_end
     uint32_t active                 # number of groups that were busy in this period
@@ -175,12 +175,12 @@ cdef struct Host:
     int64_t alive[32]               # per member of the first group: time until which it counts as alive; 0: unknown
     int64_t alive_told              # time when this node last told the others that it is alive
     uint32_t alive_peers            # bits of the members that were connected in the last round
-    Wall walls[32]                  # per member of the first group
-    bint wall_known                 # true after Python has told the wall clock. Only then do batches get stamps
+    PeerClock peer_clocks[32]                  # per member of the first group
+    bint wall_known                 # true after Python has told the wall clock. Only then do batches get timestamps
     bint wall_wrong                 # true while the wall clock differs from those of a majority
     int64_t wall_offset             # `now` plus this number is the time of the wall clock of this node
-    bint walls_wanted               # true if a batch has waited for wall clocks in this round
-    int64_t walls_asked             # time when this node last asked for them
+    bint peer_clocks_wanted               # true if a batch has waited for wall clocks in this round
+    int64_t peer_clocks_asked             # time when this node last asked for them
     uint32_t oldest_log_user        # id of the group that must make a checkpoint before the log can get shorter
     bint log_pinned                 # true if there is such a group
     bint moving                     # true while more groups must be logged again before the log can get shorter
@@ -244,7 +244,7 @@ cdef inline void group_ahead(const Group *g) noexcept nogil:
     cdef const Replica *r = NULL if g == NULL else g.replica
     if r == NULL:
         return
-    prefetch(g, <size_t>&g.places[3] - <size_t>g)
+    prefetch(g, <size_t>&g.member_indexes[3] - <size_t>g)
     prefetch(r, <size_t>&r.known[3] - <size_t>r)
     prefetch(&r.members, 192)
     prefetch(r.members.since, 1)

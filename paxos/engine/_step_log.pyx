@@ -11,8 +11,8 @@ from libc.stdint cimport uint32_t, uint64_t
 from libc.string cimport memset
 from paxos.engine._queues cimport Queues, Step, queues_step
 from paxos.engine._state cimport Group, Host
-from paxos.protocol._membership cimport membership_place, votes
-from paxos.protocol._replica cimport ROLE_ASKING, ROLE_LEADER, ROLE_PREPARING, Replica
+from paxos.protocol._membership cimport membership_index, votes
+from paxos.protocol._replica cimport ROLE_PRE_CANDIDATE, ROLE_LEADER, ROLE_PREPARING, Replica
 from paxos.protocol._types cimport (
     Ballot, EFFECT_LEADER, EFFECT_SEND, Effect, FRAME_PREPARE, FRAME_PREVOTE, FRAME_PREVOTE_REPLY, FRAME_PROMISE,
     FRAME_REJECT, FRAME_RELIEVE, FRAME_TRANSFER, Frame, Prepare, Prevote, PrevoteReply, Promise, Reject, ballot_compare,
@@ -112,8 +112,8 @@ cdef void tell(Host *h, Group *g, int what, uint32_t nodes, const Ballot *ballot
     queues_step(&h.queues, g.id, &s)
 
 
-cdef inline uint32_t place(const Replica *r, uint32_t node) noexcept nogil:
-    return bit(membership_place(&r.members, node)) & r.members.present
+cdef inline uint32_t member_index(const Replica *r, uint32_t node) noexcept nogil:
+    return bit(membership_index(&r.members, node)) & r.members.present
 
 
 cdef bint sends(const Replica *r, uint32_t type) noexcept nogil:
@@ -127,8 +127,8 @@ cdef bint sends(const Replica *r, uint32_t type) noexcept nogil:
 
 cdef void tell_role(Host *h, Group *g) noexcept nogil:
     cdef const Replica *r = g.replica
-    cdef uint32_t leader = place(r, g.told.leader)
-    if r.role == ROLE_ASKING:
+    cdef uint32_t leader = member_index(r, g.told.leader)
+    if r.role == ROLE_PRE_CANDIDATE:
         if g.told.role == ROLE_PREPARING:
             tell(h, g, CANDIDATE_NO_PROMISES, 0, NULL, NULL, 0)
         elif leader == 0:
@@ -149,7 +149,7 @@ cdef void tell_role(Host *h, Group *g) noexcept nogil:
     elif not r.may_lead or r.options.priority == 0:
         tell(h, g, FOLLOWER_MAY_NOT_LEAD, 0, NULL, NULL, 0)
     elif r.leader != 0:
-        tell(h, g, FOLLOWER_HEARS_LEADER, place(r, r.leader), &r.leader_ballot, NULL, 0)
+        tell(h, g, FOLLOWER_HEARS_LEADER, member_index(r, r.leader), &r.leader_ballot, NULL, 0)
     elif ballot_compare(&r.promised, &g.told.promised) != 0:
         tell(h, g, FOLLOWER_PROMISED, 0, &r.promised, NULL, 0)
     elif sends(r, FRAME_RELIEVE):
@@ -165,7 +165,7 @@ cdef void tell_frame(Host *h, Group *g, const Effect *e) noexcept nogil:
     cdef const void *body = frame + 1
     if e.peers == 0:
         return                      # the frame has no receiver
-    if frame.type == FRAME_PREVOTE and g.replica.role == ROLE_ASKING:
+    if frame.type == FRAME_PREVOTE and g.replica.role == ROLE_PRE_CANDIDATE:
         tell(h, g, ASKS, e.peers, &(<const Prevote *>body).ballot, NULL, 0)
     elif frame.type == FRAME_PREVOTE_REPLY:
         tell(h, g, AGREES if (<const PrevoteReply *>body).granted else DISAGREES, e.peers,
@@ -186,9 +186,9 @@ cdef void tell_leader(Host *h, Group *g, const Effect *e) noexcept nogil:
         if g.told.role == r.role:   # otherwise the line about the new role covers the loss of the leader
             tell(h, g, NO_LEADER, 0, NULL, NULL, 0)
     elif e.end:
-        tell(h, g, TAKEN_OVER, place(r, e.code), &r.leader_ballot, NULL, 0)
+        tell(h, g, TAKEN_OVER, member_index(r, e.code), &r.leader_ballot, NULL, 0)
     elif e.code != r.options.node:
-        tell(h, g, FOLLOWS, place(r, e.code), &r.leader_ballot, NULL, 0)
+        tell(h, g, FOLLOWS, member_index(r, e.code), &r.leader_ballot, NULL, 0)
 
 
 cdef void step_log(Host *h, Group *g) noexcept nogil:
@@ -205,7 +205,7 @@ cdef void step_log(Host *h, Group *g) noexcept nogil:
             tell_leader(h, g, &r.out.effects[i])
     if r.grant_lease != 0 and r.grant.round != 0 and (
             ballot_compare(&r.grant, &g.told.grant) != 0 or r.grant_lease != g.told.lease):
-        tell(h, g, LEASE, place(r, r.grant.node), &r.grant, NULL, r.grant_lease // 1000000)
+        tell(h, g, LEASE, member_index(r, r.grant.node), &r.grant, NULL, r.grant_lease // 1000000)
     if r.members.version != g.told.version:
         tell(h, g, MEMBERS_CHOSEN, r.members.voters, NULL, NULL, r.members.in_force)
         g.told.in_force = False

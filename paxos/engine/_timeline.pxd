@@ -7,11 +7,11 @@ cdef class Timeline:
     cdef readonly int64_t time
     cdef readonly int64_t steady
     cdef readonly int64_t wall
-    cdef uint64_t clock             # the clock of the last stamp
-    cdef int64_t mark               # the latest reading of this clock since the last stamp of another clock
-    cdef bint ordered               # true if `mark` is known to be later than all stamps of other clocks
-    cdef uint64_t others_end        # all stamps of other clocks are in instances below this one
-    cdef uint64_t end               # all stamps are in instances below this one
+    cdef uint64_t clock             # the clock of the last timestamp
+    cdef int64_t mark               # the latest reading of this clock since the last timestamp of another clock
+    cdef bint ordered               # true if `mark` is known to be later than all timestamps of other clocks
+    cdef uint64_t others_end        # all timestamps of other clocks are in instances below this one
+    cdef uint64_t end               # all timestamps are in instances below this one
     cdef object context
 
     cdef int advance(self, uint64_t instance, const Stamp *stamp) except -1

@@ -20,9 +20,9 @@ class Timeline:
         """The steady time of the last applied instance."""
     @property
     def wall(self) -> int:
-        """The time that the wall clocks of a majority had reached at the last stamp."""
+        """The time that the wall clocks of a majority had reached at the last timestamp."""
     def take(self, instance: int, record: bytes) -> int:
-        """Takes the stamp of an instance. Returns the version that the stamp names."""
+        """Takes the timestamp of an instance. Returns the version that the timestamp names."""
     def reset_time(self) -> None:
         """Sets the agreed time back to ``wall``."""
     def save(self) -> bytes: ...

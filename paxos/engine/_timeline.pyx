@@ -1,8 +1,8 @@
 # cython: language_level=3
-"""Computes the two times of a group from the stamps in its log (rules 37 and 45).
+"""Computes the two times of a group from the timestamps in its log (rules 37 and 45).
 
 The steady time is a sum of intervals. One clock has measured each interval. An interval counts only if it has begun after
-all earlier stamps in the log were made. So the intervals do not overlap, and none lies before an earlier instance.
+all earlier timestamps in the log were made. So the intervals do not overlap, and none lies before an earlier instance.
 docs/explanation/time.md has the whole argument.
 """
 import struct
@@ -55,7 +55,7 @@ cdef class Timeline:
     def take(self, uint64_t instance, bytes record not None):
         cdef Stamp stamp
         if <size_t>len(record) != sizeof(Stamp):
-            raise ValueError(f"a stamp has {sizeof(Stamp)} bytes, but that of instance {instance} has {len(record)}")
+            raise ValueError(f"a timestamp has {sizeof(Stamp)} bytes, but that of instance {instance} has {len(record)}")
         memcpy(&stamp, <const char *>record, sizeof(Stamp))
         self.advance(instance, &stamp)
         return stamp.version

@@ -102,9 +102,9 @@ class AppliedAhead(GroupEvent):
 
 
 class FellBehind(GroupEvent):
-    """This node needs instances below ``first_kept``, but ``node`` has deleted them. 0 stands for this node."""
+    """This node needs instances below ``first_instance``, but ``node`` has deleted them. 0 stands for this node."""
 
-    first_kept: int
+    first_instance: int
     node: int
 
 

@@ -11,7 +11,7 @@ class Recovered(Struct, frozen=True):
     formed: bool
     signature: str
     #: The first instance in the log.
-    first_kept: int
+    first_instance: int
     #: The chosen watermark.
     chosen: int
 
@@ -35,7 +35,7 @@ class EngineStatus(Struct, frozen=True, kw_only=True):
     chain: int
     #: The next instance that the engine queues for Python.
     delivered: int
-    first_kept: int
+    first_instance: int
     #: True while this incarnation of the node is not a member.
     outsider: bool
     votes: bool

@@ -18,8 +18,8 @@ class FastSender:
     """Makes the first attempts of the batches of one group. A subclass does all other work, in these methods:
 
     - ``send(batch)`` makes all attempts of a batch whose first attempt needs more than the usual work.
-    - ``keyed_chunk(batch, kept, expiry)`` returns the values to propose for a batch with keys. The first one is the record.
-    - ``resume(batch, ticket, kept, expiry, proposed_at)`` returns the completion for a first attempt that has not brought all
+    - ``keyed_chunk(batch, lifetime_start, expiry)`` returns the values to propose for a batch with keys. The first one is the record.
+    - ``resume(batch, ticket, lifetime_start, expiry, proposed_at)`` returns the completion for a first attempt that has not brought all
       results. A batch with keys has no ticket.
     - ``fail(batch, error)`` ends the calls of a batch.
     """
@@ -33,7 +33,7 @@ class FastSender:
         margin: int,
         longest: int,
     ) -> None:
-        """``bounds`` are those of ``Stamps``. ``owners`` has ``commands_of`` of each state machine without ``validate``.
+        """``bounds`` are those of ``Timestamps``. ``owners`` has ``commands_of`` of each state machine without ``validate``.
 
         ``sizes`` are the most bytes and values of a batch, the most bytes of a value, and the bytes that each call adds to the
         record. A batch expires ``margin`` ns after its time limit, but after ``longest`` ns at most.

@@ -53,21 +53,21 @@ cdef class FastSender:
         offset = self.bounds.get(self.group_id)
         if offset is None or batch.timeout < 0 or batch.size + <Py_ssize_t>sizeof(CallHead) > proposals.batch_limit:
             return False
-        # The same times as in `Timing._find_term`.
+        # The same times as in `Timing._find_expiry`.
         cdef int64_t now = self.now(), seen = self.times.steady, length = <int64_t>(batch.timeout * 1e9)
         cdef int64_t steady = now + <int64_t>offset, lifetime = self.agreed.keys.lifetime
         if steady - seen > lifetime // 2:
             return False
         cdef _Attempt attempt = _Attempt.__new__(_Attempt)
         attempt.batch, attempt.proposed_at, attempt.until = batch, now, now + length
-        attempt.kept = max(steady, seen, 1)
+        attempt.lifetime_start = max(steady, seen, 1)
         if batch.requests is None:
-            attempt.expiry = attempt.kept + min(length + self.margin, self.longest)
+            attempt.expiry = attempt.lifetime_start + min(length + self.margin, self.longest)
             attempt.ticket = self.numbers.next_ticket(None)
             if attempt.ticket is None:
                 return False
         else:
-            attempt.expiry = min(attempt.kept + length + self.margin, seen + lifetime)
+            attempt.expiry = min(attempt.lifetime_start + length + self.margin, seen + lifetime)
         try:
             if not self.hand_over(attempt):
                 attempt.resumed().attempt()
@@ -80,7 +80,7 @@ cdef class FastSender:
         cdef Callers proposals = self.proposals
         cdef list values = attempt.batch.values
         if attempt.ticket is None:
-            chunk = self.keyed_chunk(attempt.batch, attempt.kept, attempt.expiry)
+            chunk = self.keyed_chunk(attempt.batch, attempt.lifetime_start, attempt.expiry)
         elif len(values) == 1:
             chunk = [attempt.record(0, values[0])]
         else:
@@ -104,7 +104,7 @@ cdef class _Attempt:
 
     cdef Together batch
     cdef Ticket ticket              # None: the calls have keys
-    cdef int64_t proposed_at, until, kept, expiry
+    cdef int64_t proposed_at, until, lifetime_start, expiry
     cdef readonly int64_t gathered  # for this long, the first call has waited for the event loop to send the batch
 
     cdef bytes record(self, uint32_t count, bytes value):
@@ -121,7 +121,7 @@ cdef class _Attempt:
         return record
 
     cdef object resumed(self):
-        return self.batch.sender.resume(self.batch, self.ticket, self.kept, self.expiry, self.proposed_at)
+        return self.batch.sender.resume(self.batch, self.ticket, self.lifetime_start, self.expiry, self.proposed_at)
 
     def done(self):
         return False                # a cancelled batch must close its ticket, too
@@ -135,7 +135,7 @@ cdef class _Attempt:
         if answer.verdict is not DONE or results is None:
             self.resumed().set_result(answer)
             return
-        sender.bounds[sender.group_id] = sender.times.steady - self.proposed_at     # see `Stamps.note_answer`
+        sender.bounds[sender.group_id] = sender.times.steady - self.proposed_at     # see `Timestamps.note_answer`
         if self.ticket is not None:
             sender.numbers.close(self.ticket)
         self.batch.set_result(results)

@@ -342,7 +342,7 @@ class Applier(Receiver):
     def lacks_room(self) -> bool:
         """Whether a full disk has stopped a group with marks."""
         state = self.state
-        return self.marked is not None and is_full_disk(state.error) and not (state.differs or state.sealed)
+        return self.marked is not None and is_full_disk(state.error) and not (state.differs or state.tombstoned)
 
     def use_room(self) -> None:
         """Ends the stop after a full disk. The replay opens the files again, and continues after their last commit."""
@@ -364,8 +364,13 @@ class Applier(Receiver):
 
     def open_fast_path(self) -> None:
         """Lets the engine apply the next instances itself, if they need no work of the library; see Receiver."""
-        if self.apply_batch is not None and self.state.serves and self.machines.agreed.plain and not self._rewinding:
-            if self.suspended or self._unanswered or (self.marked is not None and not self.marked.plain):
+        if (
+            self.apply_batch is not None
+            and self.state.serves
+            and self.machines.agreed.fast_path
+            and not self._rewinding
+        ):
+            if self.suspended or self._unanswered or (self.marked is not None and not self.marked.fast_path):
                 return
             self.since = max(self.machines.last.values())
             system = self.machines.system
@@ -490,7 +495,7 @@ class Applier(Receiver):
             return Diverged(
                 f"{error.what} are not those that this node has computed before its restart. This node stops applying, but "
                 f"still votes. {ways}. If the code before the restart was the wrong one, stop the node, and delete only the "
-                "file checkpoints/tails. Keep all other files of its data directory"
+                "file checkpoints/shutdown_checksums. Keep all other files of its data directory"
             )
         return Diverged(
             f"{error.what} are not those of the majority. This node stops applying, but still votes. {ways}. If this node "
@@ -676,7 +681,7 @@ class Applier(Receiver):
     @property
     def stopped(self) -> bool:
         """Whether the group applies no more values."""
-        return self.state.error is not None or self.state.sealed
+        return self.state.error is not None or self.state.tombstoned
 
     @property
     def hangs(self) -> bool:

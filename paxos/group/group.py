@@ -47,7 +47,7 @@ from paxos.members.known import KnownMembers
 from paxos.members.known_leader import Leader, Leadership
 from paxos.system.agreed import Agreed
 from paxos.system.answers import Runs
-from paxos.system.records import SKIPS, Seal
+from paxos.system.records import SKIPS, Tombstone
 from paxos.tasks.background import Guard
 from paxos.tasks.completion import Completion, complete, complete_with
 from paxos.tasks.messages import WITHOUT_STATE
@@ -158,22 +158,24 @@ class Group:
         if manifest is not None and not restores_later:
             applier.restored(manifest)
         restores_later = restores_later and manifest is not None
-        if applier.applied + 1 < log.first_kept and not (applier.own_thread or restores_later):
+        if applier.applied + 1 < log.first_instance and not (applier.own_thread or restores_later):
             while not applier.suspended and self.replay.apply_piece(self._read_records):
                 pass
         first = max(applier.applied + 1, 0 if manifest is None else manifest.instance)
         later = applier.own_thread or applier.suspended or restores_later
-        replays = later and first < log.first_kept <= self.checkpoints.unapplied.end(first)
-        self.state.need_checkpoint(restores_later or (first < log.first_kept and not replays and self.error is None))
+        replays = later and first < log.first_instance <= self.checkpoints.unapplied.end(first)
+        self.state.need_checkpoint(
+            restores_later or (first < log.first_instance and not replays and self.error is None)
+        )
         recovered(self)
         applier.started(self.engine.start(first - 1))
         if applier.marked is not None:
-            applier.marked.ask_log(log.first_kept)
+            applier.marked.ask_log(log.first_instance)
         if replays:
             applier.suspend()
-        if (replays or self.error is not None) and first < log.first_kept:
-            # The group must still see a seal, and the records that skip values.
-            self.engine.deliver_after(log.first_kept - 1)
+        if (replays or self.error is not None) and first < log.first_instance:
+            # The group must still see a tombstone, and the records that skip values.
+            self.engine.deliver_after(log.first_instance - 1)
         if restores_later:
             self.checkpoints.restore_newest()
         self.skip_vote.await_decisions()
@@ -225,7 +227,7 @@ class Group:
         for event in new:
             if type(event) is Chosen:
                 if self.id:
-                    self._find_seal(event.runs)
+                    self._find_tombstone(event.runs)
                 self.checkpoints.unapplied.take(event.instance, event.chain, event.runs)
                 if self.applier.suspended:
                     self.applier.pass_over(event.instance, event.settled)
@@ -253,13 +255,13 @@ class Group:
     def _read_records(self, instance: int, runs: Runs) -> None:
         """Handles the records that a group reads without applying, in an instance from a file."""
         self.skip_vote.learn(instance, runs)
-        self._find_seal(runs)
+        self._find_tombstone(runs)
 
-    def _find_seal(self, runs: Runs) -> None:
-        """Stops the group if an instance has its seal (rule 41). No node applies it, so no checkpoint can hide the seal."""
+    def _find_tombstone(self, runs: Runs) -> None:
+        """Stops the group if an instance has its tombstone (rule 41). No node applies it, so no checkpoint can hide the tombstone."""
         for id_, records in runs:
-            if id_ == SKIPS and Seal(self.id).encode() in records:
-                self.state.seal()
+            if id_ == SKIPS and Tombstone(self.id).encode() in records:
+                self.state.tombstone()
 
     def _continue(self, notify: Notify) -> None:
         """Continues after a method of the state machines has returned on another thread."""
@@ -320,14 +322,14 @@ class Group:
         elif type(event) is AppliedAhead:
             self.applier.fail_ahead(event.instance)
         elif type(event) is FellBehind:
-            if self.applier.suspended and event.first_kept <= self.engine.chosen():
+            if self.applier.suspended and event.first_instance <= self.engine.chosen():
                 return  # only the state machines lack instances, and the files may have these
-            if self.checkpoints.installed and event.first_kept <= min(self.checkpoints.newest, self.applied + 1):
+            if self.checkpoints.installed and event.first_instance <= min(self.checkpoints.newest, self.applied + 1):
                 return  # this event has waited for a long restore. A second fetch would be followed by a third one
             if self.state.error is None or self.state.hangs:
                 self.guard(self.checkpoints.catch_up)
             else:
-                self.rescue.fell_behind(event.first_kept)
+                self.rescue.fell_behind(event.first_instance)
         elif type(event) is ChainsDiffer:
             self.alarms.sound(
                 "values-differ",
@@ -383,9 +385,9 @@ class Group:
                 self.checkpoints.withdraw()
             self.proposals.end_all(self.state.failure)
             self._readiness.notify()
-        if cause is State.SEALED:
+        if cause is State.TOMBSTONED:
             self.proposals.end_all(lambda: OutcomeUnknown(f"{dropped(self.name)} while the proposal was under way"))
-        if cause in (State.FAILED, State.OUTSIDE, State.SEALED):
+        if cause in (State.FAILED, State.OUTSIDE, State.TOMBSTONED):
             self.reads.end()
             self.publisher.end()
 

@@ -48,7 +48,7 @@ MOST: Final = 32
 #: A method that has run for this many seconds does not count for ``MOST``, because it may never return.
 LONG: Final = 0.1
 #: A group that has not applied this number of bytes gets no more values from the engine.
-KEPT_BYTES: Final = 16 << 20
+DEFERRED_BYTES: Final = 16 << 20
 #: Each event counts as this many bytes, in addition to its values.
 EVENT_BYTES: Final = 4096
 #: Within ``stuck_limit``, the progress of a restore is measured at most this many times.
@@ -175,8 +175,8 @@ class ThreadApplier(Applier):
         self._begun = 0  # time when the present method began, or last made progress
         self._progress: Callable[[], int] | None = None  # that of the present method; None: no method runs
         self._seen = self._looked = 0  # its last result, and the time of that call
-        self._kept: list[Event] = []  # events that have arrived during the present method
-        self._kept_bytes = 0
+        self._deferred: list[Event] = []  # events that have arrived during the present method
+        self._deferred_bytes = 0
         self._paused = False  # whether the engine keeps the chosen values back
         self._calls: deque[Callable[[], object]] = deque()  # callbacks that wait for the end of the present method
         self._first: Callable[[], object] | None = None  # comes before these callbacks
@@ -256,26 +256,28 @@ class ThreadApplier(Applier):
         if self._paused:
             self._paused = False
             applies = not (self.stopped or self.suspended)  # otherwise the log may lack the next instance
-            self._engine.deliver_after(self.applied if applies else max(self.applied, self._engine.first_kept() - 1))
+            self._engine.deliver_after(
+                self.applied if applies else max(self.applied, self._engine.first_instance() - 1)
+            )
 
     def keep(self, event: Event) -> None:
-        self._kept.append(event)
+        self._deferred.append(event)
 
     def admit(self, events: Sequence[Event]) -> Sequence[Event]:
         if self.state.hangs:
             return events
         if not self.applying or self._begins_to_hang():
-            kept, self._kept, self._kept_bytes = self._kept, [], 0
-            return [*kept, *events] if kept else events
+            deferred, self._deferred, self._deferred_bytes = self._deferred, [], 0
+            return [*deferred, *events] if deferred else events
         for event in events:
             if type(event) is ChunkFailed:
                 self._proposals.settle(event.number, event.code)  # a time limit has passed
                 continue
-            self._kept.append(event)
-            self._kept_bytes += EVENT_BYTES
+            self._deferred.append(event)
+            self._deferred_bytes += EVENT_BYTES
             if type(event) is Chosen:
-                self._kept_bytes += sum([len(value) for _, values in event.runs for value in values])
-        if self._kept_bytes > KEPT_BYTES and not self._paused:
+                self._deferred_bytes += sum([len(value) for _, values in event.runs for value in values])
+        if self._deferred_bytes > DEFERRED_BYTES and not self._paused:
             self._paused = True
             self._engine.pause_delivery()
         return ()
@@ -295,7 +297,7 @@ class ThreadApplier(Applier):
         )  # fmt: skip
         self.state.set_hanging(True)
         self.suspend()
-        self._end_pause()  # the group must see a seal, and the engine deletes only delivered values
+        self._end_pause()  # the group must see a tombstone, and the engine deletes only delivered values
         return True
 
     def apply(self, instance: int, chain: int, runs: Runs, settled: Settled) -> None:

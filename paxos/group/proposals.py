@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 
 from paxos.config import Options
 from paxos.engine._node_engine import GroupEngine
-from paxos.engine._receiver import Callers, plain_size
+from paxos.engine._receiver import Callers, raw_size
 from paxos.engine.engine_events import UNKNOWN
 from paxos.errors import DiskFull, NotAvailable, OutcomeUnknown, Overloaded, PaxosError, ValueTooLarge
 from paxos.group._batches import Collector
@@ -213,7 +213,7 @@ class Proposals(Callers):
             values = list(self.validate(self._sized(values), machine))
         count, most = len(values), min(self.max_value, self._options.batch_bytes - 64, self.large.above)
         if (
-            count <= self._options.batch_values and 0 < plain_size(values) <= most
+            count <= self._options.batch_values and 0 < raw_size(values) <= most
         ):  # one chunk, so no loop over the values is needed
             self.hand_over(
                 Part(Many(completion, count), 0, count), values, self._engine.now() + nanoseconds(timeout), machine
@@ -401,7 +401,7 @@ class Proposals(Callers):
         return ValueTooLarge(f"value of {len(value)} bytes is above the limit of {self.max_value} (option max_value)")
 
     def propose_unapplied(self, completion: Completion, record: bytes, deadline: int) -> None:
-        """Proposes a skip or a seal. Nodes read these records without applying, so a failed node may propose them, too."""
+        """Proposes a skip or a tombstone. Nodes read these records without applying, so a failed node may propose them, too."""
         self._submit_unchecked(completion, record, deadline, SKIPS)
 
     def _submit_unchecked(self, completion: Completion, record: bytes, deadline: int, into: int) -> None:

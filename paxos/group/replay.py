@@ -89,7 +89,7 @@ class Replay:
         return max(after, self._next, self._checkpoints.newest) if self._applier.stopped else after
 
     def _end(self) -> None:
-        applier, first_kept = self._applier, self._engine.first_kept()
+        applier, first_instance = self._applier, self._engine.first_instance()
         if not applier.stopped:
-            applier.state.need_checkpoint(applier.applied + 1 < first_kept)
-        applier.continue_from(max(self._wanted(), first_kept if applier.stopped else 0))
+            applier.state.need_checkpoint(applier.applied + 1 < first_instance)
+        applier.continue_from(max(self._wanted(), first_instance if applier.stopped else 0))

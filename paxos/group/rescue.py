@@ -33,14 +33,14 @@ TRY_AGAIN: Final = 5.0
 class Rescue:
     """Fetches checkpoints for one group while the group is failed. Use it on the applying thread only."""
 
-    __slots__ = ("_applier", "_changed", "_checkpoints", "_engine", "_kept_by_others", "_task", "_tasks", "_waiting")
+    __slots__ = ("_applier", "_changed", "_checkpoints", "_engine", "_first_of_others", "_task", "_tasks", "_waiting")
 
     def __init__(self, engine: GroupEngine, tasks: Tasks, applier: Applier, checkpoints: CheckpointManager) -> None:
         self._engine = engine
         self._tasks = tasks
         self._applier = applier
         self._checkpoints = checkpoints
-        self._kept_by_others = 0  # the logs of the other nodes begin here
+        self._first_of_others = 0  # the logs of the other nodes begin here
         self._changed = Signal()
         self._task: Task | None = None
         self._waiting: Task | None = None  # for room
@@ -67,13 +67,13 @@ class Rescue:
                 applier.use_room()
                 pause = TRY_AGAIN
 
-    def fell_behind(self, first_kept: int) -> None:
-        """Call this if the engine reports that a log begins only at ``first_kept``."""
-        self._kept_by_others = max(self._kept_by_others, first_kept)
+    def fell_behind(self, first_instance: int) -> None:
+        """Call this if the engine reports that a log begins only at ``first_instance``."""
+        self._first_of_others = max(self._first_of_others, first_instance)
         self._changed.notify()
 
     def _is_behind(self) -> bool:
-        return self._engine.chosen() < self._kept_by_others
+        return self._engine.chosen() < self._first_of_others
 
     async def _search(self) -> None:
         applier, pause = self._applier, FIRST_PAUSE
@@ -83,7 +83,7 @@ class Rescue:
             await self._tasks.sleep(pause)
             pause = min(2 * pause, LONGEST_PAUSE)
             behind = self._is_behind()
-            lowest = max(applier.resumes_from or 0, self._kept_by_others if behind else self._engine.first_kept())
+            lowest = max(applier.resumes_from or 0, self._first_of_others if behind else self._engine.first_instance())
             needed = applier.machines.skips.first_without_skipped(lowest)
             if needed is not None and (behind or applier.resumes_from is not None) and not applier.differs:
                 await self._checkpoints.fetch_for_stopped_group(needed, urgent=behind)

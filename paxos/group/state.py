@@ -35,7 +35,7 @@ class State(enum.Enum):
     """The group applies no more values until it gets a later checkpoint, or the node restarts. The node still votes (rule 17)."""
     OUTSIDE = "outside"
     """This node is no member of the group any more."""
-    SEALED = "sealed"
+    TOMBSTONED = "tombstoned"
     """The log has the record that ends a group which is being dropped (rule 41). The node still votes."""
     CLOSED = "closed"
 
@@ -57,9 +57,29 @@ class GroupState:
     """
 
     __slots__ = (
-        "_engine", "_failure", "_last_resort", "_listeners", "_machines", "_may_lead", "closed", "differs", "diverged", "error",
-        "gone", "hangs", "lost_majority", "moved_away", "name", "needs_checkpoint", "node_id", "outside", "sealed", "serves",
-        "table_at", "value", "waits_for",
+        "_engine",
+        "_failure",
+        "_last_resort",
+        "_listeners",
+        "_machines",
+        "_may_lead",
+        "closed",
+        "differs",
+        "diverged",
+        "error",
+        "gone",
+        "hangs",
+        "lost_majority",
+        "moved_away",
+        "name",
+        "needs_checkpoint",
+        "node_id",
+        "outside",
+        "serves",
+        "table_at",
+        "tombstoned",
+        "value",
+        "waits_for",
     )  # fmt: skip
 
     def __init__(self, engine: GroupEngine, node_id: int, name: str, machines: Collection[int]) -> None:
@@ -88,7 +108,7 @@ class GroupState:
         self.lost_majority: str | None = None
         #: Says what the group needs before it applies more values. None: nothing of this kind is known.
         self.waits_for: str | None = None
-        self.sealed = False
+        self.tombstoned = False
         self.closed = False
         #: Whether the group is closed here because other nodes hold it. If it returns, this node builds it again.
         self.moved_away = False
@@ -111,8 +131,8 @@ class GroupState:
     def _change(self, cause: State) -> None:
         if self.closed:
             self.value = State.CLOSED
-        elif self.sealed:
-            self.value = State.SEALED
+        elif self.tombstoned:
+            self.value = State.TOMBSTONED
         elif self.outside is not None:
             self.value = State.OUTSIDE
         elif self.error is not None:
@@ -188,11 +208,11 @@ class GroupState:
         """Sets ``waits_for``, for the errors of calls whose time limit ends."""
         self.waits_for = text
 
-    def seal(self) -> None:
+    def tombstone(self) -> None:
         """Stops applying values, and refuses all calls, because the group is being dropped."""
-        if not self.sealed:
-            self.sealed = True
-            self._change(State.SEALED)
+        if not self.tombstoned:
+            self.tombstoned = True
+            self._change(State.TOMBSTONED)
 
     def move_away(self) -> None:
         """Notes that the group will be closed on this node only."""
@@ -214,7 +234,7 @@ class GroupState:
         """
         if self.closed:
             return self.gone()
-        if self.sealed:
+        if self.tombstoned:
             return dropped(self.name)
         if self.outside is not None:
             return NotAvailable(f"{self.outside}, so it is not a member: {do} at another node")

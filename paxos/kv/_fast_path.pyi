@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Sequence
 
 from .snapshot import Value
 
-def plain_commands(
+def fast_path_commands(
     data: bytes, allowed: frozenset[bytes], most: int, most_bytes: int
 ) -> tuple[list[bytes], int, bool] | None:
     """Returns the encoded commands in the bytes of a client, their size in bytes, and whether they write.
@@ -18,7 +18,7 @@ def plain_commands(
     An encoded command is shorter than its part of ``data``.
     """
 
-def plain_replies(outcomes: Sequence[object], protocol: int, most_bytes: int) -> bytes | None:
+def fast_path_replies(outcomes: Sequence[object], protocol: int, most_bytes: int) -> bytes | None:
     """Returns the bytes of all replies, if they are at most ``most_bytes``. Returns None unless each reply is ``OK``,
     None, a number or bytes."""
 

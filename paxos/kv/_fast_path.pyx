@@ -69,7 +69,7 @@ cdef bytes encoded(bint writes, Span key, Span value):
     return command
 
 
-def plain_commands(bytes data not None, frozenset allowed not None, Py_ssize_t most, Py_ssize_t most_bytes):
+def fast_path_commands(bytes data not None, frozenset allowed not None, Py_ssize_t most, Py_ssize_t most_bytes):
     cdef Span rest = Span(PyBytes_AS_STRING(data), len(data))
     cdef Span key = Span(NULL, 0), value = Span(NULL, 0)
     cdef Py_ssize_t size = 0
@@ -93,7 +93,7 @@ def plain_commands(bytes data not None, frozenset allowed not None, Py_ssize_t m
     return commands, size, writes
 
 
-def plain_replies(outcomes, int protocol, Py_ssize_t most_bytes):
+def fast_path_replies(outcomes, int protocol, Py_ssize_t most_bytes):
     cdef list parts = []
     cdef bytes part
     for reply in outcomes:

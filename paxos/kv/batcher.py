@@ -1,7 +1,7 @@
 """Passes the commands of many connections to the node in one call.
 
 If several connections have a batch ready in the same iteration of the event loop, their batches go to the node in one
-call. :class:`_Calls` makes these calls. A :class:`Lane` has one object for writes and one for reads.
+call. :class:`_Calls` makes these calls. A :class:`Batcher` has one object for writes and one for reads.
 
 A batch of read-only commands writes nothing to the log. If a batch has both reads and writes, it becomes a transaction
 (see :mod:`paxos.kv.transactions`). Splitting the batch would cost additional round trips.
@@ -9,7 +9,7 @@ A batch of read-only commands writes nothing to the log. If a batch has both rea
 A read that finds a key due becomes a transaction, too. Its instance has a new time, which decides whether the key has
 expired (rule 50).
 
-If the keys are in several groups, each group has a :class:`Lane`, and :class:`Parts` splits a batch into one batch
+If the keys are in several groups, each group has a :class:`Batcher`, and :class:`Parts` splits a batch into one batch
 for each group.
 """
 
@@ -56,7 +56,7 @@ def error_reply(error: BaseException) -> ErrorReply:
     return ErrorReply(f"UNKNOWN {text}")
 
 
-class Lane:
+class Batcher:
     """Passes the commands of all connections to one group."""
 
     def __init__(self, group: Group, timeout: float, reads: Consistency) -> None:
@@ -197,12 +197,12 @@ class Parts:
     ``caller.complete`` gets the outcomes of all commands together, in the order of the commands.
     """
 
-    def __init__(self, lanes: Sequence[Lane], caller: Caller, commands: Sequence[bytes]) -> None:
+    def __init__(self, batchers: Sequence[Batcher], caller: Caller, commands: Sequence[bytes]) -> None:
         self._caller = caller
         self._commands = commands
         self._outcomes: list[list[object]] = [[] for _ in commands]
         parts: dict[int, _Part] = {}
-        count = len(lanes)
+        count = len(batchers)
         for place, command in enumerate(commands):
             if command[1] in v.ALL_KEYS:
                 share = _share(command, count)
@@ -216,7 +216,7 @@ class Parts:
                 parts[number].add(place, command)
         self._missing = len(parts)
         for number, part in parts.items():
-            part.submit(lanes[number])
+            part.submit(batchers[number])
 
     def take(self, places: Sequence[int], outcomes: Sequence[object]) -> None:
         """Receives the outcomes of one group."""
@@ -242,9 +242,9 @@ class _Part:
         self._places.append(place)
         self._commands.append(command)
 
-    def submit(self, lane: Lane) -> None:
+    def submit(self, batcher: Batcher) -> None:
         size = sum(map(len, self._commands))
-        self._transaction = lane.submit(self, self._commands, size)
+        self._transaction = batcher.submit(self, self._commands, size)
 
     def complete(self, outcomes: Sequence[object]) -> None:
         if self._transaction is not None:

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Protocol
 
-from paxos.kv.batcher import Lane
+from paxos.kv.batcher import Batcher
 from paxos.kv.info import Usage
 from paxos.kv.resp import ErrorReply, Local, Map, Reply
 from paxos.kv.values import OP_SCAN
@@ -31,7 +31,7 @@ class Service(Protocol):
     """What sessions and their commands use of :class:`paxos.kv.KvServer`."""
 
     node: Node
-    lanes: list[Lane]
+    batchers: list[Batcher]
     max_value: int
 
     @property

@@ -97,7 +97,7 @@ async def nodes(server: Service) -> Reply:
 
 async def info(server: Service) -> Reply:
     """Answers ``CLUSTER INFO``."""
-    works = all(lane.group.status().result().leader_id for lane in server.lanes)
+    works = all(batcher.group.status().result().leader_id for batcher in server.batchers)
     fields = {
         "cluster_state": "ok" if works else "fail", "cluster_slots_assigned": 16384, "cluster_slots_ok": 16384,
         "cluster_slots_pfail": 0, "cluster_slots_fail": 0, "cluster_known_nodes": len(await _serving(server)),

@@ -113,7 +113,7 @@ def dispatch(session: Session, words: Words) -> Entry:
 def _handle(session: Session, words: Words) -> Entry:
     """All commands pass through this function, also those in a transaction. So it checks the rights of the user.
 
-    The only exception is :func:`paxos.kv._fast_path.plain_commands`, which takes only ``unchecked`` commands of the user.
+    The only exception is :func:`paxos.kv._fast_path.fast_path_commands`, which takes only ``unchecked`` commands of the user.
     """
     name = words[0]
     command = COMMANDS.get(name)
@@ -407,7 +407,7 @@ def _ttl(flags: int) -> Handler:
 
 
 def _scan(session: Session, words: Words) -> bytes | Local:
-    groups = len(session.server.lanes)
+    groups = len(session.server.batchers)
     if not (words[1].isdigit() and len(words[1]) <= 20 and int(words[1]) >> 32 < groups):
         return Local(ErrorReply("ERR invalid cursor"))
     group, place = divmod(int(words[1]), 1 << 32)

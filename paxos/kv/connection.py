@@ -19,7 +19,7 @@ from collections.abc import Sequence
 from typing import Final, cast
 
 from paxos import PaxosError
-from paxos.kv._fast_path import plain_commands, plain_replies
+from paxos.kv._fast_path import fast_path_commands, fast_path_replies
 from paxos.kv.batcher import BATCH_BYTES, BATCH_VALUES, Parts, error_reply
 from paxos.kv.client_state import Service, Session, Work
 from paxos.kv.command_table import Entry, dispatch
@@ -209,17 +209,17 @@ class Connection(asyncio.Protocol):
             self._idle
             and not self._batch
             and stranger is None
-            and (plain := plain_commands(data, self.session.user.unchecked, BATCH_VALUES, self._batch_limit))
+            and (plain := fast_path_commands(data, self.session.user.unchecked, BATCH_VALUES, self._batch_limit))
         ):
             values, size, writes = plain
             self._batch = values
             self._batch_size = self._unanswered = size
             self.commands += len(values)
-            lanes = self._server.lanes
-            if len(lanes) > 1:
-                Parts(lanes, self, values)
+            batchers = self._server.batchers
+            if len(batchers) > 1:
+                Parts(batchers, self, values)
             else:
-                (lanes[0].proposer if writes else lanes[0].reader).submit(self, values, size)
+                (batchers[0].proposer if writes else batchers[0].reader).submit(self, values, size)
             if size > _FEW_BYTES:
                 self._send_and_start()
         else:
@@ -297,7 +297,7 @@ class Connection(asyncio.Protocol):
         if (
             len(outcomes) == len(batch)  # so the batch has no Local replies
             and self._writable  # so no earlier replies wait
-            and (out := plain_replies(outcomes, self._protocol, _WRITE_BYTES))
+            and (out := fast_path_replies(outcomes, self._protocol, _WRITE_BYTES))
         ):
             (self._tunnel or self._transport).write(out)
             if not (self._idle and self._writable):
@@ -387,11 +387,11 @@ class Connection(asyncio.Protocol):
             batch.append(queue.popleft())
             self._clients.work(self, first)
             return
-        lanes = self._server.lanes
+        batchers = self._server.batchers
         if type(first) is Transaction:
             batch.append(queue.popleft())
             self._batch_size = first.size
-            self._transaction = lanes[first.group].submit_transaction(self, first)
+            self._transaction = batchers[first.group].submit_transaction(self, first)
             return
         values: list[bytes] = []
         limit = self._batch_limit
@@ -410,10 +410,10 @@ class Connection(asyncio.Protocol):
             if type(entry) is bytes and entry[1] == OP_SCAN:
                 break  # it may take milliseconds, so other clients come before the next one
         self._batch_size = size
-        if len(lanes) == 1:
-            self._transaction = lanes[0].submit(self, values, size)
+        if len(batchers) == 1:
+            self._transaction = batchers[0].submit(self, values, size)
         else:
-            Parts(lanes, self, values)
+            Parts(batchers, self, values)
 
     def _send(self, transport: asyncio.Transport) -> None:
         """Writes replies while the transport accepts them."""

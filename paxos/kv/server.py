@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 from paxos import ConfigError, Consistency, PaxosError
 from paxos.config import DEFAULTS
 from paxos.kv.access import Access
-from paxos.kv.batcher import Lane, error_reply
+from paxos.kv.batcher import Batcher, error_reply
 from paxos.kv.client_state import Session
 from paxos.kv.connection import Clients, Connection
 from paxos.kv.groups import group_of
@@ -70,7 +70,7 @@ class KvServer:
         self.node: Node = node
         self.max_value = max_value
         self.clients = Clients(max_clients, client_memory or max(available_memory() // 8, 4 * max_value))
-        self.lanes = [Lane(group, timeout, reads) for group in groups or (node,)]
+        self.batchers = [Batcher(group, timeout, reads) for group in groups or (node,)]
         self._timeout = timeout
         self._renewing: asyncio.Task[None] | None = None
         self._started = time.monotonic()
@@ -117,8 +117,8 @@ class KvServer:
             connection.finish()
         self.clients.handshakes.close()
         under_way: list[asyncio.Future[Any]] = [*self.clients.working]
-        for lane in self.lanes:
-            under_way += [*lane.proposer.under_way, *lane.reader.under_way]
+        for batcher in self.batchers:
+            under_way += [*batcher.proposer.under_way, *batcher.reader.under_way]
         if under_way:
             await asyncio.wait(under_way, timeout=grace)
             # Callbacks write the replies, and they may run after this task. So this task waits for one more iteration
@@ -133,16 +133,20 @@ class KvServer:
     @property
     def spread(self) -> bool:
         """Whether the keys are in several groups."""
-        return len(self.lanes) > 1
+        return len(self.batchers) > 1
 
     def group_of(self, slot: int) -> int:
         """Returns the place of the group that has the keys of a slot."""
-        return group_of(slot, len(self.lanes))
+        return group_of(slot, len(self.batchers))
 
     def info(self, sections: Collection[str], usage: Usage | None = None) -> str:
         """The text of ``INFO``. ``usage``: the result of :meth:`usage`, for the sections that need it."""
         uptime = time.monotonic() - self._started
-        groups = [lane.group.status().result() for lane in self.lanes] if self.spread and "groups" in sections else []
+        groups = (
+            [batcher.group.status().result() for batcher in self.batchers]
+            if self.spread and "groups" in sections
+            else []
+        )
         clients, commands = len(self.clients.connections), self.clients.count_commands()
         return info_text(self.node.status().result(), sections, clients, uptime, commands, usage, groups, self.spread)
 
@@ -152,9 +156,10 @@ class KvServer:
         try:
             found = [
                 cast(
-                    "Sequence[int]", (await lane.group.read_many(query, consistency="stale", timeout=self._timeout))[0]
+                    "Sequence[int]",
+                    (await batcher.group.read_many(query, consistency="stale", timeout=self._timeout))[0],
                 )
-                for lane in self.lanes
+                for batcher in self.batchers
             ]
         except PaxosError as error:
             logger.info("the memory of the data is not known: %s", error)
@@ -165,7 +170,7 @@ class KvServer:
     async def log(self, value: bytes, group: int = 0) -> Reply:
         """Writes a command to the log of a group. Returns its result, or an error reply."""
         try:
-            return cast("Reply", (await self.lanes[group].group.propose_many([value], timeout=self._timeout))[0])
+            return cast("Reply", (await self.batchers[group].group.propose_many([value], timeout=self._timeout))[0])
         except PaxosError as error:
             return error_reply(error)
 

@@ -43,7 +43,7 @@ cdef str _beginning(str name):
     return name[:name.find("-") + 1]
 
 
-def _plain(files, name):
+def _checked_name(files, name):
     """Checks a file name and returns it as bytes."""
     raw = name.encode("ascii", "replace")
     if not 0 < len(raw) < NAME_ROOM or set(raw) & set(b"/\0?") or name in (".", "..") or name.endswith(LOG_ENDINGS):
@@ -85,14 +85,14 @@ cdef class Files:
     cdef File reach(self, name, int flags):
         if self.whole is not None:
             return self.whole.reach(self.prefix + name, flags)
-        cdef bytes raw = _plain(self, name)
-        cdef const char *plain = raw
+        cdef bytes raw = _checked_name(self, name)
+        cdef const char *c_name = raw
         cdef File file = File.__new__(File)
         cdef int fd = -1, error
         cdef uint64_t size = 0
         self.enter(name)
         with nogil:
-            error = self.disk.open(&self.disk, plain, flags, &fd)
+            error = self.disk.open(&self.disk, c_name, flags, &fd)
             if error == 0:
                 error = self.disk.size(&self.disk, fd, &size)
         if flags & DISK_CREATE:
@@ -171,14 +171,14 @@ cdef class Files:
     def rename(self, str old not None, str new not None):
         if self.whole is not None:
             return self.whole.rename(self.prefix + old, self.prefix + new)
-        cdef bytes raw_old = _plain(self, old)
-        cdef bytes raw_new = _plain(self, new)
-        cdef const char *plain_old = raw_old
-        cdef const char *plain_new = raw_new
+        cdef bytes raw_old = _checked_name(self, old)
+        cdef bytes raw_new = _checked_name(self, new)
+        cdef const char *old_name = raw_old
+        cdef const char *new_name = raw_new
         cdef int error
         self.enter(old)
         with nogil:
-            error = self.disk.rename(&self.disk, plain_old, plain_new)
+            error = self.disk.rename(&self.disk, old_name, new_name)
         self.changed(old, new, error)
         self.leave(error, old)
 
@@ -200,12 +200,12 @@ cdef class Files:
     def remove(self, str name not None):
         if self.whole is not None:
             return self.whole.remove(self.prefix + name)
-        cdef bytes raw = _plain(self, name)
-        cdef const char *plain = raw
+        cdef bytes raw = _checked_name(self, name)
+        cdef const char *c_name = raw
         cdef int error
         self.enter(name)
         with nogil:
-            error = self.disk.unlink(&self.disk, plain)
+            error = self.disk.unlink(&self.disk, c_name)
         self.changed(name, None, error)
         self.leave(error, name)
 

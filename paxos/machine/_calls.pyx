@@ -6,7 +6,7 @@ from cpython.object cimport PyObject_TypeCheck, PyTypeObject
 from libc.stdint cimport int64_t
 from libc.string cimport memchr, memcmp
 from paxos.codec._objects cimport Access, access_of
-from paxos.machine._command_timer cimport Laps, laps_used
+from paxos.machine._command_timer cimport CommandTimer, command_timer_used
 
 from collections import defaultdict
 from types import GenericAlias
@@ -175,14 +175,14 @@ cdef class Decoder:
     cdef list outcomes(self, encode, refused, raised, unsendable, Emitting emitting, root, machine, calls):
         cdef list outcomes = [], values
         cdef Plan plan, timed = None
-        cdef Laps laps = laps_used()
-        cdef int64_t begun = 0 if laps is None else laps.now(laps.context), count = 0
+        cdef CommandTimer command_timer = command_timer_used()
+        cdef int64_t begun = 0 if command_timer is None else command_timer.now(command_timer.context), count = 0
         for call in calls:
             try:
                 plan = self.plan_for(<bytes?>call)
                 if plan is not timed:
-                    if count and laps is not None:
-                        begun = laps.lap(timed.label, count, begun)
+                    if count and command_timer is not None:
+                        begun = command_timer.record(timed.label, count, begun)
                     timed, count = plan, 0
                 count += 1
                 values = self.arguments(plan, <bytes>call)
@@ -205,8 +205,8 @@ cdef class Decoder:
                 outcomes.append(encode(result, True))
             except Unstorable as error:
                 outcomes.append(unsendable(result, error))
-        if count and laps is not None:
-            laps.lap(timed.label, count, begun)
+        if count and command_timer is not None:
+            command_timer.record(timed.label, count, begun)
         return outcomes
 
 

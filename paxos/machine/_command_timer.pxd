@@ -9,7 +9,7 @@ cdef class Cost:
     cdef int64_t calls, time
 
 @cython.final
-cdef class Laps:
+cdef class CommandTimer:
     cdef Now now                    # the clock of the node, in ns
     cdef void *context
     cdef dict costs                 # a Cost for each name of a command
@@ -19,8 +19,8 @@ cdef class Laps:
     cdef int64_t calls, longest     # the number of calls in this run, and its time
 
     # Counts a run of equal commands that began at the time `begun`. Returns the present time.
-    cdef int64_t lap(self, name, int64_t calls, int64_t begun) except? -1
+    cdef int64_t record(self, name, int64_t calls, int64_t begun) except? -1
 
-# Makes the commands on this thread count for `laps`. Keep a reference to it until you have called this function with None.
-cdef void laps_use(Laps laps) noexcept
-cdef Laps laps_used()
+# Makes the commands on this thread count for `command_timer`. Keep a reference to it until you have called this function with None.
+cdef void command_timer_use(CommandTimer command_timer) noexcept
+cdef CommandTimer command_timer_used()

@@ -9,5 +9,5 @@ class Cost:
     """The number of calls of one command, and their time."""
 
 @final
-class Laps:
+class CommandTimer:
     """The longest run of equal commands in an instance."""

@@ -18,8 +18,8 @@ cdef class Cost:
 
 
 @cython.final
-cdef class Laps:
-    cdef int64_t lap(self, name, int64_t calls, int64_t begun) except? -1:
+cdef class CommandTimer:
+    cdef int64_t record(self, name, int64_t calls, int64_t begun) except? -1:
         cdef int64_t now = self.now(self.context)
         if name is not self.last_name:
             cost = self.costs.get(name)
@@ -33,10 +33,10 @@ cdef class Laps:
         return now
 
 
-cdef void laps_use(Laps laps) noexcept:
+cdef void command_timer_use(CommandTimer command_timer) noexcept:
     global used
-    used = NULL if laps is None else <PyObject *>laps
+    used = NULL if command_timer is None else <PyObject *>command_timer
 
 
-cdef Laps laps_used():
-    return None if used == NULL else <Laps>used
+cdef CommandTimer command_timer_used():
+    return None if used == NULL else <CommandTimer>used

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping, Sequence
 
 from paxos.codec.caching import cached
-from paxos.codec.classes import plain_name
+from paxos.codec.classes import type_name
 from paxos.errors import ConfigError
 from paxos.machine.commands import Command, Query, wrong_machine
 from paxos.machine.rules import classes_of
@@ -28,13 +28,13 @@ def class_names(values: Iterable[object]) -> set[str]:
 
 @cached
 def _name(owner: type) -> str:
-    return plain_name(owner)
+    return type_name(owner)
 
 
 @cached
 def _taken_by(owner: type) -> frozenset[str]:
     """The names of the classes whose calls a class takes: its own, those of its old versions, and those of their bases."""
-    return frozenset(plain_name(base) for kind in classes_of(owner) for base in kind.__mro__)
+    return frozenset(type_name(base) for kind in classes_of(owner) for base in kind.__mro__)
 
 
 class Choice:

@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from typing import Final, TypeAlias
 
 from paxos.codec.caching import cached
-from paxos.codec.classes import plain_name
+from paxos.codec.classes import type_name
 from paxos.codec.errors import Unstorable
 from paxos.codec.table import Table
 from paxos.codec.texts import brief, path_to
@@ -93,7 +93,7 @@ def _tables(owner: type) -> list[Table]:
 def names_of(owner: type) -> ClassNames:
     """Returns the names by which a client finds a class, for :func:`loaded_class`."""
     bases = dict.fromkeys(base for kind in classes_of(owner) for base in kind.__mro__ if "emits" in dir(base))
-    return [(base.__module__, plain_name(base)) for base in bases]
+    return [(base.__module__, type_name(base)) for base in bases]
 
 
 def loaded_class(names: ClassNames) -> type:
@@ -105,7 +105,7 @@ def loaded_class(names: ClassNames) -> type:
         kind for kind in dict.fromkeys(subclasses(StateMachine)) if getattr(kind, "commands_of", None) is kind
     ]
     for module, name in names:
-        named = [kind for kind in loaded if plain_name(kind) == name]
+        named = [kind for kind in loaded if type_name(kind) == name]
         # A script that starts uvicorn is imported again by its name, and that copy does the work.
         imported = {_file(kind) for kind in named if kind.__module__ not in _SCRIPT} - {None}
         named = [kind for kind in named if kind.__module__ not in _SCRIPT or _file(kind) not in imported]

@@ -14,7 +14,7 @@ from typing import Final
 import msgspec
 
 from paxos.codec.caching import cached
-from paxos.codec.classes import FIELDS_SET, describe, plain_name
+from paxos.codec.classes import FIELDS_SET, describe, type_name
 from paxos.codec.errors import Malformed, Unknown
 from paxos.codec.ordered_set import FrozenOrderedSet, OrderedSet
 from paxos.codec.table import Table, read_layout
@@ -58,7 +58,7 @@ class _Forms:
             raise Malformed(f"a layout is not valid: {error}") from error
         # pydantic notes which fields the caller has named. A retry may name a field that the first call left at its default.
         labels = tuple(None if each == FIELDS_SET else _label(each) for each in (fields if names is None else names))
-        equal = plain_name(OrderedSet) if name == plain_name(FrozenOrderedSet) else name
+        equal = type_name(OrderedSet) if name == type_name(FrozenOrderedSet) else name
         return _label(equal), self._together(name), labels
 
     def _together(self, name: str) -> int | None:

@@ -14,7 +14,7 @@ from types import MappingProxyType
 from typing import Any, Final
 
 from paxos.codec._values import SUMMED
-from paxos.codec.classes import plain_name, slots_in
+from paxos.codec.classes import slots_in, type_name
 from paxos.codec.errors import Malformed, Unavailable, Unknown, Unstorable
 from paxos.codec.table import Table
 from paxos.codec.texts import path_to
@@ -99,7 +99,7 @@ def _unsendable(result: object, error: Unstorable) -> bytes:
 
 def raised(error: BaseException, table: Table) -> bytes:
     """Returns the outcome of a command that has raised an exception. Nodes compare only the class."""
-    return _outcome(_RAISED, plain_name(type(error)), table.encode_result(_parts(error, table, _GROUPS), False))
+    return _outcome(_RAISED, type_name(type(error)), table.encode_result(_parts(error, table, _GROUPS), False))
 
 
 def raised_by_query(error: BaseException, table: Table) -> bytes:
@@ -109,7 +109,7 @@ def raised_by_query(error: BaseException, table: Table) -> bytes:
     if len(data) > _LARGEST_ERROR:
         text = error_text(error)[:1000]
         data = table.encode_result((parts[0], text, [table.encode_result(text, False)], {}, None), False)
-    return _outcome(_RAISED, plain_name(type(error)), data)
+    return _outcome(_RAISED, type_name(type(error)), data)
 
 
 def _parts(error: BaseException, table: Table, levels: int) -> tuple[object, ...]:
@@ -121,7 +121,7 @@ def _parts(error: BaseException, table: Table, levels: int) -> tuple[object, ...
         except Unstorable:
             return table.encode_result(error_text(value) if isinstance(value, BaseException) else _shown(value), False)
 
-    classes = [(kind.__module__, plain_name(kind)) for kind in type(error).__mro__ if issubclass(kind, BaseException)]
+    classes = [(kind.__module__, type_name(kind)) for kind in type(error).__mro__ if issubclass(kind, BaseException)]
     attributes = dict(vars(error))
     for name, slot in _slots(type(error)).items():
         if slot.__objclass__ is AttributeError and name == "obj":  # Python puts it there, and it may be the whole state
@@ -262,9 +262,7 @@ def _exception(parts: Any, tables: Sequence[Table], declared: Sequence[type[Base
         arguments.append([_exception(each, tables, None if declared is None else [Exception]) for each in members])
     family = [*_family([BaseException] if declared is None else declared)]
     for index, (module, name) in enumerate(classes):
-        named = [
-            kind for kind in family if plain_name(kind) == name and (declared is not None or _may_be(kind, module))
-        ]
+        named = [kind for kind in family if type_name(kind) == name and (declared is not None or _may_be(kind, module))]
         for kind in sorted(named, key=lambda kind: kind.__module__ != module):
             try:
                 return _made(

@@ -12,7 +12,7 @@ import typing_extensions
 from paxos.codec._shapes import Shape
 from paxos.codec.annotations import Annotations, Place
 from paxos.codec.caching import cached
-from paxos.codec.classes import describe, is_foreign, is_immutable, plain_name
+from paxos.codec.classes import describe, is_foreign, is_immutable, type_name
 from paxos.codec.errors import Unstorable
 from paxos.codec.table import Table
 from paxos.hints import annotations_of, choices_of, signature_of
@@ -145,7 +145,7 @@ def _older_rules(owner: type) -> Rules | None:
     if not is_typed or inspect.iscoroutinefunction(convert):
         raise TypeError(
             f"{name}.{CONVERT} must name the old class, which is a paxos.Replicated: "
-            f"`def {CONVERT}(self, old: {plain_name(owner)}V1) -> None`"
+            f"`def {CONVERT}(self, old: {type_name(owner)}V1) -> None`"
         )
     first, last = known_versions(old)
     if last >= highest:
@@ -203,7 +203,7 @@ def unnamed_subclasses(kind: type, named: Collection[type], owner: type) -> Iter
     """Yields the subclasses of a class that are not ``named``. Other nodes surely have those in the same modules."""
     for each in () if is_foreign(kind) else subclasses(kind):
         # `Order(OrderV1)` is of another version. A decorator that adds slots leaves its first class behind.
-        new = plain_name(each) not in map(plain_name, named) and _is_current(each)
+        new = type_name(each) not in map(type_name, named) and _is_current(each)
         if new and each.__module__ in (kind.__module__, owner.__module__):
             yield each
 

@@ -13,7 +13,7 @@ import typing_extensions
 
 from paxos.codec.annotations import Annotations
 from paxos.codec.caching import cached
-from paxos.codec.classes import describe, is_foreign, plain_name
+from paxos.codec.classes import describe, is_foreign, type_name
 from paxos.codec.table import names_for
 from paxos.codec.texts import exact
 from paxos.machine.inspection import known_versions
@@ -64,7 +64,7 @@ def _places(state: State) -> Iterator[tuple[str, str]]:
         yield from _class_places(f"class {name}", kind, state.logged)
     for kind in state.stored.classes:
         if kind not in state.logged.classes:
-            yield from _class_places(f"subclass {plain_name(kind)}", kind, state.stored)
+            yield from _class_places(f"subclass {type_name(kind)}", kind, state.stored)
 
 
 def _class_places(place: str, kind: type, annotations: Annotations) -> Iterator[tuple[str, str]]:
@@ -76,9 +76,9 @@ def _class_places(place: str, kind: type, annotations: Annotations) -> Iterator[
     else:
         description = None if typing_extensions.is_typeddict(kind) else describe(kind)
         bases = sorted(
-            plain_name(base) for base in kind.__mro__[1:] if base in annotations.classes and not is_foreign(base)
+            type_name(base) for base in kind.__mro__[1:] if base in annotations.classes and not is_foreign(base)
         )
-        derived = "".join(f", derived from {name}" for name in bases if name != plain_name(kind))
+        derived = "".join(f", derived from {name}" for name in bases if name != type_name(kind))
         yield place, "a TypedDict" if description is None else description.style + derived
         if description is not None and not issubclass(kind, tuple) and len(annotations.fields[kind]) > 1:
             # The order shows in the bytes of a result, and so in the checksums that nodes compare.

@@ -13,7 +13,7 @@ from typing import Any, Final
 from paxos.codec._objects import attributes
 from paxos.codec.annotations import MODEL_BASES, Annotations, Place
 from paxos.codec.caching import cached
-from paxos.codec.classes import FIELDS_SET, class_constants, describe, is_foreign, is_immutable, own_classes, plain_name
+from paxos.codec.classes import FIELDS_SET, class_constants, describe, is_foreign, is_immutable, own_classes, type_name
 from paxos.codec.errors import IN_THE_BODY, OR_TRANSIENT, Malformed, Undeclared, Unstorable
 from paxos.codec.leaves import LEAVES
 from paxos.codec.table import Table
@@ -192,9 +192,9 @@ def _check_abstract(state: State) -> None:
         known = state.rules.logged if place.in_command else state.stored if place.in_state else state.rules.known
         if _implementing(kind, [*_PLAIN, *known.classes]):
             continue
-        if plain_name(kind) in MODEL_BASES:
+        if type_name(kind) in MODEL_BASES:
             raise TypeError(
-                f"{place} could not hold any {plain_name(kind)}: a node makes only classes that annotations name. Write your "
+                f"{place} could not hold any {type_name(kind)}: a node makes only classes that annotations name. Write your "
                 "own classes there, as in `Mail | Sms`"
             )
         near = [*subclasses(kind), *_classes_beside(kind), *_classes_beside(state.rules.owner)]

@@ -45,7 +45,7 @@ OF_NODE: Final = {
 
 #: The metrics with the label ``group``.
 OF_GROUP: Final = {
-    "role": "1 for the present `role` of this node: follower, asking, preparing or leader.",
+    "role": "1 for the present `role` of this node: follower, pre-candidate, preparing or leader.",
     "leader_id": "Id of the leader. 0: this node knows none.",
     "ballot_round": "Round of the ballot of the leader.",
     "leadership": "Version of the leadership. It rises each time a leader takes over.",
@@ -56,8 +56,8 @@ OF_GROUP: Final = {
     "lag_instances": "Instances that any node has reported as chosen, and that this node has not applied.",
     "failed": "1 if this node has stopped applying values.",
     "reads_total": "Reads that this node has answered.",
-    "kept_events_bytes": "Size of the events that the group keeps for late subscribers.",
-    "kept_events_limit_bytes": "The limit for that size.",
+    "retained_events_bytes": "Size of the events that the group keeps for late subscribers.",
+    "retained_events_limit_bytes": "The limit for that size.",
     "subscribers": "Subscriptions that wait for the next event at this node, with those of its clients.",
     "state_figure": "A `figure` from `local_figures` of the state machine, such as wal_bytes of a database.",
     "checkpoint_instances": "Instances in the newest checkpoint on this node.",

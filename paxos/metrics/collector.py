@@ -27,7 +27,7 @@ _OUTCOMES: Final = {
     OutcomeUnknown: "unknown", BaseException: "refused",
 }  # fmt: skip
 _STATES: Final = ("failed", "no_leader", "behind", "checkpoint_failed", "ok")
-_ROLES: Final = ("follower", "asking", "preparing", "leader")
+_ROLES: Final = ("follower", "pre-candidate", "preparing", "leader")
 
 
 class Collector:
@@ -185,8 +185,8 @@ def _add_group(samples: _Samples, group: GroupSnapshot, missing_voters: int) -> 
         lag_instances=group.lag,
         failed=group.failed,
         reads_total=group.reads,
-        kept_events_bytes=group.event_bytes,
-        kept_events_limit_bytes=group.event_limit,
+        retained_events_bytes=group.event_bytes,
+        retained_events_limit_bytes=group.event_limit,
         subscribers=group.subscribers,
         checkpoint_instances=group.checkpoint,
         checkpoint_size_bytes=group.checkpoint_size,

@@ -96,8 +96,8 @@ cdef struct Peer:
     int64_t asked                   # time when this node stops waiting for the lookup; 0: the node is not waiting
     Address address                 # the IP address that this node dialled last
     Address source                  # the IP address from which the peer has connected last
-    bint plain                      # true if the next attempt must not use TLS; see Net.insecure
-    bint turn                       # true if the last connection failed or lasted under 1 s; then try the next address
+    bint cleartext                      # true if the next attempt must not use TLS; see Net.insecure
+    bint try_next                       # true if the last connection failed or lasted under 1 s; then try the next address
     Conn *dialled                   # the connection that this node has dialled, or NULL
     Conn *accepted                  # the connection that the peer has dialled, or NULL
     bint greeted                    # true after greet() has handled the new connection; only then queue other frames

@@ -140,13 +140,13 @@ cdef void drop(Net *net, Conn *conn) noexcept nogil:
         out_reset(&p.out)
         # A connection counts as a success only if it was open for some time. Otherwise this node would dial too often
         # when a peer accepts each connection and closes it at once.
-        p.turn = not conn_held(net, conn)
-        if not p.turn:
+        p.try_next = not conn_held(net, conn)
+        if not p.try_next:
             p.backoff = BACKOFF_LOW * MILLISECOND
         # A node without TLS closes the connection without a word. The next attempt goes to the same address.
-        p.plain = net.insecure and conn.tls != NULL and conn.tls.closed and not conn.tls.heard
-        if p.plain:
-            p.turn = False
+        p.cleartext = net.insecure and conn.tls != NULL and conn.tls.closed and not conn.tls.heard
+        if p.cleartext:
+            p.try_next = False
             p.next_dial = net.now
         else:
             back_off(net, p)

@@ -135,7 +135,7 @@ cdef void choose(Peer *p) noexcept nogil:
     cdef uint32_t i
     for i in range(place.found_count):
         if address_equal(&place.found[i], &p.address):
-            p.address = place.found[(i + p.turn) % place.found_count]
+            p.address = place.found[(i + p.try_next) % place.found_count]
             return
     p.address = place.found[0]
 
@@ -143,7 +143,7 @@ cdef void choose(Peer *p) noexcept nogil:
 cdef bint all_tried(const Peer *p) noexcept nogil:
     """Returns whether the last address of a place has failed, so that the next place is due."""
     cdef const Place *place = &p.places[p.at]
-    return p.turn and place.found_count and address_equal(&place.found[place.found_count - 1], &p.address)
+    return p.try_next and place.found_count and address_equal(&place.found[place.found_count - 1], &p.address)
 
 
 cdef void dial(Net *net, uint32_t index) noexcept nogil:
@@ -159,7 +159,7 @@ cdef void dial(Net *net, uint32_t index) noexcept nogil:
         error = errno if fd < 0 else 0
         reserve_refill()
     if fd < 0:
-        p.turn = True
+        p.try_next = True
         p.next_dial = net.now + SECOND
         dial_failed(net, index, strerror(error))
         return
@@ -229,7 +229,7 @@ cdef void connected(Net *net, Conn *conn) noexcept nogil:
         return
     conn.state = CONN_HANDSHAKE
     conn.deadline = net.now + HELLO_TIMEOUT * <int64_t>SECOND
-    if net.tls != NULL and not net.peers[conn.peer].plain:
+    if net.tls != NULL and not net.peers[conn.peer].cleartext:
         conn.tls = tls_new(net.tls, conn.fd, conn.node)
         conn.more = True            # the first read begins the handshake, and the HELLO follows after it
     else:

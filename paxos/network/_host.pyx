@@ -17,7 +17,7 @@ from paxos.network._dial cimport dial_named, dial_proved
 from paxos.network._gate cimport gate_charge, gate_clock
 from paxos.engine._busy cimport busy_wake
 from paxos.protocol._election cimport election_start
-from paxos.protocol._replica cimport ROLE_ASKING
+from paxos.protocol._replica cimport ROLE_PRE_CANDIDATE
 from paxos.engine._queues cimport Status, clock_now, queues_log, queues_peer_message, queues_room, queues_sleep
 from paxos.protocol._formation cimport (
     Formation, HELLO_FRAME, HELLO_NEWER, MEMBERS_FRAME, REFUSE_NONE, REFUSE_NOT_FOR_ME, REFUSE_NOT_MEMBER,
@@ -29,7 +29,7 @@ from paxos.network._net cimport (
     net_connected, net_deadline, net_flush, net_frame, net_hello, net_members, net_more, net_opened, net_poll,
     net_read, net_refuse, net_refused, net_same, net_send, net_stranger, net_sweep, net_tick,
 )
-from paxos.protocol._membership cimport membership_alone, membership_place
+from paxos.protocol._membership cimport membership_alone, membership_index
 from paxos.network._pieces cimport transfer_under_way
 from paxos.engine._member_gossip cimport members_told
 from paxos.engine._old_copies cimport copies_answer
@@ -481,7 +481,7 @@ cdef void replace_forgotten(Native *n) noexcept nogil:
     greet(n)
     for i in range(n.host.group_count):
         g = n.host.groups[i]
-        if g.replica != NULL and g.replica.role == ROLE_ASKING:
+        if g.replica != NULL and g.replica.role == ROLE_PRE_CANDIDATE:
             election_start(g.replica)       # the question is lost, so ask again when the new connection should be open
             busy_wake(&n.host, g)
 
@@ -532,7 +532,7 @@ cdef uint32_t _strangers(Native *n) noexcept nogil:
     if f.state != STATE_FORMED or not membership_alone(n.host.groups[0].replica):
         return 0
     for i in range(n.net.configured_count):
-        if m.count == MAX_MEMBERS or membership_place(&m, n.net.configured[i].node) != NOWHERE:
+        if m.count == MAX_MEMBERS or membership_index(&m, n.net.configured[i].node) != NOWHERE:
             continue
         memset(&m.members[m.count], 0, sizeof(Member))
         m.members[m.count].node = n.net.configured[i].node

@@ -29,7 +29,7 @@ cdef bint _unproved(const Conn *conn) noexcept nogil:
     return conn.peer == NO_PEER or not conn.tls.ready
 
 
-cdef size_t _read_plain(Net *net, Conn *conn, uint8_t *out, size_t room, int flags) noexcept nogil:
+cdef size_t _read_cleartext(Net *net, Conn *conn, uint8_t *out, size_t room, int flags) noexcept nogil:
     cdef ssize_t n = recv(conn.fd, out, room, flags)
     conn.more = n == <ssize_t>room or (n < 0 and errno == EINTR)
     if n > 0:
@@ -64,7 +64,7 @@ cdef size_t _read_tls(Net *net, Conn *conn, uint8_t *out, size_t room) noexcept 
 
 cdef size_t stream_read(Net *net, Conn *conn, uint8_t *out, size_t room) noexcept nogil:
     if conn.undecided:
-        if not _read_plain(net, conn, out, 1, MSG_PEEK):
+        if not _read_cleartext(net, conn, out, 1, MSG_PEEK):
             return 0
         conn.undecided = False
         if out[0] == TLS_BEGINS:
@@ -74,7 +74,7 @@ cdef size_t stream_read(Net *net, Conn *conn, uint8_t *out, size_t room) noexcep
             drop(net, conn)
             return 0
     if conn.tls == NULL:
-        return _read_plain(net, conn, out, room, 0)
+        return _read_cleartext(net, conn, out, room, 0)
     if conn.more and _unproved(conn):
         conn.reads += 1
         if conn.reads > UNPROVED_READS:

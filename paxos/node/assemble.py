@@ -36,12 +36,12 @@ from paxos.group.state import GroupState
 from paxos.machine.statemachine import StateMachineFactory, has_marks, stores_state
 from paxos.members.known import KnownMembers
 from paxos.members.known_leader import Leadership
-from paxos.node.checkpoint_scheduler import CheckpointTurns
+from paxos.node.checkpoint_scheduler import CheckpointScheduler
 from paxos.node.hangs import Hangs
 from paxos.node.log_budget import LogBudget
 from paxos.node.platform import Platform
 from paxos.node.runtime import NodeRuntime
-from paxos.node.shutdown_checksums import Tails
+from paxos.node.shutdown_checksums import ShutdownChecksums
 from paxos.system.agreed import FIRST
 from paxos.system.folders import Folders
 from paxos.system.group_table import GroupRow, GroupTable
@@ -60,10 +60,10 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
     """Returns a node that is not started yet; see :meth:`NodeRuntime.start`. Makes the state machines of the first group."""
     engine, background = platform.engine, platform.background
     running: dict[int, Group] = {}  # only Groups changes this dictionary
-    turns = CheckpointTurns(engine, running)
-    tails = Tails(engine.group(0).files(), engine.incarnation)
+    scheduler = CheckpointScheduler(engine, running)
+    shutdown_checksums = ShutdownChecksums(engine.group(0).files(), engine.incarnation)
     slow = SlowCalls(engine, options.slow_call, alarms)
-    builder = _GroupBuilder(platform, options, kinds, alarms, turns, running, tails, slow)
+    builder = _GroupBuilder(platform, options, kinds, alarms, scheduler, running, shutdown_checksums, slow)
     changes = TableChanges()
     table = GroupTable(changes)
     kinds.learn_all()
@@ -83,12 +83,21 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
     )
     scrub = Scrub(
         first.engine, first.tasks, first.checkpoints, options.scrub_rate, alarms,
-        pause=platform.scrub_pause, oldest_log_user=turns.oldest_log_user,
+        pause=platform.scrub_pause, oldest_log_user=scheduler.oldest_log_user,
     )  # fmt: skip
     hangs = Hangs(engine, groups, background, options.stuck_limit)
     log_budget = LogBudget(engine, running, table, platform.policy.budget)
     return NodeRuntime(
-        platform, tasks, groups, cluster, turns, Balancer(first, table, running, tasks), scrub, log_budget, hangs, tails
+        platform,
+        tasks,
+        groups,
+        cluster,
+        scheduler,
+        Balancer(first, table, running, tasks),
+        scrub,
+        log_budget,
+        hangs,
+        shutdown_checksums,
     )
 
 
@@ -101,18 +110,18 @@ class _GroupBuilder:
         options: Options,
         kinds: Kinds,
         alarms: Alarms,
-        turns: CheckpointTurns,
+        scheduler: CheckpointScheduler,
         running: Mapping[int, Group],
-        tails: Tails,
+        shutdown_checksums: ShutdownChecksums,
         slow: SlowCalls,
     ) -> None:
         self._slow = slow
-        self._tails = tails
+        self._shutdown_checksums = shutdown_checksums
         self._platform = platform
         self._options = options
         self._kinds = kinds
         self._alarms = alarms
-        self._turns = turns
+        self._scheduler = scheduler
         self._sizes = StoredSizes()
         files = platform.engine.group(0).files()
         self._folders = Folders(platform.directory, lambda: files.hurried)
@@ -151,7 +160,7 @@ class _GroupBuilder:
         own = self._kinds.make(id_, kind, factory)
         last = {number: machine.last_applied() for number, machine in own.items()}
         results = Results(own, options.results_revision if options.check_results else None, platform.engine.now)
-        results.expect(self._tails.of(id_), engine.recovered().chosen)
+        results.expect(self._shutdown_checksums.of(id_), engine.recovered().chosen)
         common = own, last, SkipList(engine.files()), results, table, first_epoch
         if not any([has_marks(machine) for machine in own.values()]):
             machines = Machines(*common)
@@ -188,7 +197,7 @@ class _GroupBuilder:
         maker = platform.new_maker(engine, store, upkeep.background, applier, directory, factory)
         checkpoints = platform.manager(
             engine, store, peers, upkeep, applier, platform.policy, maker, directory, alarms,
-            partial(self._turns.may_begin, id_), platform.free_space, self._sizes,
+            partial(self._scheduler.may_begin, id_), platform.free_space, self._sizes,
         )  # fmt: skip
         diverged = applier.diverge
         # Each node has the first group, so its comparison is the one that never rests. An idle named group has no timer.

@@ -11,7 +11,7 @@ from paxos.checkpoints.manager import CheckpointManager
 from paxos.engine._node_engine import NodeEngine
 from paxos.group.group import Group
 
-__all__ = ["CheckpointTurns"]
+__all__ = ["CheckpointScheduler"]
 
 #: The largest number of timed checkpoints that begin in one second.
 TIMED: Final = 20
@@ -20,14 +20,14 @@ AT_ONCE: Final = 4
 #: The largest number of mirrors. All but one of them make no progress.
 MIRRORS: Final = 3
 #: A group whose state machine is busy on its own thread keeps its turn for the mirror for this many ns.
-TURN_KEPT: Final = 3_000_000_000
+SLOT_HELD: Final = 3_000_000_000
 #: While the log is long, all groups are checked for old log with this many ns between two passes.
 PASS_EVERY: Final = 200_000_000
 #: The largest number of groups that one call checks.
 CHECKED_AT_ONCE: Final = 64
 
 
-class CheckpointTurns:
+class CheckpointScheduler:
     """Gives the ``running`` groups their turns to make checkpoints. Use it on the applying thread only."""
 
     def __init__(self, engine: NodeEngine, running: Mapping[int, Group]) -> None:
@@ -120,7 +120,7 @@ class CheckpointTurns:
                 return
             # An earlier group may just have taken the mirror. This group must keep its place, or it could wait for ever.
             if not (self.waiting.get(id_) and self._mirror_is_taken()):
-                self._give_turn(id_)
+                self._grant_slot(id_)
         begun = 0
         for _ in range(min(len(self._unchecked), CHECKED_AT_ONCE)):
             if self._crowded() or begun == AT_ONCE:
@@ -132,12 +132,12 @@ class CheckpointTurns:
         if (self._unchecked or self._ready(1)) and not self._crowded():
             self._engine.group(0).poke()
 
-    def _give_turn(self, id_: int) -> None:
+    def _grant_slot(self, id_: int) -> None:
         mirror = self.waiting.pop(id_, False)
         if (group := self._running.get(id_)) is None:
             return
         if mirror and group.applier.applying:  # the group begins its checkpoint when the method has returned
-            self._promised = id_, self._engine.now() + TURN_KEPT
+            self._promised = id_, self._engine.now() + SLOT_HELD
         group.checkpoints.start_postponed()
 
     def _ready(self, most: int) -> list[int]:

@@ -173,11 +173,11 @@ def _member(member: Member, configured: str, connected: bool, facts: Facts | Non
 
 
 def _alarms(facts: dict[int, Facts]) -> Iterator[AlarmView]:
-    walls = {node: told.wall - told.asked for node, told in facts.items()}
+    peer_clocks = {node: told.wall - told.asked for node, told in facts.items()}
     for node, told in facts.items():
         # The engine does not report that a clock is right again.
-        agreeing = sum(abs(wall - walls[node]) <= CLOCKS_AGREE for wall in walls.values())
-        ended = "clock-wrong" if 2 * agreeing > len(walls) else None
+        agreeing = sum(abs(wall - peer_clocks[node]) <= CLOCKS_AGREE for wall in peer_clocks.values())
+        ended = "clock-wrong" if 2 * agreeing > len(peer_clocks) else None
         for alarm in told.alarms:
             yield AlarmView(
                 node, printable(alarm.kind), alarm.group and printable(alarm.group), printable(alarm.text), alarm.age,

@@ -24,14 +24,14 @@ from paxos.group.applier import LEFT_BEHIND
 from paxos.group.group import Group
 from paxos.group.slow import SlowCalls
 from paxos.group.state import node_closed
-from paxos.node.checkpoint_scheduler import CheckpointTurns
+from paxos.node.checkpoint_scheduler import CheckpointScheduler
 from paxos.node.comparisons import Comparisons
 from paxos.node.hangs import Hangs
 from paxos.node.key_alarms import KeyAlarms
 from paxos.node.log_budget import LogBudget
 from paxos.node.platform import Platform
 from paxos.node.reports import Reports
-from paxos.node.shutdown_checksums import Tails
+from paxos.node.shutdown_checksums import ShutdownChecksums
 from paxos.status import NodeStatus
 from paxos.tasks.runner import Tasks
 
@@ -91,12 +91,12 @@ class NodeRuntime:
         tasks: Tasks,
         groups: Groups,
         cluster: Cluster,
-        turns: CheckpointTurns,
+        scheduler: CheckpointScheduler,
         balancer: Balancer,
         scrub: Scrub,
         log_budget: LogBudget,
         hangs: Hangs,
-        tails: Tails,
+        shutdown_checksums: ShutdownChecksums,
     ) -> None:
         self.engine = platform.engine
         #: Makes the ids of callers random, so that they differ even if the data directory was copied.
@@ -110,12 +110,12 @@ class NodeRuntime:
         self.lookups = Lookups(groups, tasks)
         self.cluster = cluster
         self._versions = cluster.versions
-        self._turns = turns
+        self._scheduler = scheduler
         self.balancer = balancer
         self._scrub = scrub
         self._log_budget = log_budget
         self._hangs = hangs
-        self._tails = tails
+        self._shutdown_checksums = shutdown_checksums
         self._comparisons = Comparisons(groups.running)
         self._key_alarms = KeyAlarms(groups.running)
         self.reports = Reports(groups.running)
@@ -164,7 +164,7 @@ class NodeRuntime:
                 self._written |= applied
                 if events or engine.poked or self._versions.starting:
                     self._queue(events)
-            if with_timers := self._versions.stamps.with_timers:
+            if with_timers := self._versions.timestamps.with_timers:
                 for id_ in applied:  # the fast path brings no event, but it may have set a timer
                     if (timed := with_timers.get(id_)) is not None:
                         timed.guard(self._versions.notice, timed)
@@ -172,7 +172,7 @@ class NodeRuntime:
             self._handle_events()
         if (now := engine.now()) >= self._check_at and not self.first.closed:
             self._check_at = now + CHECK_EVERY
-            self.first.guard(self._turns.start_if_due)
+            self.first.guard(self._scheduler.start_if_due)
         return len(applied)
 
     def _queue(self, events: dict[int, list[Event]]) -> None:
@@ -207,7 +207,7 @@ class NodeRuntime:
                     engine.group(0).poke()  # the next call handles the rest
                     break
         first.guard(self._background.deliver)
-        first.guard(self._turns.start_waiting)
+        first.guard(self._scheduler.start_waiting)
 
     @property
     def slow(self) -> SlowCalls:
@@ -222,7 +222,7 @@ class NodeRuntime:
         late: list[tuple[int, None]] = [
             (id_, None)
             for id_, group in self.groups.running.items()
-            if group.waits() or (group.checkpoints.under_way and id_ not in self._turns.waiting)
+            if group.waits() or (group.checkpoints.under_way and id_ not in self._scheduler.waiting)
         ]
         if not any([events is None for _, events in self._unhandled]):
             self._unhandled += late or [(0, None)]
@@ -230,12 +230,12 @@ class NodeRuntime:
         if not self.first.closed:
             for group in [group for group in self.groups.running.values() if group.publisher.feeds]:
                 group.guard(group.publisher.check)
-            self._versions.stamps.check_clocks(self._active | self._written)
+            self._versions.timestamps.check_clocks(self._active | self._written)
             self._key_alarms.check(self._active | self._written)
             self.reports.check(self._active | self._written)
             self.cluster.survey.note_log_writes()
-            self._turns.start_timed()
-            self.first.guard(self._turns.start_if_due)  # the log may be long although no values arrive
+            self._scheduler.start_timed()
+            self.first.guard(self._scheduler.start_if_due)  # the log may be long although no values arrive
             self.first.guard(self._log_budget.check)
             self.first.applier.when_idle(self._tend_groups)  # the table of groups is a state machine of the first group
 
@@ -268,7 +268,7 @@ class NodeRuntime:
             applied=group.applied + 1, commits=s.commits, checksum=group.applier.checksum,
             log_writes=s.log_writes, log_bytes=s.log_bytes,
             log_records=s.log_records, log_seconds=s.log_ns / 1e9,
-            log_mode=s.log_mode, first_kept=s.first_kept, log_segments=s.log_segments,
+            log_mode=s.log_mode, first_instance=s.first_instance, log_segments=s.log_segments,
             disk_full=s.disk_full, groups=len(self.groups.table.rows),
             checkpoint=checkpoints.newest, checkpoint_error=checkpoints.failures.last,
             installed=checkpoints.installed, votes=s.votes, compared=group.divergence.compared,
@@ -289,17 +289,17 @@ class NodeRuntime:
             certificate_expires=0 if group.id else self.cluster.certificates.expires,
         )  # fmt: skip
 
-    # -- the end: `refuse_calls`, `note_tails`, `stop`, then the owner stops the engine, then `close`
+    # -- the end: `refuse_calls`, `note_shutdown_checksums`, `stop`, then the owner stops the engine, then `close`
 
     def refuse_calls(self) -> None:
         """Makes all groups refuse new calls. May be called on any thread."""
         for group in self.groups.snapshot().values():
             group.state.close()
 
-    def note_tails(self) -> None:
+    def note_shutdown_checksums(self) -> None:
         """Call this on the applying thread, after the last ``drain``. ``stop`` then stores the newest checksums."""
         if not self._ended:
-            self._tails.note(self.groups.snapshot(), self.groups.table.was_dropped, self.engine.now)
+            self._shutdown_checksums.note(self.groups.snapshot(), self.groups.table.was_dropped, self.engine.now)
 
     def leave_behind(self, seconds: float) -> None:
         """Call this before ``stop`` if the applying thread has not ended within ``seconds``."""
@@ -329,7 +329,7 @@ class NodeRuntime:
             if group.checkpoints.pinned:
                 group.alarms.log(logging.ERROR, LEFT_BEHIND, PINNING, seconds)
         self._background.close()
-        self._tails.write()
+        self._shutdown_checksums.write()
 
     def _report_wait(self, seconds: float) -> None:
         awaited = [

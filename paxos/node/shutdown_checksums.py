@@ -1,7 +1,7 @@
 """Keeps the checksums of the last instances across an orderly restart, if the log does not have them yet (rule 19).
 
 A record follows its values after some seconds. If all nodes close before that, and start with other code, they may all agree on
-other results. So a closing node writes its own checksums to the file ``tails``. Its next replay must compute the same ones.
+other results. So a closing node writes its own checksums to the file ``shutdown_checksums``. Its next replay must compute the same ones.
 """
 
 from __future__ import annotations
@@ -17,10 +17,10 @@ from paxos.logs import logger
 from paxos.protocol._codec import checksum
 from paxos.system.records import Check
 
-__all__ = ["Tails"]
+__all__ = ["ShutdownChecksums"]
 
-FILE: Final = "tails"
-NEW: Final = "tails.new"
+FILE: Final = "shutdown_checksums"
+NEW: Final = "shutdown_checksums.new"
 #: After this many ns, a closing node takes no more samples of states. The results of all groups are still covered.
 SAMPLES_NS: Final = 250_000_000
 
@@ -28,8 +28,8 @@ SAMPLES_NS: Final = 250_000_000
 _Content = tuple[str, dict[int, Check]]
 
 
-class Tails:
-    """The file ``tails`` of a node, in ``files``."""
+class ShutdownChecksums:
+    """The file ``shutdown_checksums`` of a node, in ``files``."""
 
     def __init__(self, files: Files, incarnation: str) -> None:
         self._files = files
@@ -43,14 +43,14 @@ class Tails:
                 data = file.read(0, file.size)
             if checksum(data[4:]).to_bytes(4, "little") != data[:4]:
                 raise ValueError("its checksum is wrong")
-            incarnation, tails = msgspec.json.decode(data[4:], type=_Content)
+            incarnation, shutdown_checksums = msgspec.json.decode(data[4:], type=_Content)
         except (OSError, ValueError) as error:
             logger.warning(
                 "the last results before the restart are not checked, because %s/%s cannot be read: %s", self._files.path,
                 FILE, error,
             )  # fmt: skip
             return {}
-        return tails if incarnation == self._incarnation else {}
+        return shutdown_checksums if incarnation == self._incarnation else {}
 
     def of(self, group: int) -> Check | None:
         """Returns what an earlier process has computed for a group."""
@@ -58,19 +58,23 @@ class Tails:
 
     def note(self, running: Mapping[int, Group], dropped: Callable[[int], bool], now: Callable[[], int]) -> None:
         """Takes the checksums of the groups. Call this on the applying thread, after the last instance."""
-        tails = {id_: tail for id_, tail in self._stored.items() if not dropped(id_)}
+        shutdown_checksums = {id_: tail for id_, tail in self._stored.items() if not dropped(id_)}
         until = now() + SAMPLES_NS
         for id_, group in running.items():
             applier, end = group.applier, group.applied + 1
             results = applier.machines.results
-            if applier.applying or applier.stopped or (id_ in tails and tails[id_].checksums[-1].end > end):
+            if (
+                applier.applying
+                or applier.stopped
+                or (id_ in shutdown_checksums and shutdown_checksums[id_].checksums[-1].end > end)
+            ):
                 continue  # the old checksums still count for the next replay
-            tails.pop(id_, None)
+            shutdown_checksums.pop(id_, None)
             if results.unrecorded and results.revision is not None:
                 # The methods of a state machine with its own thread may hang.
                 samples = results.choose(end) if not applier.own_thread and now() + results.cost < until else []
-                tails[id_] = applier.machines.own_check(end, samples)
-        self._next = tails
+                shutdown_checksums[id_] = applier.machines.own_check(end, samples)
+        self._next = shutdown_checksums
 
     def write(self) -> None:
         """Makes the noted checksums durable. May be called on any thread."""

@@ -124,7 +124,7 @@ class Survey:
         most_lag = leads = 0
         for id_, group in self._groups.snapshot().items():  # this loop must be fast enough for 10,000 groups
             state, leadership = group.state, group.leadership
-            if state.outside is not None or state.sealed:
+            if state.outside is not None or state.tombstoned:
                 continue
             lag = group.engine.backlog()[0] - group.applier.applied - 1
             most_lag = max(most_lag, lag)

@@ -5,7 +5,7 @@ and show the state and the history of a group."""
 from paxos.checkpoints.backup_file import new_file, save_backup
 from paxos.offline.copies import fetched_group, group_in_backup
 from paxos.offline.history import Entry, history
-from paxos.offline.json_data import DEEPEST, part_of, plain, state_of
+from paxos.offline.json_data import DEEPEST, part_of, state_of, to_json
 from paxos.offline.judgement import Electorate, Found, LostGroup, Member, RecoveryReport, Source
 from paxos.offline.log_records import TYPES, WITH_INSTANCE, Record, Value, value_checksum
 from paxos.offline.newcluster import NewCluster, check_place, make_cluster
@@ -50,11 +50,11 @@ __all__ = [
     "new_file",
     "newest_checkpoint",
     "part_of",
-    "plain",
     "replica",
     "restore",
     "save_backup",
     "state_of",
+    "to_json",
     "value_checksum",
     "verify",
     "verify_backup",

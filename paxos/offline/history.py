@@ -47,7 +47,7 @@ class Entry:
     place: int
     checksum: str
     time: float | None
-    """When the leader has proposed the instance, in seconds since 1970. None: the instance has no stamp."""
+    """When the leader has proposed the instance, in seconds since 1970. None: the instance has no timestamp."""
     machine: int
     command: str | None
     """None: the value is no command that could be decoded."""

@@ -21,7 +21,7 @@ from paxos.machine.replicated import Replicated, serving
 from paxos.machine.rules import rules_of
 from paxos.machine.statemachine import StateMachine
 
-__all__ = ["DEEPEST", "part_of", "plain", "state_of"]
+__all__ = ["DEEPEST", "part_of", "state_of", "to_json"]
 
 #: Python's stack has room for this many levels.
 DEEPEST = 100
@@ -77,7 +77,7 @@ def _attributes(value: object) -> dict[str, object]:
 
 
 def _key(key: object) -> str:
-    shown = key if type(key) is str else plain(key)
+    shown = key if type(key) is str else to_json(key)
     return shown if isinstance(shown, str) else json.dumps(shown, ensure_ascii=False)
 
 
@@ -85,7 +85,7 @@ def _key(key: object) -> str:
 _Place: TypeAlias = "tuple[_Place, object] | None"
 
 
-def plain(value: object, depth: int = DEEPEST) -> object:
+def to_json(value: object, depth: int = DEEPEST) -> object:
     """Returns a value as dicts, lists, texts and numbers. Parts below ``depth`` levels are only counted.
 
     An object that is in several places appears at the highest one, and the others name that place. Objects that refer to each
@@ -126,7 +126,7 @@ def _place_text(place: _Place) -> str:
 
 
 def part_of(value: object, path: Sequence[str]) -> object:
-    """Follows names of attributes, keys and indexes, as :func:`plain` shows them. Raises ConfigError."""
+    """Follows names of attributes, keys and indexes, as :func:`to_json` shows them. Raises ConfigError."""
     for done, step in enumerate(path):
         level = _level(value)
         if isinstance(level, dict) and step in level:

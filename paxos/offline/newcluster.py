@@ -28,7 +28,7 @@ from typing import Any, Final
 import msgspec
 
 from paxos.checkpoints.checkpoint import CheckpointStore
-from paxos.checkpoints.manifest import PIECE, PLAIN, Entry, Manifest
+from paxos.checkpoints.manifest import PIECE, UNCOMPRESSED, Entry, Manifest
 from paxos.checkpoints.snapshot import TABLE_FILE
 from paxos.config import MAX_ID, MAX_MEMBERS
 from paxos.errors import ConfigError, DirectoryInUse, RecoveryRefused, StorageError
@@ -73,7 +73,7 @@ from paxos.system.records import (
 )
 from paxos.system.skip_list import SkipList, ValueId, skipped_by
 
-__all__ = ["Kept", "NewCluster", "Origin", "building", "check_place", "free_place", "make_cluster", "write_nodes"]
+__all__ = ["NewCluster", "Origin", "Recovered", "building", "check_place", "free_place", "make_cluster", "write_nodes"]
 
 #: Name of the file that marks a directory as made by this module. A process that writes to the directory holds a lock
 #: on this file.
@@ -103,7 +103,7 @@ class NewCluster:
 
 
 @dataclass(frozen=True, slots=True)
-class Kept:
+class Recovered:
     """The data of one group for a new cluster."""
 
     source: Checkpoint | None
@@ -116,7 +116,7 @@ class Kept:
     lease: int
 
     @classmethod
-    def of(cls, judgement: Judgement) -> Kept:
+    def of(cls, judgement: Judgement) -> Recovered:
         report = judgement.report
         values = ((at, _unchecked(value) if at > report.certain else value) for at, value in judgement.values())
         return cls(judgement.source, values, report.kept, report.round, report.leadership, judgement.lease)
@@ -139,8 +139,8 @@ class Origin:
 
     signature: str
     """The signature of the old cluster."""
-    first: Kept
-    groups: dict[int, Kept]
+    first: Recovered
+    groups: dict[int, Recovered]
     """The other groups, by their ids in ``table``."""
     table: GroupTable
     membership: int
@@ -215,9 +215,9 @@ def make_cluster(
             "none exist, accept the loss (--accept-loss)"
         )
     report = recovery.report
-    groups = {id_: Kept.of(judgement) for id_, judgement in recovery.groups.items()}
+    groups = {id_: Recovered.of(judgement) for id_, judgement in recovery.groups.items()}
     origin = Origin(
-        report.signature, Kept.of(recovery.first), groups, recovery.table, report.membership, recovery.table_in_log
+        report.signature, Recovered.of(recovery.first), groups, recovery.table, report.membership, recovery.table_in_log
     )
     with building(place, f"Each node needs about {report.bytes} bytes and one more segment of the log") as folder:
         made = write_nodes(origin, folder, place, nodes, progress)
@@ -318,14 +318,14 @@ def _write_report(recovery: Recovery, made: NewCluster, folder: Path, place: Pat
 
 def renewed_groups(
     origin: Origin, incarnations: Incarnations, epoch: int
-) -> tuple[list[bytes], GroupTable, list[tuple[GroupRow, Kept]]]:
+) -> tuple[list[bytes], GroupTable, list[tuple[GroupRow, Recovered]]]:
     """Gives each group a new id, new members and an epoch from ``epoch`` on, in the table of groups.
 
     Returns the records that do this, the table after them, and the new rows of the groups that are kept.
     """
     table = copy.deepcopy(origin.table)
     records: list[bytes] = []
-    groups: list[tuple[GroupRow, Kept]] = []
+    groups: list[tuple[GroupRow, Recovered]] = []
 
     def add(record: TableRecord) -> GroupRow | None:
         records.append(record.encode())
@@ -344,7 +344,7 @@ def renewed_groups(
     for row in old:
         add(DropGroup(row.name))
     for row in old:
-        if (kept := origin.groups.get(row.id)) is not None:
+        if (recovered := origin.groups.get(row.id)) is not None:
             hosts = cluster.voters if row.everywhere else wanted_hosts(cluster.voters, row.hosts, row.wanted, load)
             load.update(hosts)
             members = [(node, incarnation_text(*incarnations[node])) for node in sorted(hosts)]
@@ -360,7 +360,7 @@ def renewed_groups(
                 )
             )
             assert new is not None
-            groups.append((new, kept))
+            groups.append((new, recovered))
     return records, table, groups
 
 
@@ -374,7 +374,9 @@ def _table_file(table: GroupTable) -> tuple[Entry, list[bytes]]:
     table.snapshot(out := io.BytesIO())
     data = out.getvalue()
     pieces = [data[at : at + PIECE] for at in range(0, len(data), PIECE)]
-    return Entry(SYSTEM, TABLE_FILE, len(data), len(data), PLAIN, checksum(data), tuple(map(checksum, pieces))), pieces
+    return Entry(
+        SYSTEM, TABLE_FILE, len(data), len(data), UNCOMPRESSED, checksum(data), tuple(map(checksum, pieces))
+    ), pieces
 
 
 class _Maker:
@@ -412,19 +414,23 @@ class _Maker:
             epoch = epoch_at(time.time_ns())
             records, table, groups = renewed_groups(self.origin, self.incarnations, epoch)
             raised = [NewEpoch(epoch, self.origin.signature).encode()]
-            kept = self.origin.first
+            recovered = self.origin.first
             if records and not self.origin.table_in_log:
                 # With the old table in the checkpoint, a node would hand out the old groups until it applies the records.
-                self._write_group(0, kept, logs, self._membership(), group_values(raised), table)
+                self._write_group(0, recovered, logs, self._membership(), group_values(raised), table)
             else:
-                self._write_group(0, kept, logs, self._membership(), group_values(raised + records))
+                self._write_group(0, recovered, logs, self._membership(), group_values(raised + records))
             if before:
                 for log in logs.values():
                     log.append(DROPPED, 0, 0, dropped_bytes(1, before))
-            for row, kept in groups:
+            for row, recovered in groups:
                 there = {node: logs[node] for node in row.hosts}
                 self._write_group(
-                    row.id, kept, there, self._members_of(row, kept), group_values([NewEpoch(row.epoch).encode()])
+                    row.id,
+                    recovered,
+                    there,
+                    self._members_of(row, recovered),
+                    group_values([NewEpoch(row.epoch).encode()]),
                 )
             self._write_formation(logs)
         for node in self.nodes:
@@ -451,17 +457,17 @@ class _Maker:
             lease=first.lease, settled=first.end,
         )  # fmt: skip
 
-    def _members_of(self, row: GroupRow, kept: Kept) -> bytes:
+    def _members_of(self, row: GroupRow, recovered: Recovered) -> bytes:
         """Returns the encoded first membership of another group. Its log has no earlier changes of the members."""
         return membership_bytes(
-            1, {node: self.incarnations[node] for node in row.hosts}, leadership=kept.leadership,
-            leader_as_of=kept.end, lease=kept.lease, settled=0,
+            1, {node: self.incarnations[node] for node in row.hosts}, leadership=recovered.leadership,
+            leader_as_of=recovered.end, lease=recovered.lease, settled=0,
         )  # fmt: skip
 
     def _write_group(
         self,
         group: int,
-        kept: Kept,
+        recovered: Recovered,
         logs: dict[int, LogStore],
         membership: bytes,
         more: list[Value],
@@ -473,16 +479,16 @@ class _Maker:
         The leadership is also written as values. A node that joins before the first checkpoint learns all values from
         the log, and never sees the BASE record.
         """
-        more = leadership_values(kept.leadership, kept.lease) + more
+        more = leadership_values(recovered.leadership, recovered.lease) + more
         places = [files_of_group(log.files(), group) for log in logs.values()]
-        chain = self._copy_checkpoint(kept, places, membership, table)
-        first, end = kept.source.manifest.instance if kept.source else 0, kept.end
+        chain = self._copy_checkpoint(recovered, places, membership, table)
+        first, end = recovered.source.manifest.instance if recovered.source else 0, recovered.end
         # Every log needs a BASE record, even a log that begins at instance 0. This record contains the members and the
         # leadership of the new cluster.
-        base = base_bytes(ballot_bytes(kept.round), chain, membership)
+        base = base_bytes(ballot_bytes(recovered.round), chain, membership)
         for log in logs.values():
             log.append(BASE, group, first, base)
-        values: Iterator[tuple[int, Value]] = itertools.chain(kept.values, enumerate(more, end))
+        values: Iterator[tuple[int, Value]] = itertools.chain(recovered.values, enumerate(more, end))
         if group:
             # Old changes of the members would bring old members back.
             values = ((instance, NOTHING if value.kind == "change" else value) for instance, value in values)
@@ -520,10 +526,12 @@ class _Maker:
         self.progress("writing the logs", end - first, end - first)
         return chain, skips
 
-    def _copy_checkpoint(self, kept: Kept, places: list[Files], membership: bytes, table: GroupTable | None) -> int:
+    def _copy_checkpoint(
+        self, recovered: Recovered, places: list[Files], membership: bytes, table: GroupTable | None
+    ) -> int:
         """Copies the checkpoint to each new node. The copy gets the new signature, the new members, and ``table`` if there is
         one. Returns the chain checksum after the checkpoint."""
-        if (source := kept.source) is None:
+        if (source := recovered.source) is None:
             return 0
         old = source.manifest
         new, pieces = _table_file(table) if table is not None else (None, [])
@@ -580,7 +588,7 @@ class _Maker:
                 system = stopped.system(group=group)
                 members = [(member["node"], member["incarnation"]) for member in system.members]
                 found["groups"][group] = (
-                    system.contradiction, system.formed, system.signature, system.first_kept, system.chosen,
+                    system.contradiction, system.formed, system.signature, system.first_instance, system.chosen,
                     system.chain, members,
                 )  # fmt: skip
         for group, written in self.written.items():

@@ -38,7 +38,7 @@ from paxos.system.agreed import FIRST
 from paxos.system.answers import Runs
 from paxos.system.group_table import GroupRow, GroupTable
 from paxos.system.machines import Machines
-from paxos.system.records import SKIPS, SYSTEM, Check, Seal, decode
+from paxos.system.records import SKIPS, SYSTEM, Check, Tombstone, decode
 from paxos.system.results import Results
 from paxos.system.schemas import Schemas
 from paxos.system.skip_list import SkipList
@@ -236,9 +236,9 @@ class GroupSource(ABC):
                 f"the values of {group_title(self.name)} before instance {self.first} are gone, and no usable checkpoint takes "
                 "their place. Use a later instance, or another node"
             )
-        seal = Seal(0 if self.row is None else self.row.id)
+        tombstone = Tombstone(0 if self.row is None else self.row.id)
         for instance, runs in self._chosen(first):
-            if any(id_ == SKIPS and seal in map(decode, values) for id_, values in runs):
+            if any(id_ == SKIPS and tombstone in map(decode, values) for id_, values in runs):
                 self.end = instance  # no node applies this instance, or a later one (rule 41)
                 return
             self.progress(f"reading {group_title(self.name)}", instance - first, self.end - first)
@@ -267,10 +267,10 @@ class StoredGroup(GroupSource):
         if not system.formed or (files := node.checkpoint_files(self.id)) is None:
             raise UnknownGroup(f"{node.path} does not hold {group_title(name)}. Use the directory of a node that does")
         self.store, self.skips = CheckpointStore(files), SkipList(files)
-        self.tail = node.tails.of(self.id)
+        self.tail = node.shutdown_checksums.of(self.id)
         self.checkpoints = usable_checkpoints(self.store, self.skips, system.signature)
         self._log = ChosenLog(node.path, system.node, system.incarnation, self.id, files, system.chosen, system.chain)
-        self.first, self.end = self._log.oldest(system.first_kept), system.chosen
+        self.first, self.end = self._log.oldest(system.first_instance), system.chosen
         if not name:
             newest = next(iter(self.checkpoints), None)
             self._cluster = cluster_state(self.store, newest)

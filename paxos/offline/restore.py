@@ -29,7 +29,7 @@ from paxos.log._data_dir import DataDir, segment_number
 from paxos.log._files import Files
 from paxos.offline.judgement import beyond_lost_nodes
 from paxos.offline.log_records import membership_fields
-from paxos.offline.newcluster import Kept, NewCluster, Origin, building, free_place, write_nodes
+from paxos.offline.newcluster import NewCluster, Origin, Recovered, building, free_place, write_nodes
 from paxos.offline.stopped_node import Progress, silent
 from paxos.offline.survivors import Checkpoint
 from paxos.status import BackupInfo
@@ -143,7 +143,7 @@ class _Unpacked:
 
     def __init__(self, files: Files) -> None:
         self._files = files
-        self._kept: dict[int, Kept] = {}
+        self._recovered: dict[int, Recovered] = {}
         self._dropped: set[int] = set()
         self._table = GroupTable()
         self._membership = 0
@@ -153,7 +153,7 @@ class _Unpacked:
             id_, manifest = section.head.id, section.manifest
             if section.head.state == "dropped":
                 self._dropped.add(id_)
-            if manifest is None or (id_ in self._kept and self._kept[id_].end >= manifest.instance):
+            if manifest is None or (id_ in self._recovered and self._recovered[id_].end >= manifest.instance):
                 continue
             numbers = _numbers(reader, manifest)
             # Even the first group gets a prefix, so no node can find a checkpoint here.
@@ -162,7 +162,7 @@ class _Unpacked:
                 for piece in section.pieces:
                     incoming.put(*piece)
                 incoming.finish()
-            self._kept[id_] = Kept(
+            self._recovered[id_] = Recovered(
                 Checkpoint(reader.name, store.files, manifest), (), manifest.instance, beyond_lost_nodes(0),
                 beyond_lost_nodes(numbers["leadership"]), numbers["lease_ns"],
             )  # fmt: skip
@@ -171,11 +171,11 @@ class _Unpacked:
                 self._membership = numbers["version"] + 1
 
     def lost(self) -> list[GroupRow]:
-        return [row for id_, row in self._table.rows.items() if id_ not in self._kept and id_ not in self._dropped]
+        return [row for id_, row in self._table.rows.items() if id_ not in self._recovered and id_ not in self._dropped]
 
     def origin(self, signature: str) -> Origin:
-        groups = {id_: kept for id_, kept in self._kept.items() if id_ and id_ not in self._dropped}
-        return Origin(signature, self._kept[0], groups, self._table, self._membership)
+        groups = {id_: recovered for id_, recovered in self._recovered.items() if id_ and id_ not in self._dropped}
+        return Origin(signature, self._recovered[0], groups, self._table, self._membership)
 
 
 def _check(reader: BackupReader, section: Section) -> None:
@@ -232,7 +232,7 @@ def _table(reader: BackupReader, manifest: Manifest, read: Callable[[], GroupTab
     count = reader.head.groups
     try:
         if (index := _table_index(manifest)) is not None:
-            size = max(manifest.entries[index].plain, manifest.entries[index].stored)
+            size = max(manifest.entries[index].raw_size, manifest.entries[index].stored)
             if size > _TABLE + _ROW * count:
                 raise ValueError(f"it has {size} bytes for {count} groups")
         table = read()

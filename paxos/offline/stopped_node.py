@@ -17,7 +17,7 @@ from paxos.errors import ConfigError
 from paxos.log._data_dir import DataDir, StoppedDataDir
 from paxos.log._files import Files
 from paxos.log._recovery import Recovered, recover
-from paxos.node.shutdown_checksums import Tails
+from paxos.node.shutdown_checksums import ShutdownChecksums
 from paxos.offline.log_records import Record, formation_fields, incarnation_text, membership_fields
 from paxos.protocol._codec import checksum
 from paxos.system.group_table import files_of_group
@@ -107,7 +107,7 @@ class System:
     """The promised ballot: (round, node, incarnation)."""
     chosen: int = 0
     chain: int = 0
-    first_kept: int = 0
+    first_instance: int = 0
     accepted: int = 0
     """Number of instances above the watermark for which this node has accepted a value."""
     contradiction: Record | None = None
@@ -191,9 +191,9 @@ class StoppedNode:
             return None
 
     @cached_property
-    def tails(self) -> Tails:
+    def shutdown_checksums(self) -> ShutdownChecksums:
         """The checksums that the node has stored when it closed. The directory must have ``checkpoints/``."""
-        return Tails(self.folder.files(), self.system().incarnation)
+        return ShutdownChecksums(self.folder.files(), self.system().incarnation)
 
     def read(self, progress: Progress = silent) -> Recovered:
         """Reads the whole log, and recovers it in memory as the node does when it starts. Returns the result."""
@@ -400,5 +400,5 @@ class StoppedNode:
         system.lease_ns, system.outsider = membership["lease_ns"], state["outsider"]
         round_, node, high, low = state["promised"]
         system.promised = (round_, node, incarnation_text(high, low)) if round_ else None
-        system.chosen, system.chain, system.first_kept = state["chosen"], state["chain"], state["first_kept"]
+        system.chosen, system.chain, system.first_instance = state["chosen"], state["chain"], state["first_instance"]
         system.accepted = state["accepted"]

@@ -73,10 +73,10 @@ class Report:
     members: int | None = None
     """Number of members of the cluster. None if the log does not contain it."""
     chosen: int = 0
-    first_kept: int = 0
+    first_instance: int = 0
     records: int = 0
     groups: int = 0
-    """Number of groups in the log, besides the first one. ``chosen`` and ``first_kept`` are about the first one."""
+    """Number of groups in the log, besides the first one. ``chosen`` and ``first_instance`` are about the first one."""
     checkpoints: list[int] = field(default_factory=list)
     """The undamaged checkpoints of the first group, newest first."""
     all_checkpoints: int = 0
@@ -154,7 +154,7 @@ class _LogCheck:
             self._check_empty()
             return
         system = node.system(self.progress)
-        report.node, report.chosen, report.first_kept = log.node, system.chosen, system.first_kept
+        report.node, report.chosen, report.first_instance = log.node, system.chosen, system.first_instance
         report.members = len(system.members or system.first_members) or None
         report.groups = len(node.groups())
         if log.outcome == "unsupported":
@@ -257,11 +257,11 @@ class _CheckpointsCheck:
         self.group = group
         self.place = f"checkpoints/g{group}-" if group else "checkpoints/"
         self.refuses = f"Group {group} does not run on this node" if group else "The node refuses to start"
-        self.first_kept, self.members = report.first_kept, report.members
+        self.first_instance, self.members = report.first_instance, report.members
         self.good = report.checkpoints
         if group:
             system = node.system(group=group) if report.node is not None else None
-            self.first_kept = system.first_kept if system is not None else 0
+            self.first_instance = system.first_instance if system is not None else 0
             self.members = len(system.members) or None if system is not None else None
             self.good = []
         self.bad: dict[int, list[tuple[str, int | None, str]]] = {}
@@ -309,7 +309,7 @@ class _CheckpointsCheck:
         """Finds the values that a failed state machine has not applied. The log does not have them any more."""
         if self.report.node is not None and any(name.startswith(FILE) for name in files.names()):
             ends, damaged = unapplied_in(files, self.node.system().incarnation)
-            self.first_kept = reach(ends, self.first_kept)
+            self.first_instance = reach(ends, self.first_instance)
             for name in sorted(files.names()):
                 if name.startswith(FILE):
                     what = "values that no checkpoint has"
@@ -357,7 +357,7 @@ class _CheckpointsCheck:
     def _report_damage(self) -> None:
         """Reports the damaged checkpoints. The effect of the damage depends on the undamaged checkpoints."""
         report = self.report
-        reach = [instance for instance in self.good if instance >= self.first_kept]
+        reach = [instance for instance in self.good if instance >= self.first_instance]
         for instance, places in sorted(self.bad.items(), reverse=True):
             if reach and reach[0] > instance:
                 meaning = f"The node uses the newer checkpoint of instance {reach[0]}."
@@ -365,7 +365,7 @@ class _CheckpointsCheck:
             elif reach:
                 meaning = f"The node uses the checkpoint of instance {reach[0]}, and the log after it."
                 way_out = "Check the disk."
-            elif report.node is not None and self.first_kept == 0:
+            elif report.node is not None and self.first_instance == 0:
                 meaning, way_out = "The log still has everything, and is replayed from instance 0.", "Check the disk."
             elif self.members == 1:
                 meaning = f"{self.refuses}: no other node has the data."
@@ -380,12 +380,12 @@ class _CheckpointsCheck:
         """Reports a missing checkpoint. A log that begins above instance 0 needs a checkpoint of the earlier
         instances."""
         report = self.report
-        if report.node is None or self.first_kept == 0 or self.bad:
+        if report.node is None or self.first_instance == 0 or self.bad:
             return
-        if any(instance >= self.first_kept for instance in self.good):
+        if any(instance >= self.first_instance for instance in self.good):
             return
         whose = f" of group {self.group}" if self.group else ""
-        what = f"the log{whose} begins at instance {self.first_kept}, and there is no checkpoint of the instances before it"
+        what = f"the log{whose} begins at instance {self.first_instance}, and there is no checkpoint of the instances before it"
         own = "unless its state machines keep their own state"
         if self.members == 1:
             report.find("checkpoints", None, "damage", what,

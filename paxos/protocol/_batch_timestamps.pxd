@@ -1,7 +1,7 @@
 # cython: language_level=3
-"""Stamps: a leader adds the times and the version of the rules to each new batch (rule 37).
+"""Timestamps: a leader adds the times and the version of the rules to each new batch (rule 37).
 
-A stamp is a chunk of no node, for a state machine of the library. It is a part of the value. So it stays the same if the
+A timestamp is a chunk of no node, for a state machine of the library. It is a part of the value. So it stays the same if the
 value is sent again, or if another leader proposes it again.
 """
 from libc.stdint cimport uint8_t, uint32_t
@@ -14,7 +14,7 @@ cdef enum:
 
 
 cdef inline void stamp_write(Value *batch, const Stamp *stamp) noexcept nogil:
-    """Writes a stamp into the last STAMP_SIZE bytes of a batch."""
+    """Writes a timestamp into the last STAMP_SIZE bytes of a batch."""
     cdef uint8_t *at = batch.data + batch.size - STAMP_SIZE
     cdef uint32_t length = sizeof(Stamp)
     cdef ChunkHead head
@@ -28,7 +28,7 @@ cdef inline void stamp_write(Value *batch, const Stamp *stamp) noexcept nogil:
 
 
 cdef inline bint stamp_at(const Value *batch, size_t at) noexcept nogil:
-    """Returns whether the chunk that begins at byte `at` of a batch is its stamp."""
+    """Returns whether the chunk that begins at byte `at` of a batch is its timestamp."""
     cdef ChunkHead head
     cdef uint32_t words[2]
     if at + STAMP_SIZE != batch.size:
@@ -40,10 +40,10 @@ cdef inline bint stamp_at(const Value *batch, size_t at) noexcept nogil:
 
 
 cdef inline void stamp_read(const Value *batch, Stamp *stamp) noexcept nogil:
-    """Reads the stamp of a batch that has one."""
+    """Reads the timestamp of a batch that has one."""
     memcpy(stamp, batch.data + batch.size - sizeof(Stamp), sizeof(Stamp))
 
 
 cdef inline uint32_t proposed_count(const Value *value) noexcept nogil:
-    """Returns the number of values without the stamp. Only for counters, because a value can imitate a stamp."""
+    """Returns the number of values without the timestamp. Only for counters, because a value can imitate a timestamp."""
     return value.count - (value.size >= STAMP_SIZE and stamp_at(value, value.size - STAMP_SIZE))

@@ -1,7 +1,7 @@
 # cython: language_level=3
 """Election: how a node becomes the leader (phase 1 of Paxos, for all instances at once).
 
-    FOLLOWER --no leader heard--> ASKING --quorum agrees--> PREPARING --quorum promised--> LEADER
+    FOLLOWER --no leader heard--> PRE_CANDIDATE --quorum agrees--> PREPARING --quorum promised--> LEADER
         ^                            |                          |                            |
         +----- hears a leader, or is asked to promise a higher ballot -----------------------+
 
@@ -29,7 +29,7 @@ from paxos.protocol._codec cimport frame_round
 from paxos.protocol._leadership cimport leadership_bound, leadership_fit
 from paxos.protocol._membership cimport electors, remote_leader, votes
 from paxos.protocol._replica cimport (
-    ROLE_ASKING, ROLE_FOLLOWER, ROLE_LEADER, ROLE_PREPARING, Replica, Slot, draw, frame_begin, frame_end, in_ring,
+    ROLE_PRE_CANDIDATE, ROLE_FOLLOWER, ROLE_LEADER, ROLE_PREPARING, Replica, Slot, draw, frame_begin, frame_end, in_ring,
     others, patience, promise_here, set_leader, slot_of, slot_take,
 )
 from paxos.protocol._types cimport (
@@ -94,9 +94,9 @@ cdef void _ask(Replica *r) noexcept nogil:
     cdef Prevote *body
     # True if a quorum has answered the last Prevote but refused, and requests wait on this node. In that case the other
     # nodes hear a leader that this node does not hear.
-    cdef bint cut_off = r.role == ROLE_ASKING and is_quorum(&r.members, r.chosen, r.promises) and _wants_leader(r)
+    cdef bint cut_off = r.role == ROLE_PRE_CANDIDATE and is_quorum(&r.members, r.chosen, r.promises) and _wants_leader(r)
     _forget_leader(r)
-    r.role = ROLE_ASKING
+    r.role = ROLE_PRE_CANDIDATE
     r.granted = bit(r.self)
     r.promises = bit(r.self)    # in role ASKING, `promises` contains the members that have answered
     r.highest_round = max(r.highest_round, r.promised.round)
@@ -214,7 +214,7 @@ cdef void election_prevote(Replica *r, uint32_t index, const Frame *frame, const
     reply.promised = r.promised
     # This node refuses if the sender needs a checkpoint. As leader, the sender could not propose values before it has
     # fetched the checkpoint.
-    reply.granted = votes(r) and not hears_leader and frame.chosen >= r.first_kept
+    reply.granted = votes(r) and not hears_leader and frame.chosen >= r.first_instance
     frame_end(r, NULL)
     if body.cut_off and votes(r) and r.role == ROLE_FOLLOWER and remote_leader(r) != NOWHERE:
         # Normally a follower gets messages only from the leader. The answers to this probe show which other members
@@ -232,7 +232,7 @@ cdef void election_prevote(Replica *r, uint32_t index, const Frame *frame, const
 
 cdef void election_prevote_reply(Replica *r, uint32_t index, const PrevoteReply *body) noexcept nogil:
     r.highest_round = max(r.highest_round, body.promised.round)
-    if r.role != ROLE_ASKING or ballot_compare(&body.ballot, &r.asked) != 0:
+    if r.role != ROLE_PRE_CANDIDATE or ballot_compare(&body.ballot, &r.asked) != 0:
         return
     r.promises |= bit(index)
     if body.granted:

@@ -22,7 +22,7 @@ from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy, memset
 
 from paxos.protocol._membership cimport (
-    membership_first, membership_left, membership_place, membership_read, membership_size, membership_write,
+    membership_first, membership_left, membership_index, membership_read, membership_size, membership_write,
 )
 from paxos.protocol._codec cimport common_version, crc32c, out_effect, out_head
 from paxos.protocol._types cimport (
@@ -56,7 +56,7 @@ cdef void formation_init(Formation *f, uint32_t node, uint64_t inc_hi, uint64_t 
         f.members.members[i].inc_hi = 0
         f.members.members[i].inc_lo = 0
         f.config_crc = crc32c(f.config_crc, &f.members.members[i].node, 4)
-    f.self = membership_place(&f.members, node)
+    f.self = membership_index(&f.members, node)
     f.members.members[f.self].inc_hi = inc_hi
     f.members.members[f.self].inc_lo = inc_lo
     f.lost = lost
@@ -127,10 +127,10 @@ cdef bint formation_newer(const Formation *f, const Frame *frame, Membership *m)
     if (f.state != STATE_FORMED or form.sig_hi != f.sig_hi or form.sig_lo != f.sig_lo
             or membership_read(m, body + sizeof(Form), frame.length - sizeof(Frame) - sizeof(Form)) != 0):
         return False
-    self = membership_place(m, f.node)
+    self = membership_index(m, f.node)
     if f.was_member and (self == NOWHERE or m.members[self].inc_hi != f.inc_hi or m.members[self].inc_lo != f.inc_lo):
         return m.version > f.members.version or membership_left(&f.members, m, f.node)
-    return membership_place(&f.members, frame.sender) == NOWHERE and m.version > f.members.version
+    return membership_index(&f.members, frame.sender) == NOWHERE and m.version > f.members.version
 
 
 cdef void _send(Formation *f, uint8_t type, uint32_t peers) noexcept nogil:
@@ -261,7 +261,7 @@ cdef void formation_start(Formation *f, int64_t now) noexcept nogil:
 
 
 cdef int _receive_hello(Formation *f, const Frame *frame, const Hello *hello) noexcept nogil:
-    cdef uint32_t index = membership_place(&f.members, frame.sender)
+    cdef uint32_t index = membership_index(&f.members, frame.sender)
     cdef Member *member
     if formation_version(hello) == 0:
         return REFUSE_NO_VERSION
@@ -316,7 +316,7 @@ cdef bint _welcomed(Formation *f, const uint8_t *body, size_t size) noexcept nog
     if (form.alpha != ALPHA or (form.sig_hi == 0 and form.sig_lo == 0)
             or membership_read(&members, body + sizeof(Form), size - sizeof(Form)) != 0):
         return False
-    self = membership_place(&members, f.node)
+    self = membership_index(&members, f.node)
     if self == NOWHERE or (members.members[self].inc_hi == f.inc_hi and members.members[self].inc_lo == f.inc_lo):
         return False
     if members.version == 0:
@@ -355,7 +355,7 @@ cdef bint _adopt(Formation *f, const uint8_t *body) noexcept nogil:
 
 cdef int formation_receive(Formation *f, int64_t now, const Frame *frame) noexcept nogil:
     cdef const uint8_t *body = <const uint8_t *>frame + sizeof(Frame)
-    cdef uint32_t index = membership_place(&f.members, frame.sender)
+    cdef uint32_t index = membership_index(&f.members, frame.sender)
     if frame.type == FRAME_HELLO:
         return _receive_hello(f, frame, <const Hello *>body)
     if index == NOWHERE or index == f.self:
@@ -397,7 +397,7 @@ cdef void _try_to_finish(Formation *f) noexcept nogil:
 
 
 cdef bint formation_admits(const Formation *f, const Frame *frame) noexcept nogil:
-    cdef uint32_t index = membership_place(&f.members, frame.sender)
+    cdef uint32_t index = membership_index(&f.members, frame.sender)
     return f.state == STATE_FORMED and index != NOWHERE and index != f.self and frame.signature == f.sig_lo
 
 
@@ -461,7 +461,7 @@ cdef int formation_restore(Formation *f, uint8_t type, const uint8_t *body, uint
         members.count = form.count
         memcpy(members.members, body + sizeof(Form), form.count * sizeof(Member))
         membership_first(&members)
-    self = membership_place(&members, f.node)
+    self = membership_index(&members, f.node)
     if self == NOWHERE:
         return -1
     f.members = members

@@ -198,7 +198,7 @@ cdef bint leadership_fit(const Replica *r, uint32_t index) noexcept nogil:
     return (index != r.self and r.members.voters & bit(index) and r.priority[index] != 0 and not r.down & bit(index)
             and r.heard[index] != 0 and r.now - r.heard[index] < r.options.election_min
             and r.members.since[index] <= r.chosen
-            and r.known[index] + LEVEL >= r.chosen and r.known[index] >= r.first_kept)
+            and r.known[index] + LEVEL >= r.chosen and r.known[index] >= r.first_instance)
 
 
 cdef uint32_t leadership_best(const Replica *r) noexcept nogil:

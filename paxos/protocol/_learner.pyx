@@ -24,7 +24,7 @@ from libc.string cimport memcpy
 from paxos.protocol._codec cimport chain_next, out_effect, value_copy, value_head
 from paxos.protocol._leadership cimport leadership_chosen, leadership_logged
 from paxos.protocol._membership cimport (
-    membership_advance, membership_chosen, membership_install, membership_place, membership_read, membership_size,
+    membership_advance, membership_chosen, membership_install, membership_index, membership_read, membership_size,
     membership_write, votes,
 )
 from paxos.protocol._replica cimport (
@@ -51,7 +51,7 @@ cdef void _settle_chunks(Replica *r, const Value *value) noexcept nogil:
     the other nodes at once that the value is chosen, and does not wait for the next Accept.
     """
     cdef size_t at = 0
-    cdef uint32_t place
+    cdef uint32_t member_index
     cdef ChunkHead head
     cdef Pending *p
     while at < value.size:
@@ -65,10 +65,10 @@ cdef void _settle_chunks(Replica *r, const Value *value) noexcept nogil:
                 p.bytes = NULL
                 p.state = CHUNK_FREE
                 p.chosen = r.chosen + 1
-        elif r.role == ROLE_LEADER and head.origin != 0:        # no caller waits for a stamp
+        elif r.role == ROLE_LEADER and head.origin != 0:        # no caller waits for a timestamp
             r.notice_due = r.now
-            place = membership_place(&r.members, head.origin)
-            r.awaiting |= bit(place) if place != NOWHERE else 0
+            member_index = membership_index(&r.members, head.origin)
+            r.awaiting |= bit(member_index) if member_index != NOWHERE else 0
 
 
 cdef void learner_watermark(Replica *r) noexcept nogil:
@@ -170,7 +170,7 @@ cdef void learner_learned_arriving(Replica *r, uint32_t index, uint32_t size) no
 
 cdef void learner_serve(Replica *r, uint32_t index, const Learn *body) noexcept nogil:
     cdef Effect *e
-    cdef LogTruncated *kept
+    cdef LogTruncated *truncated
     if body.end <= body.first:
         return
     if body.first >= r.chosen:
@@ -179,10 +179,10 @@ cdef void learner_serve(Replica *r, uint32_t index, const Learn *body) noexcept 
         r.expected[index] = body[0]
         return
     r.expecting &= ~bit(index)
-    if body.first < r.first_kept:
-        kept = <LogTruncated *>frame_begin(r, FRAME_LOG_TRUNCATED, bit(index), 0, sizeof(LogTruncated))
-        kept.asked = body.first
-        kept.first_kept = r.first_kept
+    if body.first < r.first_instance:
+        truncated = <LogTruncated *>frame_begin(r, FRAME_LOG_TRUNCATED, bit(index), 0, sizeof(LogTruncated))
+        truncated.asked = body.first
+        truncated.first_instance = r.first_instance
         frame_end(r, NULL)
         return
     e = out_effect(&r.out, EFFECT_READ)
@@ -204,16 +204,16 @@ cdef void learner_log_truncated(Replica *r, uint32_t index, const LogTruncated *
     it asks another member. If no member has them, it tells the host, which may fetch a checkpoint."""
     cdef Effect *e
     cdef uint32_t next
-    r.kept[index] = body.first_kept
-    if body.asked != r.chosen or body.first_kept <= r.chosen:
+    r.first_instances[index] = body.first_instance
+    if body.asked != r.chosen or body.first_instance <= r.chosen:
         return
     next = _source(r)
-    if _able(r) & bit(next) and r.kept[next] <= r.chosen:
+    if _able(r) & bit(next) and r.first_instances[next] <= r.chosen:
         r.learning = False          # learner_ask now asks this member
         return
     e = out_effect(&r.out, EFFECT_BEHIND)
     e.code = r.members.members[index].node
-    e.instance = body.first_kept
+    e.instance = body.first_instance
 
 
 cdef void _fetched(Replica *r, Value *value) noexcept nogil:
@@ -273,16 +273,16 @@ cdef uint32_t _source(const Replica *r) noexcept nogil:
     cdef uint32_t i, k, best = NOWHERE
     cdef uint32_t able = _able(r)
     for i in range(r.options.follow_count if not votes(r) else 0):
-        k = membership_place(&r.members, r.options.follow[i])
-        if able & bit(k) and r.kept[k] <= r.chosen:
+        k = membership_index(&r.members, r.options.follow[i])
+        if able & bit(k) and r.first_instances[k] <= r.chosen:
             return k
     for i in range(r.members.count):
-        if (i != r.heard_from and able & bit(i) and r.kept[i] <= r.chosen
+        if (i != r.heard_from and able & bit(i) and r.first_instances[i] <= r.chosen
                 and (best == NOWHERE or r.known[i] > r.known[best])):
             best = i
     if best == NOWHERE:
         return r.heard_from
-    if not able & bit(r.heard_from) or r.kept[r.heard_from] > r.chosen:
+    if not able & bit(r.heard_from) or r.first_instances[r.heard_from] > r.chosen:
         return best
     if (r.heard_chosen > r.chosen + RING and r.members.members[r.heard_from].node == r.leader
             and r.known[best] > r.chosen + RING):
@@ -348,7 +348,7 @@ cdef void learner_tick(Replica *r) noexcept nogil:
 
 cdef int learner_restore(Replica *r, uint64_t chosen, uint32_t chain) noexcept nogil:
     cdef Slot *s
-    if r.before_base and chosen < r.first_kept:
+    if r.before_base and chosen < r.first_instance:
         return 0                    # this record is older than the newest RECORD_BASE
     if chosen < r.chosen:
         return -1
@@ -362,7 +362,7 @@ cdef int learner_restore(Replica *r, uint64_t chosen, uint32_t chain) noexcept n
 
 cdef int learner_restore_value(Replica *r, uint64_t instance, Value *value) noexcept nogil:
     cdef Slot *s
-    if r.before_base and instance < r.first_kept:
+    if r.before_base and instance < r.first_instance:
         return 0
     if instance != r.chosen:
         return -1
@@ -404,7 +404,7 @@ cdef void learner_base(Replica *r, uint64_t first, uint32_t chain) noexcept nogi
     record.chain = chain
     record.was_member = r.was_member
     membership_write(&r.members, <uint8_t *>record + sizeof(RecordBase))
-    r.first_kept = first
+    r.first_instance = first
     leadership_logged(r)
 
 
@@ -436,7 +436,7 @@ cdef int learner_restore_base(Replica *r, uint64_t first, const uint8_t *body, u
     r.promised = base.promised
     r.chosen = first
     r.chain = base.chain
-    r.first_kept = first
+    r.first_instance = first
     r.before_base = True
     membership_advance(r)
     return 0

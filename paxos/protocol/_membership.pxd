@@ -46,7 +46,7 @@ cdef uint64_t membership_settled(const Replica *r) noexcept nogil
 # ---- tables ----
 
 # Returns the place of a node, or NOWHERE if the node has no place.
-cdef uint32_t membership_place(const Membership *m, uint32_t node) noexcept nogil
+cdef uint32_t membership_index(const Membership *m, uint32_t node) noexcept nogil
 # Whether this incarnation of a node is a member.
 cdef bint membership_has(const Membership *m, uint32_t node, uint64_t inc_hi, uint64_t inc_lo) noexcept nogil
 # Sets `present` and `voters` from the rows.

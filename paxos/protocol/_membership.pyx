@@ -55,10 +55,10 @@ cdef uint32_t electors(const Replica *r) noexcept nogil:
 
 
 cdef uint32_t remote_leader(const Replica *r) noexcept nogil:
-    cdef uint32_t place = membership_place(&r.members, r.leader)
-    if r.outsider or r.role == ROLE_LEADER or place == r.self or r.down & bit(place):
+    cdef uint32_t member_index = membership_index(&r.members, r.leader)
+    if r.outsider or r.role == ROLE_LEADER or member_index == r.self or r.down & bit(member_index):
         return NOWHERE
-    return place
+    return member_index
 
 
 cdef uint64_t membership_covers(const Replica *r) noexcept nogil:
@@ -89,7 +89,7 @@ cdef bint membership_alone(const Replica *r) noexcept nogil:
 
 # ---- the table ----
 
-cdef uint32_t membership_place(const Membership *m, uint32_t node) noexcept nogil:
+cdef uint32_t membership_index(const Membership *m, uint32_t node) noexcept nogil:
     cdef uint32_t i
     for i in range(m.count):
         if m.members[i].node == node and node != 0:
@@ -98,8 +98,8 @@ cdef uint32_t membership_place(const Membership *m, uint32_t node) noexcept nogi
 
 
 cdef bint membership_has(const Membership *m, uint32_t node, uint64_t inc_hi, uint64_t inc_lo) noexcept nogil:
-    cdef uint32_t place = membership_place(m, node)
-    return place != NOWHERE and m.members[place].inc_hi == inc_hi and m.members[place].inc_lo == inc_lo
+    cdef uint32_t member_index = membership_index(m, node)
+    return member_index != NOWHERE and m.members[member_index].inc_hi == inc_hi and m.members[member_index].inc_lo == inc_lo
 
 
 cdef void membership_derive(Membership *m) noexcept nogil:
@@ -179,7 +179,7 @@ cdef void _replaced(Replica *r, uint32_t index) noexcept nogil:
     cdef uint32_t others = ~bit(index)
     r.heard[index] = 0
     r.known[index] = 0
-    r.kept[index] = 0
+    r.first_instances[index] = 0
     r.promises &= others
     r.granted &= others
     r.down &= others
@@ -236,7 +236,7 @@ cdef void _take(Replica *r, const Membership *next) noexcept nogil:
 
 cdef void membership_self(Replica *r) noexcept nogil:
     cdef const Member *m
-    r.self = membership_place(&r.members, r.options.node)
+    r.self = membership_index(&r.members, r.options.node)
     m = &r.members.members[r.self]
     r.outsider = r.self == NOWHERE or m.inc_hi != r.inc_hi or m.inc_lo != r.inc_lo
     r.was_member = r.was_member or not r.outsider
@@ -292,9 +292,9 @@ cdef void membership_advance(Replica *r) noexcept nogil:
 
 
 cdef bint membership_left(const Membership *old, const Membership *m, uint32_t node) noexcept nogil:
-    cdef uint32_t place = membership_place(old, node)
-    return (m.version == old.version and place != NOWHERE and old.members[place].role == MEMBER_LEAVING
-            and membership_place(m, node) == NOWHERE)
+    cdef uint32_t member_index = membership_index(old, node)
+    return (m.version == old.version and member_index != NOWHERE and old.members[member_index].role == MEMBER_LEAVING
+            and membership_index(m, node) == NOWHERE)
 
 
 cdef void membership_install(Replica *r, const Membership *m) noexcept nogil:

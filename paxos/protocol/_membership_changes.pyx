@@ -14,7 +14,7 @@ from libc.stdint cimport int64_t, uint32_t, uint64_t
 from libc.stdlib cimport free
 
 from paxos.protocol._leadership cimport leadership_best, leadership_hand
-from paxos.protocol._membership cimport membership_follows, membership_place, membership_remove, membership_settled
+from paxos.protocol._membership cimport membership_follows, membership_index, membership_remove, membership_settled
 from paxos.protocol._replica cimport ROLE_LEADER, Replica
 from paxos.protocol._sleep cimport sleep_end
 from paxos.protocol._types cimport MEMBER_LEARNER, MEMBER_VOTER, Member, Membership, NOWHERE, xalloc
@@ -79,11 +79,11 @@ cdef void changes_tick(Replica *r) noexcept nogil:
         # still needs a checkpoint has not caught up.
         if (r.members.members[i].node == 0 or r.members.members[i].role != MEMBER_LEARNER or r.heard[i] <= r.elected_at
                 or r.now - r.heard[i] >= r.options.election_min or r.known[i] + LEVEL < r.chosen
-                or r.known[i] < r.first_kept):
+                or r.known[i] < r.first_instance):
             continue
         if r.admitted != 0 and r.admitted != r.members.members[i].node:
             continue
-        k = membership_place(&r.members, r.members.instead[i])
+        k = membership_index(&r.members, r.members.instead[i])
         if k == r.self and leadership_best(r) != NOWHERE:
             leadership_hand(r, leadership_best(r))    # the next leader will propose this change
             return

@@ -29,7 +29,7 @@ from paxos.protocol._membership_changes cimport changes_due, changes_forget, cha
 from paxos.protocol._codec cimport out_effect, value_head
 from paxos.protocol._leadership cimport leadership_begin, leadership_tell, leadership_tick, leadership_value
 from paxos.protocol._membership cimport (
-    membership_covers, membership_place, membership_settled, membership_value, remote_leader,
+    membership_covers, membership_index, membership_settled, membership_value, remote_leader,
 )
 from paxos.protocol._replica cimport (
     CHUNK_FORWARDED, CHUNK_FREE, CHUNK_PROPOSED, CHUNK_QUEUED, Chunk, Origin, Pending, ROLE_LEADER, Replica, Slot,
@@ -395,7 +395,7 @@ cdef void proposer_step_down(Replica *r) noexcept nogil:
     while r.queue_head != NULL:
         c = _dequeue(r)
         head = <const ChunkHead *>c.bytes.data
-        index = membership_place(&r.members, head.origin)
+        index = membership_index(&r.members, head.origin)
         if index != r.self and index != NOWHERE:
             _refuse(r, index, head.restart_count, head.incarnation_tag, SETTLE_NOT_AVAILABLE, &head.seq, 1)
         _drop(c)
@@ -558,7 +558,7 @@ cdef void proposer_settle_old(Replica *r, bint wait) noexcept nogil:
         p = pending_at(r, i)
         if p == NULL or p.state == CHUNK_QUEUED or ballot_compare(&p.ballot, &r.leader_ballot) >= 0:
             continue
-        old = membership_place(&r.members, p.ballot.node)
+        old = membership_index(&r.members, p.ballot.node)
         if wait and p.state == CHUNK_FORWARDED and old != NOWHERE and not r.down & bit(old):
             r.settle_due = r.now + r.options.election_min
         else:

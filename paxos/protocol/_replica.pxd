@@ -10,7 +10,7 @@ from paxos.protocol._types cimport Ballot, Learn, Membership, Outbox, Prepare, R
 
 cdef enum Role:
     ROLE_FOLLOWER = 0
-    ROLE_ASKING = 1                 # asks the other voters whether they would agree to an election
+    ROLE_PRE_CANDIDATE = 1                 # asks the other voters whether they would agree to an election
     ROLE_PREPARING = 2              # candidate: has raised its ballot and asks the other voters for promises
     ROLE_LEADER = 3
 
@@ -107,7 +107,7 @@ cdef struct Replica:
     # learner
     uint64_t chosen                 # chosen watermark n: this node knows the values of instances 0 to n - 1
     uint32_t chain                  # chain checksum of all values below the watermark
-    uint64_t first_kept             # first instance that the log still holds
+    uint64_t first_instance             # first instance that the log still holds
     bint before_base                # during recovery: true until the newest RECORD_BASE was read
     uint64_t heard_chosen           # highest watermark that this node has received from another member
     uint32_t heard_from             # place of the member that sent `heard_chosen`
@@ -149,7 +149,7 @@ cdef struct Replica:
     uint64_t takeover_end           # instance of the take-over value; instances below it may repeat older values
     uint64_t next_instance          # instance of the next proposal
     bint throttled                  # true while new values wait for a checkpoint, or for room on the disks of others
-    Stamp stamp                     # the host sets this stamp for new batches; `kind` 0: they get none
+    Stamp stamp                     # the host sets this timestamp for new batches; `kind` 0: they get none
     bint disk_full                  # true while the disk of this node is full
     uint32_t full                   # if this node is the leader: bits of the members whose disks are full
     uint32_t joiner                 # place that a new incarnation asks for, plus 1; 0: none
@@ -213,7 +213,7 @@ cdef struct Replica:
     # Fields that few steps need, and one entry per member. They come last, so that the fields above share few cache lines.
     Prepare owed_prepare            # the Prepare that this node must still answer
     uint64_t known[32]              # per member: the watermark in its last frame
-    uint64_t kept[32]               # per member: the first instance in its log, as reported by its last LOG_TRUNCATED
+    uint64_t first_instances[32]               # per member: the first instance in its log, as reported by its last LOG_TRUNCATED
     Learn expected[32]              # per member: the Learn that this node will answer when it knows the instances
     uint32_t promise_wanted[32]     # per member: number of values that its promise reports, plus 1; 0: no promise yet
     uint32_t promise_got[32]        # per member: number of reported values that have arrived

@@ -3,7 +3,7 @@
 from libc.stdint cimport uint32_t, uint64_t
 from libc.string cimport memcpy, memmove, memset
 
-from paxos.protocol._membership cimport membership_has, membership_place
+from paxos.protocol._membership cimport membership_has, membership_index
 from paxos.protocol._types cimport BLOCK, NOWHERE
 
 cdef uint64_t HALF = 0x80000000      # half of the numbers that the field `position` of a header can have
@@ -38,7 +38,7 @@ cdef uint32_t _row(Starts *s, const Membership *members, uint32_t node) noexcept
         s.count += 1
     else:
         for i in range(s.count):
-            if members != NULL and membership_place(members, s.rows[i].node) == NOWHERE:
+            if members != NULL and membership_index(members, s.rows[i].node) == NOWHERE:
                 at = i
     memset(&s.rows[at], 0, sizeof(Start))
     memset(&s.met[at], 0, sizeof(Start))

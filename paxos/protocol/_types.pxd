@@ -99,11 +99,11 @@ cdef struct ChunkHead:              # head of a chunk; a chunk holds the values 
     uint32_t machine                # id of the state machine that gets the values
     uint32_t incarnation_tag        # lowest 32 bits of the incarnation of the node `origin`
 
-cdef struct Stamp:                  # the last value of a batch; see _stamps.pxd and engine/_timeline
+cdef struct Stamp:                  # the last value of a batch; see _timestamps.pxd and engine/_timeline
     uint32_t kind                   # STAMP_KIND
     uint32_t version                # version of the rules of the state machine; 0: it stays as it is
     int64_t time                    # ns since 1970 that the wall clocks of a majority of the voters have reached
-    uint64_t clock                  # names the process of the leader, and so its steady clock; 0: the stamp has no times
+    uint64_t clock                  # names the process of the leader, and so its steady clock; 0: the timestamp has no times
     int64_t reading                 # this clock in ns, when the leader made the batch
     uint64_t learned                # the leader knew that all instances below this one were chosen ...
     int64_t learned_at              # ... when its clock showed this reading
@@ -224,7 +224,7 @@ cdef struct ForwardRefused:
 
 cdef struct LogTruncated:           # answer to a Learn if the asked node has deleted the instances from its log
     uint64_t asked                  # the field `first` of the Learn
-    uint64_t first_kept             # first instance that is still in the log of the asked node
+    uint64_t first_instance             # first instance that is still in the log of the asked node
 
 cdef struct PeerMessage:            # followed by a message that the Python code of one node sends to another node
     uint64_t zero

@@ -2,7 +2,7 @@
 
 Each attempt to get a lock is a *claim*, with a random id. A release hands the lock to the first claim that waits, and tells only
 this claim. Waiters write nothing, so the lock cannot know whether they live. A claim that has waited for long must therefore
-confirm its turn quickly. If a holder is silent, the lock asks all its waiters at once. So a thousand dead waiters cost
+confirm its grant quickly. If a holder is silent, the lock asks all its waiters at once. So a thousand dead waiters cost
 no more time than two.
 """
 
@@ -51,7 +51,7 @@ ClaimId: TypeAlias = Annotated[bytes, msgspec.Meta(max_length=32)]
 SURE: Final = 0.75
 #: A waiter that is asked must answer within so many seconds, or within its lease if that is shorter.
 ANSWER: Final = 2.0
-#: A waiter need not confirm its turn if it has sent a command within so many seconds, and within a quarter of its lease.
+#: A waiter need not confirm its grant if it has sent a command within so many seconds, and within a quarter of its lease.
 RECENT: Final = 5.0
 #: If a holder has kept the lock for less than so many seconds, the next one probably does so, too.
 BRIEF: Final = 0.1
@@ -74,7 +74,7 @@ class LockBusy(PaxosError, TimeoutError):
 
 
 @dataclass(frozen=True, slots=True)
-class Turn:
+class Grant:
     """Tells a waiter that it has the lock, with a lease from its ``acquire`` with this ``number``.
 
     Without a token, the waiter must call ``acquire`` again.
@@ -114,7 +114,7 @@ def _topic(claim: bytes) -> str:
 class Lock(Recipe):
     """A state machine with any number of locks. :meth:`on` returns one of them."""
 
-    emits: ClassVar[Any] = Turn
+    emits: ClassVar[Any] = Grant
 
     _lines: dict[str, _Line]
     _entries: dict[tuple[str, bytes], _Entry]
@@ -139,7 +139,7 @@ class Lock(Recipe):
         """Takes a lock for ``lease`` seconds from now. Returns its fencing token, or None if another claim holds the lock.
 
         With ``wait``, the claim then waits in line. You may repeat the call: the claim keeps its token, or its place.
-        ``number`` tells these calls apart. The event about the turn of the claim names the last one.
+        ``number`` tells these calls apart. The event about the grant of the claim names the last one.
         """
         if claim in self._withdrawn:
             return None
@@ -191,15 +191,15 @@ class Lock(Recipe):
         return len(self._lines[name].waiters) if name in self._lines else 0
 
     @query
-    def turn(self, name: Name, claim: ClaimId) -> Turn | None:
+    def grant(self, name: Name, claim: ClaimId) -> Grant | None:
         """Returns the event that a waiter has missed, or None if it must go on waiting."""
         entry = self._entries.get((name, claim))
         if entry is None or entry.asked:
-            return Turn(None)
+            return Grant(None)
         line = self._lines[name]
         if claim != line.holder:
             return None
-        return Turn(None) if self._is_outdated(line.token) else Turn(line.token, entry.number)
+        return Grant(None) if self._is_outdated(line.token) else Grant(line.token, entry.number)
 
     def wake_at(self) -> float | None:
         if self._roll_calls:
@@ -253,12 +253,12 @@ class Lock(Recipe):
             # The waiter after this one confirms now. So its command shares an instance with the next release.
             after = next(iter(line.waiters))
             if not (self._entries[name, after].asked or self._is_recent(self._entries[name, after])):
-                self.emit(_topic(after), Turn(None))
+                self.emit(_topic(after), Grant(None))
         self._give(line, claim)
         entry = self._entries[name, claim]
         if not entry.asked and self._is_recent(entry):
             self._end_at(name, claim, entry.heard + entry.lease)
-            self.emit(_topic(claim), Turn(line.token, entry.number))
+            self.emit(_topic(claim), Grant(line.token, entry.number))
         else:
             self._ask(name, claim)
 
@@ -270,7 +270,7 @@ class Lock(Recipe):
         if not entry.asked:
             entry.asked = True
             self._end_at(name, claim, self.paxos.steady + min(ANSWER, entry.lease))
-            self.emit(_topic(claim), Turn(None))
+            self.emit(_topic(claim), Grant(None))
 
     def _call_next(self) -> None:
         """Asks one waiter of a roll call. The locks take turns, so that a long line delays no other one."""
@@ -419,20 +419,20 @@ class _Claim(Handle):
                 if not terms.wait:
                     raise self._busy()
                 try:
-                    turn = None
+                    grant = None
                     if events is None:
-                        turn, cursor = await self._read_with_cursor(Lock.turn(terms.name, self._id))
-                        events = self._subscribe(Lock, _topic(self._id), cursor) if turn is None else None
+                        grant, cursor = await self._read_with_cursor(Lock.grant(terms.name, self._id))
+                        events = self._subscribe(Lock, _topic(self._id), cursor) if grant is None else None
                     if events is not None:
                         event = await self._next_event(events, max(until - now(), 0))
-                        turn = None if event is None else event.value
+                        grant = None if event is None else event.value
                 except EventsLost:  # `acquire` tells the present state, and joins the line again after a restore
-                    events, turn = None, Turn(None)
-                if turn is None:
+                    events, grant = None, Grant(None)
+                if grant is None:
                     raise self._busy()
-                # The event may be old. The claim may even have lost that turn, and joined the line again.
-                if turn.token is not None and turn.number == self._number and self._is_fresh():
-                    token = turn.token
+                # The event may be old. The claim may even have lost that grant, and joined the line again.
+                if grant.token is not None and grant.number == self._number and self._is_fresh():
+                    token = grant.token
                     break
         finally:
             if events is not None:

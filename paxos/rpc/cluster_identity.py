@@ -10,7 +10,7 @@ import msgspec
 from paxos.errors import PaxosError
 from paxos.logs import logger
 
-__all__ = ["Home", "Identity"]
+__all__ = ["ClusterIdentity", "Identity"]
 
 
 class Identity(msgspec.Struct, frozen=True):
@@ -35,7 +35,7 @@ class Identity(msgspec.Struct, frozen=True):
 
 
 @dataclass(slots=True)
-class Home:
+class ClusterIdentity:
     """The cluster of a client. The first node that names a cluster decides it."""
 
     signature: str = ""

@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from paxos.calls.execute import Sending, checked
-from paxos.calls.expiry import Term, Timing
+from paxos.calls.expiry import Expiry, Timing
 from paxos.calls.keyed import Abandoning, execute_keyed
 from paxos.errors import InvalidValue, NotAvailable, PartialOutcome, PaxosError, ValueTooLarge, VersionRefused
 from paxos.group.group import Group
@@ -36,7 +36,7 @@ class Answering:
     def __init__(self, node: NodeRuntime, group: Group, reply: Completion, timeout: float) -> None:
         self._node, self._group, self._reply, self._timeout = node, group, reply, timeout
         self._until = group.engine.now() + nanoseconds(timeout)
-        self._term = Term(0, 0)
+        self._term = Expiry(0, 0)
         self._refused = False
 
     def term(self) -> None:
@@ -50,7 +50,7 @@ class Answering:
         caller, number, watermark = NAME.unpack(name)
         accepted, refusals = self._checked(list(values), machine)
 
-        def begin(term: Term, left: float) -> None:
+        def begin(term: Expiry, left: float) -> None:
             if refusals:
                 self._refused = True
                 self._answer(Outcomes(refusals.get(place) for place in range(len(values))))
@@ -96,15 +96,15 @@ class Answering:
         known = Then(self, lambda outcome: [outcome.applied])
         self._start(expiry, lambda term, left: Abandoning(self._node, self._group, known, key, left, term).attempt())
 
-    def _start(self, expiry: int, begin: Callable[[Term, float], object]) -> None:
+    def _start(self, expiry: int, begin: Callable[[Expiry, float], object]) -> None:
         """Finds the steady time. Then calls ``begin`` with the term of the write, and the seconds that are left."""
 
-        def timed(term: Term) -> None:
+        def timed(term: Expiry) -> None:
             self._term = term
             # An earlier expiry in its place would be unsafe, because all attempts must have the same one (rule 39).
-            if not 0 <= expiry <= term.kept + FURTHEST:
+            if not 0 <= expiry <= term.lifetime_start + FURTHEST:
                 raise NotAvailable(f"the call must expire within {FURTHEST // 10**9} s, so it was not executed")
-            begin(Term(term.kept, expiry), max(self._until - self._group.engine.now(), 0) / 1e9)
+            begin(Expiry(term.lifetime_start, expiry), max(self._until - self._group.engine.now(), 0) / 1e9)
 
         Timing(self._node, self._group, _Timed(self, timed), self._timeout, math.inf).attempt()
 
@@ -126,20 +126,20 @@ class Answering:
             count - 1, MOST_VALUES, (self._group.proposals.max_value - _HEAD) // KeyedCalls.EACH
         )  # the record is a value
         size, count = max(min(size - _HEAD, MOST_BYTES), 0), max(count, 1)
-        outcomes.insert(0, Terms(self._term.kept, self._term.expiry, size, count, self._refused).encode())
+        outcomes.insert(0, Terms(self._term.lifetime_start, self._term.expiry, size, count, self._refused).encode())
         complete(self._reply, outcomes)
 
 
 class _Timed:
     """The completion that calls ``then`` with a term. All errors go to ``call``."""
 
-    def __init__(self, call: Completion, then: Callable[[Term], None]) -> None:
+    def __init__(self, call: Completion, then: Callable[[Expiry], None]) -> None:
         self._call, self._then = call, then
 
     def done(self) -> bool:
         return self._call.done()
 
-    def set_result(self, term: Term, /) -> None:
+    def set_result(self, term: Expiry, /) -> None:
         try:
             self._then(term)
         except Exception as error:

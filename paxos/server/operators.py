@@ -198,7 +198,7 @@ def _group(node: PublicNode, name: str) -> PublicGroup:
 #: The fields of :class:`paxos.NodeStatus` that ``INFO`` shows as they are, with the prefix ``paxos_``.
 _SHOWN: Final = (
     "node_id", "role", "leader_id", "members_version", "member_role", "formed", "chosen", "applied", "commits",
-    "log_writes", "log_bytes", "log_records", "log_mode", "log_segments", "first_kept", "checkpoint",
+    "log_writes", "log_bytes", "log_records", "log_mode", "log_segments", "first_instance", "checkpoint",
     "votes", "disk_full", "checksum", "elections", "reads", "read_rounds", "pending", "version", "format",
 )  # fmt: skip
 

@@ -174,7 +174,7 @@ class Tunnel:
 
     def receive(self, data: bytes) -> bytes:
         """Takes bytes from the network, and returns the decrypted ones. Raises ``OSError`` if the connection must end."""
-        plain = []
+        cleartext = []
         used = 0
         try:
             if not self.open:
@@ -185,15 +185,15 @@ class Tunnel:
                 self._in.write(data[at : at + _RECORD])
                 with suppress(ssl.SSLWantReadError):  # the rest of a record has not arrived
                     while self._in.pending and not self.ended:
-                        plain.append(self._ssl.read(_RECORD))
-                        self.ended = not plain[-1]
+                        cleartext.append(self._ssl.read(_RECORD))
+                        self.ended = not cleartext[-1]
         except ssl.SSLError:
             self.open = False
             raise
         finally:
             if self._out.pending:  # a part of the handshake, or an alert that tells the client what is wrong
                 self._transport.write(self._out.read())
-        return b"".join(plain)
+        return b"".join(cleartext)
 
     def write(self, data: bytes | bytearray) -> None:
         """Encrypts and sends bytes. Does nothing unless the tunnel is open."""

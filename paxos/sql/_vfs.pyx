@@ -672,7 +672,7 @@ cdef class Pages:
                 code = self.call(b"start_reading")
         elif level >= LOCK_RESERVED and self.level < LOCK_RESERVED:
             code, self.early = self.call(b"start_writing"), NOTFOUND
-            if code == IOERR:   # a signal may have raised after the turn had come
+            if code == IOERR:   # a signal may have raised after the write lock had come
                 self.call(b"stop_writing")
         if code == OK:
             self.level = max(self.level, level)
@@ -869,7 +869,7 @@ cdef int layer_path(Vfs *vfs, const char *name, int size, char *path) noexcept n
 cdef int layer_sleep(Vfs *vfs, int microseconds) noexcept nogil:
     cdef int code
     with gil:
-        code = call(hooks, b"wait_for_turn", (microseconds / 1e6,))
+        code = call(hooks, b"wait_for_write_lock", (microseconds / 1e6,))
     return usual.sleep(usual, microseconds) if code == BUSY else microseconds
 
 

@@ -50,7 +50,7 @@ def uri(address: str, group: str, *, reads: Reads = "linearizable", **options: A
         With ``"stale"``, it sees the state of this node, and only asks once a second whether the node runs. It still sees
         the commits of its own connection, and never an older state than before. Writes are serializable with both.
         After a failed commit or "database is locked", the next read is linearizable.
-    :param options: ``turn_timeout`` is the time in seconds for which this process delays other writers if it dies or hangs;
+    :param options: ``lock_timeout`` is the time in seconds for which this process delays other writers if it dies or hangs;
         the default is 2. ``user``, ``password``, ``tls_ca``, ``tls_cert`` and ``tls_key`` are those of
         :func:`paxos.connect`. The name then contains the password.
     :raises sqlite3.NotSupportedError: the SQLite of this Python cannot be reached.
@@ -79,7 +79,7 @@ def connect(address: str, group: str, *, reads: Reads = "linearizable", **argume
     """Connects to a replicated database through a node on this machine.
 
     ``address``, ``group``, ``reads`` and the other options of the library are those of :func:`uri`. All other keywords are those
-    of ``sqlite3.connect``. ``timeout`` is the time in seconds that a writer waits for its turn.
+    of ``sqlite3.connect``. ``timeout`` is the time in seconds that a writer waits for the write lock.
 
     :raises Unavailable: no node answers at the address, or the group is unknown or no database.
     :raises sqlite3.NotSupportedError: the SQLite of this Python cannot be reached.
@@ -223,7 +223,7 @@ class Connection(sqlite3.Connection):
 
         :raises NotCommitted: the commit has failed, or the function has ended the transaction.
         :raises MayBeCommitted: the outcome of the commit is not known.
-        :raises sqlite3.OperationalError: "database is locked": the turn did not come within ``timeout``.
+        :raises sqlite3.OperationalError: "database is locked": the write lock did not come within ``timeout``.
         """
         return await asyncio.wrap_future(self.submit(function, *arguments))
 

@@ -24,7 +24,7 @@ from paxos.sql.protocol import (
     PAGE,
     ZEROS,
     Outcome,
-    Turn,
+    WriteLock,
     checksum,
     following,
     topic,
@@ -45,7 +45,7 @@ _BUDGET: Final = 4 * MOST_PAGES
 
 
 class _Lease(msgspec.Struct, array_like=True):
-    """A process that has the turn, or waits for it."""
+    """A process that has the write lock, or waits for it."""
 
     owner: int
     seconds: float
@@ -75,7 +75,7 @@ class _State(msgspec.Struct, array_like=True):
     base: bytes = bytes(24)
     serial: int = 0
     line: list[_Lease] = []
-    """The holder of the turn, and then those who wait."""
+    """The holder of the write lock, and then those who wait."""
     busy: bool = False
     upload: _Upload | None = None
     chores: int = 0
@@ -122,7 +122,7 @@ class Database(paxos.Replicated):
     It must be the only state machine of its group.
     """
 
-    emits = Turn
+    emits = WriteLock
 
     _store: Store  # only while the files are open
 
@@ -138,31 +138,31 @@ class Database(paxos.Replicated):
         self._expected_wal = 0  # bytes that the largest transaction accounts for; they sound no alarm
         self._pinned = False  # whether a checkpoint reads the store
 
-    # -- the turn. It only saves writers from repeating their work.
+    # -- the write lock. It only saves writers from repeating their work.
 
     @paxos.command
-    def take(self, owner: int, seconds: float) -> Turn:
-        """Gives ``owner`` the turn, or a place in the queue. It loses both if it is asked, and is silent for ``seconds``."""
+    def take(self, owner: int, seconds: float) -> WriteLock:
+        """Gives ``owner`` the write lock, or a place in the queue. It loses both if it is asked, and is silent for ``seconds``."""
         with self._changing(owner) as state:
             sound = 0 < owner < 1 << 63 and LEASES[0] <= seconds <= LEASES[1]
             if sound and not self._renew(owner, False) and len(state.line) <= MOST_WAITERS:
                 state.line.append(_Lease(int(owner), float(seconds), math.inf))  # True passes for an int
                 self._renew(owner, False)
-        return self._turn()
+        return self._write_lock()
 
     @paxos.command
-    def renew(self, owner: int, busy: bool) -> Turn:
+    def renew(self, owner: int, busy: bool) -> WriteLock:
         """Says that ``owner`` is alive. With ``busy``, it is in a long transaction, so those who cannot wait should give up."""
         with self._changing(owner):
             self._renew(owner, busy)
-        return self._turn()
+        return self._write_lock()
 
     @paxos.command
-    def leave(self, owner: int) -> Turn:
-        """Hands the turn on, or leaves the queue."""
+    def leave(self, owner: int) -> WriteLock:
+        """Hands the write lock on, or leaves the queue."""
         with self._changing(owner):
             self._remove(lambda lease: lease.owner == owner)
-        return self._turn()
+        return self._write_lock()
 
     def _renew(self, owner: int, busy: bool) -> bool:
         """Returns whether ``owner`` has a place."""
@@ -196,10 +196,10 @@ class Database(paxos.Replicated):
             state.line[0].until = self.paxos.steady + state.line[0].seconds
         # Each event wakes two threads of its process. So events for all would make a hand-over dearer with each process.
         if (after := self._views()) != before:
-            turn = self._turn()
+            write_lock = self._write_lock()
             for owner, view in before.items():
                 if owner != caller and after.get(owner) != view:
-                    self.emit(topic(owner), turn)
+                    self.emit(topic(owner), write_lock)
 
     def _views(self) -> dict[int, tuple[bool, ...]]:
         """Returns what each owner in the line must know."""
@@ -209,11 +209,11 @@ class Database(paxos.Replicated):
             views[line[0].owner] = busy, line[0].until < math.inf, len(line) > 1
         return views
 
-    def _turn(self) -> Turn:
+    def _write_lock(self) -> WriteLock:
         state = self._state
         holder, *queue = [lease.owner for lease in state.line] or [0]
         asked = holder != 0 and state.line[0].until < math.inf
-        return Turn(state.serial, state.position, state.size, state.base, holder, tuple(queue), asked, state.busy)
+        return WriteLock(state.serial, state.position, state.size, state.base, holder, tuple(queue), asked, state.busy)
 
     def _follow_epoch(self) -> None:
         """Renames the state after a restore or a recovery of the group. No transaction of the old epoch can commit then."""
@@ -235,13 +235,13 @@ class Database(paxos.Replicated):
     # -- writes
 
     @paxos.command
-    def write(self, owner: int, onto: bytes, packed: bytes, size: int | None, keep: bool) -> tuple[int, Turn]:
+    def write(self, owner: int, onto: bytes, packed: bytes, size: int | None, keep: bool) -> tuple[int, WriteLock]:
         """Changes pages, and returns an :class:`Outcome`.
 
         :param onto: the base that the writer has read. For the later parts of a large transaction: the name that
             :func:`following` gives to the parts so far.
         :param size: the new number of pages. None: more parts follow, and readers see nothing yet.
-        :param keep: whether the owner keeps the turn although others wait.
+        :param keep: whether the owner keeps the write lock although others wait.
         """
         with self._changing(owner) as state:
             outcome = self._write(owner, onto, packed, size)
@@ -251,7 +251,7 @@ class Database(paxos.Replicated):
                 if not keep and len(state.line) > 1:
                     self._remove(lambda lease: lease.owner == owner)
             self._renew(owner, state.busy and size is None)
-        return int(outcome), self._turn()
+        return int(outcome), self._write_lock()
 
     def _write(self, owner: int, onto: bytes, packed: bytes, size: int | None) -> Outcome:
         state = self._state
@@ -260,7 +260,7 @@ class Database(paxos.Replicated):
             return Outcome.OUTDATED
         # Parts need a holder, because they go away when its time is over.
         if state.line[0].owner != owner if state.line else size is None:
-            return Outcome.NO_TURN
+            return Outcome.NO_WRITE_LOCK
         if self._spent >= _BUDGET:
             return Outcome.AGAIN
         if upload is None and size is None:
@@ -330,7 +330,7 @@ class Database(paxos.Replicated):
 
     @paxos.query
     def locate(self) -> bytes:
-        """Returns the path of this node's store, and the :class:`Turn`. Each transaction asks this, so the bytes are kept."""
+        """Returns the path of this node's store, and the :class:`WriteLock`. Each transaction asks this, so the bytes are kept."""
         if not self._located:
             if not self._state.serial:  # a new group has its epoch before its first instance
                 self._follow_epoch()
@@ -338,7 +338,7 @@ class Database(paxos.Replicated):
             if not self._unread:  # else an instance has committed the head
                 self._store.commit(self._state.head())
             self._store.keep_wal_short(quiet=True)
-            self._located, self._unread = msgspec.msgpack.encode((os.fsencode(self._store.path), self._turn())), 0
+            self._located, self._unread = msgspec.msgpack.encode((os.fsencode(self._store.path), self._write_lock())), 0
         return self._located
 
     @paxos.query
@@ -413,7 +413,7 @@ class Database(paxos.Replicated):
         self._store.keep_wal_short(quiet=self._unread > 3)
 
     def digest(self) -> str:
-        """Returns the name of the state, with the turn. The name covers all pages."""
+        """Returns the name of the state, with the write lock. The name covers all pages."""
         return self._state.encoded().hex()
 
     def snapshot(self, writer: paxos.SnapshotWriter) -> Callable[[], None]:

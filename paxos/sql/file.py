@@ -24,7 +24,7 @@ from paxos.sql.session import Session
 __all__ = ["OPTIONS", "File", "last_error", "last_writer", "opening"]
 
 #: The options of a session.
-OPTIONS: Final = ("turn_timeout", "user", "password", "tls_ca", "tls_cert", "tls_key")
+OPTIONS: Final = ("lock_timeout", "user", "password", "tls_ca", "tls_cert", "tls_key")
 #: A stale reader and a waiting writer ask their node after this many seconds. The store does not show that it was killed.
 _TRUSTED: Final = 1.0
 #: So many seconds a reader waits for a node that is starting, or is replacing its store.
@@ -61,7 +61,7 @@ def last_error() -> BaseException | None:
 
 
 def last_writer() -> File:
-    """The file for which this thread has last asked for the turn."""
+    """The file for which this thread has last asked for the write lock."""
     return _writer.get()
 
 
@@ -189,8 +189,8 @@ class File(Pages):
         self._pool, self._path = _descriptors(), ""
         self._held: list[int] = []
         options: dict[str, Any] = {name: parameters[name] for name in OPTIONS if name in parameters}
-        if "turn_timeout" in options:
-            options["turn_timeout"] = float(options["turn_timeout"])
+        if "lock_timeout" in options:
+            options["lock_timeout"] = float(options["lock_timeout"])
         try:
             self._session = Session(self._address, group, **options)
         except PaxosError as error:
@@ -245,7 +245,7 @@ class File(Pages):
             del _plain[self.owner]
         self._refused = False
         self._let_go()
-        self._session.end_turn()
+        self._session.release_write_lock()
 
     # -- reading
 
@@ -350,9 +350,11 @@ class File(Pages):
             )
         self._asked = time.monotonic()
         try:
-            taken = self._session.take_turn(self.base)
+            taken = self._session.take_write_lock(self.base)
         except PaxosError as error:
-            raise NotCommitted(f"not committed: the turn to write to {self._group!r} cannot be had: {error}") from error
+            raise NotCommitted(
+                f"not committed: the write lock to write to {self._group!r} cannot be had: {error}"
+            ) from error
         if taken:
             self.writing[self.owner] = self
         else:
@@ -364,7 +366,7 @@ class File(Pages):
     def stop_writing(self) -> None:
         if self.writing.get(self.owner) is self:
             del self.writing[self.owner]
-        self._session.end_turn()
+        self._session.release_write_lock()
 
     def allow_commits(self, allowed: bool) -> None:
         self._commits = allowed
@@ -424,7 +426,7 @@ class File(Pages):
             _opened.set(opened[0])
 
     @staticmethod
-    def wait_for_turn(seconds: float) -> bool:
+    def wait_for_write_lock(seconds: float) -> bool:
         """Sleeps for the busy handler of SQLite. Returns False if that waits for an attached file."""
         file = _writer.get(None)
         if file is None or not file._refused:
@@ -433,7 +435,7 @@ class File(Pages):
             # SQLite adds up the times that it has asked for, beginning with 1 ms. But attempts take time, and waits end early.
             now, file._refused, file._waited = time.monotonic(), False, True
             file._due = (file._asked if seconds <= 0.001 or file._due < now - 1 else file._due) + seconds
-            file._session.wait_for_turn(max(file._due - now, 0))
+            file._session.wait_for_write_lock(max(file._due - now, 0))
         except BaseException as error:
             file._interruption = error
         return True

@@ -27,7 +27,7 @@ def django_settings(
     Each ``atomic`` block takes the write lock at its beginning. If a commit fails, the ``__cause__`` of Django's
     ``OperationalError`` is :exc:`NotCommitted` or :exc:`MayBeCommitted`. Tests use a plain database in memory.
 
-    ``timeout`` is the time in seconds that a writer waits for its turn. The other arguments are those of :func:`uri`.
+    ``timeout`` is the time in seconds that a writer waits for the write lock. The other arguments are those of :func:`uri`.
     """
     return {
         "ENGINE": "paxos.sql.django_backend",

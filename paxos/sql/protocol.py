@@ -1,4 +1,4 @@
-"""What the two ends of a database agree on: pages, their differences, and the turn. docs/reference/sql-format.md describes it."""
+"""What the two ends of a database agree on: pages, their differences, and the write lock. docs/reference/sql-format.md describes it."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ __all__ = [
     "ZEROS",
     "Change",
     "Outcome",
-    "Turn",
+    "WriteLock",
     "checksum",
     "following",
     "pack",
@@ -35,9 +35,9 @@ PAGE: Final = 4096
 ZEROS: Final = bytes(PAGE)
 #: The pages in one value. They bound the memory and the time of a command.
 MOST_PAGES: Final = 240
-#: The processes that may wait for the turn in order. Others try again later.
+#: The processes that may wait for the write lock in order. Others try again later.
 MOST_WAITERS: Final = 256
-#: The shortest and the longest time, in seconds, for which a silent process keeps its turn or its place.
+#: The shortest and the longest time, in seconds, for which a silent process keeps the write lock or its place.
 LEASES: Final = 0.1, 600.0
 
 _COUNT: Final = struct.Struct("<I")
@@ -63,12 +63,12 @@ class Outcome(enum.IntEnum):
     DONE = 0
     AGAIN = 1
     OUTDATED = 2
-    NO_TURN = 3
+    NO_WRITE_LOCK = 3
     MISFIT = 4
 
 
 @dataclass(frozen=True, slots=True)
-class Turn:
+class WriteLock:
     """Who may write, and on which state. An owner is a random number that names a process."""
 
     serial: int
@@ -77,15 +77,15 @@ class Turn:
     size: int
     base: bytes
     holder: int
-    """The owner that has the turn. 0: nobody has it."""
+    """The owner that has the write lock. 0: nobody has it."""
     queue: tuple[int, ...]
     asked: bool
-    """Whether the time of the holder runs. It must then renew the turn, or give it up."""
+    """Whether the time of the holder runs. It must then renew the write lock, or give it up."""
     busy: bool
     """Whether the holder has said that it is in a long transaction."""
 
     def order(self) -> tuple[int, int]:
-        """Returns a key that is higher for a later turn. A restore from a backup sets ``serial`` back, but raises the epoch."""
+        """Returns a key that is higher for a later write lock. A restore from a backup sets ``serial`` back, but raises the epoch."""
         return int.from_bytes(self.base[:8], "little"), self.serial
 
 

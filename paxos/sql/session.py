@@ -1,7 +1,7 @@
 """The caller's end of the protocol of :class:`Database`. Each SQLite connection has one :class:`Session`.
 
 The sessions of a process share one client for each node, and one place in the queue of each database. One thread keeps these
-places: it hears the events, renews a turn that is in use, and gives up one that is not.
+places: it hears the events, renews a write lock that is in use, and gives up one that is not.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from paxos.sql.protocol import (
     ZEROS,
     Change,
     Outcome,
-    Turn,
+    WriteLock,
     following,
     pack,
     topic,
@@ -44,7 +44,7 @@ from paxos.sql.protocol import (
 
 __all__ = ["Location", "Session", "disconnect"]
 
-_SLICE: Final = 10  # a busy process keeps the turn for the time of so many hand-overs while others wait
+_SLICE: Final = 10  # a busy process keeps the write lock for the time of so many hand-overs while others wait
 # All times are seconds. None of them matters for safety.
 _ROUND: Final = 0.25  # for the slices of all processes in the queue together
 #: A process is busy if it begins its next transaction sooner than a hand-over would take. That time is within these bounds.
@@ -59,12 +59,12 @@ _JOIN: Final = 5.0  # for a place in the queue
 _COMMIT: Final = 30.0  # for each value of a commit
 
 _REFUSALS: Final = {
-    Outcome.OUTDATED: "the database has changed since this transaction has read it, or the turn was lost halfway",
-    Outcome.NO_TURN: "another process has the turn. This one was silent for too long; see turn_timeout",
+    Outcome.OUTDATED: "the database has changed since this transaction has read it, or the write lock was lost halfway",
+    Outcome.NO_WRITE_LOCK: "another process has the write lock. This one was silent for too long; see lock_timeout",
     Outcome.MISFIT: "its changes do not fit the stored pages",
 }
 _LOCATE: Final = Database.locate()
-_located: Final = msgspec.msgpack.Decoder(tuple[bytes, Turn]).decode
+_located: Final = msgspec.msgpack.Decoder(tuple[bytes, WriteLock]).decode
 
 logger = logging.getLogger("paxos.sql")
 
@@ -78,7 +78,7 @@ class Location(NamedTuple):
 
 @dataclass(slots=True)
 class _Place:
-    """A connection that wants the turn."""
+    """A connection that wants the write lock."""
 
     until: float = math.inf
     #: Whether it waits, or has just waited. Otherwise it may have given up, so others may pass it.
@@ -94,7 +94,7 @@ class _Shared:
     def __init__(self, process: _Process, client: paxos.SyncClient, address: str, name: str, lease: float) -> None:
         self.title = f"the database {name!r} at {address}"
         self.group = client.group(name) if name else client
-        self._process, self.turns = process, _Turns(process, self, lease)
+        self._process, self.write_locks = process, _WriteLocks(process, self, lease)
         #: Whether the group was dropped. New sessions then need another object, and nobody keeps the turns of this one.
         self.gone = False
         self.most_pages = MOST_PAGES
@@ -131,11 +131,11 @@ class _Shared:
         answer = self._ask(stale)
         known, location = self._last
         if answer != known:
-            name, turn = _located(_LOCATE.method.result(answer))
+            name, write_lock = _located(_LOCATE.method.result(answer))
             if (path := os.fsdecode(name)) != location.path and not self._can_read(path):
                 return self.locate(stale)
-            self.turns.learn(turn)
-            location = Location(path, turn.position)
+            self.write_locks.learn(write_lock)
+            location = Location(path, write_lock.position)
             self._last = answer, location
         return location
 
@@ -160,17 +160,17 @@ class _Shared:
         )
 
 
-class _Turns:
+class _WriteLocks:
     """The place of a process in the queue of a database, and the queue of its own connections."""
 
     def __init__(self, process: _Process, shared: _Shared, lease: float) -> None:
         self._process, self._shared, self._lease = process, shared, lease
         self.owner = secrets.randbelow((1 << 63) - 1) + 1
-        self.turn = Turn(-1, 0, 0, b"", 0, (), False, False)
+        self.write_lock = WriteLock(-1, 0, 0, b"", 0, (), False, False)
         self._lock = threading.RLock()  # Ctrl-C could leave it held in `with self._changed`, which is written in Python
         self._changed = threading.Condition(self._lock)
         self._places: dict[object, _Place] = {}
-        #: The connection that speaks for the process, and whether it has got the turn.
+        #: The connection that speaks for the process, and whether it has got the write lock.
         self.active: object = None
         self._writing = False
         self._leaving = False  # whether `leave` is due or under way
@@ -183,25 +183,25 @@ class _Turns:
         self._news = True  # whether `_events` may have something
 
     def _holds(self) -> bool:
-        return self.turn.holder == self.owner and not self._left
+        return self.write_lock.holder == self.owner and not self._left
 
     def _queued(self) -> bool:
-        return self.owner in self.turn.queue and not self._left
+        return self.owner in self.write_lock.queue and not self._left
 
-    def learn(self, turn: Turn) -> None:
+    def learn(self, write_lock: WriteLock) -> None:
         with self._lock:
-            if turn.order() <= self.turn.order():
+            if write_lock.order() <= self.write_lock.order():
                 return
-            before, self.turn = self.turn, turn
-            asked = turn.holder == self.owner and turn.asked
+            before, self.write_lock = self.write_lock, write_lock
+            asked = write_lock.holder == self.owner and write_lock.asked
             self._asked_at = min(self._asked_at, monotonic()) if asked else math.inf
             if self._places:
                 self._changed.notify_all()
-            if asked and (before.holder, before.asked, before.busy) != (turn.holder, True, turn.busy):
+            if asked and (before.holder, before.asked, before.busy) != (write_lock.holder, True, write_lock.busy):
                 self._process.wake()
 
     def _first(self) -> object:
-        """Returns the first connection that is coming for the turn, or None."""
+        """Returns the first connection that is coming for the write lock, or None."""
         now = monotonic()
         for who in [who for who, place in self._places.items() if place.until < now]:
             del self._places[who]
@@ -231,22 +231,24 @@ class _Turns:
                     self._places.pop(who, None)
                 else:
                     self.active, place.until, place.coming = None, monotonic() + _GONE, False
-                    place.overtaken = self.turn.base != base
+                    place.overtaken = self.write_lock.base != base
                     self._changed.notify_all()
                     self._process.wake()
         return got
 
     def _claim(self, base: bytes, waited: bool) -> bool:
-        """Waits until the process has the turn, or another transaction is in the way, or the holder is silent."""
-        fresh = waited and self._queued()  # whether `turn` is new enough; after a wait, SQLite has just read
+        """Waits until the process has the write lock, or another transaction is in the way, or the holder is silent."""
+        fresh = waited and self._queued()  # whether `write_lock` is new enough; after a wait, SQLite has just read
         until, patience = math.inf, 0 if waited else _SILENT
         while True:
             with self._lock:
                 self._changed.wait_for(lambda: not self._leaving, _JOIN)
-                turn, placed = self.turn, self._holds() or self._queued()
-                if self._holds() and turn.base == base:
+                write_lock, placed = self.write_lock, self._holds() or self._queued()
+                if self._holds() and write_lock.base == base:
                     return True
-                if fresh and (turn.base != base or turn.busy or (not placed and len(turn.queue) >= MOST_WAITERS)):
+                if fresh and (
+                    write_lock.base != base or write_lock.busy or (not placed and len(write_lock.queue) >= MOST_WAITERS)
+                ):
                     return False
                 if fresh and placed:
                     if (until := min(until, monotonic() + patience)) <= monotonic():
@@ -264,11 +266,11 @@ class _Turns:
             self._process.start_thread()
             self._events = self._shared.group.events(topic(self.owner), machine=Database)
         self._renewed_at = begun = monotonic()
-        turn = self._shared.group.execute(Database.take(self.owner, self._lease), timeout=_JOIN)
+        write_lock = self._shared.group.execute(Database.take(self.owner, self._lease), timeout=_JOIN)
         with self._lock:
             self._linger = min(max(2 * (monotonic() - begun), _LINGER[0]), _LINGER[1])
             self._left = False
-            self.learn(turn)
+            self.learn(write_lock)
         self._process.wake()
 
     def _is_next(self, who: object) -> bool:
@@ -284,7 +286,7 @@ class _Turns:
 
     def wait(self, who: object, seconds: float) -> None:
         def has_come() -> bool:
-            return self._is_next(who) and (len(self.turn.queue) < MOST_WAITERS or self._holds())
+            return self._is_next(who) and (len(self.write_lock.queue) < MOST_WAITERS or self._holds())
 
         with self._lock:
             place = self._places.setdefault(who, _Place())
@@ -294,17 +296,17 @@ class _Turns:
             place.until, place.coming, place.waited = until + _COMING, True, True
             try:
                 self._changed.wait_for(has_come, until - monotonic())
-                self._changed.wait_for(lambda: has_come() or self.turn.busy, round_ends - monotonic())
+                self._changed.wait_for(lambda: has_come() or self.write_lock.busy, round_ends - monotonic())
             finally:
                 place.until = monotonic() + _COMING
 
     def keeps(self, *, commits: bool = False) -> bool:
-        """Returns whether the process should keep the turn after this transaction, although others may wait.
+        """Returns whether the process should keep the write lock after this transaction, although others may wait.
 
-        A commit hands the turn on at no cost. So it does that if the slice may end while it is under way.
+        A commit hands the write lock on at no cost. So it does that if the slice may end while it is under way.
         """
         with self._lock:
-            seconds = min(_SLICE * self._linger, _ROUND / max(len(self.turn.queue), 1)) - commits * self._linger
+            seconds = min(_SLICE * self._linger, _ROUND / max(len(self.write_lock.queue), 1)) - commits * self._linger
             return (self._quick or self._first() is not None) and monotonic() < self._asked_at + seconds
 
     def end(self, who: object) -> None:
@@ -314,16 +316,16 @@ class _Turns:
         """
         with self._lock:
             self._changed.notify_all()
-            if self.turn.asked and (self.turn.busy or self.active is not who or not self.keeps()):
+            if self.write_lock.asked and (self.write_lock.busy or self.active is not who or not self.keeps()):
                 self._process.wake()
             self._places.pop(who, None)
             if self.active is not who:
                 return
             self._ended_at = monotonic()
-            if self._holds() and self.turn.asked and (self.turn.busy or not self.keeps()):
+            if self._holds() and self.write_lock.asked and (self.write_lock.busy or not self.keeps()):
                 self._leaving = self._left = True
             self.active, self._writing = None, False
-            if self.turn.busy:  # nobody should be refused for a transaction that has ended
+            if self.write_lock.busy:  # nobody should be refused for a transaction that has ended
                 self._changed.wait_for(lambda: not self._leaving, _ATTEMPT)
 
     def leave(self) -> None:
@@ -336,14 +338,14 @@ class _Turns:
                 self._changed.notify_all()
             self._process.wake()
 
-    def _send(self, command: paxos.Command[Turn]) -> None:
+    def _send(self, command: paxos.Command[WriteLock]) -> None:
         try:
             self.learn(self._shared.group.propose(command, timeout=_ATTEMPT))
         except PaxosError as error:
             self._failed(error)
 
     def _failed(self, error: PaxosError) -> None:
-        logger.debug("%s: the turn could not be kept up: %s", self._shared.title, error)
+        logger.debug("%s: the write lock could not be kept up: %s", self._shared.title, error)
         self._pause_until = monotonic() + min(_PAUSE, self._lease / 8)
         if isinstance(error, UnknownGroup):
             self._shared.gone = True
@@ -378,18 +380,18 @@ class _Turns:
             if self._news and monotonic() >= self._pause_until:
                 self._hear()
             due = self._keep_place()
-        except Exception:  # without this thread, each long transaction of the process would lose its turn
-            logger.exception("%s: the turn could not be kept up", self._shared.title)
+        except Exception:  # without this thread, each long transaction of the process would lose the write lock
+            logger.exception("%s: the write lock could not be kept up", self._shared.title)
             due = self._pause_until = monotonic() + _PAUSE
         return min(due, max(self._pause_until, 0)) if self._news else due
 
     def _keep_place(self) -> float:
         with self._lock:
-            now, turn = monotonic(), self.turn
-            holds = turn.holder == self.owner
+            now, write_lock = monotonic(), self.write_lock
+            holds = write_lock.holder == self.owner
             if now < self._pause_until:
                 return self._pause_until
-            if not (self._leaving or (turn.asked if holds else self.owner in turn.queue)):
+            if not (self._leaving or (write_lock.asked if holds else self.owner in write_lock.queue)):
                 return math.inf
             self._first()
             ends = [place.until for place in self._places.values()]
@@ -400,10 +402,10 @@ class _Turns:
             else:
                 leaves, busy = False, holds and self._writing
                 due = max(self._renewed_at, self._asked_at if holds else 0) + self._lease / 4
-                if busy and turn.queue and not turn.busy:
+                if busy and write_lock.queue and not write_lock.busy:
                     due = min(due, max(self._asked_at, self._ended_at) + _LONG)
                 if now < due:  # a connection may give up its wait, or end a short transaction, without a word
-                    return min(due, needed, now + (self._linger if holds and not turn.busy else _COMING))
+                    return min(due, needed, now + (self._linger if holds and not write_lock.busy else _COMING))
         if leaves:
             self.leave()
         else:
@@ -412,7 +414,7 @@ class _Turns:
         return now
 
     def close(self) -> None:
-        if self.owner in (self.turn.holder, *self.turn.queue) and not self._shared.gone:
+        if self.owner in (self.write_lock.holder, *self.write_lock.queue) and not self._shared.gone:
             self.leave()
         if self._events is not None:
             self._events.close()
@@ -458,7 +460,9 @@ class _Process:
 
     def _run(self) -> None:
         while self._thread is not None:
-            due = min([each.turns.tend() for each in list(self.databases.values()) if not each.gone], default=math.inf)
+            due = min(
+                [each.write_locks.tend() for each in list(self.databases.values()) if not each.gone], default=math.inf
+            )
             with contextlib.suppress(queue.Empty):
                 self._woken.get(timeout=None if due == math.inf else max(due - monotonic(), 0))
 
@@ -468,7 +472,7 @@ class _Process:
             self._woken.put(True)
             thread.join()
         for shared in list(self.databases.values()):
-            shared.turns.close()
+            shared.write_locks.close()
         for client in list(self._clients.values()):
             client.close()
 
@@ -514,17 +518,17 @@ class Session:
     :meth:`commit` raises errors of ``sqlite3``. The other methods raise those of :mod:`paxos`, such as ``NotAvailable``.
 
     :param address: the address of a node on this machine.
-    :param turn_timeout: the seconds for which this process delays other writers if it dies or hangs.
+    :param lock_timeout: the seconds for which this process delays other writers if it dies or hangs.
     :param options: those of :func:`paxos.connect_sync`.
     :raises ConfigError: the group is no database, or this process cannot read the store of the node.
     """
 
-    def __init__(self, address: str, group: str, *, turn_timeout: float = 2.0, **options: Any) -> None:
+    def __init__(self, address: str, group: str, *, lock_timeout: float = 2.0, **options: Any) -> None:
         if not isinstance(address, str):
             raise ConfigError(f"a database needs the one address of a node on this machine, not {address!r:.200}")
-        if not (isinstance(turn_timeout, int | float) and LEASES[0] <= turn_timeout <= LEASES[1]):
-            raise ConfigError(f"turn_timeout={turn_timeout!r} must be {LEASES[0]:g} to {LEASES[1]:g} seconds")
-        self._arguments = address, group, float(turn_timeout), options
+        if not (isinstance(lock_timeout, int | float) and LEASES[0] <= lock_timeout <= LEASES[1]):
+            raise ConfigError(f"lock_timeout={lock_timeout!r} must be {LEASES[0]:g} to {LEASES[1]:g} seconds")
+        self._arguments = address, group, float(lock_timeout), options
         self._used = False
         self._shared = self._find()
 
@@ -548,29 +552,29 @@ class Session:
         self._used = True
         return location
 
-    def take_turn(self, base: bytes) -> bool:
-        """Returns whether this connection has the turn, and ``base`` names the newest state.
+    def take_write_lock(self, base: bytes) -> bool:
+        """Returns whether this connection has the write lock, and ``base`` names the newest state.
 
-        It gets the turn from an idle holder, but does not wait for a long transaction. After False it has a place in the queue.
+        It gets the write lock from an idle holder, but does not wait for a long transaction. After False it has a place in the queue.
         """
         self._used = True
-        return self._live().turns.take(self, base)
+        return self._live().write_locks.take(self, base)
 
-    def wait_for_turn(self, seconds: float) -> None:
-        """Waits until :meth:`take_turn` is worth another call, or for ``seconds``.
+    def wait_for_write_lock(self, seconds: float) -> None:
+        """Waits until :meth:`take_write_lock` is worth another call, or for ``seconds``.
 
         The first wait may take 0.05 s, or 0.25 s while other processes commit short transactions.
         """
-        self._live().turns.wait(self, seconds)
+        self._live().write_locks.wait(self, seconds)
 
     def is_refused(self) -> bool:
-        """Returns whether the last wait has ended in vain. That counts like a refusal by :meth:`take_turn`, but needs no read."""
-        return self._live().turns.refuses(self)
+        """Returns whether the last wait has ended in vain. That counts like a refusal by :meth:`take_write_lock`, but needs no read."""
+        return self._live().write_locks.refuses(self)
 
-    def end_turn(self) -> None:
-        """Gives up the turn or the place. A finalizer may call it."""
+    def release_write_lock(self) -> None:
+        """Gives up the write lock or the place. A finalizer may call it."""
         if not self._shared.closed:
-            self._shared.turns.end(self)
+            self._shared.write_locks.end(self)
 
     def commit(self, base: bytes, size: int, changes: Iterable[Change]) -> bytes:
         """Commits changed pages, which come in ascending order. Returns the new base, after the node's store has it.
@@ -580,26 +584,26 @@ class Session:
         shared, sent = self._shared, False
         if shared.closed:
             raise NotCommitted("not committed: the transaction has begun before a fork, or before disconnect()")
-        turns = shared.turns
+        write_locks = shared.write_locks
         try:
-            if turns.turn.base != base:
+            if write_locks.write_lock.base != base:
                 shared.locate(False)
-            if (turn := turns.turn).base != base:
+            if (write_lock := write_locks.write_lock).base != base:
                 raise NotCommitted(f"not committed: {_REFUSALS[Outcome.OUTDATED]}")
-            pages = _filled(changes, turn.size, size)
+            pages = _filled(changes, write_lock.size, size)
             waiting: list[Change] = []
             onto = base
             while True:
                 waiting += islice(pages, max(shared.most_pages + 1 - len(waiting), 0))
-                if not waiting and size == turn.size:
+                if not waiting and size == write_lock.size:
                     # No value travels, so no node compares the base. The same writes might change a newer state.
                     shared.locate(False)
-                    if turns.turn.base != base:
+                    if write_locks.write_lock.base != base:
                         raise NotCommitted(f"not committed: {_REFUSALS[Outcome.OUTDATED]}")
                     return base
                 part = waiting[: shared.most_pages]
                 packed, new_size = pack(part), size if len(part) == len(waiting) else None
-                command = Database.write(turns.owner, onto, packed, new_size, turns.keeps(commits=True))
+                command = Database.write(write_locks.owner, onto, packed, new_size, write_locks.keeps(commits=True))
                 sent = new_size is not None
                 try:
                     outcome, after = shared.group.execute(command, timeout=_COMMIT)
@@ -608,7 +612,7 @@ class Session:
                         raise
                     shared.most_pages, sent = len(part) // 2, False  # the node has a small max_value
                     continue
-                turns.learn(after)
+                write_locks.learn(after)
                 if outcome == Outcome.DONE:
                     onto, waiting = following(onto, packed, new_size), waiting[len(part) :]
                     if sent:

@@ -18,7 +18,7 @@ class Batch:
     #: The answer to a second copy until the batch has its results, or None.
     given: Any
     @property
-    def kept(self) -> list[Any] | None:
+    def stored(self) -> list[Any] | None:
         """For each result: itself if it is bytes or None, else a list with its MessagePack, or the number of a verdict."""
 
 @final
@@ -33,7 +33,7 @@ class Caller:
 
 @disjoint_base
 class CallerStore:
-    """The native part of ``CallerTable``. Its method ``repeat(kept, count)`` returns the answer to a late copy of a batch."""
+    """The native part of ``CallerTable``. Its method ``repeat(stored, count)`` returns the answer to a late copy of a batch."""
 
     #: The second of the steady time in which the table has last looked for expired callers.
     swept: int
@@ -54,8 +54,8 @@ class CallerStore:
         """Keeps copies of the results of a batch."""
     def add_caller(self, id: bytes, until: int, watermark: int) -> Caller: ...
     def add_batch(self, id: bytes, number: int) -> Batch: ...
-    def store(self, batch: Batch, kept: list[Any]) -> None:
-        """Is :meth:`keep` for results that have the form of ``Batch.kept``."""
+    def store(self, batch: Batch, stored: list[Any]) -> None:
+        """Is :meth:`keep` for results that have the form of ``Batch.stored``."""
     def enter(self, record: bytes, start: int, time: int) -> bool:
         """Takes a record on the fast path. Returns whether its values must be applied, from the index ``start`` on."""
     def leave(self, results: list[object]) -> list[Answer]:

@@ -22,7 +22,7 @@ cdef object FENCED = answers.Verdict.FENCED
 cdef Py_ssize_t MAX_RESULT = answers.MAX_RESULT
 
 
-cdef object _kept(result):
+cdef object _stored(result):
     """Returns a copy of a result, or NOT_KEPT if a later attempt would not get the same result."""
     if result is None or (type(result) is bytes and len(<bytes>result) <= MAX_RESULT):
         return result
@@ -39,7 +39,7 @@ cdef class Batch:
     cdef bytes caller
     cdef object number
     cdef Py_ssize_t size
-    cdef readonly list kept
+    cdef readonly list stored
     cdef public object given
 
 
@@ -89,7 +89,7 @@ cdef class CallerStore:
                 return answers.ACKNOWLEDGED
             batch = caller.batches.get(number)
             if batch is not None:
-                return self.repeat(batch.kept, count) if batch.given is None else batch.given
+                return self.repeat(batch.stored, count) if batch.given is None else batch.given
         if time > expiry:
             return answers.EXPIRED
         if caller is None:
@@ -110,15 +110,15 @@ cdef class CallerStore:
         return batch
 
     cpdef keep(self, Batch batch, list results):
-        self.store(batch, [_kept(result) for result in results])
+        self.store(batch, [_stored(result) for result in results])
 
-    cpdef store(self, Batch batch, list kept):
+    cpdef store(self, Batch batch, list stored):
         (<Batch?>batch).given = None
         cdef Caller caller = self.callers.get(batch.caller)
         if caller is None or caller.batches.get(batch.number) is not batch:
             return                  # a later record has acknowledged the batch
-        batch.kept, batch.size = kept, EACH * len(kept)
-        for each in kept:
+        batch.stored, batch.size = stored, EACH * len(stored)
+        for each in stored:
             content = each[0] if type(each) is list else each
             if type(content) is bytes:
                 batch.size += len(<bytes>content)
@@ -135,7 +135,7 @@ cdef class CallerStore:
             if largest is None or caller.size > largest.size:
                 largest = caller
         for batch in largest.batches.values():
-            batch.kept, batch.size = None, 0
+            batch.stored, batch.size = None, 0
         self.size -= largest.size
         largest.size = 0
         return 0

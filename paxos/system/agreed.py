@@ -43,7 +43,7 @@ __all__ = ["FIRST", "Agreed", "is_stamp"]
 
 #: The kind of the first group.
 FIRST: Final = ""
-_NEVER: Final = 9e9  # seconds; later times do not fit into a stamp
+_NEVER: Final = 9e9  # seconds; later times do not fit into a timestamp
 _SIZE: Final = struct.Struct("<I")  # bytes of the JSON text in a snapshot
 _LONGEST: Final = 1 << 28  # bytes of this text
 
@@ -63,7 +63,7 @@ class _Saved(msgspec.Struct, omit_defaults=True):
 
 
 def is_stamp(record: bytes) -> bool:
-    """Returns whether a record for the system state machine is a stamp."""
+    """Returns whether a record for the system state machine is a timestamp."""
     return len(record) == Stamp.LAYOUT.size and record.startswith(Stamp.PREFIX)
 
 
@@ -128,7 +128,7 @@ class Agreed:
         self.heard: Callable[[], int] | None = None
 
     @property
-    def plain(self) -> bool:
+    def fast_path(self) -> bool:
         """Whether an instance without records or a new version needs only ``times.take``, ``pass_time`` and ``plan_wake``."""
         return self.known[0] <= self.in_force and not self.unbound
 
@@ -178,7 +178,7 @@ class Agreed:
         return version if self.in_force < version <= self.known[1] and version > self.heard() else 0
 
     def begin(self, instance: int, runs: Runs) -> None:
-        """Takes the stamp of an instance, which holds for all its values. Wakes the state machines whose time has come."""
+        """Takes the timestamp of an instance, which holds for all its values. Wakes the state machines whose time has come."""
         self._instance = self._context.instance = instance
         if not runs or runs[-1][0] != SYSTEM or not is_stamp(stamp := runs[-1][1][-1]):
             return
@@ -189,7 +189,7 @@ class Agreed:
         self.pass_time(self.times.steady)
 
     def pass_time(self, steady: int) -> None:
-        """Forgets old keys, and wakes the state machines whose time has come. Call this after a stamp, with its time in ns."""
+        """Forgets old keys, and wakes the state machines whose time has come. Call this after a timestamp, with its time in ns."""
         self._instance = self._context.instance  # the fast path does not call `begin`
         self.keys.forget(steady)
         for id_, machine in self._with_timers.items():

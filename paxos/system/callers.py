@@ -40,15 +40,15 @@ class _LeftOut(bytes):
 #: Stands for a value of a batch that the cluster has skipped.
 LEFT_OUT: Final = _LeftOut()
 
-#: See ``Batch.kept``.
-_Kept = bytes | list[bytes] | int | None
-_decode_kept: Final = msgspec.msgpack.Decoder(list[_Kept]).decode
+#: See ``Batch.stored``.
+_Stored = bytes | list[bytes] | int | None
+_decode_stored: Final = msgspec.msgpack.Decoder(list[_Stored]).decode
 
 
-def _result(kept: _Kept) -> object:
-    if isinstance(kept, list):
-        return msgspec.msgpack.decode(kept[0])
-    return Verdict(kept) if isinstance(kept, int) else kept
+def _result(stored: _Stored) -> object:
+    if isinstance(stored, list):
+        return msgspec.msgpack.decode(stored[0])
+    return Verdict(stored) if isinstance(stored, int) else stored
 
 
 class CallerTable(CallerStore):
@@ -106,9 +106,9 @@ class CallerTable(CallerStore):
         self.keep(batch, answer.result)
         return answer
 
-    def repeat(self, kept: list[_Kept] | None, count: int) -> Answer:
+    def repeat(self, stored: list[_Stored] | None, count: int) -> Answer:
         """Returns the answer to a late copy of a batch."""
-        return answer_of([Verdict.NOT_KEPT] * count if kept is None else list(map(_result, kept)))
+        return answer_of([Verdict.NOT_KEPT] * count if stored is None else list(map(_result, stored)))
 
     # -- checkpoints
 
@@ -118,7 +118,7 @@ class CallerTable(CallerStore):
         for id_, caller in self.callers.items():
             write(_CALLER.pack(id_, caller.until, caller.watermark, len(caller.batches)))
             for number, batch in caller.batches.items():
-                data = b"" if batch.kept is None else msgspec.msgpack.encode(batch.kept)
+                data = b"" if batch.stored is None else msgspec.msgpack.encode(batch.stored)
                 write(_BATCH.pack(number, len(data)) + data)
 
     @classmethod
@@ -143,10 +143,10 @@ def _of_one(keep: Callable[[list[object]], Answer], result: object, machine: Sta
     return keep([result])
 
 
-def _restored(data: bytes) -> list[_Kept]:
+def _restored(data: bytes) -> list[_Stored]:
     try:
-        kept: list[_Kept] = _decode_kept(data)
-        list(map(_result, kept))  # a bad result must not stop the node later, when a caller asks for it
+        stored: list[_Stored] = _decode_stored(data)
+        list(map(_result, stored))  # a bad result must not stop the node later, when a caller asks for it
     except (msgspec.DecodeError, IndexError, RecursionError) as error:
         raise ValueError(f"the callers in the checkpoint have results that are not valid: {error}") from error
-    return kept
+    return stored

@@ -99,7 +99,7 @@ class KeyTable:
         count = record.count or 1
         if values is None or len(digests) != _EACH * count or record.machine >= RESERVED:
             return MALFORMED
-        if (until := self._end(time, record.kept)) < record.expiry:
+        if (until := self._end(time, record.lifetime_start)) < record.expiry:
             until = record.expiry
         refusal = None
         if time > record.expiry:
@@ -139,7 +139,7 @@ class KeyTable:
     def abandon(self, record: AbandonKey, time: int, step: Step) -> Answer | GivenMany:
         """Answers as for a batch of one call. If the key has no outcome, no value with it is applied from now on."""
         # No call expires later than a lifetime after a time that its node has seen. So the key outlives all earlier calls.
-        key, until = record.key, max(self._end(time, record.kept), self._old_expiry)
+        key, until = record.key, max(self._end(time, record.lifetime_start), self._old_expiry)
         entry = self._store.get(key)
         if entry is not None and time <= entry[1]:
             self._store.extend(key, until)
@@ -152,8 +152,10 @@ class KeyTable:
         self._store.add(key, NO_FINGERPRINT, until, _ABANDONED)
         return answer_of([Verdict.ABANDONED])
 
-    def _end(self, time: int, kept: int) -> int:
-        end = (time if time > kept else kept) + self.lifetime  # `max` and `min` would slow down each lone call
+    def _end(self, time: int, lifetime_start: int) -> int:
+        end = (
+            time if time > lifetime_start else lifetime_start
+        ) + self.lifetime  # `max` and `min` would slow down each lone call
         return end if end < _NEVER else _NEVER
 
     def _outcome(self, key: bytes, state: int, result: bytes) -> object:

@@ -117,7 +117,7 @@ class Machines:
             if instance in self.skips.instances:
                 runs = self._without_skipped(instance, runs)
             agreed.begin(instance, runs)
-            # A stamp alone is no work for the system state machine. The fast path must give the same state as this method.
+            # A timestamp alone is no work for the system state machine. The fast path must give the same state as this method.
             stamped = bool(runs) and runs[-1][0] == SYSTEM and len(runs[-1][1]) == 1 and is_stamp(runs[-1][1][0])
             values = runs[:-1] if stamped else runs
             ids = [id_ for id_, _ in values]

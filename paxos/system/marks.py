@@ -57,7 +57,7 @@ READ_BACK: Final = 2
 NEVER_COMPARED: Final = "it has values that the log of this node lacks, and no other node can confirm them any more"
 
 #: A result as the system state keeps it: itself, a list with its MessagePack, or 0 if it is not kept.
-_Kept = bytes | list[bytes] | int | None
+_Stored = bytes | list[bytes] | int | None
 #: The number, the topic and the value of an event.
 _Event = tuple[int, bytes, bytes]
 _NOT_KEPT: Final = object()
@@ -75,7 +75,7 @@ class Mark(msgspec.Struct, array_like=True, omit_defaults=True):
     instance: int
     chain: int
     """The chain checksum after the instance."""
-    results: list[_Kept] | None = None
+    results: list[_Stored] | None = None
     """None in the mark of a restore."""
     revision: int | None = None
     total: int | None = None
@@ -239,13 +239,13 @@ class MarkedMachines(Machines):
                 self._system_to_load, self._last[SYSTEM] = whole[-1].system, whole[-1].instance - 1
                 self._until_whole = max(self._whole_after, 2 * len(whole[-1].system))
 
-    def ask_log(self, first_kept: int) -> None:
+    def ask_log(self, first_instance: int) -> None:
         """Asks whether the log has the values of the stored states. ``log_has`` gets the answers before any fetch ends.
 
-        The log loses values only to a checkpoint. So for a state below ``first_kept``, an earlier start has asked.
+        The log loses values only to a checkpoint. So for a state below ``first_instance``, an earlier start has asked.
         """
         for files in self._files.values():
-            if (mark := files.unproven) is not None and mark.instance >= first_kept:
+            if (mark := files.unproven) is not None and mark.instance >= first_instance:
                 self._engine.ask_chain(mark.instance)
 
     def log_has(self, instance: int, chain: int) -> None:
@@ -370,12 +370,12 @@ class MarkedMachines(Machines):
         return results
 
     @property
-    def plain(self) -> bool:
+    def fast_path(self) -> bool:
         """Whether the next instance may take the fast path. It then needs no stored mark, and its mark no system state."""
         return self.goal < 0 and self._until_whole > 0
 
     def commit_applied(self, instance: int, chain: int, values: list[bytes], results: list[object]) -> bool:
-        """Commits an instance that the fast path has given to the only state machine. Returns ``plain``."""
+        """Commits an instance that the fast path has given to the only state machine. Returns ``fast_path``."""
         self._prepare_marks()
         if self.agreed.has_timers:
             watched(self.agreed.plan_wake)
@@ -383,7 +383,7 @@ class MarkedMachines(Machines):
         mark = self._present[id_] = self._new_mark(id_, instance, chain, None)
         self._keep_results(mark, results)
         self._commit_all(instance, sum(map(len, values)), b"")
-        return self.plain
+        return self.fast_path
 
     def note_begun(self, instance: int) -> None:
         """Call this after an instance has failed on the fast path. A repair has not ended before it is applied."""
@@ -411,7 +411,7 @@ class MarkedMachines(Machines):
     def _comparable(self, end: int) -> bool:
         return self.damage is None and super()._comparable(end)
 
-    def _new_mark(self, id_: int, instance: int, chain: int, results: list[_Kept] | None) -> Mark:
+    def _new_mark(self, id_: int, instance: int, chain: int, results: list[_Stored] | None) -> Mark:
         return Mark(FORMAT, self._signature, self._incarnation, self._engine.id, id_, instance, chain, results)
 
     def _commit(self, mark: Mark) -> int:
@@ -469,13 +469,13 @@ class MarkedMachines(Machines):
                 )
             if values:
                 self.results.add_total(mark.total if mark.revision == self.results.revision else None)
-            return [_result(kept) for kept in mark.results]
+            return [_result(stored) for stored in mark.results]
         results = super()._apply_one(id_, instance, values)
         self._keep_results(mark, results)
         return results
 
     def _keep_results(self, mark: Mark, results: Sequence[object]) -> None:
-        mark.results = [each if type(each) is bytes and len(each) <= MAX_RESULT else _kept(each) for each in results]
+        mark.results = [each if type(each) is bytes and len(each) <= MAX_RESULT else _stored(each) for each in results]
         if self.results.revision is not None:
             tally = Tally(True)  # that of the group also counts events, which a replay adds by themselves
             tally.add(mark.instance, mark.machine, list(results), self._machines[mark.machine].commands_of is not None)
@@ -681,13 +681,13 @@ def _error_on_a_thread(function: Callable[[], object]) -> Exception | None:
     return errors[0] if errors else None
 
 
-def _kept(result: object) -> _Kept:
+def _stored(result: object) -> _Stored:
     if result is None:
         return None
     return 0 if (data := packed(result)) is None else [data]
 
 
-def _result(kept: _Kept) -> object:
-    if isinstance(kept, list):
-        return msgspec.msgpack.decode(kept[0])
-    return _NOT_KEPT if isinstance(kept, int) else kept
+def _result(stored: _Stored) -> object:
+    if isinstance(stored, list):
+        return msgspec.msgpack.decode(stored[0])
+    return _NOT_KEPT if isinstance(stored, int) else stored

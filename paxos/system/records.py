@@ -1,7 +1,7 @@
 """All records that the library writes into the values of a group, and the one function that decodes them.
 
 The records are values for the reserved id ``SYSTEM``; :mod:`paxos.system.system_machine` applies them. Only :class:`Skip`
-and :class:`Seal` have their own id, because a node whose state machine has failed must read them without applying anything.
+and :class:`Tombstone` have their own id, because a node whose state machine has failed must read them without applying anything.
 
 Each record begins with four bytes: 1, its kind, and two zeros. The rest has one of two encodings:
 
@@ -55,19 +55,19 @@ __all__ = [
     "ReportVoters",
     "ResetTime",
     "Samples",
-    "Seal",
     "SetHosts",
     "SetVoters",
     "Skip",
     "Stamp",
     "TableRecord",
+    "Tombstone",
     "ValuePart",
     "decode",
 ]
 
 #: The id of the system state machine. protocol/_batch_timestamps.pxd repeats this number.
 SYSTEM: Final = 0xFFFF_FFFC
-#: The id for :class:`Skip` and :class:`Seal` records.
+#: The id for :class:`Skip` and :class:`Tombstone` records.
 SKIPS: Final = 0xFFFF_FFFE
 #: The id for a batch with several values: a :class:`Calls` or :class:`KeyedCalls` record, and then the values as they are.
 #: engine/_receiver.pyx repeats this number.
@@ -132,7 +132,7 @@ class _Fixed(msgspec.Struct, gc=False):
 
 
 class Stamp(_Fixed):
-    """The leader adds a stamp to the end of a batch; see protocol/_batch_timestamps.pxd (rule 37)."""
+    """The leader adds a timestamp to the end of a batch; see protocol/_batch_timestamps.pxd (rule 37)."""
 
     PREFIX = _prefix(16)
     LAYOUT = struct.Struct("<4sIqQqQq")
@@ -141,7 +141,7 @@ class Stamp(_Fixed):
     time: int = 0
     """The time that the wall clocks of a majority of the voters have reached, in ns since 1970."""
     clock: int = 0
-    """Names the steady clock of the leader. 0: the stamp has no times."""
+    """Names the steady clock of the leader. 0: the timestamp has no times."""
     reading: int = 0
     """This clock in ns, when the leader made the batch."""
     learned: int = 0
@@ -172,7 +172,7 @@ class KeyedCalls(_Fixed):
     version: int
     """The version of the rules for which the proposer has checked the commands. An empty value stands for a command that does
     not fit. Under another version no value is applied, and no key is used up. 0: each version takes the values."""
-    kept: int
+    lifetime_start: int
     """The time at which the lifetime of the keys begins."""
     expiry: int
     """After this time the record has no effect."""
@@ -210,7 +210,7 @@ class AbandonKey(_Fixed):
     PREFIX = _prefix(24)
     LAYOUT = struct.Struct("<4sQQ16s")
 
-    kept: int
+    lifetime_start: int
     expiry: int
     key: bytes
     rest: bytes = b""
@@ -345,11 +345,11 @@ class Skip(_Tagged, frozen=True):
     checksum: Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{8}\Z")]
 
 
-class Seal(_Tagged, frozen=True):
+class Tombstone(_Tagged, frozen=True):
     """Ends the log of a group that is being dropped (rule 41). No node applies this instance, or a later one."""
 
     group: int
-    """The id of the group. A group that ``paxos recover`` has kept has a new id, so an old seal does not end its log."""
+    """The id of the group. A group that ``paxos recover`` has kept has a new id, so an old tombstone does not end its log."""
 
 
 class TableRecord(_Tagged, frozen=True):
@@ -447,7 +447,7 @@ class ReportVoters(TableRecord, frozen=True):
 # -- decoding
 
 _Rare = (
-    Knows | Raise | Lifetime | ResetTime | Skip | Seal | BeginDrop | NewEpoch
+    Knows | Raise | Lifetime | ResetTime | Skip | Tombstone | BeginDrop | NewEpoch
     | CreateGroup | DropGroup | KnownKinds | NodeLeaving | SetHosts | SetVoters | NodeJoining | ReportVoters | Check
     | Bind | KeyLimit | EventLimit | NodeRemoved
 )  # fmt: skip

@@ -29,8 +29,8 @@ from paxos.system.records import (
     Calls,
     JoinParts,
     KeyedCalls,
-    Seal,
     Skip,
+    Tombstone,
     decode,
 )
 
@@ -69,11 +69,11 @@ def advice(value: ValueId | None, group: str) -> tuple[str, str]:
 
 
 def skipped_by(data: bytes) -> ValueId | None:
-    """Returns the value that a record for ``SKIPS`` names, or None for a seal.
+    """Returns the value that a record for ``SKIPS`` names, or None for a tombstone.
 
     Raises UnknownVersion if this build does not know the record.
     """
-    if isinstance(record := decode(data), Seal):
+    if isinstance(record := decode(data), Tombstone):
         return None
     if not isinstance(record, Skip):
         raise UnknownVersion("a record about a skipped value has an unknown format: install the release that wrote it")

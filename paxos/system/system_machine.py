@@ -130,7 +130,7 @@ class SystemMachine(StateMachine):
         if type(record) is r.Calls:
             return self.callers.take(record, self.agreed.times.steady, step, self.agreed.applies)
         if type(record) is r.Stamp:
-            return DONE  # Agreed.begin has applied the stamp, because it holds for the whole instance
+            return DONE  # Agreed.begin has applied the timestamp, because it holds for the whole instance
         match record:
             case r.AbandonKey():
                 return self.agreed.keys.abandon(record, self.agreed.times.steady, step)

@@ -26,7 +26,7 @@ class Carrier(Protocol):
 
 
 @dataclass(slots=True, eq=False)
-class _Asking:
+class _Inquiry:
     """A call of ``Peers.ask``."""
 
     question: Message
@@ -38,12 +38,14 @@ class _Asking:
 class Peers:
     """The messages of one group at one node. Use it on the applying thread, except for ``send``."""
 
-    __slots__ = ("_asking", "_engine", "_handlers", "_warned")
+    __slots__ = ("_engine", "_handlers", "_inquiries", "_warned")
 
     def __init__(self, engine: Carrier) -> None:
         self._engine = engine
         self._handlers: dict[type[Message], Callable[[int, Any], object]] = {}
-        self._asking: tuple[_Asking, ...] = ()  # an empty tuple takes no memory, and a node may have many idle groups
+        self._inquiries: tuple[
+            _Inquiry, ...
+        ] = ()  # an empty tuple takes no memory, and a node may have many idle groups
         self._warned = False
 
     def on(self, kind: type[M], handler: Callable[[int, M], object]) -> None:
@@ -62,18 +64,18 @@ class Peers:
 
         Every ``again`` seconds, repeats the question to the nodes that have not answered.
         """
-        asking = _Asking(question, nodes, {}, Signal())
-        self._asking += (asking,)
+        inquiry = _Inquiry(question, nodes, {}, Signal())
+        self._inquiries += (inquiry,)
         try:
             while True:
                 for node in nodes:
-                    if node not in asking.answers:
+                    if node not in inquiry.answers:
                         self.send(node, question)
                 until = deadline if again is None else min(deadline, self._engine.now() + nanoseconds(again))
-                if await asking.answered.until(lambda: len(asking.answers) == len(nodes), until) or until == deadline:
-                    return asking.answers
+                if await inquiry.answered.until(lambda: len(inquiry.answers) == len(nodes), until) or until == deadline:
+                    return inquiry.answers
         finally:
-            self._asking = tuple([other for other in self._asking if other is not asking])
+            self._inquiries = tuple([other for other in self._inquiries if other is not inquiry])
 
     def receive(self, node: int, data: bytes, only: tuple[type[Message], ...] = (Message,)) -> None:
         """Handles bytes from another node.
@@ -93,10 +95,10 @@ class Peers:
         if not isinstance(message, only):
             return
         if isinstance(message, Answer):
-            for asking in self._asking:
-                if asking.question == message.question and node in asking.nodes:
-                    asking.answers.setdefault(node, message)
-                    asking.answered.notify()
+            for inquiry in self._inquiries:
+                if inquiry.question == message.question and node in inquiry.nodes:
+                    inquiry.answers.setdefault(node, message)
+                    inquiry.answered.notify()
         if (handler := self._handlers.get(type(message))) is not None:
             handler(node, message)
 

@@ -34,7 +34,7 @@ __all__ = [
     "simulate",
 ]
 
-_HOMES = {
+_NAMES_IN = {
     "cluster": ("Diverged", "Violation"),
     "determinism": ("Nondeterministic", "UnsupportedResult", "check_determinism"),
     "faults": ("Fault",),
@@ -42,13 +42,13 @@ _HOMES = {
     "simcluster": ("SimCluster",),
     "simulation": ("NothingChosen", "Report", "SimulationFailed", "simulate"),
 }
-_HOME = {name: home for home, names in _HOMES.items() for name in names}
+_MODULE_OF = {name: module for module, names in _NAMES_IN.items() for name in names}
 
 
 def __getattr__(name: str) -> object:
-    if name not in _HOME:
+    if name not in _MODULE_OF:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    found: object = getattr(importlib.import_module(f"{__name__}.{_HOME[name]}"), name)
+    found: object = getattr(importlib.import_module(f"{__name__}.{_MODULE_OF[name]}"), name)
     globals()[name] = found
     return found
 

@@ -10,7 +10,7 @@ from paxos.engine._queues cimport queues_free, queues_init, queues_stop
 from paxos.engine._old_copies cimport copies_answer, copies_hello
 from paxos.protocol._formation cimport Formation, HELLO_FRAME, REFUSE_NONE, STATE_FORMED, formation_answered
 from paxos.engine._node_engine cimport NodeEngine
-from paxos.protocol._membership cimport membership_alone, membership_place, votes
+from paxos.protocol._membership cimport membership_alone, membership_index, votes
 from paxos.protocol._replica cimport Replica
 from paxos.log._store cimport store_length
 from paxos.engine._state cimport Host
@@ -331,7 +331,7 @@ cdef class World:
         self.node(source)
         if r == NULL or n.host.formation.state != STATE_FORMED or not n.accepted & bit(source):
             return False
-        place = membership_place(&r.members, <uint32_t>source + 1)
+        place = membership_index(&r.members, <uint32_t>source + 1)
         data = <uint8_t *>xzalloc(size)
         memcpy(data + sizeof(Frame), <const char *>body, len(body))
         frame = <Frame *>data
@@ -477,7 +477,7 @@ cdef class SimEngine(NodeEngine):
         if self.host.restart_count == 1:
             return
         for i in range(w.node_count):
-            stranger = membership_place(&f.members, i + 1) == NOWHERE
+            stranger = membership_index(&f.members, i + 1) == NOWHERE
             if stranger and (f.state != STATE_FORMED or not membership_alone(self.host.groups[0].replica)
                              or i + 1 not in self.world.configured):
                 continue

@@ -24,8 +24,8 @@ from paxos.protocol._formation cimport (
 from paxos.engine._busy cimport busy_wake
 from paxos.engine._member_gossip cimport members_told
 from paxos.engine._old_copies cimport copies_answer
-from paxos.protocol._membership cimport membership_has, membership_place
-from paxos.protocol._replica cimport ROLE_ASKING, ROLE_LEADER, Replica
+from paxos.protocol._membership cimport membership_has, membership_index
+from paxos.protocol._replica cimport ROLE_PRE_CANDIDATE, ROLE_LEADER, Replica
 from paxos.protocol._sleep cimport sleep_end
 from paxos.engine._round cimport (
     ROUND_NO_GROUP, ROUND_TAKEN, round_begin, round_deadline, round_end, round_frame, round_hello, round_peer,
@@ -221,7 +221,7 @@ cdef inline uint32_t node_at(const SimNode *n, uint32_t place) noexcept nogil:
 
 
 cdef inline uint32_t place_of(const SimNode *n, uint32_t peer) noexcept nogil:
-    return membership_place(&n.host.formation.members, peer + 1)
+    return membership_index(&n.host.formation.members, peer + 1)
 
 
 cdef bint world_leads(const SimNode *n, const SimNode *to) noexcept nogil:
@@ -283,7 +283,7 @@ cdef void link_members(void *context, const Membership *m) noexcept nogil:
     cdef World *w = n.world
     cdef uint32_t i, k, place
     for i in range(w.node_count):
-        place = membership_place(m, i + 1)
+        place = membership_index(m, i + 1)
         if i == n.id - 1 or place == n.places[i]:
             continue
         n.places[i] = place
@@ -697,7 +697,7 @@ cdef int world_stand(SimNode *n, uint32_t group) noexcept nogil:
     r.election_deadline = world_local(n)
     if live(n, step_round) != RUN_UNTIL:
         return RUN_ENDED
-    if r.role != ROLE_ASKING or n.writing:
+    if r.role != ROLE_PRE_CANDIDATE or n.writing:
         return RUN_UNTIL
     for i in range(r.members.count):
         place = i if group == 0 else g.places[i]

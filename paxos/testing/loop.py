@@ -154,7 +154,7 @@ class SimLoop(asyncio.SelectorEventLoop):
         """The simulated time in seconds."""
         return self._world.now / SECOND
 
-    def on_turn(self, check: Callable[[], None]) -> None:
+    def on_iteration(self, check: Callable[[], None]) -> None:
         """Makes the loop call ``check`` before and after each period of simulated time. An exception in ``check`` ends
         the run."""
         self._sim.check_with(check)

@@ -267,7 +267,7 @@ class SimCluster:
         direct, drifts, below = self._below(nodes, options)
         self.cluster = _Cluster(self, nodes=nodes, seed=seed * 0x9E3779B1 + 1, direct=direct, **below)
         self.loop = SimLoop(self.cluster.world)
-        self.loop.on_turn(self._raise_failure)
+        self.loop.on_iteration(self._raise_failure)
         self.faults = Faults(self.cluster, self._started)
         self.connections = Connections(self.loop, seed, lambda: not self.faults.over and self.now < seconds)
         self.cluster.when_ended(self.faults.ended)

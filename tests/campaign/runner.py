@@ -613,7 +613,7 @@ class _Calls:
 def _truncated(replicas: Sequence[Replica]) -> bool:
     """Whether a node still has to learn values that another node has deleted already, because of log_hold=0."""
     statuses = [replica.status() for replica in replicas if replica.group is not None]
-    return bool(min(status.chosen for status in statuses) < max(status.first_kept for status in statuses))
+    return bool(min(status.chosen for status in statuses) < max(status.first_instance for status in statuses))
 
 
 def _serves(cluster: Cluster, workload: Workload, replicas: Sequence[Replica]) -> None:

@@ -1,7 +1,7 @@
 """The workload ``sql``: writers and readers of :class:`paxos.sql.Database`, at nodes and at clients whose connections break.
 
 They use the commands of the database, and read the stores of the nodes, as :mod:`paxos.sql.session` and its connections do. They
-run no SQL, and have no threads. Some writers die, some are too slow, and some ignore the turn.
+run no SQL, and have no threads. Some writers die, some are too slow, and some ignore the write lock.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from paxos.api.group import Group
 from paxos.errors import DamagedState, NotAvailable, OutcomeUnknown, Refused
 from paxos.sql.database import Database
 from paxos.sql.page_store import Reader
-from paxos.sql.protocol import MOST_PAGES, PAGE, ZEROS, Change, Outcome, Turn, following, pack
+from paxos.sql.protocol import MOST_PAGES, PAGE, ZEROS, Change, Outcome, WriteLock, following, pack
 from paxos.testing.cluster import Violation
 from paxos.testing.faults import Fault
 
@@ -59,7 +59,7 @@ class History:
         self._states: dict[bytes, State] = {}  # by their bases
         self._bases: dict[int, bytes] = {}  # of the states that are known to be committed, by their positions
         self._refused: set[bytes] = set()
-        self._turns: dict[int, Turn] = {}  # by their serials
+        self._write_locks: dict[int, WriteLock] = {}  # by their serials
 
     def _violation(self, text: str) -> Violation:
         return Violation(f"the database in group {self._name!r} {text}")
@@ -91,13 +91,15 @@ class History:
         if state.position and self._bases[state.position] != base:
             raise self._violation(f"has two states at position {state.position}")
 
-    def heard(self, turn: Turn) -> Turn:
+    def heard(self, write_lock: WriteLock) -> WriteLock:
         """Checks a result or an event, and returns it."""
-        self.saw(turn.position, turn.base)
+        self.saw(write_lock.position, write_lock.base)
         # The first instance names the state after its epoch, and does not count as a change.
-        if turn.serial and self._turns.setdefault(turn.serial, turn) != turn:
-            raise self._violation(f"has two turns with one serial: {turn} and {self._turns[turn.serial]}")
-        return turn
+        if write_lock.serial and self._write_locks.setdefault(write_lock.serial, write_lock) != write_lock:
+            raise self._violation(
+                f"has two turns with one serial: {write_lock} and {self._write_locks[write_lock.serial]}"
+            )
+        return write_lock
 
     def judge(self) -> None:
         """Checks that no refused commit was applied, and that no writer has passed another one. Each owner asks only once."""
@@ -106,8 +108,8 @@ class History:
                 raise self._violation(f"has a commit at position {position} that was reported as not committed")
         line: list[int] = []
         gone: set[int] = set()
-        for _, turn in sorted(self._turns.items()):
-            before, line = line, [turn.holder, *turn.queue] if turn.holder else []
+        for _, write_lock in sorted(self._write_locks.items()):
+            before, line = line, [write_lock.holder, *write_lock.queue] if write_lock.holder else []
             stayed = [owner for owner in before if owner in line]
             if line[: len(stayed)] != stayed or not gone.isdisjoint(line):
                 raise self._violation(f"has given its turns out of order: the line was {before}, and then {line}")
@@ -197,7 +199,7 @@ class SqlWriters:
 
     async def _listen(self, handle: Group, history: History) -> None:
         with suppress(TimeoutError):
-            async with asyncio.timeout(1), handle.events("turn") as events:
+            async with asyncio.timeout(1), handle.events("write lock") as events:
                 async for event in events:
                     history.heard(event.value)
                     self.hits["events"] += 1
@@ -205,10 +207,12 @@ class SqlWriters:
     async def _read(self, handle: Group, history: History) -> tuple[bytes, State]:
         """Makes a linearizable read, and returns the base and the state in the store of the node."""
         known = history.known
-        path, turn = msgspec.msgpack.decode(await handle.read(Database.locate(), timeout=1), type=tuple[bytes, Turn])
-        if history.heard(turn).position < known:
+        path, write_lock = msgspec.msgpack.decode(
+            await handle.read(Database.locate(), timeout=1), type=tuple[bytes, WriteLock]
+        )
+        if history.heard(write_lock).position < known:
             raise Violation(
-                f"a read of a database shows position {turn.position}, but a caller had seen {known} before"
+                f"a read of a database shows position {write_lock.position}, but a caller had seen {known} before"
             )
         if not os.path.exists(path):
             raise NotAvailable("the node has replaced its store")
@@ -216,7 +220,7 @@ class SqlWriters:
         try:
             with closing(Reader(Path(os.fsdecode(path)))) as store:
                 ((serving, position, size, base),) = store.run("select serving, position, size, base from head")
-                if not serving or position < turn.position:
+                if not serving or position < write_lock.position:
                     raise NotAvailable("the store does not serve")
                 for number in range(size):
                     pages.append(store.page(number, serving == 2)[2])
@@ -231,18 +235,18 @@ class SqlWriters:
     # -- writers
 
     async def _in_turn(self, handle: Group, history: History, patience: float = 3) -> bool:
-        """Waits for the turn, and makes some transactions. Returns whether the last one was committed."""
+        """Waits for the write lock, and makes some transactions. Returns whether the last one was committed."""
         dice, owner, lease = self._dice, next(self._numbers), self._dice.choice(LEASES)
         end = self._sim.now + patience
-        turn = history.heard(await handle.execute(Database.take(owner, lease), timeout=1))
-        while owner in turn.queue and self._sim.now < end:
+        write_lock = history.heard(await handle.execute(Database.take(owner, lease), timeout=1))
+        while owner in write_lock.queue and self._sim.now < end:
             self.hits["waits"] += 1
             await asyncio.sleep(lease / 4)
-            turn = history.heard(await handle.execute(Database.renew(owner, False), timeout=1))
+            write_lock = history.heard(await handle.execute(Database.renew(owner, False), timeout=1))
         committed = False
-        for left in reversed(range(dice.choice([1, 1, 3]) if turn.holder == owner else 0)):
+        for left in reversed(range(dice.choice([1, 1, 3]) if write_lock.holder == owner else 0)):
             committed = await self._transact(handle, history, owner, keep=left > 0)
-        if dice.random() < 0.7:  # otherwise it keeps the turn until its time is over
+        if dice.random() < 0.7:  # otherwise it keeps the write lock until its time is over
             history.heard(await handle.execute(Database.leave(owner), timeout=1))
         return committed
 
@@ -298,15 +302,15 @@ class SqlWriters:
         return True
 
     async def _write(
-        self, execute: Callable[[], Awaitable[tuple[int, Turn]]], history: History, name: bytes
+        self, execute: Callable[[], Awaitable[tuple[int, WriteLock]]], history: History, name: bytes
     ) -> Outcome:
         while True:
             try:
-                outcome, turn = await execute()
+                outcome, write_lock = await execute()
             except Refused:
                 history.refused(name)
                 raise
-            history.heard(turn)
+            history.heard(write_lock)
             if outcome != Outcome.AGAIN:
                 if outcome != Outcome.DONE:
                     history.refused(name)
@@ -315,7 +319,7 @@ class SqlWriters:
     # -- after the last fault
 
     async def _judge(self, group: str) -> None:
-        """Checks that a new writer gets its turn in time, and that all nodes have the newest state."""
+        """Checks that a new writer gets the write lock in time, and that all nodes have the newest state."""
         sim, callers, history = self._sim, self._callers, self._histories[group]
 
         async def write() -> None:

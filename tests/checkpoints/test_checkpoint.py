@@ -21,7 +21,7 @@ from proof._memory_disk import MemoryDisk
 from checkpoint_parts import LARGE, MEMBERSHIP, MIB, SIGNATURE, SMALL, check, kinds, noise, read, words, write
 from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.checkpoints.files import PieceFile, StreamReader
-from paxos.checkpoints.manifest import PLAIN, ZSTD, Entry, Manifest, pieces_of
+from paxos.checkpoints.manifest import UNCOMPRESSED, ZSTD, Entry, Manifest, pieces_of
 from paxos.checkpoints.progress import Copy
 from paxos.errors import DamagedCheckpoint, StorageError
 from paxos.log._data_dir import DataDir
@@ -43,10 +43,10 @@ def where(store: CheckpointStore) -> Path:
     return Path(store.files.path)
 
 
-def entry_of(data: bytes, *, path: str = "", plain: int | None = None, codec: int = PLAIN) -> Entry:
+def entry_of(data: bytes, *, path: str = "", raw_size: int | None = None, codec: int = UNCOMPRESSED) -> Entry:
     """The manifest entry of these stored bytes."""
     pieces = tuple(checksum(data[i : i + MIB]) for i in range(0, len(data), MIB))
-    return Entry(1, path, len(data), len(data) if plain is None else plain, codec, checksum(data), pieces)
+    return Entry(1, path, len(data), len(data) if raw_size is None else raw_size, codec, checksum(data), pieces)
 
 
 def manifest_of(*entries: Entry) -> Manifest:
@@ -120,13 +120,13 @@ def test_an_uncommitted_checkpoint_is_removed(store: CheckpointStore) -> None:
 @pytest.mark.parametrize(
     ("data", "codec"),
     [
-        (b"", PLAIN),
-        (b"x", PLAIN),
+        (b"", UNCOMPRESSED),
+        (b"x", UNCOMPRESSED),
         (bytes(100), ZSTD),
-        (noise(1, 3 * MIB + 7), PLAIN),
+        (noise(1, 3 * MIB + 7), UNCOMPRESSED),
         (words(100_000), ZSTD),
-        (noise(1, MIB) + bytes(3 * MIB), PLAIN),  # the first piece decides for the whole stream
-        (noise(1, MIB * 92 // 100) + bytes(MIB), PLAIN),
+        (noise(1, MIB) + bytes(3 * MIB), UNCOMPRESSED),  # the first piece decides for the whole stream
+        (noise(1, MIB * 92 // 100) + bytes(MIB), UNCOMPRESSED),
         (noise(1, MIB * 80 // 100) + bytes(MIB), ZSTD),
         (bytes(MIB) + noise(1, 2 * MIB), ZSTD),
     ],
@@ -139,7 +139,7 @@ def test_data_is_compressed_only_if_that_saves_space(store: CheckpointStore, dat
                 parts.write(memoryview(data)[start : start + 77_777])
         manifest = writer.commit()
     for entry in manifest.entries:
-        assert (entry.codec, entry.plain) == (codec, len(data))
+        assert (entry.codec, entry.raw_size) == (codec, len(data))
         assert len(entry.pieces) == pieces_of(entry.stored)
     if codec == ZSTD:
         assert manifest.entries[0].stored < len(data)
@@ -447,11 +447,11 @@ def test_unsafe_paths_are_refused(path: str) -> None:
             [entry_of(b"", path="a/b/c"), entry_of(b"", path="a")],
             "'a' of state machine 1 is a file, but also the directory",
         ),
-        ([entry_of(b"x", plain=2)], "has 2"),
+        ([entry_of(b"x", raw_size=2)], "has 2"),
         ([entry_of(b"x", codec=2)], "unknown codec 2"),
         ([replace(entry_of(b"x"), pieces=())], "has 0 pieces"),
-        ([replace(entry_of(b"x"), stored=MIB + 1, plain=MIB + 1)], "has 1 pieces"),
-        ([replace(entry_of(b"x"), stored=1 << 63, plain=1 << 63)], "does not fit"),
+        ([replace(entry_of(b"x"), stored=MIB + 1, raw_size=MIB + 1)], "has 1 pieces"),
+        ([replace(entry_of(b"x"), stored=1 << 63, raw_size=1 << 63)], "does not fit"),
         ([replace(entry_of(b""), machine=1 << 32)], "does not fit"),
     ],
 )
@@ -466,7 +466,7 @@ def test_a_manifest_above_its_limits_is_refused(store: CheckpointStore) -> None:
     with pytest.raises(StorageError, match="signature does not fit"):
         store.begin(9, 77, SIGNATURE[1:], b"")
     store.begin(9, 77, SIGNATURE, bytes(16384)).abort()
-    huge = Entry(1, "", 5 << 40, 5 << 40, PLAIN, 0, (0,) * (5 << 20))
+    huge = Entry(1, "", 5 << 40, 5 << 40, UNCOMPRESSED, 0, (0,) * (5 << 20))
     with pytest.raises(StorageError, match="would have 2097"):
         manifest_of(huge).encode()
 
@@ -520,11 +520,11 @@ class Wrong:
         self.files = folder.files()
         self.number = 0
 
-    def read(self, stored: bytes, plain: int) -> bytes:
+    def read(self, stored: bytes, raw_size: int) -> bytes:
         self.number += 1
         with self.files.create(f"{self.number}") as file:
             file.append(stored)
-        entry = entry_of(stored, plain=plain, codec=ZSTD)
+        entry = entry_of(stored, raw_size=raw_size, codec=ZSTD)
         with StreamReader(PieceFile(self.files, f"{self.number}", entry)) as stream:
             return stream.read()
 
@@ -539,7 +539,7 @@ def test_compressed_data_must_match_the_manifest(folder: DataDir) -> None:
     wide = zstandard.ZstdCompressor(
         compression_params=zstandard.ZstdCompressionParameters(window_log=27, compression_level=1)
     ).compressobj()
-    for stored, plain in (
+    for stored, raw_size in (
         (frame, len(data) - 1),
         (frame, len(data) + 1),
         (frame[: len(frame) // 2], len(data)),
@@ -551,7 +551,7 @@ def test_compressed_data_must_match_the_manifest(folder: DataDir) -> None:
         (wide.compress(noise(1, MIB)) + wide.flush(), MIB),
     ):
         with pytest.raises(DamagedCheckpoint):
-            wrong.read(stored, plain)
+            wrong.read(stored, raw_size)
 
 
 def test_a_state_of_zeros_is_compressed_only_so_far_that_others_accept_it(store: CheckpointStore) -> None:
@@ -572,7 +572,7 @@ def test_a_state_of_zeros_is_compressed_only_so_far_that_others_accept_it(store:
 
 
 def test_a_small_checkpoint_of_another_node_that_grows_to_gigabytes_is_refused(store: CheckpointStore) -> None:
-    entry = entry_of(bytes(257_000), plain=8_400_000_000, codec=ZSTD)
+    entry = entry_of(bytes(257_000), raw_size=8_400_000_000, codec=ZSTD)
     with pytest.raises(DamagedCheckpoint, match="from 257000 to 8400000000 bytes"):
         store.incoming(manifest_of(entry))
     assert store.files.names() == []
@@ -580,16 +580,16 @@ def test_a_small_checkpoint_of_another_node_that_grows_to_gigabytes_is_refused(s
 
 @given(st.data())
 def test_no_compressed_bytes_crash_the_reader(data: st.DataObject) -> None:
-    plain = words(50) + bytes(50)
-    frame = bytearray(zstandard.ZstdCompressor(write_checksum=True).compress(plain))
+    raw_size = words(50) + bytes(50)
+    frame = bytearray(zstandard.ZstdCompressor(write_checksum=True).compress(raw_size))
     at = data.draw(st.integers(0, len(frame) - 1))
     frame[at : at + data.draw(st.integers(0, 4))] = data.draw(st.binary(max_size=4))
     with closing(MemoryDisk(1).folder()) as folder:
         try:
-            got = Wrong(folder).read(bytes(frame), len(plain))
+            got = Wrong(folder).read(bytes(frame), len(raw_size))
         except DamagedCheckpoint:
             return
-    assert got == plain
+    assert got == raw_size
 
 
 # ---- concurrent operations ----

@@ -23,7 +23,7 @@ from failing import BUDGET, LARGE, Failing, Sum
 from nodes import DEADLINE, Cluster, book, run, until
 from paxos.checkpoints import manager, progress, retention
 from paxos.checkpoints.checkpoint import CheckpointStore
-from paxos.checkpoints.manifest import PLAIN, Entry, Manifest
+from paxos.checkpoints.manifest import UNCOMPRESSED, Entry, Manifest
 from paxos.checkpoints.policy import CheckpointPolicy, Schedule, StoredSizes
 from paxos.cli import main
 from paxos.cluster import dropped_files
@@ -601,7 +601,7 @@ def test_the_budget_grows_by_the_sum_of_large_states_as_far_as_the_disk_has_room
         return Schedule(Mock(id=id_, node=node), CheckpointPolicy(1000), Path(), sizes, stores)
 
     def checkpoint(size: int, path: str = "") -> Manifest:
-        return Manifest(1, 0, bytes(16), b"", (Entry(0, path, size, size, PLAIN, 0, ()),))
+        return Manifest(1, 0, bytes(16), b"", (Entry(0, path, size, size, UNCOMPRESSED, 0, ()),))
 
     one, two, in_memory = group(1), group(2), group(3, False)
     node.log_room.return_value = 10**9
@@ -620,9 +620,9 @@ def test_the_budget_grows_by_the_sum_of_large_states_as_far_as_the_disk_has_room
 
 def test_no_log_is_deleted_below_a_checkpoint_that_the_start_has_not_read(monkeypatch: pytest.MonkeyPatch) -> None:
     """Rule 26."""
-    verify, waits = retention.KeptCheckpoints.verify_rest, [True]
+    verify, waits = retention.Retention.verify_rest, [True]
 
-    async def later(self: retention.KeptCheckpoints, on_damage: Any) -> None:
+    async def later(self: retention.Retention, on_damage: Any) -> None:
         while waits:
             await self._tasks.sleep(0.1)
         await verify(self, on_damage)
@@ -641,14 +641,14 @@ def test_no_log_is_deleted_below_a_checkpoint_that_the_start_has_not_read(monkey
         for _ in range(50):
             await sim.at(1, "busy").execute(LARGE)
             await asyncio.sleep(0.1)
-        assert group.engine.first_kept() < instance == group.checkpoints.newest
+        assert group.engine.first_instance() < instance == group.checkpoints.newest
         assert not making.done()
         waits.clear()
         await making
-        await sim.until(lambda: group.engine.first_kept() >= instance)
+        await sim.until(lambda: group.engine.first_instance() >= instance)
 
     monkeypatch.setattr(retention, "READ_AT_ONCE", 0)
-    monkeypatch.setattr(retention.KeptCheckpoints, "verify_rest", later)
+    monkeypatch.setattr(retention.Retention, "verify_rest", later)
     simulated(story, Table, log_hold=1000)
 
 

@@ -64,7 +64,7 @@ def test_only_a_large_state_needs_a_mirror(shape: str) -> None:
     for size in (100, SMALL_IN_MEMORY + 1):
         machine = Sum()
         vars(machine)["state"] = SHAPES[shape]("x" * size)
-        maker = Maker(Mock(first_kept=lambda: 0), Mock(), Mock(), Mock(), Mock(by_id={0: machine}), Path(), Sum)
+        maker = Maker(Mock(first_instance=lambda: 0), Mock(), Mock(), Mock(), Mock(by_id={0: machine}), Path(), Sum)
         assert maker.needs_mirror(None) == (size > SMALL_IN_MEMORY)
 
 

@@ -260,13 +260,13 @@ def test_a_mirror_that_has_stalled_continues_although_its_log_is_deleted(
                 for _ in range(20):
                     await other.propose(values[0], timeout=DEADLINE)
                 await until(
-                    lambda: slow.status().result().first_kept and not any(map(Path.exists, old)),
+                    lambda: slow.status().result().first_instance and not any(map(Path.exists, old)),
                     "deleted",
                     3 * DEADLINE,
                 )
                 assert (await other.status()).checkpoint
                 assert not made.done()
-            assert 0 < await made < (await slow.status()).first_kept
+            assert 0 < await made < (await slow.status()).first_instance
         async with Cluster(tmp_path, count=1, kinds=kinds) as c:
             await c.nodes[1].group("paused").execute(b"last", timeout=DEADLINE)
             assert cast("Any", c.nodes[1].group("paused")._calls.group.applier.by_id[0]).values == [*values, b"last"]
@@ -288,14 +288,16 @@ def test_a_mirror_reads_the_values_that_were_copied_out_of_the_log(
             checkpoints = nodes[1]._runtime.groups.get("a").checkpoints
             checkpoints._schedule.pause(3600)
             checkpoints.unapplied.begin(0)
-            await until(lambda: group.status().result().first_kept, "the log has given up the value")
+            await until(lambda: group.status().result().first_instance, "the log has given up the value")
             await group.propose(b"logged")
             monkeypatch.delattr("paxos.checkpoints.maker.Maker._make_here")
             monkeypatch.setattr(Mirror, "run", lambda self: mirror._make_checkpoint(self._job))
             monkeypatch.setattr(chosen, "LogReader", reader := Mock(wraps=LogReader))
-            first_kept = (await group.status()).first_kept
+            first_instance = (await group.status()).first_instance
             await group.admin.checkpoint()
-            assert reader.call_args.kwargs["first"] == first_kept, "the segment with earlier values may go at any time"
+            assert reader.call_args.kwargs["first"] == first_instance, (
+                "the segment with earlier values may go at any time"
+            )
             copy: Any = Machines({0: machines.Journal()}, {}, SkipList()).machines
             restore_machines(checkpoints.store, checkpoints.store.list()[0], copy, tmp_path)
             assert copy[0].values == [b"copied", b"logged"]

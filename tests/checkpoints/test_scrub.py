@@ -228,7 +228,7 @@ def test_segments_recycled_during_a_scrub_are_no_damage() -> None:
         for replica in life.cluster.replicas:
             assert replica.group is not None
             status = replica.runtime.status(replica.group)
-            assert status.first_kept > 0
+            assert status.first_instance > 0
             assert status.scrubbed_bytes > 1 << 20
             assert status.scrub_damage == 0
     finally:
@@ -254,7 +254,7 @@ def test_a_checkpoint_is_kept_after_one_failed_read(calls: int | None) -> None:
         assert group is not None
         made = group.applied + 1
         group.checkpoints.make(lambda manifest, error: None)
-        assert cluster.run_until(lambda: keeps.status().first_kept == made, 10)
+        assert cluster.run_until(lambda: keeps.status().first_instance == made, 10)
         cluster.crash(lost)
         cluster.world.wipe(lost.index)
         store = group.checkpoints.store
@@ -271,7 +271,7 @@ def test_a_checkpoint_is_kept_after_one_failed_read(calls: int | None) -> None:
         cluster.run(5.0)
         assert store.piece == read, "the scrub has read the checkpoint"
         if keeps.up:
-            assert (group.checkpoints.newest, group.checkpoints._kept.server.newest) == (made, made), (
+            assert (group.checkpoints.newest, group.checkpoints._retention.server.newest) == (made, made), (
                 "the checkpoint stays, and is offered again"
             )
             assert life.cluster.replicas[group.node_id - 1].runtime.status(group).scrub_damage == 1
@@ -337,7 +337,7 @@ def test_a_damaged_log_on_a_real_disk_is_repaired_in_place(tmp_path: Path, caplo
             await until(lambda: node.status().result().scrub_damage > 0, "the damage is found")
             await until(lambda: "whole again" in caplog.text, "the segment is gone")
         assert f"{first.name}, offset 8192" in caplog.text
-        assert (await node.status()).first_kept > 0
+        assert (await node.status()).first_instance > 0
         await c.write(10)
         await c.level()
         await c.stop(hurt)

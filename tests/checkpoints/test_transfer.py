@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from msgspec.structs import replace as changed
 
 from paxos.checkpoints.checkpoint import CheckpointStore
-from paxos.checkpoints.manifest import MAX_MANIFEST, PIECE, PLAIN, Entry, Manifest
+from paxos.checkpoints.manifest import MAX_MANIFEST, PIECE, UNCOMPRESSED, Entry, Manifest
 from paxos.checkpoints.transfer import Fetch, Server
 from paxos.log._data_dir import DataDir
 from paxos.tasks.messages import (
@@ -338,7 +338,7 @@ def test_a_manifest_of_several_parts_is_fetched_and_encoded_once(
     assert server.best is not None
     paths = (f"{i:04}" + "x" * 1000 for i in range(2200))
     large = replace(
-        server.best, entries=(*server.best.entries, *(Entry(0, path, 0, 0, PLAIN, 0, ()) for path in paths))
+        server.best, entries=(*server.best.entries, *(Entry(0, path, 0, 0, UNCOMPRESSED, 0, ()) for path in paths))
     )
     server.offer(large)
     original = Manifest.encode

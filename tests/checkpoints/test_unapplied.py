@@ -31,7 +31,7 @@ class Engine(StubEngine):
         self.covered: list[int] = []
         self.trim_log_below = self.covered.append
 
-    def first_kept(self) -> int:
+    def first_instance(self) -> int:
         return 2
 
     def chosen(self) -> int:
@@ -129,7 +129,7 @@ def test_the_files_have_all_values_between_the_checkpoint_and_the_log(files: Fil
     engine: Any = Engine()
     dice, unapplied = random.Random(1), opened(engine, files)
     newest = cut = 2  # the instance of the checkpoint, and the first instance of the log
-    engine.first_kept = lambda: cut
+    engine.first_instance = lambda: cut
     log = [(instance, instance * 7, [(0, [b"%d" % instance])]) for instance in range(400)]
     for event in dice.choices(["copy", "checkpoint", "restart"], [2, 1, 1], k=60):
         if event == "copy":
@@ -154,7 +154,7 @@ def test_the_files_have_all_values_between_the_checkpoint_and_the_log(files: Fil
 
 def test_a_file_may_begin_with_instance_0(files: Files) -> None:
     engine: Any = Engine()
-    engine.first_kept = lambda: 0
+    engine.first_instance = lambda: 0
     values = [(instance, 77, [(0, [b"a"])]) for instance in range(9)]
     unapplied = opened(engine, files)
     unapplied.begin(0)

@@ -65,7 +65,7 @@ def test_the_service_is_saved_and_restored_through_pipes(tmp_path: Path) -> None
             data = await asyncio.to_thread(piped, "backup", "--at", f"127.0.0.1:{server.address[1]}", "-")
         piped("restore", "-", "--cluster", "1=127.0.0.1:7101", "--to", str(tmp_path / "new"), data=data)
         async with service(tmp_path / "new/1", 1) as (server, client):
-            assert len(server.lanes) == 3
+            assert len(server.batchers) == 3
             assert {key: await client.call("GET", key) for key in DATA} == DATA
             await asyncio.sleep(due + 0.01 - time.monotonic())
             assert (await client.call("EXPIRETIME", "key 0"), await client.call("GET", "expires")) == (4000000000, None)

@@ -346,13 +346,13 @@ def test_a_log_whose_beginning_is_gone(tmp_path: Path, tool: Tool, monkeypatch: 
 
             async def shorten() -> int:
                 nonlocal count
-                before = (await node.status()).first_kept
-                while (await node.status()).first_kept == before:
+                before = (await node.status()).first_instance
+                while (await node.status()).first_instance == before:
                     await node.execute(ShopV1.add("x" * 100_000, 1))
                     await node.admin.checkpoint()
                     count += 1
                 await node.execute(ShopV1.add("last", count))
-                return (await node.status()).first_kept
+                return (await node.status()).first_instance
 
             kept = await shorten()
             found = await tool.history("--at", at)
@@ -446,7 +446,7 @@ def test_a_default_that_no_command_has_replaced_is_in_the_state() -> None:
 
     venue = Venue()
     venue.name = "Globe"
-    assert plain([venue, Seat()]) == [{"sold": 0, "name": "Globe"}, {"row": 1}]
+    assert to_json([venue, Seat()]) == [{"sold": 0, "name": "Globe"}, {"row": 1}]
 
 
 def test_each_kind_of_value_becomes_json() -> None:
@@ -473,7 +473,7 @@ def test_each_kind_of_value_becomes_json() -> None:
         (pydantic.HttpUrl("https://example.org/a"), "https://example.org/a"),
         (len, "<len>"),
     ]
-    assert [plain(value) for value, _ in pairs] == [shown for _, shown in pairs]
+    assert [to_json(value) for value, _ in pairs] == [shown for _, shown in pairs]
 
 
 def test_objects_that_refer_to_each_other_are_printed_once() -> None:
@@ -481,7 +481,7 @@ def test_objects_that_refer_to_each_other_are_printed_once() -> None:
     for user in users:
         user["friends"] += [each for each in users if each is not user]
     small, large = [1], list(range(17))
-    shown: Any = plain({"deep": [[users[1]]], "users": users, "small": [small, small], "large": [large, large]})
+    shown: Any = to_json({"deep": [[users[1]]], "users": users, "small": [small, small], "large": [large, large]})
     assert shown["users"][0] == {"friends": [f"<same as .users.{at}>" for at in range(1, 5)]}
     assert shown["deep"] == [["<same as .users.1>"]]
     assert (shown["small"], shown["large"]) == ([small, small], [large, "<same as .large.0>"])

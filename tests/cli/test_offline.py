@@ -88,7 +88,7 @@ def test_verify_reports_a_good_directory_and_changes_nothing(
     assert "good: " in out
     (report,) = lines(capsys, 0, "verify", directory, "--json")
     assert (report["good"], report["node"], report["members"], report["findings"]) == (True, 1, 1, [])
-    assert report["checkpoints"] == [report["first_kept"]]
+    assert report["checkpoints"] == [report["first_instance"]]
     assert report["bytes"] > 0
     assert {file["state"] for file in report["files"]} == {"good"}
     assert digest(directory) == before
@@ -204,7 +204,7 @@ def test_log_prints_an_overview(directory: Path, capsys: pytest.CaptureFixture[s
         True,
         "good",
     )
-    assert (node["chosen"], node["checkpoint"], node["first_kept"]) == (12, 11, 11)
+    assert (node["chosen"], node["checkpoint"], node["first_instance"]) == (12, 11, 11)
     assert [member["node"] for member in node["members"]] == [1]
     assert node["promised"]["node"] == 1
     assert (first["kind"], first["number"], first["header"]["node"]) == ("segment", 1, 1)

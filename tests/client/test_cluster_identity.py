@@ -116,10 +116,10 @@ def test_a_client_learns_a_cluster_that_forms_after_the_first_connection(tmp_pat
             paxos.Node.open(tmp_path / "1", node_id=1, cluster=cluster, **settings(address)) as first,
             paxos.connect(address, timeout=DEADLINE) as client,
         ):
-            assert not client._link.home.signature
+            assert not client._link.cluster_identity.signature
             async with paxos.Node.open(tmp_path / "2", node_id=2, cluster=cluster, **settings(f"{address}2")):
                 assert await client.propose(ADD, timeout=DEADLINE) == 1
-                assert client._link.home.signature == first._engine.signature()
+                assert client._link.cluster_identity.signature == first._engine.signature()
 
     asyncio.run(main())
 

@@ -401,7 +401,7 @@ async def test_a_slow_clock_does_not_make_a_call_expire(world: SimCluster) -> No
     await world.sleep(12)
     await world.node(2).execute(b"b")
     await node.read_many([])
-    node._runtime.cluster.versions.stamps.bounds[0] -= 12 * SECOND  # as if the clock of this node had stood still
+    node._runtime.cluster.versions.timestamps.bounds[0] -= 12 * SECOND  # as if the clock of this node had stood still
     assert await node.execute(b"c", timeout=1) == b"c"
 
 

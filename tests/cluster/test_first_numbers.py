@@ -39,14 +39,14 @@ def test_nodes_work_at_instances_above_32_bits(tmp_path: Path) -> None:
         node = c.nodes[1]
         answer = await node.execute(b"once", key="k", timeout=DEADLINE)
         assert await c.nodes[2].execute(b"once", key="k", timeout=DEADLINE) == answer
-        while any(each.status().result().first_kept == instance for each in c.nodes.values()):
+        while any(each.status().result().first_instance == instance for each in c.nodes.values()):
             await c.write(500)
         # Node 3 loses everything, and fetches a checkpoint from the others.
         await c.stop(3)
         shutil.rmtree(tmp_path / "3")
         await c.start(3)
         await c.level()
-        assert (await c.nodes[3].status()).first_kept > instance
+        assert (await c.nodes[3].status()).first_instance > instance
         assert c.of(3).values[0] == b"once"
         assert await c.nodes[3].abandon("k", timeout=DEADLINE) == paxos.Outcome(applied=True)
 

@@ -262,7 +262,7 @@ def test_the_log_is_deleted_when_all_groups_have_checkpoints(tmp_path: Path) -> 
             with contextlib.suppress(paxos.PaxosError):
                 await group.propose_many([b"x" * 500] * 500, timeout=2)
 
-        while not all(node.group("a").status().result().first_kept for node in c.nodes.values()):
+        while not all(node.group("a").status().result().first_instance for node in c.nodes.values()):
             await write()
             await c.checkpoints_made()
         await c.stop()

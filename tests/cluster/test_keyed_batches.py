@@ -14,7 +14,7 @@ import pytest
 import paxos
 from banks import Bank, FeeBank
 from nodes import book
-from paxos.calls.expiry import Term, Timing
+from paxos.calls.expiry import Expiry, Timing
 from paxos.calls.keyed import HEAD, execute_keyed
 from paxos.system.answers import Verdict
 from paxos.system.machines import Machines
@@ -165,7 +165,7 @@ async def test_other_values_keep_their_fast_path_and_let_keys_expire(world: SimC
 async def as_a_client(node: paxos.Node, values: list[bytes]) -> list[object]:
     """Returns the result of each value, or the class of its error."""
     loop = asyncio.get_running_loop()
-    term: asyncio.Future[Term] = loop.create_future()
+    term: asyncio.Future[Expiry] = loop.create_future()
     Timing(node._runtime, node._calls.group, term, 5, 5).attempt()
     reply: asyncio.Future[list[object]] = loop.create_future()
     keys = [b"%d" % number for number in range(len(values))]

@@ -13,7 +13,7 @@ import pytest
 import paxos
 from banks import Bank
 from nodes import DEADLINE, Cluster, Journal, book, run, until
-from paxos.calls.expiry import Term, Timing
+from paxos.calls.expiry import Expiry, Timing
 from paxos.system.answers import Verdict
 from paxos.system.machines import Machines
 from paxos.system.records import SYSTEM, KeyedCalls, Stamp
@@ -125,10 +125,10 @@ async def test_no_call_expires_later_than_a_lifetime_after_the_present_time(worl
     await node.execute(Bank.deposit(1))
     for quiet in (20, 100):
         await world.sleep(quiet)
-        future: asyncio.Future[Term] = asyncio.get_running_loop().create_future()
+        future: asyncio.Future[Expiry] = asyncio.get_running_loop().create_future()
         Timing(node._runtime, node._calls.group, future, 5, 600).attempt()
         term = await future
-        assert term.kept + 30 * 10**9 <= term.expiry <= node._calls.group.agreed.times.steady + 60 * 10**9
+        assert term.lifetime_start + 30 * 10**9 <= term.expiry <= node._calls.group.agreed.times.steady + 60 * 10**9
 
 
 class Echo(paxos.StateMachine):

@@ -125,7 +125,7 @@ def test_a_node_learns_the_leader_from_a_fetched_checkpoint(tmp_path: Path) -> N
             for node in nodes.values():
                 await node.admin.checkpoint()
             await until(
-                lambda: all(n.status().result().first_kept > 5 for n in nodes.values()),
+                lambda: all(n.status().result().first_instance > 5 for n in nodes.values()),
                 "the beginning of the log is deleted",
             )
             nodes[behind] = await paxos.Node.open(

@@ -121,7 +121,7 @@ def test_a_name_is_not_free_while_cut_off_nodes_can_use_its_group() -> None:
 
 @pytest.mark.parametrize("kind", ["account", "thread"])
 def test_nodes_that_do_not_hear_of_a_drop_cannot_use_the_group(kind: str) -> None:
-    """Nodes 4 and 5 are a majority of the group, and hear only of the seal. They do not forget it at a restart."""
+    """Nodes 4 and 5 are a majority of the group, and hear only of the tombstone. They do not forget it at a restart."""
 
     async def story(sim: SimCluster) -> None:
         old = await shop_on_3_to_5(sim, kind)
@@ -174,7 +174,7 @@ def test_a_group_that_has_failed_on_all_nodes_is_dropped_without_force(log_is_cu
         await until(sim, lambda: all(node.group("a").status().result().state_machine_error for node in sim.nodes))
         if log_is_cut:
             other = await sim.node(1).create_group("other", kind="echo")
-            while not all(node.group("a").status().result().first_kept for node in sim.nodes):
+            while not all(node.group("a").status().result().first_instance for node in sim.nodes):
                 await other.execute(bytes(30_000))
             for node in (1, 2, 3):
                 await sim.crash(node)

@@ -13,25 +13,25 @@ from paxos.offline import Recovery, make_cluster
 CLOCK = itertools.count()
 
 
-class Stamps(paxos.Replicated):
-    stamps: list[float]
+class Timestamps(paxos.Replicated):
+    timestamps: list[float]
 
     def __init__(self) -> None:
-        self.stamps = []
+        self.timestamps = []
 
     def now(self) -> float:
         return next(CLOCK)
 
     @paxos.command
     def stamp(self) -> None:
-        self.stamps.append(self.now())
+        self.timestamps.append(self.now())
 
     @paxos.query
     def all(self) -> list[float]:
-        return self.stamps
+        return self.timestamps
 
 
-class CorrectedStamps(Stamps):
+class CorrectedStamps(Timestamps):
     def now(self) -> float:
         return self.paxos.instance
 
@@ -48,12 +48,12 @@ def test_a_new_cluster_from_all_directories_agrees_again(tmp_path: Path) -> None
 
     async def story(c: Cluster) -> None:
         for node in (1, 2, 3):  # the checks are off, so the checkpoints surely come before the alarm
-            await c.nodes[node].execute(Stamps.stamp())
+            await c.nodes[node].execute(Timestamps.stamp())
             await c.nodes[node].admin.checkpoint()
         await stop(c)
         c.machine = CorrectedStamps
         await restart(c)
-        await c.nodes[1].execute(Stamps.stamp())
+        await c.nodes[1].execute(Timestamps.stamp())
         await until(
             lambda: all("diverged" in each.status().result().alarms for each in c.nodes.values()), "all nodes stop"
         )
@@ -65,9 +65,9 @@ def test_a_new_cluster_from_all_directories_agrees_again(tmp_path: Path) -> None
             shutil.rmtree(tmp_path / name)
             (tmp_path / "new" / name).rename(tmp_path / name)
         await restart(c)
-        await c.nodes[1].execute(Stamps.stamp())
-        first, *others = [await each.read(Stamps.all(), timeout=DEADLINE) for each in c.nodes.values()]
+        await c.nodes[1].execute(Timestamps.stamp())
+        first, *others = [await each.read(Timestamps.all(), timeout=DEADLINE) for each in c.nodes.values()]
         assert len(first) == 5
         assert others == [first, first]
 
-    run(tmp_path, story, machine=Stamps, check_results=False)
+    run(tmp_path, story, machine=Timestamps, check_results=False)

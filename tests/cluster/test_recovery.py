@@ -62,7 +62,7 @@ def test_a_node_that_missed_deleted_log_installs_a_checkpoint(
         await c.start(away)
         await c.level()
         assert (await c.nodes[away].status()).installed >= 1
-        assert (await c.nodes[away].status()).first_kept > 0
+        assert (await c.nodes[away].status()).first_instance > 0
 
     run(tmp_path, story)
 
@@ -205,7 +205,7 @@ def test_a_new_checkpoint_replaces_a_damaged_one_of_the_same_instance(
         await c.level()
         hurt = await c.other_than_leader()
         with monkeypatch.context() as patch:  # as after a crash at that moment, the log still has all instances
-            patch.setattr("paxos.checkpoints.retention.KeptCheckpoints.trim_log", lambda *_: None)
+            patch.setattr("paxos.checkpoints.retention.Retention.trim_log", lambda *_: None)
             made = await c.nodes[hurt].admin.checkpoint()
         (file,) = (tmp_path / str(hurt) / "checkpoints").glob("*" + suffix)
         flip(file, file.stat().st_size // 2)
@@ -231,7 +231,7 @@ def test_a_fetched_checkpoint_replaces_a_damaged_one_of_the_same_instance(tmp_pa
         made = [await node.admin.checkpoint() for node in c.nodes.values()]
         assert len(set(made)) == 1
         hurt = await c.other_than_leader()
-        await until(lambda: c.nodes[hurt]._engine.group(0).status().first_kept == made[0], "its log begins there")  # type: ignore[attr-defined]
+        await until(lambda: c.nodes[hurt]._engine.group(0).status().first_instance == made[0], "its log begins there")  # type: ignore[attr-defined]
         await c.stop(hurt)
         (file,) = (f for f in (tmp_path / str(hurt) / "checkpoints").iterdir() if f.name.endswith(suffix))
         flip(file, file.stat().st_size // 2)
@@ -283,7 +283,7 @@ def test_a_checkpoint_can_be_requested(tmp_path: Path) -> None:
         made = await node.admin.checkpoint()
         assert made == (await node.status()).applied == (await node.status()).checkpoint
         assert await node.admin.checkpoint() == made, "nothing has happened since"
-        await until(lambda: node.status().result().first_kept == made, "the log begins there")
+        await until(lambda: node.status().result().first_instance == made, "the log begins there")
         await c.write(100)
         both = await asyncio.gather(node.admin.checkpoint(), node.admin.checkpoint())
         assert both[0] == both[1] > made, "a call during the making of a checkpoint waits for that one"
@@ -447,7 +447,7 @@ def test_a_checkpoint_is_made_for_a_node_that_needs_one(tmp_path: Path, with_fol
         leader = await c.wait_leader()
         lost, other = (id_ for id_ in (1, 2, 3) if id_ != leader)
         made = await c.nodes[lost].admin.checkpoint()
-        await until(lambda: c.nodes[lost]._engine.group(0).status().first_kept == made, "its log begins there")  # type: ignore[attr-defined]
+        await until(lambda: c.nodes[lost]._engine.group(0).status().first_instance == made, "its log begins there")  # type: ignore[attr-defined]
         await c.stop(lost, *(() if with_follower else (other,)))
         shutil.rmtree(tmp_path / str(lost) / "checkpoints")
         await c.start(lost)
@@ -500,7 +500,7 @@ def test_proposals_inside_an_installed_checkpoint_have_an_unknown_outcome(tmp_pa
         await c.level()
         lost = await c.other_than_leader()
         made = await c.nodes[lost].admin.checkpoint()
-        await until(lambda: c.nodes[lost]._engine.group(0).status().first_kept == made, "its log begins there")  # type: ignore[attr-defined]
+        await until(lambda: c.nodes[lost]._engine.group(0).status().first_instance == made, "its log begins there")  # type: ignore[attr-defined]
         await c.stop(lost)
         shutil.rmtree(tmp_path / str(lost) / "checkpoints")
         managers = [node._calls.group.checkpoints for node in c.nodes.values()]  # type: ignore[attr-defined]
@@ -541,7 +541,7 @@ def test_proposals_above_an_installed_checkpoint_are_answered(tmp_path: Path) ->
         leader = await c.wait_leader()
         lost, other = (id_ for id_ in (1, 2, 3) if id_ != leader)
         made = await c.nodes[lost].admin.checkpoint()
-        await until(lambda: c.nodes[lost]._engine.group(0).status().first_kept == made, "its log begins there")  # type: ignore[attr-defined]
+        await until(lambda: c.nodes[lost]._engine.group(0).status().first_instance == made, "its log begins there")  # type: ignore[attr-defined]
         await c.stop(lost)
         shutil.rmtree(tmp_path / str(lost) / "checkpoints")
         assert await c.nodes[other].admin.checkpoint() == made
@@ -577,14 +577,14 @@ def test_a_node_that_lacks_deleted_log_counts_its_requests(tmp_path: Path) -> No
         for id_ in (other, leader):
             made = await c.nodes[id_].admin.checkpoint()
             await until(
-                lambda id_=id_, made=made: c.nodes[id_].status().result().first_kept == made, "its log begins there"
+                lambda id_=id_, made=made: c.nodes[id_].status().result().first_instance == made, "its log begins there"
             )  # type: ignore[misc]
         await c.write(10)
         for id_ in (other, leader):  # removes the checkpoints of both
             manager = c.nodes[id_]._calls.group.checkpoints  # type: ignore[attr-defined]
             manager.withdraw()
-            manager._kept.server._withdrawn = False
-            manager._kept.newest = None
+            manager._retention.server._withdrawn = False
+            manager._retention.newest = None
         c.nodes[other]._calls.group.checkpoints.able = False  # type: ignore[attr-defined]
         await c.start(lost)
         await until(lambda: c.nodes[lost].status().result().installed == 1, "the leader has made a checkpoint")

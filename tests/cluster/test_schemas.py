@@ -384,7 +384,7 @@ def test_a_node_that_has_missed_the_upgrade_stops_when_it_hears_of_the_schema(fe
         await world.crash(3)
         assert await world.node(1).admin.upgrade(timeout=30) == 2
         total = await world.node(1).execute(Shop.add(1))
-        while fetches and not all(node.status().result().first_kept for node in world.nodes):
+        while fetches and not all(node.status().result().first_instance for node in world.nodes):
             total = (await world.node(1).propose_many([Shop.add(1)] * 500))[-1]
         await world.deploy(3, OtherSecond)
         await assert_stopped(world, 3, "remark")
@@ -582,7 +582,7 @@ def test_a_group_that_is_ahead_of_the_first_group_waits_for_the_schema(
         group = world.node(1).group("a")
         await world.node(1).admin.upgrade(timeout=30)
         total = await group.execute(Shop.add(1))
-        while through != "log" and not all(node.group("a").status().result().first_kept for node in world.nodes):
+        while through != "log" and not all(node.group("a").status().result().first_instance for node in world.nodes):
             total = (await group.propose_many([Shop.add(1)] * 500))[-1]
         # Node 3 now behaves as if its first group had not reached the upgrade.
         monkeypatch.setattr("paxos.cluster.schema_guard.SchemaChecks._hear", lambda self: False)

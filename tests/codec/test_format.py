@@ -26,7 +26,7 @@ import pytest
 import paxos
 from drawn_values import restored, snapshot_of
 from paxos.codec._checksum import Checksum
-from paxos.codec.classes import plain_name
+from paxos.codec.classes import type_name
 from paxos.codec.table import Table
 from paxos.codec.texts import exact
 from paxos.machine._checksums import checksum_of
@@ -186,6 +186,6 @@ def test_what_python_has_renamed_keeps_its_name() -> None:
     assert table.decode_result(data, 6 if data[0] == 0xC1 else 0) == statuses
     assert data.endswith(sized(b"UNPROCESSABLE_ENTITY"))
     assert exact(statuses[0]) == "http.HTTPStatus.REQUEST_ENTITY_TOO_LARGE"
-    assert plain_name(re.error) == "re.error"
+    assert type_name(re.error) == "re.error"
     assert (checksum.value, checksum_of(re.error(""))) == (13642324235144422268, 1603872747)
     assert exact(enum.Enum("Own", "URI_TOO_LONG")(1)) == "Own.URI_TOO_LONG"

@@ -101,7 +101,7 @@ def test_a_fetched_checkpoint_leaves_no_gap(where: str, too_late: bool, machine:
             await writer.execute(Board.say("a", 2), timeout=30)
             await flood(writer, 2 * too_late)
             for node in (1, 2):
-                while not (await at_node(sim, node, where).status()).first_kept:
+                while not (await at_node(sim, node, where).status()).first_instance:
                     await writer.execute_many([Board.say("x" * 60_000, 0)] * 5, timeout=30)
                     for each in (sim.node(node), at_node(sim, node, where)):
                         await each.admin.checkpoint()

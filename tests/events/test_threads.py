@@ -84,7 +84,7 @@ def test_the_metrics_show_events_and_subscribers(group: paxos.SyncGroup, node: p
     with group.events(timeout=DEADLINE) as events:
         group.execute(Board.say(size=1000), timeout=DEADLINE)
         assert next(events).value == Said(1, "x" * 1000)
-        names = "kept_events_bytes", "kept_events_limit_bytes", "subscribers"
+        names = "retained_events_bytes", "retained_events_limit_bytes", "subscribers"
         figures = [registry.get_sample_value(f"paxos_{name}", {"node_id": "1", "group": "g"}) for name in names]
     assert figures == [pytest.approx(1250, abs=49), 4 << 20, 1]
 

@@ -430,7 +430,7 @@ def test_a_checkpoint_of_another_cluster_raises_an_alarm(tmp_path: Path, quiet: 
         await c.write(10)
         await c.nodes[1].admin.checkpoint()
         manager = c.nodes[1]._calls.group.checkpoints
-        newest = manager._kept.newest
+        newest = manager._retention.newest
         assert newest is not None
         manager._install(msgspec.structs.replace(newest, signature=bytes(len(newest.signature))))
         await until(lambda: bool(heard), "the callback has been called")

@@ -218,7 +218,7 @@ def test_another_thread_may_propose_during_the_search_for_late_proposals(
         """Proposes in the middle of the search, as a thread does that gets the GIL there."""
 
         def __ge__(self, other: int) -> bool:
-            assert side.proposals.submit_plain(concurrent.futures.Future(), b"b", 3600, 0)
+            assert side.proposals.submit_fast_path(concurrent.futures.Future(), b"b", 3600, 0)
             return False
 
     side.proposals.submit(concurrent.futures.Future(), b"a", 3600, 0)

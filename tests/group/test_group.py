@@ -581,7 +581,7 @@ def test_an_unknown_chain_checksum_stays_unknown_until_the_next_instance() -> No
 
     class Formed(Script):
         def recovered(self) -> Recovered:
-            return Recovered(formed=True, signature="", first_kept=0, chosen=3)
+            return Recovered(formed=True, signature="", first_instance=0, chosen=3)
 
     def started(known: int) -> tuple[Group, Formed]:
         script = Formed()

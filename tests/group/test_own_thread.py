@@ -203,7 +203,7 @@ def test_calls_end_in_time_while_apply_is_slow(tmp_path: Path) -> None:
 
 def test_a_slow_group_gets_its_values_when_it_takes_them(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The values of a slow state machine stay in the log, so that they do not fill the memory."""
-    monkeypatch.setattr(own_thread, "KEPT_BYTES", 50_000)
+    monkeypatch.setattr(own_thread, "DEFERRED_BYTES", 50_000)
     gate = Gate()
 
     async def story(c: Cluster) -> None:
@@ -214,7 +214,7 @@ def test_a_slow_group_gets_its_values_when_it_takes_them(tmp_path: Path, monkeyp
         calls += [slow.propose(b"%05d" % i * 1000, timeout=DEADLINE) for i in range(200)]
         await until(lambda: slow.status().result().commits >= 201, "all values are chosen")
         assert isinstance(group.applier, own_thread.ThreadApplier)
-        assert sum(isinstance(event, Chosen) for event in group.applier._kept) < 150
+        assert sum(isinstance(event, Chosen) for event in group.applier._deferred) < 150
         gate.open.set()
         assert sorted([await call for call in calls]) == list(range(1, 202))
         assert len(set(await same(c, "slow"))) == 201

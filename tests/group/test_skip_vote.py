@@ -273,7 +273,7 @@ def test_a_node_without_the_necessary_log_fetches_a_state_without_the_value(tmp_
         await nodes.failed(1, 2)
         alarm = nodes.alarms[1][0]
         written = 0
-        while (await nodes.nodes[3].status()).first_kept <= (alarm.instance or 0):
+        while (await nodes.nodes[3].status()).first_instance <= (alarm.instance or 0):
             for _ in range(20):
                 await nodes.nodes[3].propose(b"%060000d" % written, timeout=DEADLINE)
                 written += 1

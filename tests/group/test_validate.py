@@ -14,7 +14,7 @@ import pytest
 import paxos
 from handles import submit
 from nodes import DEADLINE, book
-from paxos.codec.classes import plain_name
+from paxos.codec.classes import type_name
 from paxos.testing import SimCluster
 
 LIMIT = 3 << 20
@@ -161,7 +161,7 @@ def test_a_client_may_have_another_release_of_the_class(tmp_path: Path) -> None:
 
     at_node_and_client(tmp_path, type("BankV2", (BankV1,), {}), body)
     names = "Bank", "BankV12", "V1", "BankV", "V1Bank"
-    assert [plain_name(type(name, (), {})) for name in names] == ["Bank", "Bank", "V1", "BankV", "V1Bank"]
+    assert [type_name(type(name, (), {})) for name in names] == ["Bank", "Bank", "V1", "BankV", "V1Bank"]
 
 
 def test_validate_can_read_a_command() -> None:

@@ -18,7 +18,7 @@ from marks import proofs
 from paxos.kv import OK, ErrorReply, KvServer, KvStateMachine, Status
 from paxos.kv import machine as machines
 from paxos.kv import values as v
-from paxos.kv.batcher import Lane
+from paxos.kv.batcher import Batcher
 from paxos.kv.client_state import Session
 from paxos.kv.clock import Clock
 from paxos.kv.command_table import dispatch
@@ -306,7 +306,7 @@ class Service:
     async def ask(self, node: paxos.Node, line: str, reads: Any = "linearizable") -> Any:
         done: asyncio.Future[Sequence[object]] = asyncio.get_running_loop().create_future()
         caller = type("Caller", (), {"complete": staticmethod(done.set_result)})
-        Lane(node, 1, reads).submit(caller, [encoded(line)], 0)
+        Batcher(node, 1, reads).submit(caller, [encoded(line)], 0)
         return (await done)[0]
 
 

@@ -114,7 +114,7 @@ def test_a_service_with_one_group_is_no_redis_cluster() -> None:
 
 def test_cluster_clients_learn_the_keys_of_each_command() -> None:
     """Without an entry, they refuse the command or send it without looking at its key."""
-    session = Session(MagicMock(spread=False, lanes=[None]), 1, "")
+    session = Session(MagicMock(spread=False, batchers=[None]), 1, "")
     for name, command in command_table.COMMANDS.items():
         entry = command.handler(session, [name] + [b"1"] * (command.least - 1))
         has_keys = name == b"WATCH" or (isinstance(entry, bytes) and entry[1] not in v.ALL_KEYS | {v.OP_SCAN})

@@ -6,20 +6,20 @@ import random
 from types import SimpleNamespace
 from typing import Any
 
-from paxos.node.checkpoint_scheduler import AT_ONCE, CheckpointTurns
+from paxos.node.checkpoint_scheduler import AT_ONCE, CheckpointScheduler
 
 
 class Checkpoints:
     """Stands for a group, and for the manager of its checkpoints. A ``large`` group needs a mirror."""
 
-    def __init__(self, turns: CheckpointTurns, id_: int, large: bool) -> None:
-        self._turns, self.id, self.large = turns, id_, large
+    def __init__(self, scheduler: CheckpointScheduler, id_: int, large: bool) -> None:
+        self._scheduler, self.id, self.large = scheduler, id_, large
         self.checkpoints = self.applier = self
         self.running = self.hangs = self.closed = self.postponed = self.stalls = self.applying = False
 
     def make(self) -> None:
         if not self.running:
-            self.running = self._turns.may_begin(self.id, self.large)
+            self.running = self._scheduler.may_begin(self.id, self.large)
             self.postponed = not self.running
 
     def start_postponed(self) -> None:
@@ -32,8 +32,8 @@ def play(dice: random.Random) -> None:
     first = SimpleNamespace(poke=lambda: pokes.append(None))
     engine: Any = SimpleNamespace(oldest_log_user=lambda: None, group=lambda id_: first)
     groups: dict[int, Any] = {}
-    turns = CheckpointTurns(engine, groups)
-    groups |= {id_: Checkpoints(turns, id_, dice.random() < 0.4) for id_ in range(16)}
+    scheduler = CheckpointScheduler(engine, groups)
+    groups |= {id_: Checkpoints(scheduler, id_, dice.random() < 0.4) for id_ in range(16)}
     for _ in range(100):
         group, event = dice.choice(list(groups.values())[1:]), dice.random()  # the first group never waits for a turn
         if event < 0.6:
@@ -44,10 +44,10 @@ def play(dice: random.Random) -> None:
             group.hangs = group.running
         else:
             groups.pop(group.id).closed = True
-        turns.start_waiting()
+        scheduler.start_waiting()
         while pokes:
             pokes.pop()
-            turns.start_waiting()
+            scheduler.start_waiting()
         working = [each for each in groups.values() if each.running and not each.hangs]
         hanging = any(each.hangs for each in groups.values())
         mirrors = sum(each.large for each in working)

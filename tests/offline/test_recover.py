@@ -495,7 +495,7 @@ def test_new_logs_belong_to_a_new_cluster_and_hold_all_values(
         assert body.endswith(manifest.membership), "the new members are in it, otherwise no other node could install it"
         assert len(manifest.membership) > 30 * len(nodes)
         assert types == ["identity", "starts", "promise", "base", *["learn"] * 6, "formation", "formed", "watermark"]
-        assert (system.signature, system.formed, system.chosen, system.first_kept) == (made.signature, True, 13, 7)
+        assert (system.signature, system.formed, system.chosen, system.first_instance) == (made.signature, True, 13, 7)
         assert made.signature != report.signature
         assert [member["node"] for member in system.members] == nodes
         assert (system.incarnation, node) in [(member["incarnation"], member["node"]) for member in system.members]

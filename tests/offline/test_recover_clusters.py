@@ -128,7 +128,7 @@ def test_a_checkpoint_is_recovered_after_a_member_was_replaced(tmp_path: Path) -
             await until(lambda: nodes[lost].status().result().votes, "the node was taken in again")
             leader = await leader_of(nodes)
             await leader.admin.checkpoint()
-            await until(lambda: leader.status().result().first_kept > 0, "the log begins at the checkpoint")
+            await until(lambda: leader.status().result().first_instance > 0, "the log begins at the checkpoint")
             await put(leader, *range(10, 15))
             left = (await leader.status()).node_id
             chosen = (await leader.status()).chosen

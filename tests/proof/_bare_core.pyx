@@ -123,7 +123,7 @@ cdef class Core:
     - ``("leadership", node, version, lease)``
     - ``("membership", member, since)``
     - ``("diverged", instance, node)``
-    - ``("behind", first_kept, node)``
+    - ``("behind", first_instance, node)``
     - ``("installed", instance, chain)``
     - ``("read_index", instance, token)``
 
@@ -360,12 +360,12 @@ cdef class Core:
             if s != NULL and s.ballot.round != 0:
                 accepted.append((i, _ballot(&s.ballot), (<const char *>s.value.data)[:s.value.size]))
         return {
-            "role": ("follower", "asking", "preparing", "leader")[r.role],
+            "role": ("follower", "pre-candidate", "preparing", "leader")[r.role],
             "leader": r.leader, "settled": bool(r.leader_settled),
             "promised": _ballot(&r.promised), "ballot": _ballot(&r.ballot), "chosen": r.chosen, "chain": r.chain,
             "accepted": accepted, "next": r.next_instance, "logged": r.logged, "durable": r.durable,
             "queued": queued, "rounds": r.counters.rounds, "proposed": r.counters.proposed_values,
-            "first_kept": r.first_kept, "outsider": bool(r.outsider), "version": r.members.version,
+            "first_instance": r.first_instance, "outsider": bool(r.outsider), "version": r.members.version,
             "members": [(r.members.members[i].node, r.members.members[i].inc_hi, r.members.members[i].inc_lo,
                          r.members.since[i]) for i in range(r.members.count)],
             "roles": [r.members.members[i].role for i in range(r.members.count)], "in_force": r.members.in_force,

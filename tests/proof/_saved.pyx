@@ -173,7 +173,7 @@ cdef void _clear_core(Replica *r) noexcept nogil:
     # After the end of an event, no scope needs the values of these fields.
     r.may_lead, r.was_member, r.throttled = True, False, False
     r.disk_full, r.full = False, 0
-    r.first_kept, r.before_base = 0, False
+    r.first_instance, r.before_base = 0, False
     r.leader_every = 0              # no scope has nodes with different options
     r.accept_until, r.accept_from, r.shunned, r.shunned_until, r.expecting = 0, 0, 0, 0, 0
     memset(r.expected, 0, sizeof(r.expected))
@@ -223,7 +223,7 @@ cdef void get_core(Tape *t, Book *b, Replica *r) noexcept nogil:
     r.highest_round = get(t)
     for i in range(NODES):
         # Treat all nodes as caught up, so that the core sends nothing again. All sent messages can still be delivered.
-        r.heard[i], r.known[i], r.kept[i] = 0, DEEPEST, 0
+        r.heard[i], r.known[i], r.first_instances[i] = 0, DEEPEST, 0
         r.promise_wanted[i] = get(t)
         r.promise_got[i] = get(t)
         r.origins[i].restart_count = get(t)

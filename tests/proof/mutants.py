@@ -635,7 +635,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
         "segment-held-an-acceptance",
         "15: a segment is deleted although it holds a value above the checkpoint",
         "engine/_prune.pyx:prune_next",
-        "highs_below(&h.groups[i].highs, oldest, h.groups[i].replica.first_kept)",
+        "highs_below(&h.groups[i].highs, oldest, h.groups[i].replica.first_instance)",
         "True",
     ),
     Mutant(

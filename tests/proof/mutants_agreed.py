@@ -20,7 +20,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "one-clock-sets-the-time",
         "37: a stamp has the time of the latest wall clock",
-        "engine/_peer_clocks.pyx:walls_reached",
+        "engine/_peer_clocks.pyx:peer_clocks_reached",
         "offsets[majority - 1]",
         "offsets[0]",
         hunt="test cluster/test_time.py::test_one_wrong_clock_neither_moves_nor_stops_the_time",
@@ -306,7 +306,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "call-outlasts-abandoned-key",
         "39: a call expires later than a lifetime after the time that its node has seen",
-        "calls/expiry.py:_find_term",
+        "calls/expiry.py:_find_expiry",
         "seen + lifetime))",
         "now + lifetime))",
         hunt="test cluster/test_keys.py::test_no_call_expires_later_than_a_lifetime_after_the_present_time",

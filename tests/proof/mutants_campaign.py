@@ -167,7 +167,7 @@ CAMPAIGN: Final[tuple[Mutant, ...]] = (
         "next-holder-not-told",
         "liveness: a waiter does not hear that it has the lock",
         "recipes/lock.py:_hand_over",
-        "self.emit(_topic(claim), Turn(line.token, entry.number))",
+        "self.emit(_topic(claim), Grant(line.token, entry.number))",
         "pass",
     ),
     _lock(

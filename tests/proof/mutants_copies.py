@@ -13,7 +13,7 @@ COPIES: Final[tuple[Mutant, ...]] = (
         "unread-checkpoint-replaces-the-log",
         "26: the log is deleted below a checkpoint that the start has not read",
         "checkpoints/manager.py:_free_log_without_checkpoint",
-        "if not self._kept.proven:",
+        "if not self._retention.proven:",
         "if False:",
         hunt="test checkpoints/test_copies.py::test_no_log_is_deleted_below_a_checkpoint_that_the_start_has_not_read",
     ),

@@ -17,7 +17,7 @@ DISK: Final[tuple[Mutant, ...]] = (
         "replay-loses-results-in-silence",
         "57: a replay from marks forgets the results of keys, but has their checksum",
         "system/marks.py:_apply_one",
-        "[_result(kept) for kept in mark.results]",
+        "[_result(stored) for stored in mark.results]",
         "[_NOT_KEPT for _ in mark.results]",
     ),
     _files(

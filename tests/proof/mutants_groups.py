@@ -13,7 +13,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "segment-held-a-sleeping-group",
         "15: a segment is deleted although it holds the promise of a group without work",
         "engine/_prune.pyx:_can_move",
-        "    if r.chosen != max(g.covered, r.first_kept):\n        return False\n",
+        "    if r.chosen != max(g.covered, r.first_instance):\n        return False\n",
         "",
         hunt="test network/test_groups.py::test_idle_groups_do_not_hold_the_log_back",
     ),
@@ -93,16 +93,16 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "name-free-without-a-seal",
         "41: the name of a group is free while its cut-off nodes still serve it",
         "cluster/drops.py:_finish",
-        "if group.state.sealed and id_",
+        "if group.state.tombstoned and id_",
         "if id_",
         hunt="test cluster/test_names.py::test_a_name_is_not_free_while_cut_off_nodes_can_use_its_group",
     ),
     Mutant(
         "sealed-group-serves",
         "41: the nodes of a dropped group serve it until they hear of the drop from the first group",
-        "group/group.py:_find_seal",
-        "Seal(self.id).encode() in records:",
-        "Seal(self.id).encode() in records and self.node_id == 3:",
+        "group/group.py:_find_tombstone",
+        "Tombstone(self.id).encode() in records:",
+        "Tombstone(self.id).encode() in records and self.node_id == 3:",
         hunt="test cluster/test_names.py::test_nodes_that_do_not_hear_of_a_drop_cannot_use_the_group",
     ),
     Mutant(
@@ -252,7 +252,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "places-of-another-table",
         "liveness: a group sends its messages to the nodes that have the same places in the first group",
-        "engine/_effects.pyx:node_places",
+        "engine/_effects.pyx:node_member_indexes",
         "if g == NULL or g.id == 0:",
         "if g == NULL or members != 0:",
         hunt="groups",
@@ -277,7 +277,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "replaced-copy-votes-in-its-groups",
         "10: a group counts the votes of an incarnation that the first group has replaced",
         "engine/_round.pyx:_superseded",
-        "    if place == NOWHERE or (",
+        "    if member_index == NOWHERE or (",
         "    if True or (",
         hunt="test testing/test_two_groups.py::test_a_copy_of_a_replaced_incarnation_has_no_vote_in_a_group_that_still_names_it",
     ),
@@ -295,11 +295,11 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "engine/_groups.pyx:groups_make",
         "    make_replica(h, g, &m)\n",
         (
-            "    m.members[membership_place(&m, h.options.node)].inc_hi = h.formation.inc_hi\n"
-            "    m.members[membership_place(&m, h.options.node)].inc_lo = h.formation.inc_lo\n"
+            "    m.members[membership_index(&m, h.options.node)].inc_hi = h.formation.inc_hi\n"
+            "    m.members[membership_index(&m, h.options.node)].inc_lo = h.formation.inc_lo\n"
             "    make_replica(h, g, &m)\n"
         ),
-        imports="from paxos.protocol._membership cimport membership_place\n",
+        imports="from paxos.protocol._membership cimport membership_index\n",
         hunt="test testing/test_two_groups.py::test_a_new_incarnation_does_not_vote_before_each_group_knows_it",
     ),
     Mutant(
@@ -338,7 +338,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "checkpoint-forgotten-at-a-start",
         "liveness: after a restart, the engine never hears of the checkpoint of an idle group",
         "checkpoints/manager.py:_free_log_without_checkpoint",
-        "self._kept.trim_log(covered)",
+        "self._retention.trim_log(covered)",
         "pass",
         hunt="test cluster/test_log_budget.py::test_a_start_knows_the_checkpoint_of_an_idle_group",
     ),
@@ -377,7 +377,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "busy-group-misses-the-mirror",
         "liveness: a group that is busy on its own thread misses its turn for the mirror",
-        "node/checkpoint_scheduler.py:_give_turn",
+        "node/checkpoint_scheduler.py:_grant_slot",
         "mirror and group.applier.applying",
         "False",
         hunt="test cluster/test_log_budget.py::test_large_groups_get_the_mirror_in_the_order_of_their_calls[3-ThreadSum]",

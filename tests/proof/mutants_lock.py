@@ -37,7 +37,7 @@ LOCK: Final[tuple[Mutant, ...]] = (
         "lost-turn-is-trusted",
         "52: a waiter relies on a turn that it had before it joined the line again",
         "recipes/lock.py:_wait",
-        " and turn.number == self._number",
+        " and grant.number == self._number",
         "",
         hunt="test recipes/test_lock.py::test_a_waiter_does_not_trust_an_old_turn",
     ),

@@ -64,7 +64,7 @@ SKIPS: Final[tuple[Mutant, ...]] = (
         "record-hidden-by-the-cut-log",
         "34: a failed node whose log was cut does not see the record that skips a value",
         "group/group.py:start",
-        "self.engine.deliver_after(log.first_kept - 1)",
+        "self.engine.deliver_after(log.first_instance - 1)",
         "pass",
         hunt=RESCUE + "test_a_value_is_skipped_after_the_log_was_cut_and_the_nodes_were_restarted",
     ),

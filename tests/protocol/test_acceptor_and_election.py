@@ -70,7 +70,7 @@ def test_one_forged_ballot_does_not_use_up_the_rounds() -> None:
     assert core.receive(T, frame(PREVOTE_REPLY, 3, promised=ballot(1 << 48, 3))) == []
     assert core.state()["promised"] == ballot(5, 2)
     core.tick(T + 10**10)
-    assert core.state()["role"] == "asking"
+    assert core.state()["role"] == "pre-candidate"
     core.receive(T, frame(PREPARE, 3, ballot=ballot(leap, 3)))
     assert core.state()["promised"] == ballot(leap, 3), "nobody can have missed more elections than these"
 
@@ -191,7 +191,7 @@ def test_an_accept_alpha_or_more_above_the_watermark_gets_no_vote() -> None:
 def test_a_node_asks_the_others_before_it_raises_its_ballot() -> None:
     core = node()
     assert short(core.tick(core.deadline())) == [("send", "prevote", [2, 3], 0, {"ballot": (1, 1)}, b"")]
-    assert core.state()["role"] == "asking"
+    assert core.state()["role"] == "pre-candidate"
     assert core.state()["promised"] == (0, 0, 0, 0)
     assert core.receive(T, frame(PREVOTE_REPLY, 2, ballot=ballot(1, 1), granted=0)) == []
     # An answer to another question does not count, nor does a repeated one.
@@ -208,7 +208,7 @@ def test_a_repeated_prevote_grant_counts_once() -> None:
     grant = frame(PREVOTE_REPLY, 2, ballot=ballot(1, 1), granted=1)
     assert core.receive(T, grant) == []
     assert core.receive(T, grant) == []
-    assert core.state()["role"] == "asking"
+    assert core.state()["role"] == "pre-candidate"
 
 
 def test_a_prevote_is_granted_unless_a_leader_is_heard() -> None:

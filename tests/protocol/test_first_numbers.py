@@ -73,7 +73,7 @@ def life(first: First) -> tuple[object, ...]:
     return (
         cluster.proposed(), reads, kinds,
         [(state["chosen"] - first.instance, state["version"] - first.version, state["votes"],
-          state["promised"][0] - first.round, state["leadership"][1] - first.leadership, state["first_kept"] - first.instance)
+          state["promised"][0] - first.round, state["leadership"][1] - first.leadership, state["first_instance"] - first.instance)
          for state in states],
     )  # fmt: skip
 

@@ -671,7 +671,7 @@ def test_an_observer_skips_sources_that_are_down_or_have_deleted_values() -> Non
     assert asks(core.receive(T, news)) == [2]
     core = Core(4, [row(1), row(2), row(3), row(4, OBSERVER)], follow=[3, 2])
     core.start(T)
-    assert asks(core.receive(T, frame(LOG_TRUNCATED, 3, asked=0, first_kept=2, chosen=3))) == [2]
+    assert asks(core.receive(T, frame(LOG_TRUNCATED, 3, asked=0, first_instance=2, chosen=3))) == [2]
 
 
 def test_a_voter_learns_from_the_node_that_knows_most() -> None:

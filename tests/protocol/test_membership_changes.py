@@ -392,22 +392,22 @@ def test_a_question_for_deleted_instances_gets_the_first_kept_one() -> None:
     core = follower()
     core.receive(T, learned(0, noops(10)))
     core.base(T, 6, 123)
-    assert core.state()["first_kept"] == 6
+    assert core.state()["first_instance"] == 6
     assert short(core.receive(T, frame(LEARN, 3, first=5, end=10, max_bytes=100)))[0][:5] == (
-        "send", "log_truncated", [3], 0, {"asked": 5, "first_kept": 6, "n": 10})  # fmt: skip
+        "send", "log_truncated", [3], 0, {"asked": 5, "first_instance": 6, "n": 10})  # fmt: skip
     assert core.receive(T, frame(LEARN, 3, first=6, end=10, max_bytes=100)) == [("read", 0b100, 6, 10, 100)]
 
 
 def test_the_host_is_told_if_no_member_has_the_needed_instances() -> None:
     core = follower()
     core.receive(T, frame(HEARTBEAT, 2, chosen=10, ballot=ballot(1, 2)))
-    asked = short(core.receive(T, frame(LOG_TRUNCATED, 2, chosen=10, asked=0, first_kept=6)))
+    asked = short(core.receive(T, frame(LOG_TRUNCATED, 2, chosen=10, asked=0, first_instance=6)))
     assert [e[1:3] for e in asked] == [("learn", [3])], "another node may still have the instances"
-    assert core.receive(T, frame(LOG_TRUNCATED, 3, chosen=10, asked=3, first_kept=6)) == [], (
+    assert core.receive(T, frame(LOG_TRUNCATED, 3, chosen=10, asked=3, first_instance=6)) == [], (
         "the answer belongs to another question"
     )
-    assert core.receive(T, frame(LOG_TRUNCATED, 3, chosen=10, asked=0, first_kept=7)) == [("behind", 7, 3)]
-    assert core.receive(T, frame(LOG_TRUNCATED, 3, chosen=10, asked=0, first_kept=0)) == []
+    assert core.receive(T, frame(LOG_TRUNCATED, 3, chosen=10, asked=0, first_instance=7)) == [("behind", 7, 3)]
+    assert core.receive(T, frame(LOG_TRUNCATED, 3, chosen=10, asked=0, first_instance=0)) == []
 
 
 def test_the_host_is_told_if_the_only_member_with_the_instances_does_not_answer() -> None:
@@ -417,7 +417,7 @@ def test_the_host_is_told_if_the_only_member_with_the_instances_does_not_answer(
     late = core.deadline()
     assert ("learn", [3]) in [e[1:3] for e in short(core.tick(late))], "node 2 has not answered"
     core.receive(late, frame(HEARTBEAT, 2, chosen=11, ballot=ballot(1, 2)))
-    assert core.receive(late, frame(LOG_TRUNCATED, 3, chosen=10, asked=0, first_kept=6)) == [("behind", 6, 3)]
+    assert core.receive(late, frame(LOG_TRUNCATED, 3, chosen=10, asked=0, first_instance=6)) == [("behind", 6, 3)]
 
 
 def test_a_log_base_never_goes_back_nor_above_the_watermark() -> None:
@@ -477,7 +477,7 @@ def test_a_restart_begins_at_the_newest_log_base() -> None:
     for found in before:
         assert again.restore(*found), found
     state = again.state()
-    assert (state["chosen"], state["chain"], state["first_kept"]) == (at, checksum, at)
+    assert (state["chosen"], state["chain"], state["first_instance"]) == (at, checksum, at)
     assert state["promised"] == ballot(4, 3)
     assert state["members"] == core.state()["members"]
     assert state["version"] == 1
@@ -532,7 +532,7 @@ def test_an_installed_checkpoint_keeps_promises_and_acceptances() -> None:
     assert ("membership", 2, 7) in effects
     assert [e[2] for e in effects if e[0] == "log"] == [RECORD_BASE]
     state = core.state()
-    assert (state["chosen"], state["chain"], state["first_kept"]) == (20, 4711, 20)
+    assert (state["chosen"], state["chain"], state["first_instance"]) == (20, 4711, 20)
     assert state["promised"] == ballot(4, 3)
     assert [row[0] for row in state["accepted"]] == [50]
     assert state["members"] == new
@@ -543,7 +543,7 @@ def test_an_older_checkpoint_changes_nothing() -> None:
     core.receive(T, learned(0, noops(10)))
     assert core.install(T, 10, 1) == []
     assert core.install(T, 3, 1) == []
-    assert core.state()["first_kept"] == 0
+    assert core.state()["first_instance"] == 0
 
 
 def test_a_checkpoint_far_ahead_removes_older_acceptances() -> None:

@@ -490,7 +490,7 @@ PLANS = st.lists(
 @settings(max_examples=60, deadline=None)
 @given(PLANS)
 def test_callers_behave_as_in_a_queue(plans: list[tuple[float, float, float, list[int], bool]]) -> None:
-    """The model: callers enter one by one, in the order of arrival. Only the impatient and the cancelled miss their turn."""
+    """The model: callers enter one by one, in the order of arrival. Only the impatient and the cancelled miss their grant."""
     entered: list[tuple[int, int]] = []
     inside: list[int] = []
 
@@ -584,7 +584,7 @@ def wait_for_waiters(group: paxos.SyncGroup, count: int) -> None:
 def test_threads_take_turns(group: paxos.SyncGroup) -> None:
     lock = Lock.on(group, "a", lease=100)
 
-    def turn() -> int:
+    def grant() -> int:
         with lock as token:
             assert lock.is_held()
             return token
@@ -597,13 +597,13 @@ def test_threads_take_turns(group: paxos.SyncGroup) -> None:
         begun = rows()
         first, turns = next(begun), []
         with pytest.raises(RuntimeError, match="wait for itself"):
-            turn()
+            grant()
         for wait in 0, 0.01:
             with pytest.raises(LockBusy), Lock.on(group, "a", wait=wait):
                 pytest.fail("the block has begun")
         for count in 1, 2, 3:
             wait_for_waiters(group, count - 1)
-            turns.append(pool.submit(turn))
+            turns.append(pool.submit(grant))
         wait_for_waiters(group, 3)
         pool.submit(begun.close).result(DEADLINE)  # type: ignore[attr-defined]
         assert [each.result(DEADLINE) - first for each in turns] == [1, 2, 3]

@@ -9,7 +9,7 @@ from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 
 from paxos.recipes import Lock
-from paxos.recipes.lock import ANSWER, BRIEF, PIECE, RECENT, WITHDRAWAL, Turn
+from paxos.recipes.lock import ANSWER, BRIEF, PIECE, RECENT, WITHDRAWAL, Grant
 from paxos.testing import check_determinism
 
 
@@ -38,7 +38,7 @@ class Model:
     def __init__(self) -> None:
         self.line: list[Claim] = []
         self.withdrawn: set[bytes] = set()
-        self.events: list[tuple[str, Turn]] = []
+        self.events: list[tuple[str, Grant]] = []
         self.now, self.since, self.token = 0.0, 0.0, 0
 
     def find(self, id_: bytes) -> Claim | None:
@@ -71,20 +71,20 @@ class Model:
         if claim.token and self.line:
             for second in self.line[1:2] if self.now - self.since < BRIEF else ():
                 if not (second.asked or second.is_recent(self.now)):
-                    self.events.append((f"locks/{second.id.hex()}/", Turn(None)))
+                    self.events.append((f"locks/{second.id.hex()}/", Grant(None)))
             first, self.since = self.line[0], self.now
             first.token = self.token = self.token + 1
             if not first.asked and first.is_recent(self.now):
                 first.until = first.heard + first.lease
-                self.events.append((f"locks/{first.id.hex()}/", Turn(first.token)))
+                self.events.append((f"locks/{first.id.hex()}/", Grant(first.token)))
             else:
-                self.ask(first, first.asked or "turn")
+                self.ask(first, first.asked or "grant")
         return claim.token
 
     def ask(self, claim: Claim, why: str) -> None:
         if not claim.asked:
             claim.until = self.now + min(ANSWER, claim.lease)
-            self.events.append((f"locks/{claim.id.hex()}/", Turn(None)))
+            self.events.append((f"locks/{claim.id.hex()}/", Grant(None)))
         claim.asked = why
 
     def pass_time(self, seconds: float) -> None:
@@ -96,9 +96,9 @@ class Model:
         for claim in self.line[1:] if silent else ():
             self.ask(claim, "roll call")
 
-    def turn(self, id_: bytes) -> Turn | None:
+    def grant(self, id_: bytes) -> Grant | None:
         claim = self.find(id_)
-        return Turn(None) if claim is None or claim.asked else Turn(claim.token) if claim.token else None
+        return Grant(None) if claim is None or claim.asked else Grant(claim.token) if claim.token else None
 
 
 IDS = [b"", b"b", b"c", b"d", b"e"]
@@ -131,7 +131,7 @@ def test_the_state_machine_follows_the_model(steps: list[tuple[Any, ...]]) -> No
         assert sorted(locks.paxos.emitted, key=repr) == sorted(model.events, key=repr)
         assert locks.holder("a") == (model.line[0].token if model.line else None)
         assert (locks.waiting("a"), locks.holder("b")) == (len(model.line[1:]), None)
-        assert [locks.turn("a", each) for each in IDS] == [model.turn(each) for each in IDS]
+        assert [locks.grant("a", each) for each in IDS] == [model.grant(each) for each in IDS]
         assert locks.wake_at() == min((each.until for each in model.line if each.until), default=None)
         locks.paxos.emitted.clear()
         model.events.clear()
@@ -168,8 +168,8 @@ def test_after_a_brief_holder_the_next_waiter_confirms_early() -> None:
     locks.release("a", b"b")
     locks.acquire("a", b"d", 100, True)
     locks.release("a", b"c")
-    asked = [(f"locks/{claim.hex()}/", Turn(None)) for claim in (b"b", b"d", b"c")]
-    assert locks.paxos.emitted == [*asked, ("locks/64/", Turn(4))]
+    asked = [(f"locks/{claim.hex()}/", Grant(None)) for claim in (b"b", b"d", b"c")]
+    assert locks.paxos.emitted == [*asked, ("locks/64/", Grant(4))]
 
 
 def test_withdrawn_claims_are_forgotten() -> None:
@@ -191,10 +191,10 @@ def test_a_turn_from_before_a_restore_gets_a_new_token() -> None:
         locks.acquire("a", claim, 10, True)
     locks.release("a", b"first")
     locks.paxos.epoch = 1
-    assert locks.turn("a", b"second") == Turn(None)
+    assert locks.grant("a", b"second") == Grant(None)
     assert locks.acquire("a", b"second", 10) == locks.acquire("a", b"second", 10) == locks.paxos.next_number(0)
     locks.release("a", b"second")
-    assert locks.turn("a", b"third") == Turn(locks.paxos.next_number(0) + 1)
+    assert locks.grant("a", b"third") == Grant(locks.paxos.next_number(0) + 1)
 
 
 def test_a_checkpoint_gives_the_line_back() -> None:

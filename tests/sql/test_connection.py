@@ -309,7 +309,7 @@ def test_a_writer_with_an_open_cursor_cannot_commit_equal_bytes_to_an_old_state(
     cursor = db.execute("select v from t")
     db.execute("update t set v = 3")
     other.execute("update t set v = 2")
-    site.patch.setattr(Session, "take_turn", lambda *_: True)  # it has not heard that its turn is over
+    site.patch.setattr(Session, "take_write_lock", lambda *_: True)  # it has not heard that the write lock is over
     with pytest.raises(NotCommitted, match="has changed"):
         db.execute("update t set v = 3")
     cursor.close()
@@ -323,7 +323,7 @@ def test_a_stale_writer_at_a_slow_node_cannot_commit_equal_bytes(site: Site, tmp
     old.execute("select * from head").fetchall()
     other.execute("update t set v = 2")
     site.patch.setattr(Session, "locate", lambda *_: session.Location(str(tmp_path / "old"), 1))
-    site.patch.setattr(Session, "take_turn", lambda *_: True)  # it has not heard that its turn is over
+    site.patch.setattr(Session, "take_write_lock", lambda *_: True)  # it has not heard that the write lock is over
     with pytest.raises(NotCommitted, match="has changed"):
         site.connect(reads="stale").execute("update t set v = 1")
     db = site.connect(reads="stale")
@@ -482,16 +482,16 @@ def test_a_silent_holder_does_not_lengthen_the_timeout(site: Site) -> None:
 
 
 def test_the_thread_of_the_turns_survives_an_exception(site: Site, caplog: pytest.LogCaptureFixture) -> None:
-    keep_place, faults = session._Turns._keep_place, [RuntimeError("unforeseen")]
+    keep_place, faults = session._WriteLocks._keep_place, [RuntimeError("unforeseen")]
 
-    def faulty(turns: session._Turns) -> float:
+    def faulty(write_locks: session._WriteLocks) -> float:
         if faults:
             raise faults.pop()
-        return keep_place(turns)
+        return keep_place(write_locks)
 
-    site.patch.setattr(session._Turns, "_keep_place", faulty)
+    site.patch.setattr(session._WriteLocks, "_keep_place", faulty)
     table(site)
-    site.connect(1).execute(INSERT)  # the idle holder must give the turn up
+    site.connect(1).execute(INSERT)  # the idle holder must give the write lock up
     assert "unforeseen" in caplog.text
 
 
@@ -612,7 +612,7 @@ def test_ctrl_c_ends_a_wait(site: Site, ours: bool) -> None:
     holder = table(site)
     waiter = site.connect(timeout=1e4) if ours else site.closing(sqlite3.connect(site.uri(), timeout=1e4, uri=True))
     holder.execute("begin immediate")
-    site.patch.setattr(Session, "wait_for_turn", lambda *_: signal.raise_signal(signal.SIGINT))
+    site.patch.setattr(Session, "wait_for_write_lock", lambda *_: signal.raise_signal(signal.SIGINT))
 
     def insert() -> None:
         with contextlib.suppress(sqlite3.OperationalError):
@@ -709,9 +709,9 @@ PROGRAM = """
 import sys
 {first}
 import paxos, sqlite3, threading
-db = paxos.sql.connect(sys.argv[1], "shop", isolation_level=None, timeout=1000, turn_timeout=500, check_same_thread=False)
+db = paxos.sql.connect(sys.argv[1], "shop", isolation_level=None, timeout=1000, lock_timeout=500, check_same_thread=False)
 def work():
-    db = paxos.sql.connect(sys.argv[1], "shop", isolation_level=None, timeout=1000, turn_timeout=500)
+    db = paxos.sql.connect(sys.argv[1], "shop", isolation_level=None, timeout=1000, lock_timeout=500)
     for _ in range(5):
         db.executescript("begin immediate; update t set v = v + 1; commit")
     db.close()

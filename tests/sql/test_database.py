@@ -26,7 +26,18 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule, run_stat
 import paxos
 from nodes import flip
 from paxos.sql import Database, database, page_store
-from paxos.sql.protocol import MOST_PAGES, MOST_WAITERS, PAGE, ZEROS, Outcome, Turn, checksum, following, pack, topic
+from paxos.sql.protocol import (
+    MOST_PAGES,
+    MOST_WAITERS,
+    PAGE,
+    ZEROS,
+    Outcome,
+    WriteLock,
+    checksum,
+    following,
+    pack,
+    topic,
+)
 from paxos.sql.session import _located
 from paxos.testing import SimCluster
 from process_cluster import wait_until
@@ -59,13 +70,13 @@ class Bare:
             self.run("wake")
 
     @property
-    def turn(self) -> Turn:
-        return self.machine._turn()
+    def write_lock(self) -> WriteLock:
+        return self.machine._write_lock()
 
     def write(self, pages: dict[int, bytes], size: int, owner: int = 1) -> Outcome:
         old = dict(enumerate(self.pages()))
         packed = pack([(number, old.get(number, ZEROS), new) for number, new in pages.items()])
-        return Outcome(self.run("write", owner, self.turn.base, packed, size, False)[0])
+        return Outcome(self.run("write", owner, self.write_lock.base, packed, size, False)[0])
 
     @contextlib.contextmanager
     def connection(self) -> Iterator[sqlite3.Connection]:
@@ -148,8 +159,8 @@ class Model(RuleBasedStateMachine):
             if owner not in self.open:
                 return
             base, onto, parts, new = self.open.pop(owner)
-            size, before = None if parts[1:] else len(new), self.copies[0].turn
-            outcome, turn = self.run("write", owner, onto, parts[0], size, keep)
+            size, before = None if parts[1:] else len(new), self.copies[0].write_lock
+            outcome, write_lock = self.run("write", owner, onto, parts[0], size, keep)
             if outcome == Outcome.AGAIN:
                 self.open[owner] = base, onto, parts, new
             elif outcome != Outcome.DONE:
@@ -160,7 +171,7 @@ class Model(RuleBasedStateMachine):
             else:
                 assert base == self.base
                 self.base, self.pages = following(onto, parts[0], size), new
-                assert (turn.base, turn.position) == (self.base, before.position + 1)
+                assert (write_lock.base, write_lock.position) == (self.base, before.position + 1)
 
     @rule(owner=st.integers(1, 2))
     def leave(self, owner: int) -> None:
@@ -200,7 +211,7 @@ def test_the_database_is_like_a_list_of_pages(examples: int, monkeypatch: pytest
 
 def test_a_commit_is_applied_only_to_the_state_that_its_writer_has_read(bare: Bare) -> None:
     """The two writers change different pages, so only the base can tell."""
-    base, late = bare.turn.base, pack([(1, page(1), page(3))])
+    base, late = bare.write_lock.base, pack([(1, page(1), page(3))])
     assert bare.write({0: page(2)}, 2) is Outcome.DONE
     assert bare.run("write", 1, base, late, 2, False)[0] == Outcome.OUTDATED
     assert bare.pages() == [page(2), page(1)]
@@ -209,17 +220,17 @@ def test_a_commit_is_applied_only_to_the_state_that_its_writer_has_read(bare: Ba
 def test_a_base_names_the_history_and_the_epoch(bare: Bare) -> None:
     backup = bare.snapshot()
     bare.write({0: page(2)}, 2)
-    lost = bare.turn
+    lost = bare.write_lock
     bare.restore(backup)
     bare.write({0: page(3)}, 2)
-    assert bare.turn.position == lost.position
-    assert bare.turn.base != lost.base
+    assert bare.write_lock.position == lost.position
+    assert bare.write_lock.base != lost.base
 
     before = bare.run("take", 1, 2.0)
     bare.machine.paxos.epoch = 5
     assert bare.run("write", 1, before.base, pack([]), 2, False)[0] == Outcome.OUTDATED
-    assert bare.turn.holder == 0
-    assert bare.sql("select base from head") == [(bare.turn.base,)]
+    assert bare.write_lock.holder == 0
+    assert bare.sql("select base from head") == [(bare.write_lock.base,)]
 
 
 def test_a_large_transaction_counts_at_once_and_later_commits_go_on_top(
@@ -277,7 +288,7 @@ def test_a_write_that_does_not_fit_is_refused_and_changes_nothing(bare: Bare) ->
         (framed([2, 3], zeros(1)), 4),
         (framed(list(many), zeros(len(many))), many.stop),
     ]
-    before = bare.turn.base, bare.pages()
+    before = bare.write_lock.base, bare.pages()
     tracemalloc.start()
     try:
         outcomes = {bare.run("write", 1, before[0], packed, size, False)[0] for packed, size in cases}
@@ -285,12 +296,12 @@ def test_a_write_that_does_not_fit_is_refused_and_changes_nothing(bare: Bare) ->
     finally:
         tracemalloc.stop()
     assert outcomes == {Outcome.MISFIT}
-    assert (bare.turn.base, bare.pages()) == before
+    assert (bare.write_lock.base, bare.pages()) == before
     assert bare.run("write", 1, before[0], good, 3, False)[0] == Outcome.DONE
 
 
 def test_an_instance_does_a_bounded_amount_of_work(bare: Bare) -> None:
-    outcomes = [bare.machine.write(1, bare.turn.base, pack([]), 2, False)[0] for _ in range(100)]
+    outcomes = [bare.machine.write(1, bare.write_lock.base, pack([]), 2, False)[0] for _ in range(100)]
     assert outcomes.count(Outcome.DONE) == 4
     assert outcomes[-1] == Outcome.AGAIN
     bare.commit()
@@ -302,7 +313,7 @@ def test_the_queue_is_bounded_and_takes_only_sound_numbers(bare: Bare) -> None:
         assert bare.run("take", owner, seconds).holder == 0
     for owner in range(1, 2 * MOST_WAITERS):
         bare.machine.take((1 << 62) + owner, 2.0)
-    assert len(bare.turn.queue) == MOST_WAITERS
+    assert len(bare.write_lock.queue) == MOST_WAITERS
     bare.commit()
     bare.restore(bare.snapshot())
 
@@ -324,15 +335,15 @@ def test_turns_come_in_order_and_an_idle_database_wants_no_instance(bare: Bare) 
     for owner in (2, 3, 2):
         bare.run("take", owner, 2.0)
     bare.advance(1.9)  # the time of the holder has begun only with the first waiter
-    assert (bare.turn.holder, bare.turn.queue) == (1, (2, 3))
-    assert bare.write({0: page(2)}, 2, owner=2) is Outcome.NO_TURN
-    assert bare.run("write", 1, bare.turn.base, pack([]), 2, True)[1].holder == 1
+    assert (bare.write_lock.holder, bare.write_lock.queue) == (1, (2, 3))
+    assert bare.write({0: page(2)}, 2, owner=2) is Outcome.NO_WRITE_LOCK
+    assert bare.run("write", 1, bare.write_lock.base, pack([]), 2, True)[1].holder == 1
     assert bare.write({0: page(2)}, 2, owner=1) is Outcome.DONE
-    assert (bare.turn.holder, bare.turn.queue) == (2, (3,))
+    assert (bare.write_lock.holder, bare.write_lock.queue) == (2, (3,))
     assert bare.run("leave", 2).holder == 3
     assert bare.write({0: page(3)}, 2, owner=3) is Outcome.DONE
-    assert (bare.turn.holder, bare.machine.wake_at()) == (3, None)
-    holders = [turn.holder for _, turn in bare.machine.paxos.emitted]
+    assert (bare.write_lock.holder, bare.machine.wake_at()) == (3, None)
+    holders = [write_lock.holder for _, write_lock in bare.machine.paxos.emitted]
     assert list(dict.fromkeys(holders)) == [1, 2, 3]
 
 
@@ -350,7 +361,7 @@ def test_only_the_owners_that_a_change_concerns_get_an_event(bare: Bare) -> None
         return [owner for owner in range(1, 5) for each, _ in emitted if each == topic(owner)]
 
     def commit(owner: int, keep: bool) -> list[int]:
-        return told("write", owner, bare.turn.base, pack([]), 2, keep)
+        return told("write", owner, bare.write_lock.base, pack([]), 2, keep)
 
     assert [told("take", owner, 2.0) for owner in (1, 2, 3, 4)] == [[], [1], [], []]
     assert [commit(1, True), commit(1, True), commit(1, False)] == [[2, 3, 4], [], [2]]
@@ -366,7 +377,7 @@ def test_several_dead_processes_delay_a_live_one_no_longer_than_one(bare: Bare) 
     for _ in range(4):
         assert bare.run("renew", 5, False).holder == 1
         bare.advance(0.5)
-    assert (bare.turn.holder, bare.turn.queue) == (5, ())
+    assert (bare.write_lock.holder, bare.write_lock.queue) == (5, ())
 
 
 def test_a_holder_that_renews_keeps_the_turn(bare: Bare) -> None:
@@ -375,14 +386,14 @@ def test_a_holder_that_renews_keeps_the_turn(bare: Bare) -> None:
         bare.run("take", 2, 2.0)
         assert bare.run("renew", 1, True).busy
         bare.advance(1.5)
-    assert bare.turn.holder == 1
+    assert bare.write_lock.holder == 1
     assert not bare.run("leave", 1).busy
 
 
 def test_the_parts_of_a_dead_writer_go_away(bare: Bare) -> None:
     bare.run("take", 1, 2.0)
     packed = pack([(1, page(1), page(7)), (2, ZEROS, page(8))])
-    base = bare.turn.base
+    base = bare.write_lock.base
     assert bare.run("write", 1, base, packed, None, False)[0] == Outcome.DONE
     assert bare.pages() == [page(0), page(1)]
     bare.advance(2)
@@ -408,7 +419,7 @@ def test_the_parts_of_a_dead_writer_go_away(bare: Bare) -> None:
 def test_a_damaged_page_never_becomes_a_result_or_a_checkpoint(bare: Bare, damage: str) -> None:
     bare.sql(damage)
     uses: list[Callable[[], object]] = [
-        lambda: bare.machine.write(1, bare.turn.base, pack([(1, page(1), page(2))]), 2, False),
+        lambda: bare.machine.write(1, bare.write_lock.base, pack([(1, page(1), page(2))]), 2, False),
         lambda: bare.machine.verify(1),
         bare.snapshot,
     ]
@@ -551,7 +562,7 @@ def test_the_wal_is_short_again_after_a_long_reader(bare: Bare, monkeypatch: pyt
             with bare.connection() as db:  # a writer reads until its commit has returned
                 db.execute("begin")
                 (old,) = db.execute("select data from pages where number = 0").fetchone()
-                bare.run("write", 1, bare.turn.base, pack([(0, old, page(bare.instance))]), 2, False)
+                bare.run("write", 1, bare.write_lock.base, pack([(0, old, page(bare.instance))]), 2, False)
             if own._copier is not None:
                 own._copier.join()
 
@@ -571,7 +582,7 @@ def test_a_large_transaction_is_no_long_reader(bare: Bare, monkeypatch: pytest.M
     monkeypatch.setattr(database, "_HELD", 0)
     bare.reopen()
     bare.run("take", 1, 60.0)
-    onto = bare.turn.base
+    onto = bare.write_lock.base
     with bare.connection() as reader:
         reader.execute("begin")
         reader.execute("select * from head").fetchall()
@@ -600,15 +611,15 @@ def test_writers_without_a_turn_lose_no_update_under_faults(seed: int) -> None:
     async def increase(client: paxos.Client) -> None:
         group = client.group("shop")
         await group.execute(Database.take(1, 2.0))
-        turn = _located(await group.read(Database.locate()))[1]
-        changes = [(number, counter(turn.position), counter(turn.position + 1)) for number in range(3)]
+        write_lock = _located(await group.read(Database.locate()))[1]
+        changes = [(number, counter(write_lock.position), counter(write_lock.position + 1)) for number in range(3)]
         first = pack(changes[:2])
-        await group.execute(Database.write(1, turn.base, first, None, True))
-        onto = following(turn.base, first, None)
+        await group.execute(Database.write(1, write_lock.base, first, None, True))
+        onto = following(write_lock.base, first, None)
         outcome, _ = await group.execute(Database.write(1, onto, pack(changes[2:]), 3, True))
         assert outcome != Outcome.MISFIT
         if outcome == Outcome.DONE:
-            acknowledged.append(turn.position + 1)
+            acknowledged.append(write_lock.position + 1)
 
     async def writer(client: paxos.Client) -> None:
         while cluster.now < 6:

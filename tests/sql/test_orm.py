@@ -52,7 +52,7 @@ def test_settings_need_no_node_and_load_no_orm(tmp_path: Path) -> None:
 def engine_of(site: Site, **options: Any) -> Any:
     import sqlalchemy  # here, so that only the process that runs these tests pays for it
 
-    engine = sqlalchemy.create_engine(paxos.sql.sqlalchemy_url(site.address, "shop", turn_timeout=LONG, **options))
+    engine = sqlalchemy.create_engine(paxos.sql.sqlalchemy_url(site.address, "shop", lock_timeout=LONG, **options))
     site.stack.callback(engine.dispose)
     return engine
 
@@ -98,7 +98,7 @@ def test_tasks_of_sqlalchemy_lose_no_update(site: Site) -> None:
 
     db = site.connect()
     db.executescript("create table t (a); insert into t values (0)")
-    engine = create_async_engine(paxos.sql.sqlalchemy_url(site.address, "shop", timeout=DEADLINE, turn_timeout=LONG))
+    engine = create_async_engine(paxos.sql.sqlalchemy_url(site.address, "shop", timeout=DEADLINE, lock_timeout=LONG))
     threads = set(threading.enumerate())
 
     async def add() -> None:
@@ -131,7 +131,7 @@ def count():
             session.get(Counter, 1).value += 1
             session.commit()
 
-engine = sqlalchemy.create_engine(paxos.sql.sqlalchemy_url(sys.argv[1], "shop", timeout=60, turn_timeout=500))
+engine = sqlalchemy.create_engine(paxos.sql.sqlalchemy_url(sys.argv[1], "shop", timeout=60, lock_timeout=500))
 Base.metadata.create_all(engine)
 with orm.Session(engine) as session, session.begin():
     session.add(Counter(id=1, value=0))

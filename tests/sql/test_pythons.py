@@ -20,7 +20,7 @@ pytestmark = pytest.mark.programs
 PROGRAM = """
 import sqlite3, sys, paxos
 try:
-    db = paxos.sql.connect(sys.argv[1], "shop", turn_timeout=500)
+    db = paxos.sql.connect(sys.argv[1], "shop", lock_timeout=500)
 except sqlite3.NotSupportedError as error:
     assert not hasattr(sqlite3.Connection, "load_extension") and sys.argv[2] == "True", error
     assert "visible symbols" in str(error)

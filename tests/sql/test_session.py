@@ -1,4 +1,4 @@
-"""Sessions at a real node. Sessions with different values of ``turn_timeout`` act like those of different processes."""
+"""Sessions at a real node. Sessions with different values of ``lock_timeout`` act like those of different processes."""
 
 from __future__ import annotations
 
@@ -46,8 +46,8 @@ def view(each: Session) -> tuple[bytes, list[bytes]]:
 
 def begin(each: Session) -> tuple[bytes, list[bytes]]:
     """Does what SQLite does for BEGIN IMMEDIATE."""
-    while not each.take_turn((seen := view(each))[0]):
-        each.wait_for_turn(0.1)
+    while not each.take_write_lock((seen := view(each))[0]):
+        each.wait_for_write_lock(0.1)
     return seen
 
 
@@ -58,7 +58,7 @@ def increase(each: Session) -> int:
     try:
         each.commit(base, 1, [(0, old, count.to_bytes(PAGE, "little"))])
     finally:
-        each.end_turn()
+        each.release_write_lock()
     return count
 
 
@@ -74,13 +74,13 @@ def test_a_turn_is_refused_only_while_another_transaction_is_under_way(site: Sit
     for one, other in ((site.session(0), site.session(1)), (site.session(2), site.session(2))):
         for _ in range(3):
             base, _pages = view(one)
-            assert one.take_turn(base)  # the other process is idle, and has the turn
-            assert not other.take_turn(base)
-            one.end_turn()
-            assert other.take_turn(base)
-            other.end_turn()
+            assert one.take_write_lock(base)  # the other process is idle, and has the write lock
+            assert not other.take_write_lock(base)
+            one.release_write_lock()
+            assert other.take_write_lock(base)
+            other.release_write_lock()
             increase(other)
-            assert not one.take_turn(base)  # it has read an older state
+            assert not one.take_write_lock(base)  # it has read an older state
             one, other = other, one
 
 
@@ -91,18 +91,18 @@ def test_writers_of_several_processes_and_threads_lose_nothing(site: Site) -> No
     with ThreadPoolExecutor(6) as pool:
         counts = list(pool.map(work, [site.session(n // 2) for n in range(6)]))
     assert sorted(count for own in counts for count in own) == list(range(1, 91))
-    wait_until(lambda: not (turn := site.turn()).queue and not turn.asked, "an idle database")
+    wait_until(lambda: not (write_lock := site.write_lock()).queue and not write_lock.asked, "an idle database")
 
 
 @pytest.mark.proof
 def test_the_connections_of_a_process_get_their_turns_in_order(site: Site) -> None:
     first, *others = [site.session() for _ in range(4)]
     base, _ = begin(first)
-    turns = first._shared.turns
+    write_locks = first._shared.write_locks
 
     def wait_and_write(each: Session) -> int:
-        assert not each.take_turn(base)
-        each.wait_for_turn(DEADLINE)
+        assert not each.take_write_lock(base)
+        each.wait_for_write_lock(DEADLINE)
         return increase(each)
 
     with pytest.MonkeyPatch.context() as patch, ThreadPoolExecutor(3) as pool:
@@ -110,21 +110,21 @@ def test_the_connections_of_a_process_get_their_turns_in_order(site: Site) -> No
         results = []
         for each in others:
             results.append(pool.submit(wait_and_write, each))
-            wait_until(lambda each=each: each in turns._places and turns._places[each].coming, "a waiter")  # type: ignore[misc]
-        first.end_turn()
+            wait_until(lambda each=each: each in write_locks._places and write_locks._places[each].coming, "a waiter")  # type: ignore[misc]
+        first.release_write_lock()
         assert [result.result(DEADLINE) for result in results] == [1, 2, 3]
 
 
 def test_a_writer_in_a_long_transaction_renews_its_turn(site: Site) -> None:
     writer = site.session()
     base, _ = begin(writer)
-    writer._shared.turns._lease = 0.1  # it renews often, but the node grants the long time
+    writer._shared.write_locks._lease = 0.1  # it renews often, but the node grants the long time
     site.node.group("shop").execute(Database.take(7, LONG))
-    serial = site.turn().serial
-    wait_until(lambda: site.turn().serial >= serial + 3, "renewals")
+    serial = site.write_lock().serial
+    wait_until(lambda: site.write_lock().serial >= serial + 3, "renewals")
     writer.commit(base, 1, [(0, ZEROS, b"x" * PAGE)])
-    writer.end_turn()
-    wait_until(lambda: site.turn().holder == 7, "the hand-over")
+    writer.release_write_lock()
+    wait_until(lambda: site.write_lock().holder == 7, "the hand-over")
 
 
 def test_dead_processes_lose_their_turns(site: Site) -> None:
@@ -136,7 +136,7 @@ def test_dead_processes_lose_their_turns(site: Site) -> None:
 def test_an_idle_holder_survives_lost_events(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     holder = site.session()
     increase(holder)
-    events = holder._shared.turns._events
+    events = holder._shared.write_locks._events
 
     def lose(timeout: float) -> None:
         raise paxos.EventsLost("gone")
@@ -176,7 +176,7 @@ def test_a_failed_commit_says_what_is_known(site: Site, monkeypatch: pytest.Monk
         each.commit(old, 1, [(0, ZEROS, page)])
     with pytest.raises(NotCommitted, match="do not fit"):
         each.commit(base, 1, [(0, b"x" * PAGE, ZEROS)])
-    with pytest.raises(NotCommitted, match="another process has the turn"):
+    with pytest.raises(NotCommitted, match="another process has the write lock"):
         site.session(1).commit(base, 1, [(0, page, ZEROS)])
 
     many = [(n, ZEROS, page) for n in range(1, 2 * MOST_PAGES)]
@@ -200,8 +200,8 @@ def test_a_commit_without_a_difference_needs_the_newest_state(site: Site, monkey
     increase(each)
     base, (page,) = view(each)
     assert each.commit(base, 1, [(0, page, page)]) == base
-    monkeypatch.setattr(each._shared.turns, "tend", lambda: math.inf)  # the events are late
-    site.node.group("shop").execute(Database.leave(site.turn().holder))
+    monkeypatch.setattr(each._shared.write_locks, "tend", lambda: math.inf)  # the events are late
+    site.node.group("shop").execute(Database.leave(site.write_lock().holder))
     increase(site.session(1))
     with pytest.raises(NotCommitted, match="has changed since"):
         each.commit(base, 1, [(0, page, page)])
@@ -216,25 +216,25 @@ def test_a_commit_outlasts_a_restart_of_the_node(site: Site) -> None:
         committed = pool.submit(each.commit, base, 1, [(0, ZEROS, (1).to_bytes(PAGE, "little"))])
         site.start()
         committed.result(DEADLINE)
-    each.end_turn()
+    each.release_write_lock()
     assert increase(site.session(1)) == 2
 
 
 def test_a_forked_child_neither_uses_nor_ends_the_turn_of_its_parent(site: Site) -> None:
     each = site.session()
     base, _ = begin(each)
-    holder = site.turn().holder
+    holder = site.write_lock().holder
 
     def child() -> None:
         with pytest.raises(NotCommitted, match="before a fork"):
             each.commit(base, 1, [(0, ZEROS, b"c" * PAGE)])
-        each.end_turn()
-        assert not each.take_turn(base)
+        each.release_write_lock()
+        assert not each.take_write_lock(base)
         session.disconnect()
 
     in_child(child)
-    wait_until(lambda: not site.turn().queue, "the child leaves the queue")
-    assert site.turn().holder == holder
+    wait_until(lambda: not site.write_lock().queue, "the child leaves the queue")
+    assert site.write_lock().holder == holder
     each.commit(base, 1, [(0, ZEROS, b"p" * PAGE)])
 
 
@@ -242,7 +242,7 @@ def test_a_session_goes_on_after_disconnect(site: Site) -> None:
     each = site.session()
     increase(each)
     session.disconnect()
-    assert site.turn().holder == 0
+    assert site.write_lock().holder == 0
     assert increase(each) == 2
 
 
@@ -254,7 +254,7 @@ from paxos.sql import session
 
 def write():
     session._ATTEMPT = 60
-    paxos.sql.connect(sys.argv[1], "shop", turn_timeout=500, timeout=60).execute("create table t (a)")
+    paxos.sql.connect(sys.argv[1], "shop", lock_timeout=500, timeout=60).execute("create table t (a)")
 
 {run}
 """
@@ -273,11 +273,11 @@ def write():
 def test_the_end_of_a_process_gives_the_turn_back(site: Site, before: str, run: str) -> None:
     holder = site.session()
     begin(holder)
-    holder.end_turn()  # so the program must wait for an event
+    holder.release_write_lock()  # so the program must wait for an event
     program = PROGRAM.format(before=before, run=run)
     done = subprocess.run([sys.executable, "-c", program, site.address], capture_output=True, timeout=120, check=False)
     assert (done.returncode, done.stderr) == (0, b"")
-    assert (site.turn().position, site.turn().holder) == (1, 0)
+    assert (site.write_lock().position, site.write_lock().holder) == (1, 0)
 
 
 @pytest.mark.proof
@@ -298,7 +298,7 @@ def test_a_session_needs_a_node_that_holds_its_group(tmp_path: Path) -> None:
         with pytest.raises(paxos.NotAvailable, match=r"shop.*\[1\]"):
             Session(f"unix:{tmp_path}/2.s", "shop")
         one.create_group("both", kind="sql", timeout=DEADLINE).wait_ready(DEADLINE)
-        assert [increase(Session(f"unix:{tmp_path}/{id_}.s", "both", turn_timeout=LONG)) for id_ in (2, 1, 2)] == [
+        assert [increase(Session(f"unix:{tmp_path}/{id_}.s", "both", lock_timeout=LONG)) for id_ in (2, 1, 2)] == [
             1,
             2,
             3,
@@ -311,8 +311,8 @@ def test_wrong_addresses_and_groups_are_named(site: Site, monkeypatch: pytest.Mo
         Session(f"unix:{site.path}/nobody", "shop", timeout=0.01)
     with pytest.raises(paxos.ConfigError, match="the one address"):
         Session([site.address], "shop")  # type: ignore[arg-type]
-    with pytest.raises(paxos.ConfigError, match="turn_timeout"):
-        Session(site.address, "shop", turn_timeout=0)
+    with pytest.raises(paxos.ConfigError, match="lock_timeout"):
+        Session(site.address, "shop", lock_timeout=0)
     with pytest.raises(paxos.UnknownGroup, match="shoop"):
         site.session(group="shoop")
     with pytest.raises(paxos.ConfigError, match=r"of the kind 'other' .* is no paxos\.sql\.Database"):
@@ -345,7 +345,7 @@ def test_a_process_keeps_its_turns_if_its_node_has_not_heard_of_the_group(site: 
     assert each.locate(True).position == 1
     assert Groups.get is get
     site.node.group("shop").execute(Database.take(7, LONG))
-    wait_until(lambda: site.turn().holder == 7, "the hand-over")
+    wait_until(lambda: site.write_lock().holder == 7, "the hand-over")
 
 
 @pytest.mark.proof

@@ -15,7 +15,9 @@ from pathlib import Path
 from sources import TOP
 
 #: Words that once had a meaning of their own here. The glossary has the usual ones.
-PRIVATE_WORDS = re.compile("walls|laps|tails|lanes?|home|kept|asking|calling|turns?|stamps|plain")
+PRIVATE_WORDS = re.compile(
+    "peer_clocks|command_timer|shutdown_checksums|batchers?|home|kept|asking|calling|turns?|stamps|plain"
+)
 NO_CODE = re.compile(r'''"""[\s\S]*?"""|"(?:\\.|[^"\\\n])*"|'(?:\\.|[^'\\\n])*'|#.*''')
 WORD = re.compile(r"[A-Z]?[a-z]+|[A-Z]+(?![a-z])")
 SOURCES = {".py", ".pyx", ".pxd", ".pyi", ".js", ".css", ".html"}

@@ -135,7 +135,7 @@ class Failing(SimCluster):
     async def cut_log(self, name: str, instance: int, *nodes: int) -> None:
         """Writes to another group until these nodes have deleted an instance of this group from their logs."""
         async with asyncio.timeout(100):
-            while any(self.at(node, name).status().result().first_kept <= instance for node in nodes):
+            while any(self.at(node, name).status().result().first_instance <= instance for node in nodes):
                 with contextlib.suppress(paxos.PaxosError):
                     await self.at(nodes[0], "busy").propose(LARGE)
                 await asyncio.sleep(0.1)

@@ -71,7 +71,7 @@ LAYOUTS: dict[int, list[tuple[str, str]]] = {
     FORWARD: [("ballot", "B"), ("restart_count", "I"), ("count", "I")],
     FORWARD_REFUSED: [("ballot", "B"), ("restart_count", "I"), ("reason", "I"), ("count", "I"),
                       ("incarnation_tag", "I")],
-    LOG_TRUNCATED: [("asked", "Q"), ("first_kept", "Q")],
+    LOG_TRUNCATED: [("asked", "Q"), ("first_instance", "Q")],
     TRANSFER: [("ballot", "B")],
     SLEEP: [("ballot", "B")],
     ALIVE: [("every", "Q"), ("wall", "q"), ("asks", "Q")],

@@ -32,7 +32,7 @@ class FakeStatus:
     log_records: int = 10
     log_mode: str = "direct"
     log_segments: int = 3
-    first_kept: int = 40
+    first_instance: int = 40
     checkpoint: int = 50
     votes: bool = True
     disk_full: bool = False

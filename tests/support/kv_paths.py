@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from types import SimpleNamespace
 
 from paxos.kv import Access, KvStateMachine, UnsupportedValue, machine, resp
-from paxos.kv._fast_path import apply_sets, plain_commands, plain_replies, read_gets
+from paxos.kv._fast_path import apply_sets, fast_path_commands, fast_path_replies, read_gets
 from paxos.kv.client_state import Session
 from paxos.kv.command_table import dispatch
 from paxos.kv.values import OP_GET, READ_ONLY, encode_key
@@ -17,7 +17,7 @@ SESSION = Session(SimpleNamespace(access=Access(), node=None), 1, "")
 
 def compare_commands(data: bytes) -> bool:
     """Returns whether the fast path takes these bytes of a client."""
-    found = plain_commands(data, SESSION.user.unchecked, 100, len(data))
+    found = fast_path_commands(data, SESSION.user.unchecked, 100, len(data))
     if found is not None:
         reader = RequestReader(len(data))
         reader.feed(data)
@@ -32,9 +32,9 @@ def compare_replies(outcomes: Sequence[object], protocol: int) -> bool:
     out = bytearray()
     for reply in outcomes:
         resp.encode(reply, protocol, out)
-    found = plain_replies(outcomes, protocol, len(out))
+    found = fast_path_replies(outcomes, protocol, len(out))
     assert found in (None, out)
-    assert not plain_replies(outcomes, protocol, len(out) - 1)
+    assert not fast_path_replies(outcomes, protocol, len(out) - 1)
     return found is not None
 
 

@@ -138,7 +138,7 @@ class ManyGroups:
                 if value is not None and event.code != UNKNOWN:
                     self.refused.add(value)
             elif isinstance(event, FellBehind):
-                node.needed[event.group] = event.first_kept
+                node.needed[event.group] = event.first_instance
                 self._fetch(node, event.group, node.life)
             elif isinstance(event, ReadAnswer):
                 least = self.reads.pop((index, node.life, event.group, event.token), 0)

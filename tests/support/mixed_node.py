@@ -98,7 +98,7 @@ def work(node: paxos.SyncNode, address: str, name: str) -> int:
     for pattern, error in (("(", re.error), ("", ZeroDivisionError)):
         with contextlib.suppress(error):
             raise AssertionError(node.execute(Shop.fail(pattern), timeout=DEADLINE))
-    with contextlib.closing(paxos.sql.connect(address, "db", timeout=DEADLINE, turn_timeout=500)) as db, db:
+    with contextlib.closing(paxos.sql.connect(address, "db", timeout=DEADLINE, lock_timeout=500)) as db, db:
         db.execute("create table if not exists names (name text primary key, data blob)")
         db.execute("insert or replace into names values (?, randomblob(9000))", [name])
     disconnect()  # gives the turn back before the test kills this process

@@ -166,7 +166,7 @@ class Cluster:
 
     async def deleted(self, *ids: int) -> None:
         """Writes until all these nodes have deleted log."""
-        while not all(self.nodes[id_].status().result().first_kept for id_ in ids or self.nodes):
+        while not all(self.nodes[id_].status().result().first_instance for id_ in ids or self.nodes):
             await self.write(500)
             await self.checkpoints_made(*ids)
 

@@ -68,7 +68,7 @@ class Script(StubEngine):
         return []
 
     def recovered(self) -> Recovered:
-        return Recovered(formed=False, signature="", first_kept=0, chosen=0)
+        return Recovered(formed=False, signature="", first_instance=0, chosen=0)
 
     def formed(self) -> bool:
         return False

@@ -51,13 +51,13 @@ class Site:
         )  # fmt: skip
 
     def session(self, process: int = 0, group: str = "shop") -> Session:
-        return Session(self.address, group, turn_timeout=LONG + process)
+        return Session(self.address, group, lock_timeout=LONG + process)
 
     def uri(self, group: str = "shop", **options: Any) -> str:
-        return paxos.sql.uri(self.address, group, turn_timeout=LONG, **options)
+        return paxos.sql.uri(self.address, group, lock_timeout=LONG, **options)
 
     def connect(self, process: int = 0, group: str = "shop", **options: Any) -> paxos.sql.Connection:
-        options = {"isolation_level": None, "timeout": DEADLINE, "turn_timeout": LONG + process, **options}
+        options = {"isolation_level": None, "timeout": DEADLINE, "lock_timeout": LONG + process, **options}
         return self.closing(paxos.sql.connect(self.address, group, **options))
 
     def closing(self, db: C) -> C:

@@ -46,7 +46,7 @@ class StubEngine:
     def chosen(self) -> int:
         return 0
 
-    def first_kept(self) -> int:
+    def first_instance(self) -> int:
         return 0
 
     def replaced(self) -> bool:

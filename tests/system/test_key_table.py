@@ -147,7 +147,7 @@ class Batch(NamedTuple):
     calls: list[tuple[bytes, bytes, bytes]]
     expiry: int
     version: int = 0
-    kept: int = 1
+    lifetime_start: int = 1
 
 
 def taken(table: KeyTable, time: int, batch: Batch, step: Step) -> object:
@@ -156,7 +156,7 @@ def taken(table: KeyTable, time: int, batch: Batch, step: Step) -> object:
     alone = len(values) == 1
     skipped = any(value is LEFT_OUT for value in values)
     count, rest = (0, rest + values[0]) if alone else (len(values), rest)
-    record = KeyedCalls(skipped, 0, count, batch.version, batch.kept, batch.expiry, rest)
+    record = KeyedCalls(skipped, 0, count, batch.version, batch.lifetime_start, batch.expiry, rest)
     return table.take(record, time, 1, step, lambda _: True, None if alone else values)
 
 
@@ -267,5 +267,5 @@ def test_an_instance_forgets_few_keys_and_an_old_key_counts_as_new(monkeypatch: 
     table.lifetime = 8
     names = sorted(key_checksum(b"%d" % number) for number in range(5))
     applied(table, 1, [Batch([(name, b"x", b"old") for name in names], 9)])
-    assert applied(table, 10, [Batch([(names[-1], b"x", b"new")], 19, kept=10)])[1] == [b"new"]
+    assert applied(table, 10, [Batch([(names[-1], b"x", b"new")], 19, lifetime_start=10)])[1] == [b"new"]
     assert len(table) == 3

@@ -349,7 +349,7 @@ async def outrun(sim: SimCluster, name: str = "") -> None:
     """Writes until the logs of the nodes 1 and 2 no longer have what node 3 lacks."""
     for node in (sim.node(1), sim.node(2)):
         group = node.group(name) if name else node
-        while (await group.status()).first_kept <= 10:
+        while (await group.status()).first_instance <= 10:
             await group.execute_many([b"x" * 60_000] * 5, timeout=WAIT)
             await group.admin.checkpoint()
 
@@ -392,7 +392,7 @@ def test_a_checkpoint_does_not_delete_a_state_ahead_of_its_log(machine: Any, nam
         if restarts:  # the log goes on after the checkpoint, but only the next start restores it
             side(sim, 3).applier.state.fail(error := OSError("stopped"), "stopped")
             sim.cluster.may_raise = (type(error),)
-            await until(sim, lambda: side(sim, 3).engine.first_kept() > 10)
+            await until(sim, lambda: side(sim, 3).engine.first_instance() > 10)
             assert not set_aside(sim, 3)
             await sim.deploy(3)
         await sim.node(3).read(None, timeout=WAIT)
@@ -578,7 +578,7 @@ def test_a_fetched_checkpoint_replaces_an_older_state(machine: Any) -> None:
         await sim.crash(3)
         await sim.node(1).execute(machine.add("missed"), key="k", timeout=WAIT)
         for node in (sim.node(1), sim.node(2)):
-            while not (await node.status()).first_kept:
+            while not (await node.status()).first_instance:
                 await node.execute_many([machine.add("x" * 60_000)] * 5, timeout=WAIT)
                 await node.admin.checkpoint()
         for fetches in (True, False):

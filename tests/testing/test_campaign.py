@@ -582,7 +582,7 @@ def test_an_installed_checkpoint_drops_older_values_from_memory(make_registers) 
         assert replica.group is not None
         replica.group.checkpoints.make(lambda manifest, error: told.append(manifest))
         assert cluster.run_until(lambda: bool(told), 10)
-        assert cluster.run_until(lambda: replica.status().first_kept == told[0].instance, 10)
+        assert cluster.run_until(lambda: replica.status().first_instance == told[0].instance, 10)
         return told[0].instance
 
     write(5)
