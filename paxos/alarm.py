@@ -130,7 +130,7 @@ class Alarm:
     """The affected directory, or None."""
     error: BaseException | None = None
     """The exception that caused the alarm, or None."""
-    place: int | None = None
+    index: int | None = None
     """For ``apply-failed``: the index in its instance of the value that could not be applied. None: not known."""
     checksum: str | None = None
     """For ``apply-failed``: the checksum of this value. None: not known."""
@@ -217,7 +217,7 @@ class Alarms:
         level: int = logging.CRITICAL,
         instance: int | None = None,
         path: str | None = None,
-        place: int | None = None,
+        index: int | None = None,
         checksum: str | None = None,
         error: BaseException | None = None,
     ) -> None:
@@ -227,18 +227,16 @@ class Alarms:
         logger.log(level, text, *arguments, exc_info=error, stacklevel=2, extra={"node_id": self._node_id})
         self._counts[kind] = self._counts.get(kind, 0) + 1
         said = text % arguments if arguments else text
-        kept = said[:_LONGEST_TEXT]
-        if error is not None and (cause := error_repr(error)[:_LONGEST_ERROR]) not in kept:
-            kept = (
-                f"{kept[: _LONGEST_TEXT - _LONGEST_ERROR]}. The exception: {cause}"  # `paxos status` has no traceback
-            )
+        shortened = said[:_LONGEST_TEXT]
+        if error is not None and (cause := error_repr(error)[:_LONGEST_ERROR]) not in shortened:
+            shortened = f"{shortened[: _LONGEST_TEXT - _LONGEST_ERROR]}. The exception: {cause}"  # `paxos status` has no traceback
         self._raised.pop((kind, self._group), None)
-        self._raised[kind, self._group] = Raised(kind, self._group, self._group_id, kept, self._now())
+        self._raised[kind, self._group] = Raised(kind, self._group, self._group_id, shortened, self._now())
         if len(self._raised) > _KEPT:  # thousands of groups must not push out the alarms of the node
             self._raised.pop(next(key for key in self._raised.copy() if key[1] is not None), None)
         if self._callback is not None:
             self._call(
-                self._tell, Alarm(kind, said, self._node_id, instance, path, error, place, checksum, self._group)
+                self._tell, Alarm(kind, said, self._node_id, instance, path, error, index, checksum, self._group)
             )
 
     def run_callback(self, what: str, call: Callable[..., object], *arguments: object) -> None:

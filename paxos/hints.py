@@ -77,8 +77,8 @@ def annotations_of(annotated: Any, owner: type) -> dict[str, Any]:
     """Returns the own annotations of a class or a function that is in the body of ``owner``. Raises TypeError."""
     names = {name: each for kind in owner.__mro__[::-1] for name, each in vars(kind).items() if is_type(each)}
     what = annotated.__qualname__
-    home = next((kind for kind in owner.__mro__ if kind.__qualname__ == what.rpartition(".")[0]), owner)
-    for each in (owner, *_type_parameters(home), *getattr(annotated, "__type_params__", ())):
+    defining_class = next((kind for kind in owner.__mro__ if kind.__qualname__ == what.rpartition(".")[0]), owner)
+    for each in (owner, *_type_parameters(defining_class), *getattr(annotated, "__type_params__", ())):
         names[each.__name__] = each
     try:
         written = _written(annotated, owner)

@@ -70,13 +70,13 @@ def test_a_client_loads_no_engine_and_no_server() -> None:
     assert below("paxos.engine", loaded) == {"_wakeups"}  # it only wakes tasks
     assert not {"keys", "group_table", "system_machine"} & below("paxos.system", loaded)
     assert not {"paxos.protocol", "paxos.log", "paxos.checkpoints", "paxos.node", "paxos.network"} & loaded
-    assert not {"server", "endpoint", "access", "users", "operators", "tls"} & below("paxos.remote", loaded)
+    assert not {"paxos.cluster", "paxos.calls", "paxos.server"} & loaded
     assert not {"zstandard", "google_crc32c", "multiprocessing", *UNUSED} & loaded
 
 
 def test_a_node_loads_no_client_and_no_server() -> None:
     loaded = loaded_by("import paxos; paxos.Replicated, paxos.Node, paxos.SyncNode")
-    assert below("paxos.remote", loaded) == {"greenlets", "loop_thread"}
+    assert not {"paxos.rpc", "paxos.client", "paxos.server"} & loaded
     assert not {"paxos.api.client", "paxos.metrics", "paxos.offline", "hiredis", *UNUSED} & loaded
 
 

@@ -75,7 +75,7 @@ class Admin(_Admin):
         instances: int = await done
         return instances
 
-    async def skip(self, instance: int, place: int, checksum: str, *, timeout: float = 30.0) -> None:
+    async def skip(self, instance: int, index: int, checksum: str, *, timeout: float = 30.0) -> None:
         """Skips a value that no node can apply, on all nodes. Call it at a node that has failed at this value.
 
         Take the arguments from the alarm ``apply-failed``. Afterwards, restart the nodes that raise the alarm
@@ -92,7 +92,7 @@ class Admin(_Admin):
         :raises NodeClosed: the node was closed.
         """
         done = self._waiter.expect(timeout)
-        self._group.skip(done, instance, place, checksum, timeout)
+        self._group.skip(done, instance, index, checksum, timeout)
         await done
 
     async def transfer(self, node_id: int, timeout: float = 5.0) -> Leader:

@@ -38,10 +38,10 @@ async def _may_open(
 ) -> bool:
     """Calls ``may_open`` in a thread. If the caller is cancelled, the directory is free before this function ends."""
     sockets = Sockets()
-    asking = asyncio.to_thread(may_open, path, node, cluster, bind, options, waited, sockets)
+    request = asyncio.to_thread(may_open, path, node, cluster, bind, options, waited, sockets)
     if options.join is None:
-        return await asking
-    task = asyncio.create_task(asking)
+        return await request
+    task = asyncio.create_task(request)
     try:
         await asyncio.wait([task])
     except asyncio.CancelledError:

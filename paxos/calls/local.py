@@ -10,8 +10,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, ClassVar, Final, NamedTuple, NoReturn, cast
 
-from paxos.calls import execute as calling
-from paxos.calls import keyed
+from paxos.calls import execute, keyed
 from paxos.calls.backup_stream import BackupStream
 from paxos.calls.expiry import reset_time, set_event_limit, set_key_lifetime, set_key_limit
 from paxos.calls.keyed import Abandoning
@@ -169,7 +168,7 @@ class LocalGroup:
         into = group.proposals.choice.of((value,), machine)
         data, form = _encoded(group, value, into)
         if key is None:
-            calling.execute(self._runtime, group, done, data, form, timeout, into)
+            execute.execute(self._runtime, group, done, data, form, timeout, into)
         else:
             keyed.execute(self._runtime, group, done, data, form, key, timeout, into)
 
@@ -178,7 +177,7 @@ class LocalGroup:
 
         def begin(group: Group, done: Completion, left: float) -> None:
             into = group.proposals.choice.of(values, machine)
-            calling.execute_many(self._runtime, group, *_all_encoded(group, done, values, into), left, into)
+            execute.execute_many(self._runtime, group, *_all_encoded(group, done, values, into), left, into)
 
         self._call(done, timeout, begin)
 
@@ -303,9 +302,9 @@ class LocalGroup:
     def checkpoint(self, done: Completion) -> None:
         self._call(done, FIND_GROUP, lambda group, done, _: group.checkpoint(done))
 
-    def skip(self, done: Completion, instance: int, place: int, checksum: str, timeout: float) -> None:
+    def skip(self, done: Completion, instance: int, index: int, checksum: str, timeout: float) -> None:
         nanoseconds(timeout)
-        self.group.skip_vote.begin(done, value_id(instance, place, checksum), timeout)
+        self.group.skip_vote.begin(done, value_id(instance, index, checksum), timeout)
 
     def transfer(self, done: Completion, node_id: int, timeout: float) -> None:
         nanoseconds(timeout)  # a wrong timeout must fail before the hand-over begins

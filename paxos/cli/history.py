@@ -16,7 +16,7 @@ from paxos.cli.sources import NO_END, json_text, opened, source_options
 from paxos.errors import listed
 from paxos.kv import KvStateMachine
 from paxos.kv.values import MalformedValue, described
-from paxos.offline import Entry, history, json_data
+from paxos.offline import Entry, history, to_json
 
 #: Without ``--json``, a line has at most this many characters of a command.
 SHOWN: Final = 300
@@ -44,7 +44,7 @@ def _line(entry: Entry, call: str, as_json: bool) -> str:
     machine = f"machine {entry.machine}: " if entry.machine else ""
     shown = call if len(call) <= SHOWN else f"{call[:SHOWN]}… ({len(entry.value):,} bytes)"
     notes = "".join(f"  [{note}]" for note in entry.notes)
-    return f"{entry.instance}.{entry.place}  {time.replace('+00:00', 'Z') if time else '-'}  {machine}{shown}{notes}"
+    return f"{entry.instance}.{entry.index}  {time.replace('+00:00', 'Z') if time else '-'}  {machine}{shown}{notes}"
 
 
 def _gap(first: int, last: int) -> None:
@@ -72,7 +72,7 @@ Examples:
 @source_options
 def command(
     app: Any, names: tuple[str, ...], text: str, first: int, last: int | None, limit: int | None, as_json: bool,
-    group: str, **places: Any,
+    group: str, **indexes: Any,
 ) -> None:  # fmt: skip
     """Print the commands that the log of a group still has, oldest first.
 
@@ -88,7 +88,7 @@ def command(
     # A bar would be torn by lines on the same terminal.
     bar = nullcontext(lambda what, done, of: None) if sys.stdout.isatty() else showing_progress()
     out, undecoded = sys.stdout, False  # the user's code may print, and the bar replaces sys.stdout
-    with redirect_stdout(sys.stderr), bar as progress, opened(places, group, first, end, progress) as source:
+    with redirect_stdout(sys.stderr), bar as progress, opened(indexes, group, first, end, progress) as source:
         for entry in history(source, first, end, app, _describe, _gap):
             seen.add(entry.command)
             if wanted and (entry.command or "").lower() not in wanted:

@@ -21,23 +21,23 @@ Examples:
 """,
 )
 @click.argument("instance", metavar="INSTANCE", type=click.IntRange(0))
-@click.argument("place", metavar="PLACE", type=click.IntRange(0))
+@click.argument("index", metavar="INDEX", type=click.IntRange(0))
 @click.argument("checksum", metavar="CHECKSUM")
 @click.option("--group", metavar="NAME", help="The group of the value. '' is the first group.  [default: the first "
               "group if the value is there, otherwise the only group that has failed]")  # fmt: skip
 @at_option
-def command(instance: int, place: int, checksum: str, group: str | None, at: Target) -> None:
+def command(instance: int, index: int, checksum: str, group: str | None, at: Target) -> None:
     """Skip a value that no node can apply.
 
-    The alarm apply-failed names INSTANCE, PLACE, CHECKSUM and the group. Ask a node that has raised this alarm. After a
+    The alarm apply-failed names INSTANCE, INDEX, CHECKSUM and the group. Ask a node that has raised this alarm. After a
     restart, the failed nodes build their state again, without the value. See docs/how-to/repair.md.
     """
     late = ". The value may still be skipped: repeat the command"
-    words = str(instance), str(place), checksum, *(() if group is None else ("GROUP", group))
+    words = str(instance), str(index), checksum, *(() if group is None else ("GROUP", group))
     timeout = OPERATOR_TIMEOUT + 10  # the node gives up first
     _, reply = asyncio.run(request(at, "PAXOS.SKIP", *words, timeout=timeout, late=late))
     click.echo(
-        f"{group_title(as_dict(reply)['group'])}: the value at place {place} of instance {instance} is skipped\n"
+        f"{group_title(as_dict(reply)['group'])}: the value at index {index} of instance {instance} is skipped\n"
         "Now restart each node that has raised the alarm value-skipped. `paxos serve` and `paxos sql node` do this by "
         "themselves. These nodes then build their state again, without the value"
     )

@@ -14,7 +14,7 @@ from paxos.cli.files import showing_progress
 from paxos.cli.sources import NO_END, json_text, opened, source_options
 from paxos.errors import group_title
 from paxos.kv import KvStateMachine
-from paxos.offline import DEEPEST, json_data, machines_of, part_of, state_of
+from paxos.offline import DEEPEST, machines_of, part_of, state_of, to_json
 from paxos.offline.rehearsal import OtherResults, Rehearsal, replayed
 
 

@@ -235,8 +235,8 @@ class RemoteGroup:
     def checkpoint(self, done: Completion) -> None:
         self._ask(done, "CHECKPOINT", FIND_GROUP)
 
-    def skip(self, done: Completion, instance: int, place: int, checksum: str, timeout: float) -> None:
-        self._ask(done, "SKIP", timeout, instance=instance, place=place, checksum=checksum)
+    def skip(self, done: Completion, instance: int, index: int, checksum: str, timeout: float) -> None:
+        self._ask(done, "SKIP", timeout, instance=instance, index=index, checksum=checksum)
 
     def transfer(self, done: Completion, node_id: int, timeout: float) -> None:
         self._ask(done, "TRANSFER", timeout, node_id=node_id)

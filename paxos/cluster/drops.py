@@ -84,7 +84,7 @@ class Drops:
 
 
 async def _propose_tombstone(group: Group, deadline: int) -> None:
-    """Returns when the proposal has ended. No node applies a tombstone, so a chosen tombstone ends its proposal with an error, too."""
+    """Returns when the proposal has ended. No node applies a tombstone, so a chosen one ends with an error, too."""
     ended: Future[None] = Future()
     group.proposals.propose_unapplied(ended, Tombstone(group.id).encode(), deadline)
     await ended.wait()

@@ -45,10 +45,10 @@ read_layout: Final = msgspec.msgpack.Decoder(tuple[str, dict[str, int], tuple[st
 
 def names_for(classes: Iterable[type]) -> dict[type, str]:
     """Returns a name for each class. Raises TypeError if two classes have one name."""
-    plain = {kind: type_name(kind) for kind in classes}
-    taken = collections.Counter(plain.values())
+    type_names = {kind: type_name(kind) for kind in classes}
+    taken = collections.Counter(type_names.values())
     by_name: dict[str, type] = {}
-    for kind, name in plain.items():
+    for kind, name in type_names.items():
         if taken[name] > 1:  # AddressV4 and AddressV6
             name = kind.__qualname__.rpartition("<locals>.")[2]
         if (other := by_name.setdefault(name, kind)) is not kind:

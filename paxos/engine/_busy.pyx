@@ -7,7 +7,7 @@ from paxos.protocol._replica cimport ROLE_LEADER, Replica
 from paxos.protocol._types cimport xrealloc
 
 cdef enum:
-    TURN = 200000                   # ns between the elections of two groups
+    ELECTION_GAP = 200000                   # ns between the elections of two groups
     AT_ONCE = 16                    # maximum number of elections that begin in one round
 
 
@@ -134,7 +134,7 @@ cdef void busy_delay_election(Host *h, Group *g) noexcept nogil:
         return
     if g.election_at + h.options.election_min < h.now:     # the group has no time for its election, or has not used that time
         g.election_at = h.next_election_at = max(h.next_election_at, h.now)
-        h.next_election_at += TURN
+        h.next_election_at += ELECTION_GAP
     if h.now < g.election_at:
         r.election_deadline = g.election_at
     elif h.elections_begun == AT_ONCE:

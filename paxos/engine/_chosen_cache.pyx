@@ -29,7 +29,7 @@ cdef extern from "<unistd.h>" nogil:
 
 cdef enum:
     LEARNED_BYTES = 1048576         # maximum bytes of values in a LEARNED frame. A single value may be larger
-    SCRATCH_KEPT = 4194304          # a scratch buffer with more bytes than this is freed after use
+    SCRATCH_RETAINED = 4194304          # a scratch buffer with more bytes than this is freed after use
     REFILL = 256                    # maximum number of instances that one round reads from the log for Python
     REFILL_BYTES = 4194304          # after reading this many bytes for Python, a round reads no more instances
     TAIL_BYTES = 16777216           # maximum bytes of chosen values in memory for Python
@@ -273,7 +273,7 @@ cdef bint cache_serve(Host *h, Group *g, uint32_t index) noexcept nogil:
         memcpy(out, &f, sizeof(Frame))
         h.link.send(h.link.context, bit(index), out, sizeof(out), payload)
         value_unref(payload)
-        if h.scratch_size > SCRATCH_KEPT:
+        if h.scratch_size > SCRATCH_RETAINED:
             free(h.scratch)
             h.scratch = NULL
             h.scratch_size = 0

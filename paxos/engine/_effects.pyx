@@ -75,18 +75,18 @@ cdef void hold(HeldQueue *q, uint32_t peers, const Effect *e, const uint8_t *hea
 
 cdef void held_release(Host *h, HeldQueue *q, uint64_t durable) noexcept nogil:
     cdef size_t i
-    cdef size_t kept = 0
+    cdef size_t remaining = 0
     cdef HeldSend *s
     for i in range(q.count):
         s = &q.items[i]
         if s.after > durable:
-            q.items[kept] = s[0]
-            kept += 1
+            q.items[remaining] = s[0]
+            remaining += 1
             continue
         send(h, s.peers, q.arena + s.head, s.size, s.value)
         value_unref(s.value)
-    q.count = kept
-    if kept == 0:
+    q.count = remaining
+    if remaining == 0:
         q.used = 0
 
 
@@ -384,15 +384,15 @@ cdef void expire(Host *h) noexcept nogil:
     These chunks were certainly not executed, because no chunk is proposed before the cluster is formed.
     """
     cdef size_t i
-    cdef size_t kept = 0
+    cdef size_t remaining = 0
     cdef Event *event
     for i in range(h.waiting_count):
         if h.waiting[i].deadline > h.now:
-            h.waiting[kept] = h.waiting[i]
-            kept += 1
+            h.waiting[remaining] = h.waiting[i]
+            remaining += 1
             continue
         event = queues_event(&h.queues, EVENT_SETTLED, 0)
         event.instance = (<const ChunkHead *>h.waiting[i].chunk.data).seq
         event.a = SETTLE_NOT_AVAILABLE
         value_unref(h.waiting[i].chunk)
-    h.waiting_count = kept
+    h.waiting_count = remaining

@@ -238,16 +238,16 @@ cdef class NodeEngine:
         # values, too.
         self.log = LogStore(directory, self.host.options.node, segment_size=max(segment_size, SEGMENT_FOR_ANY),
                             longest=max(segment_size, largest), least=self.least_segment, direct=direct)
-        kept = self.log.store.writer.segment_size
-        if kept < largest:
+        present_size = self.log.store.writer.segment_size
+        if present_size < largest:
             # No node makes such a log, but a tool may. A record that is too large for a segment would end this process. It would
             # also end every other node that receives the record and has segments of this size.
-            raise ConfigError(f"the log in {directory} has segments of {kept} bytes, and this size cannot change. Such "
-                              f"segments hold values of {kept - RECORD_ROOM - sizeof(ChunkHead) - 4} bytes at most: "
+            raise ConfigError(f"the log in {directory} has segments of {present_size} bytes, and this size cannot change. Such "
+                              f"segments hold values of {present_size - RECORD_ROOM - sizeof(ChunkHead) - 4} bytes at most: "
                               "lower max_value and batch_bytes to this number")
         self.log_mode = self.log.mode
         self.directory = self.log.directory
-        self.segment_bytes = kept
+        self.segment_bytes = present_size
         return 0
 
     cdef int replay(self, uint64_t seed, uint64_t fresh_hi, uint64_t fresh_lo) except -1:

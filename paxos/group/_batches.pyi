@@ -18,8 +18,10 @@ class FastSender:
     """Makes the first attempts of the batches of one group. A subclass does all other work, in these methods:
 
     - ``send(batch)`` makes all attempts of a batch whose first attempt needs more than the usual work.
-    - ``keyed_chunk(batch, lifetime_start, expiry)`` returns the values to propose for a batch with keys. The first one is the record.
-    - ``resume(batch, ticket, lifetime_start, expiry, proposed_at)`` returns the completion for a first attempt that has not brought all
+    - ``keyed_chunk(batch, lifetime_start, expiry)`` returns the values to propose for a batch with keys.
+      The first one is the record.
+    - ``resume(batch, ticket, lifetime_start, expiry, proposed_at)`` returns the completion for a first attempt that has
+      not brought all
       results. A batch with keys has no ticket.
     - ``fail(batch, error)`` ends the calls of a batch.
     """

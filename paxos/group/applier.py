@@ -394,10 +394,10 @@ class Applier(Receiver):
             self.fast_path = False
 
     def raised(
-        self, instance: int, values: list[bytes], place: int | None, error: BaseException, settled: Settled
+        self, instance: int, values: list[bytes], index: int | None, error: BaseException, settled: Settled
     ) -> None:
-        if place is not None:
-            self.machines.blame(instance, place, values[place])
+        if index is not None:
+            self.machines.blame(instance, index, values[index])
         if self.marked is not None:
             self.marked.note_begun(instance)
         self.machines.complete_table(instance, ())  # an instance on the fast path has no records about the cluster
@@ -595,7 +595,7 @@ class Applier(Receiver):
             "still votes. Correct the state machine (or give the node the memory or disk space that it lacks), and restart the "
             "node: it continues with instance %d. If another node has a later checkpoint, this node continues with that "
             "checkpoint by itself%s",
-            instance, which, self.applied + 1, way_out, instance=instance, place=value.place if value else None,
+            instance, which, self.applied + 1, way_out, instance=instance, index=value.index if value else None,
             checksum=value.checksum if value else None, error=error,
         )  # fmt: skip
         text = f"the state machine of this node raised at instance {instance}: {error_repr(error)}"

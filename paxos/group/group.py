@@ -258,7 +258,7 @@ class Group:
         self._find_tombstone(runs)
 
     def _find_tombstone(self, runs: Runs) -> None:
-        """Stops the group if an instance has its tombstone (rule 41). No node applies it, so no checkpoint can hide the tombstone."""
+        """Stops the group if an instance has its tombstone (rule 41). No node applies it, so no checkpoint can hide it."""
         for id_, records in runs:
             if id_ == SKIPS and Tombstone(self.id).encode() in records:
                 self.state.tombstone()

@@ -31,7 +31,7 @@ _START_AGAIN: Final = "Read the state again with with_cursor=True, and subscribe
 #: A feed that must search more events than this waits for its turn. After a restart, a thousand of them may come at once.
 _FEW: Final = 100
 #: One turn searches about this many events. The node then does its other work for `_PAUSE` seconds.
-_TURN: Final = 20_000
+_SLICE: Final = 20_000
 _PAUSE: Final = 0.001
 #: A publisher tries so many lengths of prefixes without a look at the topics.
 _FEW_LENGTHS: Final = 8
@@ -179,20 +179,20 @@ class Publisher:
             self._late.append(start)
         else:
             self._late = deque([start])
-            self._take_turn()
+            self._run_slice()
 
-    def _take_turn(self) -> None:
+    def _run_slice(self) -> None:
         if not self._late:
             self._late = None
             return
         searched = 0
         try:
-            while self._late and searched < _TURN:
+            while self._late and searched < _SLICE:
                 if not (start := self._late.popleft()).done.done():
                     searched += _FEW + self._behind(start.feed)
                     self._try(start)
         finally:  # only now, or the next turn would be due at once
-            self._background.later(_PAUSE, self._take_turn)
+            self._background.later(_PAUSE, self._run_slice)
 
     def _try(self, start: _Start) -> None:
         try:

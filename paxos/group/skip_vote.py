@@ -116,7 +116,7 @@ class Skipping:
         else:
             at = "at no value" if failed is None else f"at the value {' '.join(map(str, failed))}"
             raise ConfigError(
-                f"this node has not failed at the value {' '.join(map(str, value))} (instance, place, checksum) in "
+                f"this node has not failed at the value {' '.join(map(str, value))} (instance, index, checksum) in "
                 f"{group_title(self._applier.state.name)}, but {at}. Take the numbers and the group from the alarm "
                 "apply-failed, and ask the node that has raised it"
             )
@@ -126,7 +126,7 @@ class Skipping:
 
     @staticmethod
     def _question(value: ValueId, agree: bool) -> AskSkip:
-        return AskSkip(agree, value.instance, value.place, int(value.checksum, 16))
+        return AskSkip(agree, value.instance, value.index, int(value.checksum, 16))
 
     def await_decisions(self) -> None:
         """Call this at the start. Asks for the decision about each value that an earlier process has agreed to skip."""
@@ -219,7 +219,7 @@ class Skipping:
         return Reply.FAILED
 
     def _on_question(self, node: int, question: AskSkip) -> None:
-        value = ValueId(question.instance, question.place, f"{question.checksum:08x}")
+        value = ValueId(question.instance, question.index, f"{question.checksum:08x}")
         decided = self._applier.machines.skips.decided(value) if self._is_skipped(value) else None
         self._peers.send(node, SkipReply(question, self._reply(value, question.agree), decided or 0))
 
@@ -248,13 +248,13 @@ class Skipping:
             applied = value.instance <= self._applier.applied and value not in earlier
             instance = earlier.get(value, instance)
             self._applier.machines.skips.decide(value, instance, applied)
-            what = f"the cluster has skipped the value at place {value.place} of instance {value.instance}"
+            what = f"the cluster has skipped the value at index {value.index} of instance {value.instance}"
             if applied:
                 self._diverged(instance, Diverged(f"{what}, but this node has applied it. {RESTART}"))
             if self._applier.stopped:
                 self._alarms.sound(
                     "value-skipped", "%s. %s", what, RESTART, level=logging.WARNING, instance=value.instance,
-                    place=value.place, checksum=value.checksum,
+                    index=value.index, checksum=value.checksum,
                 )  # fmt: skip
             else:
                 logger.info("%s", what)

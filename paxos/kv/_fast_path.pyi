@@ -6,7 +6,7 @@ path makes error replies. tests/kv/test_sets_and_gets.py and the fuzz target ``s
 
 from collections.abc import Callable, Iterator, Sequence
 
-from .snapshot import Value
+from .snapshot_format import Value
 
 def fast_path_commands(
     data: bytes, allowed: frozenset[bytes], most: int, most_bytes: int

@@ -209,9 +209,9 @@ class Connection(asyncio.Protocol):
             self._idle
             and not self._batch
             and stranger is None
-            and (plain := fast_path_commands(data, self.session.user.unchecked, BATCH_VALUES, self._batch_limit))
+            and (fast_path := fast_path_commands(data, self.session.user.unchecked, BATCH_VALUES, self._batch_limit))
         ):
-            values, size, writes = plain
+            values, size, writes = fast_path
             self._batch = values
             self._batch_size = self._unanswered = size
             self.commands += len(values)

@@ -268,8 +268,8 @@ class KvStateMachine(StateMachine):
 
         :raises ValueError: a query is not a read-only command.
         """
-        if not self._state.groups and (plain := read_gets(queries, self._data, self._deadlines)) is not None:
-            return plain
+        if not self._state.groups and (fast_path := read_gets(queries, self._data, self._deadlines)) is not None:
+            return fast_path
         reads = self._reads
         results: list[object] = []
         self._unsure = False

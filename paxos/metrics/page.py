@@ -44,7 +44,7 @@ class Page:
     """Use this object on the event loop of the port."""
 
     def __init__(self) -> None:
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
         self._node: tuple[NodeRuntime, Trends] | None = None
         self._maker: threading.Thread | None = None
         self._made = asyncio.Event()
@@ -63,7 +63,7 @@ class Page:
 
     async def answer(self, path: bytes) -> tuple[HTTPStatus, bytes, str]:
         """Returns the status, the body and the media type for one of ``PATHS``."""
-        async with self._turn:
+        async with self._lock:
             await asyncio.sleep(PACE)
         if path in _FILES:
             return HTTPStatus.OK, *_FILES[path]

@@ -12,9 +12,9 @@ __all__ = ["EVERY", "Point", "Trends"]
 
 #: Seconds between two points, and the number of points that are kept.
 EVERY: Final = 1.0
-KEPT: Final = 300
+RETAINED: Final = 300
 #: A point looks at the lag of this number of groups in turn. So its cost does not grow with the number of groups.
-IN_TURN: Final = 100
+PER_SAMPLE: Final = 100
 
 
 class Point(NamedTuple):
@@ -39,7 +39,7 @@ class Trends:
         self._before = self._counters()
         self._due: list[int] = []  # the groups that have not had their turn
         self._worst = 0  # the group with the largest lag. It stays in view until it has caught up
-        self.points: deque[Point] = deque(maxlen=KEPT)
+        self.points: deque[Point] = deque(maxlen=RETAINED)
 
     def add_point(self) -> None:
         """Call this every ``EVERY`` seconds."""
@@ -55,7 +55,7 @@ class Trends:
     def _lag(self) -> int:
         groups = self._runtime.groups
         due = self._due or list(groups.snapshot())
-        turn, self._due = due[:IN_TURN], due[IN_TURN:]
+        turn, self._due = due[:PER_SAMPLE], due[PER_SAMPLE:]
         lag = 0
         for id_ in {0, self._worst, *turn}:
             if (group := groups.running.get(id_)) is not None and group.state.outside is None:

@@ -16,7 +16,7 @@ from paxos.protocol._types cimport FRAME_MAGIC, FRAME_PREVOTE, Frame, Piece, xre
 
 cdef enum:
     TRANSFER_FIRST = 262144         # bytes of memory that are allocated at the beginning of a transfer
-    TRANSFER_KEPT = 2097152         # maximum bytes of memory that are kept for the next transfer
+    TRANSFER_RETAINED = 2097152         # maximum bytes of memory that are kept for the next transfer
 
 
 cdef bint _begins(const Transfer *t, const Frame *frame, const Piece *piece, const uint8_t *data,
@@ -67,7 +67,7 @@ cdef const Frame *transfer_under_way(const Transfer *t, size_t least) noexcept n
 
 
 cdef void transfer_done(Transfer *t) noexcept nogil:
-    if t.total == 0 and t.capacity > TRANSFER_KEPT:
+    if t.total == 0 and t.capacity > TRANSFER_RETAINED:
         free(t.data)
         t.data = NULL
         t.capacity = 0

@@ -1,6 +1,7 @@
 """The option ``join``: before its engine opens, a node asks any member for a place and for the addresses of the others.
 
-The member adds the node as ``add`` would, see :mod:`paxos.members.join_requests`. The node then starts like any added node (rule 63).
+The member adds the node as ``add`` would, see :mod:`paxos.members.join_requests`.
+The node then starts like any added node (rule 63).
 """
 
 from __future__ import annotations

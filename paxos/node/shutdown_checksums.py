@@ -1,7 +1,8 @@
 """Keeps the checksums of the last instances across an orderly restart, if the log does not have them yet (rule 19).
 
 A record follows its values after some seconds. If all nodes close before that, and start with other code, they may all agree on
-other results. So a closing node writes its own checksums to the file ``shutdown_checksums``. Its next replay must compute the same ones.
+other results. So a closing node writes its own checksums to the file ``shutdown_checksums``.
+Its next replay must compute the same ones.
 """
 
 from __future__ import annotations

@@ -41,10 +41,10 @@ Describe = Callable[[StateMachine, bytes], tuple[str, dict[str, object]] | None]
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """One command. ``instance``, ``place`` and ``checksum`` name it as ``paxos skip`` does."""
+    """One command. ``instance``, ``index`` and ``checksum`` name it as ``paxos skip`` does."""
 
     instance: int
-    place: int
+    index: int
     checksum: str
     time: float | None
     """When the leader has proposed the instance, in seconds since 1970. None: the instance has no timestamp."""
@@ -84,8 +84,8 @@ def history(
         first = instance + 1
         stamp = decode(runs[-1][1][-1]) if runs and runs[-1][0] == SYSTEM and is_stamp(runs[-1][1][-1]) else None
         time = stamp.time / 1e9 if isinstance(stamp, Stamp) and stamp.time else None
-        for place, logged, machine, value, notes in values.of(instance, runs):
-            id_ = ValueId(instance, place, value_checksum(logged))
+        for index, logged, machine, value, notes in values.of(instance, runs):
+            id_ = ValueId(instance, index, value_checksum(logged))
             if source.skips.decided(id_) is not None:
                 notes.append("skipped" if source.skips.undecided(instance) != id_ else "to be skipped")
             yield Entry(*id_, time, machine, *decoder.decode(machine, value, notes), value, notes)
@@ -114,30 +114,30 @@ class _Values:
 
     def of(self, instance: int, runs: Runs) -> Iterator[tuple[int, bytes, int, bytes, list[str]]]:
         """Yields for each value: its place, the bytes at this place, its state machine, the value itself, and notes."""
-        place = 0
+        index = 0
         for id_, run in runs:
             batch: Calls | KeyedCalls | None = None
             index = 0
-            for place, data in enumerate(run, place):  # noqa: B020
+            for index, data in enumerate(run, index):  # noqa: B020
                 if id_ < RESERVED:
-                    yield place, data, id_, data, []
+                    yield index, data, id_, data, []
                 elif batch is not None and index < batch.count:
-                    yield place, data, batch.machine, data, self._repeated(batch, index, instance, place)
+                    yield index, data, batch.machine, data, self._repeated(batch, index, instance, index)
                     index += 1
                 elif id_ == CALLS:
                     batch, index = record if isinstance(record := decode(data), BATCHES) else None, 0
-                elif id_ == SYSTEM and (found := self._single(decode(data), instance, place)) is not None:
-                    yield place, data, *found
-            place += bool(run)
+                elif id_ == SYSTEM and (found := self._single(decode(data), instance, index)) is not None:
+                    yield index, data, *found
+            index += bool(run)
 
-    def _single(self, record: Record | None, instance: int, place: int) -> tuple[int, bytes, list[str]] | None:
+    def _single(self, record: Record | None, instance: int, index: int) -> tuple[int, bytes, list[str]] | None:
         if isinstance(record, ValuePart):
             self._parts.add(instance, record)
         elif isinstance(record, JoinParts):
             whole = self._parts.join(record)
             value = bytes(record.beginning) if whole is None else whole
             found = (
-                self._single(decode(value), instance, place)
+                self._single(decode(value), instance, index)
                 if record.machine == SYSTEM
                 else (record.machine, value, [])
             )
@@ -145,16 +145,16 @@ class _Values:
                 found[2].append("only the beginning of a large value: its parts are missing, or in earlier instances")
             return found
         elif isinstance(record, AbandonKey):
-            self._keys.setdefault(record.key, ("its key was abandoned at", instance, place))
+            self._keys.setdefault(record.key, ("its key was abandoned at", instance, index))
         elif isinstance(record, BATCHES):
             value = record.value if isinstance(record, Calls) else record.rest[record.EACH :]
-            return record.machine, value, self._repeated(record, 0, instance, place)
+            return record.machine, value, self._repeated(record, 0, instance, index)
         return None
 
-    def _repeated(self, batch: Calls | KeyedCalls, index: int, instance: int, place: int) -> list[str]:
+    def _repeated(self, batch: Calls | KeyedCalls, index: int, instance: int, index: int) -> list[str]:
         if isinstance(batch, KeyedCalls):
             key = batch.rest[batch.EACH * index : batch.EACH * index + 16]
-            note, *earlier = self._keys.setdefault(key, ("repeats the key of", instance, place))
+            note, *earlier = self._keys.setdefault(key, ("repeats the key of", instance, index))
         else:
             caller = self._callers.setdefault(batch.caller, _Caller(0, {}))
             if batch.watermark > caller.watermark:
@@ -163,9 +163,9 @@ class _Values:
                 caller.watermark = batch.watermark
             if batch.number < caller.watermark:
                 return ["a late attempt"]
-            first = caller.batches.setdefault(batch.number, (instance, place - index))
+            first = caller.batches.setdefault(batch.number, (instance, index - index))
             note, earlier = "repeats the call of", [first[0], first[1] + index]
-        return [] if earlier == [instance, place] else [f"{note} {earlier[0]}.{earlier[1]}"]
+        return [] if earlier == [instance, index] else [f"{note} {earlier[0]}.{earlier[1]}"]
 
 
 class _Decoder:
@@ -173,7 +173,7 @@ class _Decoder:
 
     def __init__(self, machines: Mapping[int, StateMachine], typed: set[int], describe: Describe) -> None:
         self._machines, self._typed, self._describe = machines, typed, describe
-        self._plain = Table({}, {})
+        self._untyped = Table({}, {})
 
     def decode(self, id_: int, value: bytes, notes: list[str]) -> tuple[str | None, dict[str, object] | None]:
         machine = self._machines.get(id_)
@@ -190,7 +190,7 @@ class _Decoder:
         head, name = value[: value.find(b")") + 1], None
         try:
             name, names = parsed_head(head)
-            arguments = self._plain.decode_arguments(value, len(head), (None,) * len(names))
+            arguments = self._untyped.decode_arguments(value, len(head), (None,) * len(names))
         except (Malformed, Unavailable):
             if machine is None:
                 notes.append("its arguments need --app")

@@ -87,13 +87,13 @@ class Value:
     def values(self) -> Iterator[tuple[int, int, bytes]]:
         """Yields the values that users have proposed, each as (node on which it was proposed, id of its state machine,
         bytes)."""
-        return ((origin, machine, self.data[place]) for origin, machine, place in self._places())
+        return ((origin, machine, self.data[member_index]) for origin, machine, member_index in self._places())
 
     def overwritten(self, change: Callable[[int, bytes], bytes]) -> Value:
         """Returns a copy that has ``change(machine, value)`` in place of each proposed value. Both must have the same length."""
         data = bytearray(self.data)
-        for _, machine, place in self._places():
-            memoryview(data)[place] = change(machine, self.data[place])
+        for _, machine, member_index in self._places():
+            memoryview(data)[member_index] = change(machine, self.data[member_index])
         return Value(self.number, self.count, bytes(data))
 
     def _places(self) -> Iterator[tuple[int, int, slice]]:
@@ -236,14 +236,14 @@ def role_text(role: int) -> str:
 def _rows(data: bytes, count: int) -> list[dict[str, Any]]:
     """Decodes a table of members with ``count`` places. Empty places are left out."""
     rows, at = [], 0
-    for place in range(count):
+    for member_index in range(count):
         node, role, high, low, since, instead, size = ROW.unpack_from(data, at)
         at += ROW.size
         address = data[at : at + size]
         at += size
         if node:
             rows.append({
-                "node": node, "place": place, "role": role_text(role), "incarnation": incarnation_text(high, low),
+                "node": node, "member_index": member_index, "role": role_text(role), "incarnation": incarnation_text(high, low),
                 "since": since, "instead": instead, "address": address.decode("ascii", "backslashreplace"),
             })  # fmt: skip
     if at != len(data):
@@ -261,7 +261,7 @@ def membership_fields(data: bytes) -> dict[str, Any]:
     rows = _rows(data[HEAD.size :], count)
     return {
         "version": version, "members": rows, "in_force": in_force, "as_of": as_of,
-        "before": [row["node"] for row in rows if before >> row["place"] & 1],
+        "before": [row["node"] for row in rows if before >> row["member_index"] & 1],
         "leader": leader, "leadership": leadership, "leader_as_of": leader_as_of, "lease_ns": lease, "alpha": alpha or ALPHA,
     }  # fmt: skip
 

@@ -82,7 +82,7 @@ class System:
     members: list[dict[str, Any]] = field(default_factory=list)
     """The present members, each with these fields:
 
-    - ``node``, ``place``, ``role``, ``incarnation``
+    - ``node``, ``member_index``, ``role``, ``incarnation``
     - ``since``: the first instance at which the votes of this member count
     - ``instead``: id of the node that this member replaces, or 0
     - ``address``: the address of the member; empty if the nodes use the address in their configuration

@@ -7,7 +7,7 @@ from paxos.protocol._types cimport Effect, Frame, Outbox, Value, ValueHead
 cdef uint32_t crc32c(uint32_t crc, const void *data, size_t size) noexcept nogil
 
 cdef enum:
-    CRC_KEPT = 8192                 # for fewer bytes, a new calculation takes no longer than crc_joined
+    CRC_HISTORY = 8192                 # for fewer bytes, a new calculation takes no longer than crc_joined
 
 # Returns the crc32c of two texts in a row. `second` is the crc of the second text alone, which has `size` bytes.
 cdef uint32_t crc_joined(uint32_t first, uint32_t second, uint32_t size) noexcept nogil

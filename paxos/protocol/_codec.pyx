@@ -34,7 +34,7 @@ cdef extern from "<dlfcn.h>":
     void *dlsym(void *library, const char *name)
 
 cdef enum:
-    ARENA_KEPT = 4194304            # out_clear frees an arena that has more bytes than this
+    ARENA_RETAINED = 4194304            # out_clear frees an arena that has more bytes than this
     REFUSE_TEXT = 1024              # longest text in a REFUSE, in bytes
 
 ctypedef uint32_t (*crc_function)(uint32_t crc, const uint8_t *data, size_t size) noexcept nogil
@@ -163,7 +163,7 @@ cdef uint32_t crc_joined(uint32_t first, uint32_t second, uint32_t size) noexcep
 
 
 cdef uint32_t crc_with_value(uint32_t crc, const Value *value) noexcept nogil:
-    if value.size < CRC_KEPT:
+    if value.size < CRC_HISTORY:
         return _extend(crc, value.data, value.size)
     if not value.known:
         (<Value *>value).known = 1ULL << 32 | _extend(0, value.data, value.size)
@@ -488,7 +488,7 @@ cdef Value *value_of_frame(const Frame *frame, const ValueHead *head) noexcept n
     cdef const uint8_t *data = <const uint8_t *>frame
     cdef size_t before = frame.length - head.size
     cdef Value *value = value_copy(head, data + before)
-    if value.size >= CRC_KEPT:      # to add the share of the first bytes again removes it
+    if value.size >= CRC_HISTORY:      # to add the share of the first bytes again removes it
         value.known = 1ULL << 32 | crc_joined(_extend(0, data + 12, before - 12), frame.crc, value.size)
     return value
 
@@ -529,7 +529,7 @@ cdef void out_clear(Outbox *out) noexcept nogil:
         value_unref(out.effects[i].value)
     out.count = 0
     out.used = 0
-    if out.size > ARENA_KEPT:
+    if out.size > ARENA_RETAINED:
         free(out.arena)
         out.arena = NULL
         out.size = 0

@@ -9,8 +9,8 @@ from libc.stdint cimport uint32_t, uint64_t
 from paxos.protocol._types cimport Frame, Membership, Start
 
 cdef enum:
-    STARTS_KEPT = 32                # largest number of other nodes in the table
-    OWN_KEPT = 8                    # number of this node's newest starts that it remembers
+    MAX_STARTS = 32                # largest number of other nodes in the table
+    MAX_OWN_STARTS = 8                    # number of this node's newest starts that it remembers
     STARTS_MAX = 40                 # largest number of starts in a record or a frame
     STARTS_FRAME = 1984             # largest size of a STARTS frame in bytes
 

@@ -8,7 +8,7 @@ from paxos.protocol._types cimport BLOCK, NOWHERE
 
 cdef uint64_t HALF = 0x80000000      # half of the numbers that the field `position` of a header can have
 
-if STARTS_MAX != STARTS_KEPT + OWN_KEPT or STARTS_FRAME != sizeof(Frame) + STARTS_MAX * sizeof(Start):
+if STARTS_MAX != MAX_STARTS + MAX_OWN_STARTS or STARTS_FRAME != sizeof(Frame) + STARTS_MAX * sizeof(Start):
     raise ImportError("paxos: the constants in _starts.pxd do not fit together")
 
 
@@ -33,7 +33,7 @@ cdef uint32_t _row(Starts *s, const Membership *members, uint32_t node) noexcept
     for i in range(s.count):
         if s.rows[i].node == node:
             return i
-    if s.count < STARTS_KEPT:
+    if s.count < MAX_STARTS:
         at = s.count
         s.count += 1
     else:
@@ -93,8 +93,8 @@ cdef void starts_own(Starts *s, const Start *start) noexcept nogil:
     for i in range(s.own_count):
         if s.own[i].restart_count == start.restart_count:
             return                      # the log repeats earlier starts before it deletes a segment
-    if s.own_count == OWN_KEPT:
-        memmove(s.own, s.own + 1, (OWN_KEPT - 1) * sizeof(Start))
+    if s.own_count == MAX_OWN_STARTS:
+        memmove(s.own, s.own + 1, (MAX_OWN_STARTS - 1) * sizeof(Start))
         s.own_count -= 1
     s.own[s.own_count] = start[0]
     s.own_count += 1

@@ -175,7 +175,7 @@ VERBS: Final[dict[str, Verb]] = {
     "CHECKPOINT": Verb(
         lambda calls, done, timeout: calls.checkpoint(done), b"PAXOS.CHECKPOINT", _GROUP, Effect.NODE, {}, int, math.inf
     ),
-    "SKIP": Verb(_method("skip"), b"PAXOS.SKIP", _KNOWN, Effect.NODE, {"instance": int, "place": int, "checksum": str}),
+    "SKIP": Verb(_method("skip"), b"PAXOS.SKIP", _KNOWN, Effect.NODE, {"instance": int, "index": int, "checksum": str}),
     "TRANSFER": Verb(_method("transfer"), TRANSFER, _GROUP, Effect.NODE, {"node_id": int}, Leader),
     "TRANSFERALL": Verb(_method("transfer_all"), TRANSFER, _NODE, Effect.NODE, {"node_id": int}),
     "SETLEASE": Verb(_method("set_lease"), LEASE, _GROUP, Effect.NODE, {"seconds": float}),

@@ -343,7 +343,7 @@ async def _checkpoint_all(node: PublicNode, groups: Sequence[GroupInfo]) -> dict
 
 async def _skip(operator: Operator, words: Words) -> dict[str, object]:
     """Skips a value. The reply names the group of this value."""
-    instance, place, checksum, *rest = words
+    instance, index, checksum, *rest = words
     if not (_is_number(instance) and _is_number(place)):
         raise ConfigError("value is not an integer or out of range")
     name = _group_option("paxos.skip", rest)

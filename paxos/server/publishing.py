@@ -31,7 +31,7 @@ _PATIENCE: Final = 0.5
 #: Seconds for the read with which a feed begins.
 _START: Final = 2.0
 #: Each idle channel gets an answer in this many ticks. Its client then removes the feeds that were closed.
-_TURNS: Final = 20
+_PHASES: Final = 20
 #: A result takes the events of no more feeds after this many bytes.
 _RESULT_BYTES: Final = 4 << 20
 #: The errors that concern only one feed. All others end its channel.
@@ -96,9 +96,9 @@ class Channels:
         """Answers at least one call, which shows the client that this node works. So idle groups cost almost nothing."""
         self._ticking, self._ticks = False, self._ticks + 1
         waiting = [channel for channel in self.by_id.values() if channel.waits]
-        turns = min(len(waiting), _TURNS)
+        phases = min(len(waiting), _PHASES)
         for index, channel in enumerate(waiting):
-            channel.answer_if_due((index + self._ticks) % turns == 0)
+            channel.answer_if_due((index + self._ticks) % phases == 0)
         if waiting:
             self.hold()
 

@@ -142,7 +142,7 @@ class Database(paxos.Replicated):
 
     @paxos.command
     def take(self, owner: int, seconds: float) -> WriteLock:
-        """Gives ``owner`` the write lock, or a place in the queue. It loses both if it is asked, and is silent for ``seconds``."""
+        """Gives ``owner`` the write lock, or a place in the queue. It loses both if it ignores a request for ``seconds``."""
         with self._changing(owner) as state:
             sound = 0 < owner < 1 << 63 and LEASES[0] <= seconds <= LEASES[1]
             if sound and not self._renew(owner, False) and len(state.line) <= MOST_WAITERS:
@@ -330,7 +330,7 @@ class Database(paxos.Replicated):
 
     @paxos.query
     def locate(self) -> bytes:
-        """Returns the path of this node's store, and the :class:`WriteLock`. Each transaction asks this, so the bytes are kept."""
+        """Returns the path of this node's store, and the :class:`WriteLock`. Each transaction asks this, so it is cached."""
         if not self._located:
             if not self._state.serial:  # a new group has its epoch before its first instance
                 self._follow_epoch()

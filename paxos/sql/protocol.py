@@ -1,4 +1,4 @@
-"""What the two ends of a database agree on: pages, their differences, and the write lock. docs/reference/sql-format.md describes it."""
+"""What the two ends of a database agree on: pages, their differences, and the write lock. See docs/reference/sql-format.md."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ class WriteLock:
     """Whether the holder has said that it is in a long transaction."""
 
     def order(self) -> tuple[int, int]:
-        """Returns a key that is higher for a later write lock. A restore from a backup sets ``serial`` back, but raises the epoch."""
+        """Returns a key that is higher for a later write lock. A restore sets ``serial`` back, but raises the epoch."""
         return int.from_bytes(self.base[:8], "little"), self.serial
 
 

@@ -555,7 +555,8 @@ class Session:
     def take_write_lock(self, base: bytes) -> bool:
         """Returns whether this connection has the write lock, and ``base`` names the newest state.
 
-        It gets the write lock from an idle holder, but does not wait for a long transaction. After False it has a place in the queue.
+        It gets the write lock from an idle holder, but does not wait for a long transaction.
+        After False it has a place in the queue.
         """
         self._used = True
         return self._live().write_locks.take(self, base)
@@ -568,7 +569,7 @@ class Session:
         self._live().write_locks.wait(self, seconds)
 
     def is_refused(self) -> bool:
-        """Returns whether the last wait has ended in vain. That counts like a refusal by :meth:`take_write_lock`, but needs no read."""
+        """Whether the last wait has ended in vain. That counts like a refusal by :meth:`take_write_lock`, but needs no read."""
         return self._live().write_locks.refuses(self)
 
     def release_write_lock(self) -> None:

@@ -189,7 +189,7 @@ class Agreed:
         self.pass_time(self.times.steady)
 
     def pass_time(self, steady: int) -> None:
-        """Forgets old keys, and wakes the state machines whose time has come. Call this after a timestamp, with its time in ns."""
+        """Forgets old keys, and wakes the state machines whose time has come. Call this with each timestamp, in ns."""
         self._instance = self._context.instance  # the fast path does not call `begin`
         self.keys.forget(steady)
         for id_, machine in self._with_timers.items():

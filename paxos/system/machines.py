@@ -137,7 +137,7 @@ class Machines:
         except BaseException:
             if self._failed_at is not None:
                 place = (step or Step.of(runs)).place(*self._failed_at)
-                self.blame(instance, place, [value for _, values in runs for value in values][place])
+                self.blame(instance, index, [value for _, values in runs for value in values][place])
             self.complete_table(instance, runs if step is None else ())
             raise
 
@@ -155,7 +155,7 @@ class Machines:
 
     def blame(self, instance: int, place: int, value: bytes) -> None:
         """Notes the value that a state machine could not apply."""
-        self.failed = ValueId(instance, place, f"{checksum(value):08x}")
+        self.failed = ValueId(instance, index, f"{checksum(value):08x}")
 
     def forget_failure(self) -> None:
         """Call this after a checkpoint has replaced the state in which a value has failed."""

@@ -341,7 +341,7 @@ class Skip(_Tagged, frozen=True):
     """Decides that all nodes skip a value (rule 33). The fields are those of :class:`paxos.system.skip_list.ValueId`."""
 
     instance: Annotated[int, msgspec.Meta(ge=0)]
-    place: _Unsigned32
+    index: _Unsigned32
     checksum: Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{8}\Z")]
 
 

@@ -110,7 +110,8 @@ class Results:
         self.tail: Check | None = None
         #: Whether the replay has computed other checksums than ``tail`` has.
         self.objects = False
-        #: The results of the open range around the restart, by ``first`` and ``end``. The shutdown_checksums of other nodes may end there.
+        #: The results of the open range around the restart, by ``first`` and ``end``.
+        #: The shutdown checksums of other nodes may end there.
         self.marks: dict[tuple[int, int], int] = {}
         self._marked = range(0)  # the instances that get a mark
         self._changed = 0  # of these, no instance from this one on has changed the state

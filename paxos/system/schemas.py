@@ -23,7 +23,7 @@ from paxos.system.records import GroupSchema
 __all__ = ["BYTES", "FILE", "NO_SCHEMAS", "Code", "SchemaPending", "Schemas", "code_of"]
 
 #: The cluster keeps the schemas of this many versions of a kind, and those of all versions that a member knows.
-KEPT: Final = 32
+RETAINED: Final = 32
 #: The file beside the checkpoints with a copy of the bound schemas; see :mod:`paxos.cluster.schema_guard`.
 FILE: Final = "schemas"
 _NEW_DIRECTORY: Final = "While you develop, you can instead keep this directory, and start with a new directory"
@@ -120,7 +120,7 @@ class Schemas(msgspec.Struct, frozen=True):
     def with_bound(self, kind: str, version: int, checksum: str, lowest_known: int = 1) -> Schemas:
         """Binds a schema. Forgets old versions below ``lowest_known``."""
         versions, forgotten = self.bound.get(kind, {}) | {version: checksum}, self.forgotten
-        if old := [each for each in versions if each < lowest_known and each <= version - KEPT]:
+        if old := [each for each in versions if each < lowest_known and each <= version - RETAINED]:
             forgotten = forgotten | {kind: max(old)}
         kept = {each: name for each, name in versions.items() if each not in old}
         return replace(self, bound=self.bound | {kind: kept}, forgotten=forgotten)

@@ -4,7 +4,7 @@ A chosen record decides that a value is skipped. The record is a value for the r
 keeps the skipped values in the file ``skipped`` beside its checkpoints. So the node knows the skipped values before it
 applies the log again. A node that has lost this file learns the values again from the log.
 
-The file has a line for each value: instance, place, checksum, the instance of the record,
+The file has a line for each value: instance, index, checksum, the instance of the record,
 and whether the state of this node contains the value. Before the record is chosen, its instance is ``UNDECIDED``.
 """
 
@@ -47,7 +47,7 @@ class ValueId(NamedTuple):
     """Identifies a value in the log."""
 
     instance: int
-    place: int
+    index: int  # type: ignore[assignment]  # hides tuple.index, which nothing needs
     """The index of the value in its instance, which may hold thousands of values."""
     checksum: str
     """The checksum of the value, as 8 hexadecimal digits."""
@@ -62,7 +62,7 @@ def advice(value: ValueId | None, group: str) -> tuple[str, str]:
         return "", ""
     option, owner = how_to_name(group)
     return (
-        f": it could not apply the value at place {value.place} (checksum {value.checksum})",
+        f": it could not apply the value at index {value.index} (checksum {value.checksum})",
         f". If no node can apply this value, you can skip it: paxos skip {' '.join(map(str, value))}{option} --at HOST:PORT, "
         f"or {owner}.admin.skip{tuple(value)!r} in your own service",
     )
@@ -77,7 +77,7 @@ def skipped_by(data: bytes) -> ValueId | None:
         return None
     if not isinstance(record, Skip):
         raise UnknownVersion("a record about a skipped value has an unknown format: install the release that wrote it")
-    return ValueId(record.instance, record.place, record.checksum)
+    return ValueId(record.instance, record.index, record.checksum)
 
 
 def _without_value(data: bytes) -> bytes:
@@ -95,9 +95,9 @@ def _without_value(data: bytes) -> bytes:
     return b""
 
 
-def _without_calls(run: list[bytes], places: set[int]) -> list[bytes]:
+def _without_calls(run: list[bytes], indexes: set[int]) -> list[bytes]:
     """Returns a run for the id ``CALLS`` with ``LEFT_OUT`` at these places. The other values of a batch are applied."""
-    left = [LEFT_OUT if place in places else value for place, value in enumerate(run)]
+    left = [LEFT_OUT if index in indexes else value for index, value in enumerate(run)]
     at = 0
     while at < len(run) and isinstance(record := decode(run[at]), BATCHES):
         left[at] = replace(record, skipped=1).encode()
@@ -105,14 +105,14 @@ def _without_calls(run: list[bytes], places: set[int]) -> list[bytes]:
     return left
 
 
-def value_id(instance: object, place: object, checksum: object) -> ValueId:
+def value_id(instance: object, index: object, checksum: object) -> ValueId:
     """Returns the id with these parts. Raises ConfigError if they are not valid."""
-    for name, number, bits in (("instance", instance, 64), ("place", place, 32)):
+    for name, number, bits in (("instance", instance, 64), ("index", index, 32)):
         if isinstance(number, bool) or not isinstance(number, int) or not 0 <= number < 1 << bits:
             raise ConfigError(f"{name}={number!r} must be a number from 0 on, as in the alarm apply-failed")
     if not isinstance(checksum, str) or re.fullmatch("[0-9a-fA-F]{8}", checksum) is None:
         raise ConfigError(f"checksum={checksum!r} must have 8 hexadecimal digits, as in the alarm apply-failed")
-    return ValueId(cast(int, instance), cast(int, place), checksum.lower())
+    return ValueId(cast(int, instance), cast(int, index), checksum.lower())
 
 
 class SkipList:
@@ -226,7 +226,7 @@ class SkipList:
             if wrong := [id_ for id_, instance in last.items() if instance >= value.instance]:
                 raise StorageError(
                     f"state machine {wrong[0]} has stored the effects of a value that the cluster has skipped (instance "
-                    f"{value.instance}, place {value.place}). Delete what the state machine has stored, but not the "
+                    f"{value.instance}, index {value.index}). Delete what the state machine has stored, but not the "
                     "data directory of the node. Then start the node again: it builds the state anew"
                 )
         if self._applied:
@@ -241,17 +241,17 @@ class SkipList:
 
     def leave_out(self, instance: int, runs: Runs) -> Runs:
         """Returns the values of an instance without the skipped ones. The other values keep their places."""
-        places = {value.place for value in self.instances.get(instance, {})}
+        indexes = {value.index for value in self.instances.get(instance, {})}
         left: list[tuple[int, list[bytes]]] = []
         at = 0
         for id_, values in runs:
             if id_ == CALLS:
-                left.append((id_, _without_calls(values, {place - at for place in places})))
+                left.append((id_, _without_calls(values, {index - at for index in indexes})))
                 at += len(values)
                 continue
             left.append((id_, []))
-            for place, value in enumerate(values, at):
-                if place not in places:
+            for index, value in enumerate(values, at):
+                if index not in indexes:
                     left[-1][1].append(value)
                 elif id_ == SYSTEM:
                     left[-1][1].append(_without_value(value))

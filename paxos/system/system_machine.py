@@ -31,7 +31,7 @@ __all__ = ["SystemMachine"]
 VERSION: Final = 5
 _VERSION: Final = struct.Struct("<I")
 _COUNT: Final = struct.Struct("<I")
-_SKIPPED: Final = struct.Struct("<QIIQ")  # instance, place, checksum, instance of the record
+_SKIPPED: Final = struct.Struct("<QIIQ")  # instance, index, checksum, instance of the record
 
 
 class SystemMachine(StateMachine):
@@ -174,7 +174,7 @@ class SystemMachine(StateMachine):
         self.agreed.snapshot(writer.write)
         writer.write(_COUNT.pack(len(self.skipped)))
         for value, decided in self.skipped.items():
-            writer.write(_SKIPPED.pack(value.instance, value.place, int(value.checksum, 16), decided))
+            writer.write(_SKIPPED.pack(value.instance, value.index, int(value.checksum, 16), decided))
         self.callers.snapshot(writer.write)
         self.parts.snapshot(writer.write)
         self.results.snapshot(writer.write)
@@ -192,8 +192,8 @@ class SystemMachine(StateMachine):
         self.agreed.restore(take)
         self.skipped = {}
         for _ in range(_COUNT.unpack(take(_COUNT.size))[0]):
-            instance, place, checksum, decided = _SKIPPED.unpack(take(_SKIPPED.size))
-            self.skipped[ValueId(instance, place, f"{checksum:08x}")] = decided
+            instance, index, checksum, decided = _SKIPPED.unpack(take(_SKIPPED.size))
+            self.skipped[ValueId(instance, index, f"{checksum:08x}")] = decided
         self.callers = CallerTable.restored(take)
         self.parts = PartTable.restored(take)
         self.results.restore(take)

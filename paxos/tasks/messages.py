@@ -136,7 +136,7 @@ class AskSkip(Message, frozen=True):
 
     agree: bool
     instance: U64
-    place: U32
+    index: U32
     checksum: U32
 
 

@@ -238,8 +238,8 @@ cdef void nodes_introduced(Judge *j, uint32_t index, const Frame *f, const uint8
 # ---- records that become durable ----
 
 cdef void accepted(Vote *v, const Ballot *ballot, uint32_t crc) noexcept nogil:
-    v.ballots[v.count % KEPT] = ballot[0]
-    v.crcs[v.count % KEPT] = crc
+    v.ballots[v.count % RETAINED] = ballot[0]
+    v.crcs[v.count % RETAINED] = crc
     v.count += 1
     if ballot_compare(ballot, &v.ballot) >= 0:
         v.ballot = ballot[0]
@@ -549,13 +549,13 @@ cdef bint by_quorum(const Judge *j, uint64_t instance) noexcept nogil:
         if instance >= j.ledgers[i].vote_count:
             continue
         v = &j.ledgers[i].votes[instance]
-        for k in range(min(v.count, <uint32_t>KEPT)):
+        for k in range(min(v.count, <uint32_t>RETAINED)):
             mask = 0
             for n in range(j.nodes):
                 if instance >= j.ledgers[n].vote_count or v.crcs[k] != crc:
                     continue
                 other = &j.ledgers[n].votes[instance]
-                for m in range(min(other.count, <uint32_t>KEPT)):
+                for m in range(min(other.count, <uint32_t>RETAINED)):
                     if other.crcs[m] == crc and ballot_compare(&other.ballots[m], &v.ballots[k]) == 0:
                         mask |= bit(n)
                         break

@@ -124,7 +124,7 @@ cdef void put(SimDisk *d, SimFile *f, const uint8_t *data, uint64_t size, uint64
     """
     cdef uint64_t at = 0, n, place
     cdef int64_t how
-    cdef double kept
+    cdef double surviving
     grow(f, offset + size)
     if not torn:
         memcpy(f.data + offset, data, size)
@@ -132,10 +132,10 @@ cdef void put(SimDisk *d, SimFile *f, const uint8_t *data, uint64_t size, uint64
     d.torn += 1
     how = random_between(&d.random, 0, 2)
     place = <uint64_t>random_between(&d.random, 0, <int64_t>(size // SECTOR)) * SECTOR
-    kept = <double>random_between(&d.random, 0, 4) / 4
+    surviving = <double>random_between(&d.random, 0, 4) / 4
     while at < size:
         n = min(<uint64_t>SECTOR, size - at)
-        if (how == 0 and at < place) or (how == 1 and at >= place) or (how == 2 and random_chance(&d.random, kept)):
+        if (how == 0 and at < place) or (how == 1 and at >= place) or (how == 2 and random_chance(&d.random, surviving)):
             memcpy(f.data + offset + at, data + at, n)
         at += n
 
@@ -227,7 +227,7 @@ cdef int _sync(Disk *disk, int fd) noexcept nogil:
     cdef SimDisk *d = <SimDisk *>disk.context
     cdef SimFile *f = opened(d, fd)
     cdef Unsynced *u
-    cdef size_t i, kept = 0
+    cdef size_t i, surviving = 0
     if f == NULL:
         return EBADF
     if dies(d):
@@ -241,15 +241,15 @@ cdef int _sync(Disk *disk, int fd) noexcept nogil:
     for i in range(f.unsynced_count):
         u = &f.unsynced[i]
         if u.lost:
-            f.unsynced[kept] = u[0]
-            kept += 1
+            f.unsynced[surviving] = u[0]
+            surviving += 1
             continue
         d.synced += 1
-        settle_older(f, kept, u.offset, u.size)
+        settle_older(f, surviving, u.offset, u.size)
         if d.persisted != NULL and not d.rewritten:
             d.persisted(d.context, f.name, u.offset, f.data + u.offset, u.size)
         free(u.old)
-    f.unsynced_count = kept
+    f.unsynced_count = surviving
     return 0
 
 
@@ -351,7 +351,7 @@ cdef void free_file(SimFile *f) noexcept nogil:
 
 cdef void sweep(SimDisk *d) noexcept nogil:
     """Frees each file that is not open and has no name, if a loss of power cannot restore the name."""
-    cdef size_t i, kept = 0
+    cdef size_t i, surviving = 0
     cdef int k
     cdef bint used
     for i in range(d.file_count):
@@ -359,11 +359,11 @@ cdef void sweep(SimDisk *d) noexcept nogil:
         for k in range(MAX_OPEN):
             used = used or d.open[k] == d.files[i]
         if used:
-            d.files[kept] = d.files[i]
-            kept += 1
+            d.files[surviving] = d.files[i]
+            surviving += 1
         else:
             free_file(d.files[i])
-    d.file_count = kept
+    d.file_count = surviving
 
 
 cdef void simdisk_free(SimDisk *d) noexcept nogil:
@@ -388,17 +388,17 @@ cdef void undo_change(Change *c) noexcept nogil:
 
 cdef void undo_write(SimDisk *d, SimFile *f, Unsynced *u, double lost) noexcept nogil:
     cdef uint64_t at = 0, n
-    cdef uint64_t kept = 0
+    cdef uint64_t surviving = 0
     while at < u.size:
         n = min(<uint64_t>SECTOR, u.size - at)
         if random_chance(&d.random, lost) or u.lost:
             memcpy(f.data + u.offset + at, u.old + at, n)
         else:
-            kept += n
+            surviving += n
         at += n
-    if kept < u.size:
+    if surviving < u.size:
         d.dropped += 1
-    if kept == 0 and u.offset + u.size == f.size and u.old_size < f.size:
+    if surviving == 0 and u.offset + u.size == f.size and u.old_size < f.size:
         f.size = max(u.old_size, f.synced_size)
 
 

@@ -170,21 +170,21 @@ def fewest(faults: Sequence[T], fails: Callable[[list[T]], R | None]) -> R | Non
     ``fails`` runs the simulation with some of the faults, and returns the failure, or None. Returns the failure with the
     fewest faults, or None if every run with fewer faults has passed.
     """
-    kept, best = list(faults), None
-    step = max(len(kept) // 2, 1)
+    remaining, best = list(faults), None
+    step = max(len(remaining) // 2, 1)
     tries = 0
-    while kept:
+    while remaining:
         at, shrunk = 0, False
-        while at < len(kept):
+        while at < len(remaining):
             if tries == PATIENCE:
                 return best
             tries += 1
-            fewer = kept[:at] + kept[at + step :]
+            fewer = remaining[:at] + remaining[at + step :]
             found = fails(fewer)
             if found is None:
                 at += step
             else:
-                best, kept, shrunk = found, fewer, True
+                best, remaining, shrunk = found, fewer, True
         if step == 1 and not shrunk:
             break
         step = max(step // 2, 1)

@@ -57,11 +57,11 @@ class SkippingOperator:
 
     async def _skip(self, handle: Callable[[int, str], Group], alarm: Alarm, hits: Counter[str]) -> None:
         assert alarm.instance is not None
-        assert alarm.place is not None
+        assert alarm.index is not None
         assert alarm.checksum is not None
         try:
             group = handle(alarm.node_id, alarm.group or "")
-            await group.admin.skip(alarm.instance, alarm.place, alarm.checksum, timeout=self._dice.choice([0.2, 3]))
+            await group.admin.skip(alarm.instance, alarm.index, alarm.checksum, timeout=self._dice.choice([0.2, 3]))
         except (ConfigError, UnknownGroup):
             hits["old alarms"] += 1  # the node has restarted or recovered, or the group is gone
         except PaxosError:

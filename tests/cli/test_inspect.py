@@ -32,7 +32,7 @@ from paxos.cli.files import exit_on_sigterm
 from paxos.cli.resp_client import ReplyError, RespClient
 from paxos.config import parse_address
 from paxos.kv import KvServer, KvStateMachine
-from paxos.offline import StoppedNode, StoredGroup, json_data
+from paxos.offline import StoppedNode, StoredGroup, to_json
 from paxos.offline.history import _Values
 from paxos.recipes import Counter, Dict
 from paxos.system.records import CALLS, SYSTEM, AbandonKey, Calls, KeyedCalls
@@ -272,8 +272,8 @@ def test_recipes_bytes_large_values_and_a_failed_group(tmp_path: Path, tool: Too
             alarm = await until(lambda: next((one for one in alarms if one.kind == "apply-failed"), None), "the alarm")
             found = await tool.history(*words)
             assert [bytes.fromhex(each["hex"]) for each in found] == [b"a\xff", large, b"poison"]
-            numbers = found[2]["instance"], found[2]["place"], found[2]["checksum"]
-            assert numbers == (alarm.instance, alarm.place, alarm.checksum)
+            numbers = found[2]["instance"], found[2]["index"], found[2]["checksum"]
+            assert numbers == (alarm.instance, alarm.index, alarm.checksum)
             assert "(400,003 bytes)" in await tool("history", *words, "--text", "xend")
             assert f"cannot apply instance {alarm.instance}" in await tool("state", *words, status=1)
             assert f"RuntimeError('cannot apply this') at {__file__}:" in tool.err

@@ -282,7 +282,9 @@ def test_log_prints_members_and_membership_changes(members: Leftovers, capsys: p
     (node, _) = lines(capsys, 0, "log", one, "--json")
     assert [member["role"] for member in node["first_members"]] == ["voter", "voter"]
     assert (node["membership_version"], node["in_force"], node["before"], node["as_of"]) == (2, 66, [1, 2], 3)
-    assert [(m["node"], m["place"], m["role"], m["since"], m["instead"], m["address"]) for m in node["members"]] == [
+    assert [
+        (m["node"], m["member_index"], m["role"], m["since"], m["instead"], m["address"]) for m in node["members"]
+    ] == [
         (1, 0, "voter", 0, 0, "10.0.0.1:7101"),
         (2, 1, "leaving", 0, 0, ""),
         (7, 2, "voter", 66, 0, ""),
@@ -296,7 +298,7 @@ def test_log_prints_members_and_membership_changes(members: Leftovers, capsys: p
     (change,) = lines(capsys, 0, "log", one, "--instance", 1, "--json")
     assert change["change"]["version"] == 0
     assert change["change"]["members"][2] == {
-        "node": 7, "place": 2, "role": "learner", "incarnation": told[7], "instead": 2, "address": "host7:1",
+        "node": 7, "member_index": 2, "role": "learner", "incarnation": told[7], "instead": 2, "address": "host7:1",
     }  # fmt: skip
     assert main(["log", str(one), "--instance", "1"]) == 0
     out = capsys.readouterr().out
@@ -381,7 +383,7 @@ def test_a_base_record_shows_the_membership(tmp_path: Path, capsys: pytest.Captu
         [1, 2],
         0,
     )
-    assert [(m["node"], m["role"], m["place"]) for m in body["members"]] == [(1, "voter", 0), (2, "voter", 1)]
+    assert [(m["node"], m["role"], m["member_index"]) for m in body["members"]] == [(1, "voter", 0), (2, "voter", 1)]
     assert main(["log", str(tmp_path / "1"), "--records", "--type", "base"]) == 0
     assert " members=1,2 in_force=0 as_of=0 before=1,2 " in capsys.readouterr().out
 
@@ -493,13 +495,13 @@ def test_skip_skips_a_value_that_the_service_cannot_apply(tmp_path: Path, capsys
             with pytest.raises(paxos.StateMachineFailed):
                 await nodes[1].propose(bytes([v.VERSION + 1, 1]))  # a later release wrote it
             (alarm,) = alarms
-            command = f"paxos skip {alarm.instance} {alarm.place} {alarm.checksum} --at HOST:PORT"
+            command = f"paxos skip {alarm.instance} {alarm.index} {alarm.checksum} --at HOST:PORT"
             assert command in alarm.text
-            assert await skip(alarm.instance, alarm.place, "0" * 8) == 1
-            assert f"has not failed at the value {alarm.instance} {alarm.place} 00000000" in capsys.readouterr().err
-            assert await skip(alarm.instance, alarm.place, "poison") == 1
+            assert await skip(alarm.instance, alarm.index, "0" * 8) == 1
+            assert f"has not failed at the value {alarm.instance} {alarm.index} 00000000" in capsys.readouterr().err
+            assert await skip(alarm.instance, alarm.index, "poison") == 1
             assert "must have 8 hexadecimal digits" in capsys.readouterr().err
-            assert await skip(alarm.instance, alarm.place, alarm.checksum) == 0
+            assert await skip(alarm.instance, alarm.index, alarm.checksum) == 0
             assert "build their state again" in capsys.readouterr().out
             assert [alarm.kind for alarm in alarms] == ["apply-failed", "value-skipped"]
             await server.close()

@@ -130,7 +130,7 @@ def story(test: Callable[[Site], Awaitable[None]]) -> Callable[[Site], None]:
 
 
 def numbers(alarm: paxos.Alarm) -> tuple[object, ...]:
-    return alarm.instance, alarm.place, alarm.checksum
+    return alarm.instance, alarm.index, alarm.checksum
 
 
 @story

@@ -74,7 +74,7 @@ USUAL: dict[str, dict[str, Any]] = {
     **{name: {} for name in ("wait_ready", "status", "leader", "members", "groups", "admin.reset_time")},
     "create_group": {"name": "kept", "kind": "bank", "voters": [1]},
     "drop_group": {"name": "missing"},
-    "admin.skip": {"instance": 1, "place": 0, "checksum": "1a2b3c4d"},
+    "admin.skip": {"instance": 1, "index": 0, "checksum": "1a2b3c4d"},
     "admin.transfer": {"node_id": 9},
     "admin.transfer_all": {"node_id": 9},
     "admin.set_lease": {"seconds": 0},

@@ -256,7 +256,7 @@ def test_a_skip_leaves_out_only_its_value_of_a_batch() -> None:
             answers = table.applier.apply(0, [(0, [b"first"]), (CALLS, run)])
         except AssertionError:
             assert table.applier.failed is not None
-            assert table.applier.failed.place == place
+            assert table.applier.failed.index == place
             skips.add(table.applier.failed, 1)
     table.instance = 0
     expected = Answer(Verdict.NOT_KEPT, [b"b", Verdict.FENCED, b"c", Verdict.FENCED])
@@ -271,7 +271,7 @@ def test_a_node_starts_without_a_skipped_value(tmp_path: Path, values: list[byte
     with paxos.SyncNode.open(tmp_path, on_alarm=alarms.append, **options) as node:
         with pytest.raises(paxos.StateMachineFailed):
             node.execute_many(values)
-        node.admin.skip(alarms[0].instance, alarms[0].place, alarms[0].checksum)  # type: ignore[arg-type]
+        node.admin.skip(alarms[0].instance, alarms[0].index, alarms[0].checksum)  # type: ignore[arg-type]
     with paxos.SyncNode.open(tmp_path, **options) as node:
         assert node.execute(b"state") == [*values[:-1:2], *values[2:], b"state"]
 

@@ -257,8 +257,8 @@ def test_callers_at_a_slow_node_get_no_result_from_an_instance_with_a_skipped_va
         calls = [sim.at(3, "shop").propose(b"%d" % value, timeout=200) for value in values]
         await sim.until(lambda: sim.failed(1, "shop") and sim.failed(2, "shop"))
         alarm = [alarm for alarm in sim.alarms if alarm.kind == "apply-failed"][-1]
-        assert alarm.place == values.index(POISON), "all values are in one instance"
-        await sim.at(1, "shop").admin.skip(alarm.instance, alarm.place, alarm.checksum, timeout=30)
+        assert alarm.index == values.index(POISON), "all values are in one instance"
+        await sim.at(1, "shop").admin.skip(alarm.instance, alarm.index, alarm.checksum, timeout=30)
         await sim.restart(1, 2)
         await sim.total(1, "shop")
         HANGING.clear()

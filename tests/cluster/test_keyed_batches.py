@@ -207,7 +207,7 @@ def test_a_skip_fences_only_its_key_of_a_batch() -> None:
     with pytest.raises(AssertionError):
         failing.apply(0, [(CALLS, run)])
     assert failing.failed is not None
-    assert failing.failed.place == 4
+    assert failing.failed.index == 4
     (skips := SkipList()).add(failing.failed, 1)
     machines = Machines({0: Journal()}, {0: -1}, skips)
     for instance in (0, 1):

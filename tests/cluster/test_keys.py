@@ -218,7 +218,7 @@ def test_threads_results_and_skipped_values(tmp_path: Path, size: int) -> None:
         assert (node.abandon("b"), node.abandon("d")) == (paxos.Outcome(applied=True), paxos.Outcome(applied=False))
         with pytest.raises(paxos.StateMachineFailed):
             node.execute(b"poison" + bytes(size), key="c")
-        node.admin.skip(alarms[0].instance, alarms[0].place, alarms[0].checksum)  # type: ignore[arg-type]
+        node.admin.skip(alarms[0].instance, alarms[0].index, alarms[0].checksum)  # type: ignore[arg-type]
     with paxos.SyncNode.open(tmp_path, **options) as node:
         with pytest.raises(paxos.Fenced, match="skipped"):
             node.execute(b"poison" + bytes(size), key="c")

@@ -474,8 +474,8 @@ def test_old_schemas_are_kept_within_bounds() -> None:
         agreed.change(row(1, "old", "withdrawn", low=version - 1))
         agreed.change(row(1, "old", str(version), low=version - 1))
         agreed.change(r.Raise([(1, "i")]))
-    assert list(agreed.schemas.bound["k"]) == list(range(100 - schemas.KEPT, 100))
-    assert len(agreed.schemas.texts) == schemas.KEPT + 1
+    assert list(agreed.schemas.bound["k"]) == list(range(100 - schemas.RETAINED, 100))
+    assert len(agreed.schemas.texts) == schemas.RETAINED + 1
     assert "has forgotten" in str(agreed.schemas.refusal("k", schemas.code_of({0: Shop()})))
 
 

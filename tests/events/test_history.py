@@ -182,7 +182,7 @@ def test_a_skipped_value_ends_all_cursors() -> None:
         (event,) = await taken(events, 1)
         value = await until(lambda: sim.node(1)._calls.group.applier.machines.failed, "node 1 has failed")
         await sim.sleep(1)
-        await sim.node(1).admin.skip(value.instance, value.place, value.checksum, timeout=30)
+        await sim.node(1).admin.skip(value.instance, value.index, value.checksum, timeout=30)
         await sim.sleep(1)
         for node in (1, 2):
             await sim.deploy(node)

@@ -53,7 +53,7 @@ TARGETS = {
         words=("/", "./", "../", "/.."),
     ),
     "resp": Target(
-        "_streams", ("remote/_requests",), seeds.resp, 128,
+        "_streams", ("server/_requests",), seeds.resp, 128,
         ("server/_requests.pyx:split", " and _HEX.match(line, at + 1)", ""),
     ),
     "service": Target(

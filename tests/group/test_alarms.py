@@ -158,10 +158,10 @@ class Poisoned(Journal):
             chosen(0, b"poison"),
             paxos.Alarm(
                 "apply-failed",
-                "the state machine raised at instance 0: it could not apply the value at place 0",
+                "the state machine raised at instance 0: it could not apply the value at index 0",
                 1,
                 instance=0,
-                place=0,
+                index=0,
                 checksum=f"{checksum(b'poison'):08x}",
             ),
         ),

@@ -119,7 +119,7 @@ def test_the_value_that_a_state_machine_could_not_apply_is_named(make_engines: M
     assert isinstance(outcome, paxos.StateMachineFailed)
     failed = s.groups[1].applier.machines.failed
     assert failed is not None
-    assert (failed.place, failed.checksum) == (1, f"{checksum(b'error'):08x}")
+    assert (failed.index, failed.checksum) == (1, f"{checksum(b'error'):08x}")
     assert s.alarms.counts == {"apply-failed": 1}
 
 
@@ -193,7 +193,7 @@ def test_the_value_of_a_batch_that_has_failed_is_named(make_engines: MakeEngines
     assert 1 not in s.take()
     failed = s.groups[1].applier.machines.failed
     assert failed is not None
-    assert (failed.place, failed.checksum) == (place, f"{checksum(last[1][-1]):08x}")
+    assert (failed.index, failed.checksum) == (place, f"{checksum(last[1][-1]):08x}")
 
 
 def test_an_interrupt_in_one_group_loses_no_event_of_others(make_engines: MakeEngines) -> None:

@@ -79,7 +79,7 @@ class Nodes(Cluster):
         with pytest.raises(paxos.PartialOutcome):
             await self.nodes[1].propose_many([b"c", POISON, b"d"], timeout=DEADLINE)
         await self.failed(*self.nodes)
-        (told,) = {(alarm.instance, alarm.place, alarm.checksum) for id_ in self.nodes for alarm in self.alarms[id_]}
+        (told,) = {(alarm.instance, alarm.index, alarm.checksum) for id_ in self.nodes for alarm in self.alarms[id_]}
         assert None not in told
         return told  # type: ignore[return-value]
 
@@ -192,9 +192,9 @@ def test_a_value_that_a_majority_has_applied_is_not_skipped(tmp_path: Path) -> N
         await nodes.failed(3)
         alarm = nodes.alarms[3][0]
         with pytest.raises(paxos.Refused, match="nodes 1, 2 have applied this value"):
-            await nodes.nodes[3].admin.skip(alarm.instance, alarm.place, alarm.checksum, timeout=DEADLINE)
+            await nodes.nodes[3].admin.skip(alarm.instance, alarm.index, alarm.checksum, timeout=DEADLINE)
         with pytest.raises(paxos.ConfigError, match="has not failed at the value"):
-            await nodes.nodes[1].admin.skip(alarm.instance, alarm.place, alarm.checksum, timeout=DEADLINE)
+            await nodes.nodes[1].admin.skip(alarm.instance, alarm.index, alarm.checksum, timeout=DEADLINE)
         await nodes.restart(3, machine=Cured)
         await nodes.agree(POISON)
 
@@ -250,7 +250,7 @@ def test_a_node_that_has_applied_the_value_builds_its_state_again(tmp_path: Path
         await nodes.nodes[3].propose(b"a", timeout=DEADLINE)
         await nodes.nodes[3].admin.checkpoint()
         alarm = nodes.alarms[1][0]
-        await nodes.nodes[1].admin.skip(alarm.instance, alarm.place, alarm.checksum, timeout=DEADLINE)
+        await nodes.nodes[1].admin.skip(alarm.instance, alarm.index, alarm.checksum, timeout=DEADLINE)
         await nodes.failed(3)
         assert nodes.alarms[3][0].kind == "diverged"
         await nodes.restart(machine=Cured)
@@ -278,7 +278,7 @@ def test_a_node_without_the_necessary_log_fetches_a_state_without_the_value(tmp_
                 await nodes.nodes[3].propose(b"%060000d" % written, timeout=DEADLINE)
                 written += 1
             await nodes.nodes[3].admin.checkpoint()
-        await nodes.nodes[2].admin.skip(alarm.instance or 0, alarm.place or 0, alarm.checksum or "", timeout=DEADLINE)
+        await nodes.nodes[2].admin.skip(alarm.instance or 0, alarm.index or 0, alarm.checksum or "", timeout=DEADLINE)
         await nodes.failed(3)
         await nodes.restart(machine=Cured)
         await nodes.ready()
@@ -296,7 +296,7 @@ def test_the_key_of_a_skipped_value_is_never_applied(tmp_path: Path) -> None:
             await nodes.nodes[1].execute(POISON, key="k", timeout=DEADLINE)
         await nodes.failed(1, 2, 3)
         alarm = nodes.alarms[2][0]
-        await nodes.nodes[2].admin.skip(alarm.instance, alarm.place, alarm.checksum, timeout=DEADLINE)
+        await nodes.nodes[2].admin.skip(alarm.instance, alarm.index, alarm.checksum, timeout=DEADLINE)
         await nodes.restart(machine=Cured)
         assert await nodes.nodes[3].abandon("k", timeout=DEADLINE) == paxos.Outcome(applied=False)
         with pytest.raises(paxos.Fenced):
@@ -349,7 +349,7 @@ def test_a_cluster_recovered_from_a_state_with_the_value_keeps_it(tmp_path: Path
         await nodes.nodes[3].propose(b"a", timeout=DEADLINE)
         await nodes.nodes[3].admin.checkpoint()
         alarm = nodes.alarms[1][0]
-        await nodes.nodes[1].admin.skip(alarm.instance, alarm.place, alarm.checksum, timeout=DEADLINE)
+        await nodes.nodes[1].admin.skip(alarm.instance, alarm.index, alarm.checksum, timeout=DEADLINE)
         await nodes.failed(3)
         await nodes.stop()
         with Recovery([tmp_path / "3"]) as recovery:

@@ -114,7 +114,7 @@ def test_answers_are_paced() -> None:
 
 
 def test_a_point_looks_at_few_groups_and_keeps_the_worst_in_view(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(trends, "IN_TURN", 2)
+    monkeypatch.setattr(trends, "PER_SAMPLE", 2)
     groups = {id_: SimpleNamespace(applied=9, engine=Mock(**{"backlog.return_value": (10, 0, 0)})) for id_ in range(8)}
     for group in groups.values():
         group.state = SimpleNamespace(outside=None)

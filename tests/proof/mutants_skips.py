@@ -102,8 +102,8 @@ SKIPS: Final[tuple[Mutant, ...]] = (
         more=(
             (
                 "system/skip_list.py:leave_out",
-                "        places = {value.place for value in self.instances.get(instance, {})}\n",
-                "        places = {value.place for value, at in self.instances.get(instance, {}).items() if at}\n",
+                "        indexes = {value.index for value in self.instances.get(instance, {})}\n",
+                "        indexes = {value.index for value, at in self.instances.get(instance, {}).items() if at}\n",
             ),
         ),
     ),

@@ -201,7 +201,7 @@ class Model(RuleBasedStateMachine):
 
 @pytest.mark.parametrize("examples", [2, pytest.param(15, marks=pytest.mark.proof)])
 def test_the_database_is_like_a_list_of_pages(examples: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in (database, store):
+    for module in (database, page_store):
         monkeypatch.setattr(module, "MOST_PAGES", 2)  # so that tidying takes several instances
     run_state_machine_as_test(Model, settings=settings(max_examples=examples, stateful_step_count=30, derandomize=True))  # type: ignore[no-untyped-call]
 
@@ -236,7 +236,7 @@ def test_a_base_names_the_history_and_the_epoch(bare: Bare) -> None:
 def test_a_large_transaction_counts_at_once_and_later_commits_go_on_top(
     bare: Bare, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for module in (database, store):
+    for module in (database, page_store):
         monkeypatch.setattr(module, "MOST_PAGES", 1)
     old, new = [page(n) for n in range(5)], [page(n) for n in range(10, 15)]
     bare.write(dict(enumerate(old)), 5)

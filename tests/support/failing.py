@@ -130,7 +130,7 @@ class Failing(SimCluster):
         await self.until(lambda: all(self.failed(node, name) for node in failing))
         alarm = [alarm for alarm in self.alarms if alarm.kind == "apply-failed"][-1]
         assert alarm.instance is not None
-        return alarm.instance, alarm.place, alarm.checksum
+        return alarm.instance, alarm.index, alarm.checksum
 
     async def cut_log(self, name: str, instance: int, *nodes: int) -> None:
         """Writes to another group until these nodes have deleted an instance of this group from their logs."""

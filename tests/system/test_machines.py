@@ -71,13 +71,13 @@ def test_the_failing_value_is_found_among_values_with_keys() -> None:
 )
 def test_the_failing_value_of_a_batch_is_named_only_if_it_is_known(take: Any, place: int | None) -> None:
     failed = failure(Batches(take), [(0, [b"a", b"b", POISON, b"c"])])
-    assert (failed and failed.place) == place
+    assert (failed and failed.index) == place
 
 
 def test_the_only_value_of_a_batch_is_the_failing_one() -> None:
     failed = failure(Batches(lambda values: check(values[0])), [(0, [POISON])])
     assert failed is not None
-    assert failed.place == 0
+    assert failed.index == 0
 
 
 def test_a_failure_without_values_names_no_value() -> None:

@@ -15,7 +15,8 @@ FEATURES = {
     "files": (
         *OF_STATES, "kept results checked", "kept events checked", "answered under version 2", "timers", "groups made",
     ),
-    "sql": (*OF_STATES, "commits in several values", "writes that are OUTDATED", "writes that are NO_WRITE_LOCK", "waits", "events"),
+    "sql": (*OF_STATES, "commits in several values", "writes that are OUTDATED", "writes that are NO_WRITE_LOCK",
+            "waits", "events"),
 }  # fmt: skip
 
 
