@@ -23,8 +23,12 @@ LAYERS = (
     "system",
     "checkpoints",
     "group",
+    "cluster",
     "node",
-    "remote",
+    "calls",
+    "rpc",
+    "client",
+    "server",
     "metrics",
     "api",
     "recipes",
@@ -35,6 +39,13 @@ LAYERS = (
     "cli",
 )
 WORDS = {"_kernel", "alarm", "children", "config", "errors", "hints", "kernel", "logs", "mounts", "release", "status"}
+#: The layers that a folder must not import, although they are above it.
+APART = {
+    **{name: {"network"} for name in ("tasks", "members", "system", "checkpoints", "group", "cluster")},
+    "rpc": {*LAYERS[: LAYERS.index("rpc")]} - {"words", "codec", "machine", "tasks", "members"},
+    "client": {"protocol", "_core", "log", "engine", "network", "checkpoints", "cluster", "node", "calls"},
+    "server": {"client"},
+}
 #: Modules for the operating system, time and random numbers, which pure functions do not use.
 IMPURE = {"posix", "os", "time", "socket", "random", "threading"}
 PURE = ("protocol/*", "_core", "log/_log", "log/_recovery")
@@ -61,12 +72,13 @@ def module_of(path: Path) -> str:
 
 
 def against_the_rule(path: Path, text: str) -> list[str]:
-    """The imports of a file from a lower layer."""
+    """The imports of a file from a lower layer, or from one that is apart."""
     own = module_of(path)
     return [
         f"{path.relative_to(TOP)}:{line}: {layer(own)} imports {module}, which is in {layer(module)}"
         for line, module in imports(path, text)
-        if module.split(".")[0] == "paxos" and LAYERS.index(layer(module)) > LAYERS.index(layer(own))
+        if module.split(".")[0] == "paxos"
+        if LAYERS.index(layer(module)) > LAYERS.index(layer(own)) or layer(module) in APART.get(layer(own), ())
     ]
 
 
@@ -87,6 +99,7 @@ def test_every_folder_of_the_package_is_a_layer() -> None:
         ("protocol/_codec.pyx", "    import paxos.log._files"),
         ("group/group.py", "def f():\n    from paxos.node import groups"),
         ("group/group.py", "from ..api.node import Node"),
+        ("server/backups.py", "from paxos.client.link import Link"),
         ("testing/cluster.py", "from paxos import kv"),
     ],
 )
@@ -126,7 +139,20 @@ def test_roles_of_the_protocol_do_not_import_each_other() -> None:
 @pytest.mark.parametrize("package", ["kv", "cli", "recipes", "sql"])
 def test_recipes_service_and_command_line_use_the_public_api(package: str) -> None:
     """Like other users, they may import ``paxos`` and its public modules only."""
-    public = {"errors", "config", "children", "remote", "metrics", "kv", "cli", "testing", "offline", "recipes", "sql"}
+    public = {
+        "errors",
+        "config",
+        "children",
+        "rpc",
+        "server",
+        "metrics",
+        "kv",
+        "cli",
+        "testing",
+        "offline",
+        "recipes",
+        "sql",
+    }
     public.add("kernel")  # not for users, but no other module may make these system calls
     public.add("hints")  # not for users; it only hides the differences between Pythons
     modules = {path.stem for path in (TOP / "paxos").glob("*")}

@@ -9,6 +9,7 @@ from typing import Any, ClassVar, Final, Protocol
 
 from paxos.client import writes
 from paxos.client.admin_calls import Watch, ask
+from paxos.client.fetched_backup import FetchedBackup
 from paxos.client.link import Call, Target
 from paxos.client.subscribing import subscribe
 from paxos.config import voter_ids
@@ -19,7 +20,6 @@ from paxos.machine.statemachine import check_consistency
 from paxos.members.member_table import Members, MembershipChange
 from paxos.rpc.replies import LARGEST
 from paxos.rpc.verbs import VERBS
-from paxos.server.backups import FetchedBackup
 from paxos.status import Leader
 from paxos.system.group_names import FIND_GROUP, checked_name
 from paxos.system.outcome import Outcome, required_key

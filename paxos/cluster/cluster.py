@@ -25,8 +25,6 @@ from paxos.members.join_requests import admit_nodes
 from paxos.members.members_copy import keep_copy
 from paxos.members.own_place import OwnPlace
 from paxos.members.wait_reasons import group_waits_for
-from paxos.node.certificates import CertificateAlarms
-from paxos.node.survey import Survey
 from paxos.status import GroupInfo
 from paxos.system.epochs import epoch_at
 from paxos.system.group_names import checked_name
@@ -51,7 +49,7 @@ class Cluster:
     """The cluster, as one node sees it. Use it on the applying thread only, except where a method says otherwise.
 
     ``tasks`` are those of the node. ``kinds`` are the kinds of groups that this node knows, in sorted order. ``addresses``
-    are those in ``cluster=``. ``wall`` returns the wall clock in ns, and ``free_space`` the free bytes of the volume.
+    are those in ``cluster=``. ``wall`` returns the wall clock in ns.
     """
 
     def __init__(
@@ -62,7 +60,6 @@ class Cluster:
         kinds: tuple[str, ...],
         addresses: Mapping[int, str],
         wall: Callable[[], int],
-        free_space: Callable[[], int],
     ) -> None:
         self._groups = groups
         #: A number that changes with the groups, and the callbacks for each new one.
@@ -77,8 +74,6 @@ class Cluster:
         self._wall = wall
         self.steps = MemberSteps(first, groups.table, groups.running, groups.infos)
         self.missing_voters = MissingVoters(first, groups.table)
-        self.certificates = CertificateAlarms(first.alarms)
-        self.survey = Survey(groups, self.missing_voters, self.certificates, wall, free_space)
         self._lost_majorities = LostMajorities(first, groups.table, groups.running)
         self.place = place = OwnPlace(
             first.engine, first.alarms, first.members, first.leadership, first.state.set_outside

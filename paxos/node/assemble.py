@@ -36,12 +36,14 @@ from paxos.group.state import GroupState
 from paxos.machine.statemachine import StateMachineFactory, has_marks, stores_state
 from paxos.members.known import KnownMembers
 from paxos.members.known_leader import Leadership
+from paxos.node.certificates import CertificateAlarms
 from paxos.node.checkpoint_scheduler import CheckpointScheduler
 from paxos.node.hangs import Hangs
 from paxos.node.log_budget import LogBudget
 from paxos.node.platform import Platform
 from paxos.node.runtime import NodeRuntime
 from paxos.node.shutdown_checksums import ShutdownChecksums
+from paxos.node.survey import Survey
 from paxos.system.agreed import FIRST
 from paxos.system.folders import Folders
 from paxos.system.group_table import GroupRow, GroupTable
@@ -72,14 +74,9 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
     versions = Versions(first, running, tasks, kinds, platform.wall_clock, automatic=options.auto_upgrade)
     files = DroppedFiles(engine, table, first.tasks, platform.directory)
     groups = Groups(engine, running, table, changes, builder, versions, files)
-    cluster = Cluster(
-        groups,
-        versions,
-        tasks,
-        tuple(sorted(kinds.versions)),
-        platform.addresses,
-        platform.wall_clock,
-        platform.free_space,
+    cluster = Cluster(groups, versions, tasks, tuple(sorted(kinds.versions)), platform.addresses, platform.wall_clock)
+    survey = Survey(
+        groups, cluster.missing_voters, CertificateAlarms(first.alarms), platform.wall_clock, platform.free_space
     )
     scrub = Scrub(
         first.engine, first.tasks, first.checkpoints, options.scrub_rate, alarms,
@@ -92,6 +89,7 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
         tasks,
         groups,
         cluster,
+        survey,
         scheduler,
         Balancer(first, table, running, tasks),
         scrub,

@@ -120,11 +120,11 @@ def take_overview(runtime: NodeRuntime, wait: float = WAIT, *, every_group: bool
 def _take(runtime: NodeRuntime, wait: float, every_group: bool) -> Overview:
     engine, own = runtime.engine, runtime.engine.node_id
     native, python = engine.stuck()
-    answers = runtime.cluster.survey.ask(0 if native or python else wait)
+    answers = runtime.survey.ask(0 if native or python else wait)
     status, members, now = runtime.first.engine.status(), runtime.first.members.now, engine.now()
     reached = {own, *(node for node, up in status.peers.items() if up)}
     facts = {node: told for node, told in answers.items() if node in reached and now - told.asked < FRESH}
-    facts = dict(sorted({**facts, own: runtime.cluster.survey.own_facts(now)}.items()))
+    facts = dict(sorted({**facts, own: runtime.survey.own_facts(now)}.items()))
     leader = status.leader_id if status.established and status.leader_id in reached else None
     configured = runtime.cluster.addresses
     views = [

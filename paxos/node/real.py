@@ -130,8 +130,8 @@ def open_node(
         runtime = assemble(platform, options, kinds, alarms)
         runtime.start()
         if credentials is not None:
-            runtime.cluster.certificates.ports.append(own := NodeCertificates(engine, node_id, credentials))
-            runtime.tasks.start(own.watch(sources, runtime.tasks, runtime.cluster.certificates))
+            runtime.survey.certificates.ports.append(own := NodeCertificates(engine, node_id, credentials))
+            runtime.tasks.start(own.watch(sources, runtime.tasks, runtime.survey.certificates))
             if options.insecure:
                 danger = "this node has TLS, but insecure=True still lets anybody in. Remove it when all nodes have TLS"
         for text in filter(None, (danger, exposed)):

@@ -32,6 +32,7 @@ from paxos.node.log_budget import LogBudget
 from paxos.node.platform import Platform
 from paxos.node.reports import Reports
 from paxos.node.shutdown_checksums import ShutdownChecksums
+from paxos.node.survey import Survey
 from paxos.status import NodeStatus
 from paxos.tasks.runner import Tasks
 
@@ -91,6 +92,7 @@ class NodeRuntime:
         tasks: Tasks,
         groups: Groups,
         cluster: Cluster,
+        survey: Survey,
         scheduler: CheckpointScheduler,
         balancer: Balancer,
         scrub: Scrub,
@@ -109,7 +111,7 @@ class NodeRuntime:
         self.first = groups.first
         self.lookups = Lookups(groups, tasks)
         self.cluster = cluster
-        self._versions = cluster.versions
+        self.survey = survey
         self._scheduler = scheduler
         self.balancer = balancer
         self._scrub = scrub
@@ -162,12 +164,12 @@ class NodeRuntime:
                 raise
             finally:
                 self._written |= applied
-                if events or engine.poked or self._versions.starting:
+                if events or engine.poked or self.cluster.versions.starting:
                     self._queue(events)
-            if with_timers := self._versions.timestamps.with_timers:
+            if with_timers := self.cluster.versions.timestamps.with_timers:
                 for id_ in applied:  # the fast path brings no event, but it may have set a timer
                     if (timed := with_timers.get(id_)) is not None:
-                        timed.guard(self._versions.notice, timed)
+                        timed.guard(self.cluster.versions.notice, timed)
         if self._unhandled:
             self._handle_events()
         if (now := engine.now()) >= self._check_at and not self.first.closed:
@@ -180,7 +182,7 @@ class NodeRuntime:
         while poked:
             events.setdefault(poked.pop(), [])
         # The first group comes first, because it may make the other groups. A starting node waits for a certain instance.
-        if 0 in events or self._versions.starting:
+        if 0 in events or self.cluster.versions.starting:
             self._unhandled.append((0, events.pop(0, [])))
         self._unhandled += events.items()
 
@@ -198,7 +200,7 @@ class NodeRuntime:
                     self._unhandled.appendleft((id_, events[PIECE:]))
                     events = events[:PIECE]
             if (group := running.get(id_)) is not None:  # else it was dropped, or could not be made
-                group.handle(events or (), self._versions.notice if id_ else self.cluster.notice)
+                group.handle(events or (), self.cluster.versions.notice if id_ else self.cluster.notice)
                 if events is None and group.checkpoints.under_way:
                     group.guard(group.checkpoints.start_if_due)
             if self._unhandled:
@@ -230,10 +232,10 @@ class NodeRuntime:
         if not self.first.closed:
             for group in [group for group in self.groups.running.values() if group.publisher.feeds]:
                 group.guard(group.publisher.check)
-            self._versions.timestamps.check_clocks(self._active | self._written)
+            self.cluster.versions.timestamps.check_clocks(self._active | self._written)
             self._key_alarms.check(self._active | self._written)
             self.reports.check(self._active | self._written)
-            self.cluster.survey.note_log_writes()
+            self.survey.note_log_writes()
             self._scheduler.start_timed()
             self.first.guard(self._scheduler.start_if_due)  # the log may be long although no values arrive
             self.first.guard(self._log_budget.check)
@@ -279,14 +281,14 @@ class NodeRuntime:
             reads=group.reads.answered, read_rounds=s.read_rounds,
             peers=s.peers, state_machine_error=error_repr(group.error) if group.error is not None else None,
             alarms=group.alarms.counts, version=agreed.in_force, format=self.first.agreed.format,
-            kind_versions={} if group.kind else self._versions.of_kinds(),
-            held_back_by=tuple(self._versions.held_back([group.kind] if group.kind else self._versions.known)),
+            kind_versions={} if group.kind else self.cluster.versions.of_kinds(),
+            held_back_by=tuple(self.cluster.versions.held_back([group.kind] if group.kind else self.cluster.versions.known)),
             time=agreed.times.time / 1e9, steady_time=agreed.times.steady / 1e9,
             keys=len(agreed.keys), key_lifetime=agreed.keys.lifetime / 1e9, key_limit=agreed.keys.limit,
             event_bytes=events.size, event_limit=events.limit,
             subscribers=len(group.publisher.feeds),
             epoch=agreed.epoch, hangs=group.state.hangs,
-            certificate_expires=0 if group.id else self.cluster.certificates.expires,
+            certificate_expires=0 if group.id else self.survey.certificates.expires,
         )  # fmt: skip
 
     # -- the end: `refuse_calls`, `note_shutdown_checksums`, `stop`, then the owner stops the engine, then `close`

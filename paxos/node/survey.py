@@ -64,7 +64,7 @@ class Survey:
         self._engine = groups.first.engine.node
         self._free_space = free_space
         self._wall = wall
-        self._certificates = certificates
+        self.certificates = certificates
         self._groups = groups
         self._missing_voters = missing_voters
         self._first = groups.first
@@ -142,7 +142,7 @@ class Survey:
             free = 0
         return Facts(
             asked, self._wall(), __version__, most_lag, leads, free, self._first.engine.status().disk_full,
-            self._log_write(), self._certificates.expires,
+            self._log_write(), self.certificates.expires,
             sorted(node for node, up in engine.peers().items() if not up), self._alarms(troubles),
             {id_: troubles[id_] for id_ in worst}, len(troubles), self._slow(),
         )  # fmt: skip

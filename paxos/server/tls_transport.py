@@ -56,18 +56,18 @@ class Certificates(renewal.Renewal):
     async def watch(self, node: object) -> None:
         """Reads the files regularly, until the task is cancelled. ``node``, or its runtime, raises the alarms."""
         runtime = node if isinstance(node, NodeRuntime) else RUNTIMES.get(node)
-        ports = [] if runtime is None else runtime.cluster.certificates.ports
+        ports = [] if runtime is None else runtime.survey.certificates.ports
         ports.append(self)
         try:
             while True:
                 await asyncio.to_thread(self.step, self._read)
                 if runtime is not None:
-                    runtime.tasks.background.soon(runtime.cluster.certificates.check)
+                    runtime.tasks.background.soon(runtime.survey.certificates.check)
                 await asyncio.sleep(renewal.PERIOD)
         finally:
             ports.remove(self)
             if runtime is not None:
-                runtime.tasks.background.soon(runtime.cluster.certificates.check)
+                runtime.tasks.background.soon(runtime.survey.certificates.check)
 
 
 class Handshakes:

@@ -103,7 +103,7 @@ async def test_a_member_that_is_cut_off_does_not_keep_its_old_facts(sim: SimClus
 @simulated
 async def test_a_disk_that_has_just_become_slow_is_named_for_a_minute(sim: SimCluster) -> None:
     written = [100_000, 10.0]  # a simulated write has no measured time
-    runtime(sim, 3).cluster.survey._all_writes = lambda: (int(written[0]), written[1])  # type: ignore[method-assign]
+    runtime(sim, 3).survey._all_writes = lambda: (int(written[0]), written[1])  # type: ignore[method-assign]
     for _ in range(12):
         await sim.sleep(1)
         written = [written[0] + 5, written[1] + 0.4]
@@ -116,7 +116,7 @@ async def test_a_disk_that_has_just_become_slow_is_named_for_a_minute(sim: SimCl
 async def test_a_disk_is_slow_sooner_if_another_one_is_ten_times_as_fast(sim: SimCluster) -> None:
     for times, slow in ((0.001, 0.009, 0.02), [3]), ((0.003, 0.02, 0.02), []), ((0.06, 0.06, 0.06), [1, 2, 3]):
         for node, seconds in enumerate(times, 1):
-            runtime(sim, node).cluster.survey._log_write = partial(float, seconds)  # type: ignore[method-assign]
+            runtime(sim, node).survey._log_write = partial(float, seconds)  # type: ignore[method-assign]
         assert [text.split(":")[0] for text in problems(await look(sim))] == [
             f"the disk of node {node} is slow" for node in slow
         ]
@@ -223,7 +223,7 @@ async def test_many_callers_cause_one_question_and_no_write(sim: SimCluster) -> 
 @simulated
 async def test_the_texts_of_another_node_cannot_change_a_terminal(sim: SimCluster) -> None:
     await look(sim)
-    own = runtime(sim, 2).cluster.survey
+    own = runtime(sim, 2).survey
     evil = "\x1b[2J"
     forged = msgspec.structs.replace(
         own.ask(0)[1], release=evil, alarms=[AlarmFact(evil, evil, evil, 1.0, True)], troubles={0: evil, 7: evil}

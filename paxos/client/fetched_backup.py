@@ -1,0 +1,96 @@
+"""Fetches a backup from a node; see :mod:`paxos.server.backups`."""
+
+from __future__ import annotations
+
+import io
+import math
+import threading
+from collections.abc import Callable
+from concurrent import futures
+from typing import Any
+
+from typing_extensions import Buffer
+
+from paxos.client.link import Call, Link, Target
+from paxos.errors import BackupFailed, NotAvailable, OutcomeUnknown
+from paxos.tasks.completion import NOBODY, Completion, ThreadFuture, complete
+
+__all__ = ["FetchedBackup"]
+
+
+class FetchedBackup(io.RawIOBase):
+    """The bytes of a backup at a client; see :meth:`paxos.Admin.open_backup`.
+
+    The backup has a connection of its own. So it delays no calls, and stays at its node when the client goes on at another
+    one. ``post`` is :meth:`Link.post` for any thread. ``close`` may be called on any thread, and ends a read that is waiting.
+    """
+
+    def __init__(
+        self, post: Callable[..., None], refuse_own_thread: Callable[[], None], partial: bool, timeout: float
+    ) -> None:
+        self._post, self._refuse_own_thread, self._timeout = post, refuse_own_thread, timeout
+        self._words = ("BEGIN", "PARTIAL") if partial else ("BEGIN",)
+        self._own: list[Link] = []  # the link of this backup, after the first read
+        self._stop: futures.Future[None] = futures.Future()
+        self._rest: memoryview | None = memoryview(b"")  # None after the last part
+        self._reading = threading.Lock()
+
+    def readable(self) -> bool:
+        """Returns True."""
+        return True
+
+    def readinto(self, buffer: Buffer, /) -> int:
+        """Fills the buffer, and returns the number of bytes. Returns a smaller number only at the end."""
+        self._refuse_own_thread()
+        room, at = memoryview(buffer).cast("B"), 0
+        try:
+            with self._reading:
+                self._check_open()
+                while at < len(room) and self._rest is not None:
+                    rest = self._rest or memoryview(self._fetch())
+                    size = min(len(room) - at, len(rest))
+                    room[at : at + size], self._rest = rest[:size], rest[size:] if rest else None
+                    at += size
+        except BaseException:
+            self.close()
+            raise
+        return at
+
+    def _check_open(self) -> None:
+        if self._stop.done():  # a backup that has failed must not seem to be complete
+            raise BackupFailed("this backup was closed, or has failed: begin another one")
+
+    def _fetch(self) -> bytes:
+        part: ThreadFuture[bytes] = ThreadFuture()
+        words, self._words = self._words, ("NEXT",)
+        self._post(self._ask, part, words)
+        waiting: list[futures.Future[Any]] = [part, self._stop]
+        futures.wait(waiting, return_when=futures.FIRST_COMPLETED)
+        self._check_open()
+        try:
+            return part.result()
+        except (NotAvailable, OutcomeUnknown) as error:
+            raise BackupFailed(f"the backup is incomplete, so begin another one: {error}") from error
+
+    def _ask(self, link: Link, part: Completion, words: tuple[str, ...]) -> None:
+        self._check_open()
+        if not self._own:
+            self._own.append(link.apart())
+        elif not (self._own[0].connected or link.closed):
+            raise NotAvailable("the connection to the node has ended")
+        # Only the first call may go to another node. A checkpoint may take any time.
+        tried = len(link.addresses) if words == ("NEXT",) else 0
+        call = Call(part, Target(), "BACKUP", self._timeout, (self._timeout, *words), True, tried=tried, hold=math.inf)
+        self._own[0].begin(call)
+
+    def close(self) -> None:
+        """Ends the backup. The node may then remove the checkpoint that was being read."""
+        complete(self._stop, None)
+        if not self.closed and self._words == ("NEXT",):
+            self._post(_end_all, NOBODY, self._own)
+        super().close()
+
+
+def _end_all(link: Link, done: Completion, links: list[Link]) -> None:
+    for each in links:
+        each.end()
