@@ -8,6 +8,7 @@
 # Proofs, which those two run as a whole or in a shorter form:
 #   make proofs       long explorations and many simulated lives
 #   make mutants      bugs put in on purpose: is each of them caught?                 ARGS="-k name" picks some
+#   make campaign     simulated clusters under random faults                          ARGS="--seeds 0:1000", ARGS=--help
 #   make explore      scopes of the explorer                                          ARGS="--list", ARGS="return three"
 #   make fuzz         decoders and replicas under libFuzzer; needs clang              ARGS="frames --seconds 600", ARGS=--help
 #   make log-lives    lives of a log on a simulated disk                              ARGS="0 10000"
@@ -52,7 +53,7 @@ unexport PYTHONDONTWRITEBYTECODE
 STUBS   := $(subst /,.,$(patsubst %.pyi,%,$(wildcard paxos/_*.pyi paxos/*/_*.pyi)))
 SOURCES := $(wildcard paxos/*.pyx paxos/*.pxd paxos/*/*.pyx paxos/*/*.pxd tests/proof/*.pyx tests/proof/*.pxd) setup.py
 
-.PHONY: build demo quick test check nightly programs proofs mutants explore log-lives idle-leases corruption-rounds kill-rounds fault-rounds sql-campaign lint site format hints cross \
+.PHONY: build demo quick test check nightly programs proofs mutants campaign explore log-lives idle-leases corruption-rounds kill-rounds fault-rounds sql-campaign lint site format hints cross \
         debug-test newest sim-coverage bench bench-once peers wheel failover fuzz instructions django-suite clean
 
 # -- set-up: a stamp each, so that nothing is done twice
@@ -130,6 +131,9 @@ proofs: build
 
 mutants: build
 	$(PYTEST) tests/proof -m "mutants$(if $(PART), and $(PART))" $(ARGS)
+
+campaign: build
+	$(PROOF) campaign $(ARGS)
 
 explore: build
 	$(PROOF) proof.explore $(ARGS)

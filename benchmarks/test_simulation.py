@@ -10,7 +10,7 @@ from harness.report import Report
 
 @pytest.mark.parametrize("faults", ["all", "none"])
 def test_campaign(report: Report, tiny: bool, faults: str) -> None:
-    """Three nodes with the workload of ``paxos sim``, on one core. All checks run, linearizability included.
+    """Three nodes with the workload of ``make campaign``, on one core. All checks run, linearizability included.
 
     The reported time is that of one simulated second. Each round runs the same seeds.
     """

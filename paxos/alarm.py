@@ -229,7 +229,9 @@ class Alarms:
         said = text % arguments if arguments else text
         shortened = said[:_LONGEST_TEXT]
         if error is not None and (cause := error_repr(error)[:_LONGEST_ERROR]) not in shortened:
-            shortened = f"{shortened[: _LONGEST_TEXT - _LONGEST_ERROR]}. The exception: {cause}"  # `paxos status` has no traceback
+            shortened = (
+                f"{shortened[: _LONGEST_TEXT - _LONGEST_ERROR]}. The exception: {cause}"  # the status has no traceback
+            )
         self._raised.pop((kind, self._group), None)
         self._raised[kind, self._group] = Raised(kind, self._group, self._group_id, shortened, self._now())
         if len(self._raised) > _KEPT:  # thousands of groups must not push out the alarms of the node

@@ -201,8 +201,6 @@ def broken(tmp_path: Path) -> Path:
     [
         *proofs("demo --json --seconds 0.5"),
         "bench --json --seconds 0.2 --warmup 0",
-        "sim --json --seeds 0:4 --minutes 0.05 --jobs 2",
-        pytest.param("sim --json --seeds 0:4 --minutes 0.05 --ray", marks=pytest.mark.programs),
     ],
 )
 def test_commands_start_processes_of_their_own_package(broken: Path, command: str) -> None:

@@ -63,7 +63,7 @@ with paxos.SyncNode.open("data", serve="unix:s", stop_delay=0.01, **same), paxos
 
 @pytest.mark.processes
 def test_the_library_works_without_the_extras_and_names_the_one_that_an_option_needs(tmp_path: Path) -> None:
-    extras = [each for name in ("cli", "metrics", "ray") for each in PROJECT["optional-dependencies"][name]]
+    extras = [each for name in ("cli", "metrics") for each in PROJECT["optional-dependencies"][name]]
     absent = [re.split(r"[^\w-]", each)[0].replace("-", "_") for each in extras]
     command = [sys.executable, "-c", WITHOUT_EXTRAS, f"127.0.0.1:{free_port()}", *absent]
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join([str(TOP), os.environ["PYTHONPATH"]])}

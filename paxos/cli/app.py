@@ -54,6 +54,7 @@ class _Subcommands(click.Group):
 
 
 @click.group(
+    "paxos",
     cls=_Subcommands,
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 120},
     epilog=EXAMPLES,
@@ -68,11 +69,11 @@ def cli(ctx: click.Context) -> None:
         ctx.exit(2)
 
 
-def run(arguments: Sequence[str] | None) -> int:
+def run(arguments: Sequence[str] | None, command: click.Command = cli) -> int:
     """Runs the command line. Prints an error as one line on stderr, and returns the exit status."""
     try:
         given = list(arguments) if arguments is not None else None
-        status = cli.main(given, prog_name="paxos", standalone_mode=False)
+        status = command.main(given, prog_name=command.name, standalone_mode=False)
     except click.UsageError as error:
         path = error.ctx.command_path if error.ctx is not None else "paxos"
         message = " ".join(error.format_message().split())

@@ -23,21 +23,26 @@ revision_option = click.option(
 )  # fmt: skip
 
 
-def load_app(text: str) -> Any:
-    """Imports ``module:name``, and returns a value for ``state_machine=``. Raises ValueError."""
+def load_name(text: str, form: str) -> Any:
+    """Imports ``module:name`` from the user's code. Raises ValueError. ``form`` describes a valid text."""
     module, _, name = text.partition(":")
     if not module or not name or module.endswith(".py") or "/" in module:
-        raise ValueError(f"{text!r} is not MODULE:CLASS, for example shop.state:Shop for the file shop/state.py")
+        raise ValueError(f"{text!r} is not {form}")
     if os.getcwd() not in sys.path:  # as under `python -m`
         sys.path.insert(0, os.getcwd())
     try:
         with redirect_stdout(sys.stderr):  # stdout belongs to the result of the tool
-            found = pkgutil.resolve_name(text)
+            return pkgutil.resolve_name(text)
     except (Exception, SystemExit) as error:  # the import runs the user's code
         advice = ""
         if isinstance(error, ModuleNotFoundError):
             advice = ". Run this command in the folder and with the packages of your program, or set PYTHONPATH"
         raise ValueError(f"{text} cannot be imported: {raised_at(error)}{advice}") from error
+
+
+def load_app(text: str) -> Any:
+    """Imports ``module:name``, and returns a value for ``state_machine=``. Raises ValueError."""
+    found = load_name(text, "MODULE:CLASS, for example shop.state:Shop for the file shop/state.py")
     for each in found.values() if isinstance(found, Mapping) else [found]:
         if not callable(each) or (isinstance(each, type) and not issubclass(each, StateMachine)):
             raise ValueError(f"{text} is no state machine: name what the nodes get as state_machine=, or in kinds=")

@@ -142,7 +142,7 @@ cdef extern from "<openssl/ssl.h>" nogil:
     const SSL_CIPHER *SSL_CIPHER_find(SSL *ssl, const uint8_t *number)
     SSL_SESSION *SSL_SESSION_new()
     void SSL_SESSION_free(SSL_SESSION *session)
-    int SSL_SESSION_set1_leader_key(SSL_SESSION *session, const uint8_t *key, size_t size)
+    int SSL_SESSION_set1_master_key(SSL_SESSION *session, const uint8_t *key, size_t size)
     int SSL_SESSION_set_cipher(SSL_SESSION *session, const SSL_CIPHER *cipher)
     int SSL_SESSION_set_protocol_version(SSL_SESSION *session, int version)
     int SSL_SESSION_set1_id_context(SSL_SESSION *session, const uint8_t *name, unsigned int size)

@@ -192,7 +192,7 @@ cdef int _find_secret(o.SSL *ssl, const uint8_t *name, size_t size, o.SSL_SESSIO
     if t.secret == NULL:
         return 1
     session = o.SSL_SESSION_new()
-    if (session == NULL or not o.SSL_SESSION_set1_leader_key(session, t.secret.key, sizeof(t.secret.key))
+    if (session == NULL or not o.SSL_SESSION_set1_master_key(session, t.secret.key, sizeof(t.secret.key))
             or not o.SSL_SESSION_set_cipher(session, o.SSL_CIPHER_find(ssl, b"\x13\x01"))       # TLS_AES_128_GCM_SHA256
             or not o.SSL_SESSION_set1_id_context(session, b"paxos", 5)
             or not o.SSL_SESSION_set_protocol_version(session, o.TLS1_3_VERSION)):

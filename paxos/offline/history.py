@@ -99,7 +99,7 @@ class _Caller:
 
     watermark: int
     batches: dict[int, tuple[int, int]]
-    """By number: the instance and the place of the first value."""
+    """By number: the instance and the index of the first value."""
 
 
 class _Values:
@@ -109,23 +109,23 @@ class _Values:
         self._parts = PartTable()
         self._keys: dict[
             bytes, tuple[str, int, int]
-        ] = {}  # the beginning of the note for a later use, and the first place
+        ] = {}  # the beginning of the note for a later use, and the first index
         self._callers: dict[bytes, _Caller] = {}
 
     def of(self, instance: int, runs: Runs) -> Iterator[tuple[int, bytes, int, bytes, list[str]]]:
-        """Yields for each value: its place, the bytes at this place, its state machine, the value itself, and notes."""
+        """Yields for each value: its index, the bytes at this index, its state machine, the value itself, and notes."""
         index = 0
         for id_, run in runs:
             batch: Calls | KeyedCalls | None = None
-            index = 0
+            in_batch = 0
             for index, data in enumerate(run, index):  # noqa: B020
                 if id_ < RESERVED:
                     yield index, data, id_, data, []
-                elif batch is not None and index < batch.count:
-                    yield index, data, batch.machine, data, self._repeated(batch, index, instance, index)
-                    index += 1
+                elif batch is not None and in_batch < batch.count:
+                    yield index, data, batch.machine, data, self._repeated(batch, in_batch, instance, index)
+                    in_batch += 1
                 elif id_ == CALLS:
-                    batch, index = record if isinstance(record := decode(data), BATCHES) else None, 0
+                    batch, in_batch = record if isinstance(record := decode(data), BATCHES) else None, 0
                 elif id_ == SYSTEM and (found := self._single(decode(data), instance, index)) is not None:
                     yield index, data, *found
             index += bool(run)
@@ -151,9 +151,9 @@ class _Values:
             return record.machine, value, self._repeated(record, 0, instance, index)
         return None
 
-    def _repeated(self, batch: Calls | KeyedCalls, index: int, instance: int, index: int) -> list[str]:
+    def _repeated(self, batch: Calls | KeyedCalls, in_batch: int, instance: int, index: int) -> list[str]:
         if isinstance(batch, KeyedCalls):
-            key = batch.rest[batch.EACH * index : batch.EACH * index + 16]
+            key = batch.rest[batch.EACH * in_batch : batch.EACH * in_batch + 16]
             note, *earlier = self._keys.setdefault(key, ("repeats the key of", instance, index))
         else:
             caller = self._callers.setdefault(batch.caller, _Caller(0, {}))
@@ -163,8 +163,8 @@ class _Values:
                 caller.watermark = batch.watermark
             if batch.number < caller.watermark:
                 return ["a late attempt"]
-            first = caller.batches.setdefault(batch.number, (instance, index - index))
-            note, earlier = "repeats the call of", [first[0], first[1] + index]
+            first = caller.batches.setdefault(batch.number, (instance, index - in_batch))
+            note, earlier = "repeats the call of", [first[0], first[1] + in_batch]
         return [] if earlier == [instance, index] else [f"{note} {earlier[0]}.{earlier[1]}"]
 
 

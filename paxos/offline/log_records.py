@@ -87,13 +87,13 @@ class Value:
     def values(self) -> Iterator[tuple[int, int, bytes]]:
         """Yields the values that users have proposed, each as (node on which it was proposed, id of its state machine,
         bytes)."""
-        return ((origin, machine, self.data[member_index]) for origin, machine, member_index in self._places())
+        return ((origin, machine, self.data[span]) for origin, machine, span in self._places())
 
     def overwritten(self, change: Callable[[int, bytes], bytes]) -> Value:
         """Returns a copy that has ``change(machine, value)`` in place of each proposed value. Both must have the same length."""
         data = bytearray(self.data)
-        for _, machine, member_index in self._places():
-            memoryview(data)[member_index] = change(machine, self.data[member_index])
+        for _, machine, span in self._places():
+            memoryview(data)[span] = change(machine, self.data[span])
         return Value(self.number, self.count, bytes(data))
 
     def _places(self) -> Iterator[tuple[int, int, slice]]:

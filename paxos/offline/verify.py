@@ -358,7 +358,7 @@ class _CheckpointsCheck:
         """Reports the damaged checkpoints. The effect of the damage depends on the undamaged checkpoints."""
         report = self.report
         reach = [instance for instance in self.good if instance >= self.first_instance]
-        for instance, indexs in sorted(self.bad.items(), reverse=True):
+        for instance, places in sorted(self.bad.items(), reverse=True):
             if reach and reach[0] > instance:
                 meaning = f"The node uses the newer checkpoint of instance {reach[0]}."
                 way_out = "Check the disk."

@@ -344,10 +344,10 @@ async def _checkpoint_all(node: PublicNode, groups: Sequence[GroupInfo]) -> dict
 async def _skip(operator: Operator, words: Words) -> dict[str, object]:
     """Skips a value. The reply names the group of this value."""
     instance, index, checksum, *rest = words
-    if not (_is_number(instance) and _is_number(place)):
+    if not (_is_number(instance) and _is_number(index)):
         raise ConfigError("value is not an integer or out of range")
     name = _group_option("paxos.skip", rest)
-    node, numbers = operator.node, (int(instance), int(place), _text(checksum))
+    node, numbers = operator.node, (int(instance), int(index), _text(checksum))
     try:
         await _group(node, name or "").admin.skip(*numbers, timeout=OPERATOR_TIMEOUT)
     except ConfigError:  # the group has neither failed at this value nor skipped it

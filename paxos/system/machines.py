@@ -136,8 +136,8 @@ class Machines:
             return [*results, [DONE]] if stamped else results
         except BaseException:
             if self._failed_at is not None:
-                place = (step or Step.of(runs)).place(*self._failed_at)
-                self.blame(instance, index, [value for _, values in runs for value in values][place])
+                index = (step or Step.of(runs)).place(*self._failed_at)
+                self.blame(instance, index, [value for _, values in runs for value in values][index])
             self.complete_table(instance, runs if step is None else ())
             raise
 
@@ -153,7 +153,7 @@ class Machines:
             raise StateMachineFailed("this node has agreed to skip the value, but the cluster has not decided yet")
         return self.skips.leave_out(instance, runs)
 
-    def blame(self, instance: int, place: int, value: bytes) -> None:
+    def blame(self, instance: int, index: int, value: bytes) -> None:
         """Notes the value that a state machine could not apply."""
         self.failed = ValueId(instance, index, f"{checksum(value):08x}")
 

@@ -700,7 +700,7 @@ cdef int world_stand(SimNode *n, uint32_t group) noexcept nogil:
     if r.role != ROLE_PRE_CANDIDATE or n.writing:
         return RUN_UNTIL
     for i in range(r.members.count):
-        place = i if group == 0 else g.places[i]
+        place = i if group == 0 else g.member_indexes[i]
         if i == r.self or place == NOWHERE or node_at(n, place) == n.id - 1:
             continue
         memset(&e, 0, sizeof(e))

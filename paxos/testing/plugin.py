@@ -6,6 +6,7 @@ The first test that uses the simulator loads it.
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, TypeAlias
@@ -71,7 +72,10 @@ def pytest_runtest_call(item: pytest.Item) -> Iterator[None]:
         item.add_report_section("call", "paxos", f"{name}: {what}")
         item.user_properties.append(("paxos", f"{name}: {what}"))
 
-    token = current.set(replace(wanted, test=item.nodeid, report=report))
+    def command(seed: int, keep: str) -> str:
+        return f"pytest {shlex.quote(item.nodeid)} --paxos-seed {seed} --paxos-keep {keep}"
+
+    token = current.set(replace(wanted, command=command, report=report))
     yield
     current.reset(token)
 

@@ -1,4 +1,4 @@
-"""Settings for the simulations that are about to run. The pytest plugin fills them in from the command line.
+"""Settings for the simulations that are about to run. The pytest plugin and ``paxos sim`` fill them in.
 
 This module is separate from the simulator, so that the plugin can import it quickly.
 """
@@ -25,8 +25,10 @@ class Settings:
     """Play only the faults with these numbers in the seed's schedule."""
     trace: str | None = None
     """Write the timeline of the run that failed, or of the only run, to this file."""
-    test: str | None = None
-    """The name under which pytest finds the test."""
+    command: Callable[[int, str], str] | None = None
+    """Returns the command that repeats a run, from its seed and the numbers of its faults."""
+    progress: Callable[[int, int], None] | None = None
+    """A function to call after each seed, with the number of seeds so far, and that of all seeds."""
     report: Callable[[str, Any], None] | None = None
     """A function to call after each simulation, with the name of the simulation and its ``Report``."""
 

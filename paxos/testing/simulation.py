@@ -14,13 +14,11 @@ from __future__ import annotations
 
 import asyncio
 import functools
-import importlib
 import inspect
-import shlex
 from collections import Counter
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Concatenate, ParamSpec, Protocol, Unpack, cast
+from typing import Any, Concatenate, ParamSpec, Protocol, Unpack, cast, runtime_checkable
 
 from paxos.config import NodeOptions
 from paxos.errors import ConfigError, error_parts
@@ -30,6 +28,7 @@ from paxos.testing.cluster import SECOND
 from paxos.testing.faults import Fault, fewest
 from paxos.testing.settings import Settings, current
 from paxos.testing.simcluster import Invariant, SimCluster, fault_kinds, schedule_for
+from paxos.testing.trace import write as write_trace
 
 __all__ = ["NothingChosen", "Report", "Simulated", "SimulationFailed", "simulate"]
 
@@ -91,6 +90,7 @@ class SimulationFailed(AssertionError):
         self.report = report
 
 
+@runtime_checkable
 class Simulated(Protocol[P]):
     """A test that was decorated with ``@simulate``. pytest runs it like any test function, and you can call it
     yourself."""
@@ -177,7 +177,7 @@ class _Plan:
                 error = found
             run = _Run(error, cluster.now, list(keep), cluster)
             if trace is not None:
-                importlib.import_module("campaign.timeline").write(trace, cluster.cluster, cluster.faults)
+                write_trace(trace, cluster.cluster, cluster.faults)
         return run
 
     def shrink(self, run: _Run, args: Any, kwargs: Any) -> _Run:
@@ -222,8 +222,8 @@ class _Plan:
         else:
             lines.append("It needs no faults." if run.again else "There were no faults before the failure.")
         keep = ",".join(map(str, run.keep)) or "none"
-        if settings.test is not None:
-            command = f"pytest {shlex.quote(settings.test)} --paxos-seed {run.cluster.seed} --paxos-keep {keep}"
+        if settings.command is not None:
+            command = settings.command(run.cluster.seed, keep)
         else:
             command = f"{self.name}.run({run.cluster.seed}, keep={run.keep})"
         lines += ["", f"To repeat it:  {command}"]
@@ -248,6 +248,8 @@ class _Plan:
                 )
             run = self.once(seed, keep, args, kwargs, trace)
             report.add(run.cluster)
+            if settings.progress is not None:
+                settings.progress(report.seeds, len(seeds))
             if run.error is None:
                 continue
             if settings.keep is None:

@@ -1,4 +1,4 @@
-"""``paxos sim``: simulates clusters with many seeds, or repeats the run of one seed."""
+"""``make campaign``: simulates clusters with many seeds, or repeats the run of one seed."""
 
 from __future__ import annotations
 
@@ -15,17 +15,18 @@ from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeRemainingColumn
 from rich.table import Table
 
-from campaign import parallel_seeds, runner, timeline
+from campaign import parallel_seeds, runner
 from campaign.runner import Outcome, Plan
 from paxos import ConfigError
 from paxos.cli.params import json_option, parsed
+from paxos.testing import trace
 from paxos.testing.faults import GROUPS, KINDS
 from paxos.testing.settings import parse_keep
 
 
 @dataclass(frozen=True)
 class SimOptions:
-    """The options of ``paxos sim``."""
+    """The options of ``make campaign``."""
 
     seeds: range
     nodes: str
@@ -197,7 +198,7 @@ def _violation(options: SimOptions, full: list[Any], best: Outcome) -> dict[str,
 
 def _command(options: SimOptions, seed: int, keep: list[int]) -> str:
     plan = options.plan
-    words = ["paxos sim", f"--seeds {seed}", f"--nodes {plan.nodes or 'mixed'}", f"--minutes {plan.seconds / 60:g}"]
+    words = [f"--seeds {seed}", f"--nodes {plan.nodes or 'mixed'}", f"--minutes {plan.seconds / 60:g}"]
     if plan.kinds != KINDS:
         words.append(f"--faults {','.join(plan.kinds) or 'none'}")
     if plan.rate != Plan().rate:
@@ -219,7 +220,7 @@ def _tell(found: dict[str, Any]) -> None:
     click.echo(f"faults that are needed ({len(found['schedule'])} of {found['faults_before_shrinking']}):")
     for line in found["schedule"]:
         click.echo(f"  {line}")
-    click.echo(f"to repeat it, with a timeline:\n  {found['replay']} --trace timeline.json")
+    click.echo(f"to repeat it, with a timeline:\n  make campaign ARGS='{found['replay']} --trace timeline.json'")
 
 
 def _replay(options: SimOptions) -> bool:
@@ -236,7 +237,7 @@ def _replay(options: SimOptions) -> bool:
     def write_trace(cluster: Any, faults: Any) -> None:
         nonlocal entries
         assert options.trace is not None
-        entries = timeline.write(options.trace, cluster, faults)
+        entries = trace.write(options.trace, cluster, faults)
 
     outcome = runner.run(options.plan, seed, schedule, write_trace if options.trace is not None else None)
     wall = time.monotonic() - begun
@@ -283,13 +284,13 @@ def parse_faults(text: str) -> tuple[str, ...]:
 
 
 @click.command(
-    "sim",
+    "campaign",
     epilog="""\b
 Examples:
-  paxos sim --seeds 0:1000 --nodes 3 --minutes 0.5 --faults all
-  paxos sim --seeds 0:1000 --faults crash,disk --json
-  paxos sim --seeds 17 --trace timeline.json        # one run; open the file at https://ui.perfetto.dev
-  paxos sim --seeds 0:100000 --ray --ray-address auto
+  make campaign ARGS='--seeds 0:1000 --nodes 3 --minutes 0.5 --faults all'
+  make campaign ARGS='--seeds 0:1000 --faults crash,disk --json'
+  make campaign ARGS='--seeds 17 --trace timeline.json'        # one run; open the file at https://ui.perfetto.dev
+  make campaign ARGS='--seeds 0:100000 --ray --ray-address auto'
 """,
 )
 @click.option("--seeds", metavar="A:B", callback=parsed(parse_seeds), default="0:100", show_default=True,
@@ -326,7 +327,7 @@ Examples:
 @click.option("--trace", type=click.Path(dir_okay=False, writable=True, path_type=Path),
               help="With one seed: write a timeline for Perfetto to this file.")  # fmt: skip
 @click.option("--no-shrink", is_flag=True, help="Do not reduce the faults of a failed seed to those that are needed.")
-@click.option("--ray", is_flag=True, help="Run on a Ray cluster (pip install 'cypaxos[ray]').")
+@click.option("--ray", is_flag=True, help="Run on a Ray cluster (pip install ray).")
 @click.option(
     "--ray-address",
     metavar="ADDRESS",

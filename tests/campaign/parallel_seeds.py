@@ -15,10 +15,10 @@ import threading
 from collections.abc import Iterator
 from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, wait
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any, Final
 
 from campaign.runner import Outcome, Plan, run
-from paxos.children import FOLDER
 from paxos.errors import ConfigError
 from paxos.kernel import cores
 
@@ -124,12 +124,12 @@ def on_ray(plan: Plan, first: int, end: int, address: str | None) -> Iterator[Lo
     try:
         import ray
     except ImportError as error:
-        raise ConfigError("--ray needs Ray: pip install 'cypaxos[ray]'") from error
+        raise ConfigError("--ray needs Ray: pip install ray") from error
     if address is not None and address not in ("auto", "local"):
         _reach(address)
     try:
         # Ray's workers import modules from the directory that is current during this call.
-        with contextlib.chdir(FOLDER):
+        with contextlib.chdir(Path(__file__).parent.parent):
             ray.init(address=address, log_to_driver=False, logging_level=logging.ERROR, include_dashboard=False)
     except (ConnectionError, RuntimeError, ValueError) as error:
         raise ConfigError(f"no Ray cluster at {address}: {error}") from error

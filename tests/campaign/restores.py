@@ -179,9 +179,9 @@ class _RestoredService(Service):
             raise Violation(f"group {group!r} must begin with {old.entries[:length]}, but has {entries}")
         self.answers[group] = Answers(length=length, asked=dict(old.asked))
         await self._repeat_key(group, requests)
-        if follower := (self._old.followers or {}).get(group):
+        if subscriber := (self._old.subscribers or {}).get(group):
             await self._repeat(
-                group, "a subscription", lambda: follower.judge_restored(self._handle(self._any_node(), group))
+                group, "a subscription", lambda: subscriber.judge_restored(self._handle(self._any_node(), group))
             )
 
     async def _repeat_key(self, group: str, restored: Sequence[Entry]) -> None:

@@ -48,12 +48,12 @@ def test_segments_grow_with_the_log_and_keep_all_records() -> None:
     assert found == sorted(found)
     assert found[-1] > 4 * LEAST
     assert sum(found) < 1.5 * 400 * 12288
-    assert all(log.read(place)[2] == instance for instance, index in places.items())
+    assert all(log.read(place)[2] == instance for instance, place in places.items())
     log.close()
     disk.ended(True)
     log = open_log(disk)
     assert [instance for _, kind, _, instance, _ in log.replay if kind == ACCEPT] == list(places)
-    assert all(log.read(place)[2] == instance for instance, index in places.items())
+    assert all(log.read(place)[2] == instance for instance, place in places.items())
     assert list(places.values()) == sorted(places.values())
     log.close()
 

@@ -31,12 +31,12 @@ CHECKED = bool(os.environ.get("PAXOS_DEBUG"))
 
 @pytest.mark.parametrize(("first", "seeds"), [(0, 4), *proofs((4, 6), (10, 100)), *nightly((110, 100), (210, 100))])
 def test_random_faults_violate_no_guarantee(first: int, seeds: int) -> None:
-    """Runs clusters under random faults. ``paxos sim`` runs more of them."""
+    """Runs clusters under random faults. ``make campaign`` runs more of them."""
     plan = Plan(nodes=0)
     total = Outcome()
     for seed in range(first, first + seeds):
         outcome = run(plan, seed)
-        assert outcome.violation is None, f"paxos sim --seeds {seed} --nodes mixed: {outcome.violation}"
+        assert outcome.violation is None, f"make campaign ARGS='--seeds {seed} --nodes mixed': {outcome.violation}"
         total.add(outcome)
     # Otherwise nothing was tested.
     assert total.seconds > 29 * seeds
@@ -119,7 +119,7 @@ def test_a_seed_gives_the_same_run_under_any_hash_seed() -> None:
 
 
 def test_a_seed_gives_the_same_timeline_twice() -> None:
-    from campaign.timeline import events
+    from paxos.testing.trace import events
 
     def trace() -> list[object]:
         kept: list[object] = []

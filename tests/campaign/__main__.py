@@ -1,0 +1,9 @@
+"""``python -m campaign``, which ``make campaign`` runs."""
+
+import sys
+
+from campaign.command_line import command
+from paxos.cli.app import run
+
+if __name__ == "__main__":
+    sys.exit(run(None, command))
