@@ -52,7 +52,7 @@ def _switch_the_gil_on() -> None:
     with warnings.catch_warnings():
         # This warning advises PYTHON_GIL=0, and each command and each child process would print it.
         warnings.filterwarnings("ignore", "The global interpreter lock", RuntimeWarning)
-        importlib.import_module(f"{__name__}.machine._laps")  # the smallest one
+        importlib.import_module(f"{__name__}.machine._command_timer")  # the smallest one
     if not _has_gil():
         raise ImportError("paxos needs the GIL: start Python without PYTHON_GIL=0 and without -X gil=0")
 
@@ -152,7 +152,7 @@ _MODULES = {
     "machine.context": ("Context",),
     "machine.replicated": ("Replicated",),
     "machine.statemachine": ("Consistency", "SnapshotReader", "SnapshotWriter", "StateMachine"),
-    "members.membership": ("Member", "Members"),
+    "members.member_table": ("Member", "Members"),
     "status": ("BackupInfo", "GroupInfo", "Leader", "NodeStatus"),
     "system.outcome": ("Outcome",),
 }

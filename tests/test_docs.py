@@ -33,7 +33,6 @@ LIMIT = 120  # seconds for one block; a block that hangs is a failure
 # Examples that measure or search do so for a shorter time here.
 SHORTER = {
     "--seconds 1 ": "--seconds 0.1 --warmup 0 ",
-    "--seeds 0:50 ": "--seeds 0:4 ",
     "seeds=50,": "seeds=2,",
     "--paxos-seeds 5 ": "--paxos-seeds 1 ",
 }

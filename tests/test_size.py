@@ -9,10 +9,10 @@ from __future__ import annotations
 from counts import counts
 
 LIMITS = {
-    "lines in the package": 106_557,
-    "lines in testing/": 14_307,
-    "lines in cli/": 5_920,
-    "tokens of code": 715_406,
+    "lines in the package": 99_798,
+    "lines in testing/": 7_694,
+    "lines in cli/": 5_668,
+    "tokens of code": 660_376,
     "options": 43,
     "options, with those for tuning": 43,
     "public errors": 37,
@@ -20,9 +20,9 @@ LIMITS = {
     "methods of StateMachine": 21,
     "top-level commands": 23,
     "future-like classes": 26,
-    "duplicate file names": 49,
-    "private words in identifiers": 1_261,
-    "words in docs": 136_771,
+    "duplicate file names": 23,
+    "private words in identifiers": 182,
+    "words in docs": 136_881,
     "pages in docs": 70,
 }
 #: The share by which a count may lie below its limit. More room would let the package grow back unnoticed.

@@ -5,8 +5,8 @@ from cpython.object cimport PyObject
 from libc.stdint cimport int64_t
 
 cdef extern from *:
-    "static _Thread_local PyObject *paxos_laps;"
-    PyObject *used "paxos_laps"
+    "static _Thread_local PyObject *paxos_command_timer;"
+    PyObject *used "paxos_command_timer"
 
 cdef enum:
     MOST_NAMES = 256                # each name is a series of a metric

@@ -411,7 +411,7 @@ def judge(table: Table, change: MembershipChange, situation: ClusterView) -> Tab
 
 def called(role: str) -> str:
     """Returns the words for a role in messages, such as "a voter"."""
-    return role if role == "leaving" else f"a {role}"
+    return role if role == "leaving" else f"{'an' if role == 'observer' else 'a'} {role}"
 
 
 def node_names(nodes: Collection[int]) -> str:

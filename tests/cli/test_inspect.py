@@ -172,7 +172,7 @@ def test_each_place_shows_the_same(tmp_path: Path, tool: Tool, name: str, caplog
         assert await tool.state(*shop, *place) == state
         found = await tool.history(*shop, *place)
         assert [(each["command"], each["arguments"]) for each in found] == [*calls[:2], calls[1], *calls[2:], offer]
-        repeats = "repeats the key of {instance}.{place}".format(**found[1])
+        repeats = "repeats the key of {instance}.{index}".format(**found[1])
         assert [each["notes"] for each in found if each["notes"]] == [[repeats]]
         assert datetime.datetime.fromisoformat(found[0]["time"]).year >= 2024
         assert await tool.state(*shop, *place, "--instance", found[0]["instance"], "stock") == {"a": 1}

@@ -17,7 +17,8 @@ from paxos.testing.sample import Tickets
 async def expects_no_crash(cluster: SimCluster) -> None:
     while cluster.now < cluster.seconds:
         await cluster.sleep(0.01)
-        assert len(cluster.nodes) == 3, "a node is down"
+        running = len(cluster.nodes)
+        assert running == 3, "a node is down"
 
 
 @simulate(Tickets)

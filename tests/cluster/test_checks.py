@@ -93,10 +93,10 @@ class Checked(Failing):
 
     async def write(self, count: int = 3, pause: float = 0, at: int | None = None) -> None:
         for _ in range(count):
-            await self.at(at or await self.leader()).propose(b"10", timeout=20)
+            await self.at(at or await self.leader_id()).propose(b"10", timeout=20)
             await self.sleep(pause)
 
-    async def leader(self) -> int:
+    async def leader_id(self) -> int:
         while True:
             for node in self.nodes:
                 with contextlib.suppress(paxos.PaxosError):
@@ -122,7 +122,7 @@ def test_a_node_that_differs_stops_alone(group: str, busy: bool, leads: bool, wh
     async def story() -> None:
         await c.code(wrong, 3)
         await c.sleep(2)
-        if (leader := await c.leader()) != (wanted := 3 if leads else 1):
+        if (leader := await c.leader_id()) != (wanted := 3 if leads else 1):
             await c.at(leader).admin.transfer(wanted)
         for _ in range(100 if busy else 1):
             with contextlib.suppress(paxos.OutcomeUnknown):
@@ -246,7 +246,7 @@ def test_a_node_without_a_tail_is_compared_with_those_of_a_stopped_majority(
     c = Checked(old, group=group)
 
     async def story() -> None:
-        if (leader := await c.leader()) != 1:
+        if (leader := await c.leader_id()) != 1:
             await c.at(leader).admin.transfer(1)
         await c.write()
         await c.at(3).read(None)
@@ -332,7 +332,7 @@ def test_nodes_without_the_option_are_not_compared_and_hold_up_no_record() -> No
 
     async def story() -> None:
         await c.code(Fee, 2, 3, check_results=False)
-        if (leader := await c.leader()) != 1:
+        if (leader := await c.leader_id()) != 1:
             await c.at(leader).admin.transfer(1)
         await c.write()
         await c.sleep(6)
@@ -348,7 +348,7 @@ def test_records_ride_with_values_and_an_idle_group_writes_one(group: str) -> No
 
     async def story() -> None:
         await c.sleep(5)
-        leader = c.at(await c.leader())
+        leader = c.at(await c.leader_id())
         before = await leader.status()
         await c.write(20, 0.5)
         assert (await leader.status()).chosen == before.chosen + 20
@@ -367,7 +367,7 @@ def test_values_of_other_nodes_are_checked_although_no_record_can_ride() -> None
     async def story() -> None:
         await c.code(Fee, 3)
         await c.sleep(2)
-        if (leader := await c.leader()) != 1:
+        if (leader := await c.leader_id()) != 1:
             await c.at(leader).admin.transfer(1)
         await c.write(30, 0.5, at=2)
         assert list(c.stopped()) == [3]

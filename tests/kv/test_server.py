@@ -441,7 +441,7 @@ def test_redis_py_works_as_a_client(protocol: int) -> None:
             info = await client.info()
             assert (info["redis_mode"], info["role"], info["loading"]) == ("standalone", "master", 0)
             only = await client.info("paxos")
-            kept = ("paxos_checkpoint", "paxos_first_kept", "paxos_log_segments", "paxos_votes")
+            kept = ("paxos_checkpoint", "paxos_first_instance", "paxos_log_segments", "paxos_votes")
             assert [only[name] for name in kept] == [50, 40, 3, 1]
             assert (only["paxos_reads"], only["paxos_read_rounds"]) == (60, 6)
             assert only["paxos_alarms"] == {"disk-full": 2, "log-damaged": 1}

@@ -85,7 +85,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "fast-path-hides-a-timer",
         "liveness: the leader does not notice a timer that an instance on the fast path has set",
         "node/runtime.py:drain",
-        "timed.guard(self._versions.notice, timed)",
+        "timed.guard(self.cluster.versions.notice, timed)",
         "pass",
         hunt="test cluster/test_time.py::test_a_timer_keeps_the_fast_path_and_fires_in_time",
     ),

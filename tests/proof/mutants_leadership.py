@@ -48,9 +48,9 @@ LEADERSHIP: Final[tuple[Mutant, ...]] = (
     Mutant(
         "clocks-outside-the-bound",
         "21: clocks are five percent fast or slow (not a bug: leases cannot hold under this)",
-        "tests/campaign/leases.py",
-        "DRIFT: Final = 5_000",
-        "DRIFT: Final = 50_000",
+        "testing/_sim.pyx:clock",
+        "n.clock_ppm = ppm",
+        "n.clock_ppm = 10 * ppm",
         hunt="idle",
     ),
     Mutant(

@@ -388,7 +388,7 @@ def test_a_replaced_leader_steps_down_and_stays_silent() -> None:
 # ---- the base of the log ----
 
 
-def test_a_question_for_deleted_instances_gets_the_first_kept_one() -> None:
+def test_a_question_for_deleted_instances_gets_the_first_instance() -> None:
     core = follower()
     core.receive(T, learned(0, noops(10)))
     core.base(T, 6, 123)

@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 
 from paxos.checkpoints.backup_format import END, MAGIC, BackupHead, Framer, GroupHead
-from paxos.checkpoints.manifest import PLAIN, Entry, Manifest
+from paxos.checkpoints.manifest import UNCOMPRESSED, Entry, Manifest
 from paxos.offline.log_records import membership_bytes
 from paxos.protocol._codec import checksum
 
@@ -20,7 +20,7 @@ def bodies(
     signature: bytes = bytes(16),
 ) -> list[bytes]:  # fmt: skip
     """The records of a backup with one group: head, group, manifest, piece, end."""
-    entry = Entry(machine, path, len(data), len(data), PLAIN, checksum(data), (checksum(data),))
+    entry = Entry(machine, path, len(data), len(data), UNCOMPRESSED, checksum(data), (checksum(data),))
     heads = BackupHead(signature.hex(), 1, 0.0, 0), GroupHead(0, "", "saved")
     return [*map(msgspec.json.encode, heads), Manifest(instance, 7, signature, members, (entry,)).encode(), data, END]
 

@@ -18,7 +18,7 @@ import paxos
 import paxos.sql
 from nodes import DEADLINE, book
 from paxos.sql import Database, file, session
-from paxos.sql.protocol import Turn
+from paxos.sql.protocol import WriteLock
 from paxos.sql.session import Session
 
 C = TypeVar("C", bound=sqlite3.Connection)
@@ -72,7 +72,7 @@ class Site:
 
         self.patch.setattr(Session, "commit", commit)
 
-    def turn(self) -> Turn:
+    def turn(self) -> WriteLock:
         return session._located(self.node.group("shop").read(Database.locate(), timeout=DEADLINE))[1]
 
     def position(self) -> int:

@@ -46,7 +46,7 @@ WRITTEN: list[tuple[r.Record, bytes]] = [
     (r.BeginDrop("a"), tagged('{"type":"BeginDrop","name":"a"}')),
     (r.NewEpoch(7), tagged('{"type":"NewEpoch","least":7}')),
     (r.NewEpoch(7, "ab"), tagged('{"type":"NewEpoch","least":7,"parent":"ab"}')),
-    (r.Tombstone(7), tagged('{"type":"Seal","group":7}')),
+    (r.Tombstone(7), tagged('{"type":"Tombstone","group":7}')),
     (r.KnownKinds(1, ("k",)), tagged('{"type":"KnownKinds","node":1,"kinds":["k"]}')),
     (r.NodeLeaving(1, None), tagged('{"type":"NodeLeaving","node":1,"instead":null}')),
     (r.NodeRemoved(1), tagged('{"type":"NodeRemoved","node":1}')),

@@ -146,4 +146,4 @@ def test_a_cancelled_question_is_forgotten() -> None:
     asker = Asker()
     asker.task.cancel()
     asker.time.advance(9)
-    assert (len(asker.sent), asker.peers._asking) == (2, ())
+    assert (len(asker.sent), asker.peers._inquiries) == (2, ())

@@ -6,7 +6,7 @@ import pytest
 
 from campaign.runner import Outcome, Plan, run
 from campaign.sql_writers import History, State
-from paxos.sql.protocol import Turn
+from paxos.sql.protocol import WriteLock
 from paxos.testing.cluster import Violation
 
 OF_STATES = "states set back", "states damaged", "states of the same group put in", "states of another group put in"
@@ -71,6 +71,6 @@ def test_the_judge_finds_a_writer_that_passes_another_one(later: list[tuple[int,
     history = History("shop")
     for serial, (holder, *queue) in enumerate([(7, 8, 9), *later], 1):
         history.judge()
-        history.heard(Turn(serial, 0, 0, b"", holder, tuple(queue), True, False))
+        history.heard(WriteLock(serial, 0, 0, b"", holder, tuple(queue), True, False))
     with pytest.raises(Violation, match="out of order"):
         history.judge()

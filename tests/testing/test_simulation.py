@@ -10,7 +10,6 @@ import subprocess
 import sys
 from collections.abc import Callable
 from pathlib import Path
-from types import ModuleType
 from typing import Any
 
 import pytest
@@ -240,11 +239,10 @@ def test_a_test_that_chooses_no_value_fails() -> None:
 
 def test_a_failed_run_writes_a_timeline(monkeypatch: pytest.MonkeyPatch) -> None:
     written: list[tuple[str, int, int]] = []
-    fake = ModuleType("campaign.timeline")
-    fake.write = lambda path, cluster, faults: written.append(  # type: ignore[attr-defined]
-        (path, len(cluster.world.timeline()), faults.hits.total())
+    monkeypatch.setattr(
+        "paxos.testing.simulation.write_trace",
+        lambda path, cluster, faults: written.append((path, len(cluster.world.timeline()), faults.hits.total())),
     )
-    monkeypatch.setitem(sys.modules, "campaign.timeline", fake)
     pays_twice = planted()
     token = current.set(Settings(trace="trace.json"))
     try:
