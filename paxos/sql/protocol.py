@@ -91,7 +91,7 @@ class WriteLock:
 
 def topic(owner: int) -> str:
     """Returns the topic of the events for an owner."""
-    return f"turn/{owner}/"
+    return f"write_lock/{owner}/"
 
 
 def checksum(number: int, data: bytes) -> int:

@@ -199,7 +199,7 @@ class SqlWriters:
 
     async def _listen(self, handle: Group, history: History) -> None:
         with suppress(TimeoutError):
-            async with asyncio.timeout(1), handle.events("write lock") as events:
+            async with asyncio.timeout(1), handle.events("write_lock") as events:
                 async for event in events:
                     history.heard(event.value)
                     self.hits["events"] += 1
