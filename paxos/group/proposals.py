@@ -479,4 +479,4 @@ class Proposals(Callers):
 
 def _is_call(caller: object) -> bool:
     """Returns whether a program waits for a proposal, and not only the library."""
-    return caller is not NOBODY and not isinstance(caller, Future)
+    return caller.caller is not None if isinstance(caller, Future) else caller is not NOBODY

@@ -34,6 +34,7 @@ __all__ = [
     "Then",
     "ThenEach",
     "ThreadFuture",
+    "UserError",
     "complete",
     "complete_raised",
     "complete_with",
@@ -85,6 +86,10 @@ class _Nobody:
 NOBODY: Final = _Nobody()
 
 
+class UserError(Exception):
+    """Carries the exception of :func:`complete_raised` through coroutines, so that none takes it for an error of the call."""
+
+
 def complete(completion: Completion, result: object) -> None:
     """Gives a completion its result, unless its owner has cancelled it."""
     if not completion.done():
@@ -96,6 +101,9 @@ def complete(completion: Completion, result: object) -> None:
 
 def complete_with(completion: Completion, error: BaseException) -> None:
     """Gives a completion an error, unless its owner has cancelled it."""
+    if type(error) is UserError:
+        complete_raised(completion, error.args[0])
+        return
     if isinstance(error, _SIGNALS):
         text = f"the state machine raised {error_repr(error)}, which asyncio cannot pass to a caller"
         cause, error = error, RuntimeError(text)

@@ -5,6 +5,8 @@ its ``apply`` runs on another thread. And a simulated node must stop between two
 
 Every step is a callback of a :class:`~paxos.tasks.background.Background`. So it runs on the applying thread, between two
 instances. A task can await only the things of this module.
+
+The call of a user must not wait for such steps, and a client has no background. So :func:`run_call` runs those coroutines.
 """
 
 from __future__ import annotations
@@ -18,9 +20,9 @@ from paxos.alarm import ends_process
 from paxos.errors import NotAvailable, OutcomeUnknown, PaxosError, Refused, StateMachineFailed
 from paxos.logs import logger
 from paxos.tasks.background import Background
-from paxos.tasks.completion import FOREVER, Completion, complete, complete_with
+from paxos.tasks.completion import FOREVER, Completion, UserError, complete, complete_with
 
-__all__ = ["Attempts", "Future", "Signal", "Task", "Tasks"]
+__all__ = ["Attempts", "Future", "Signal", "Task", "Tasks", "run_call"]
 
 
 T = TypeVar("T")
@@ -67,23 +69,35 @@ def _wake(waiters: list[_Wait]) -> None:
 
 
 class Future(Generic[T]):
-    """An outcome that tasks can await. It is a ``Completion``, and may be completed on any thread.
+    """An outcome that tasks, or one call, can await. It is a ``Completion``, and may be completed on any thread.
 
     A waiting task continues in a later step, never inside ``set_result``. Only the first outcome counts.
     """
 
-    __slots__ = ("_outcomes", "_waiters")
+    __slots__ = ("_call", "_outcomes", "_waiters", "caller")
 
     def __init__(self) -> None:
         # A list, because `append` is atomic: if two threads complete the future, the first outcome stays the first.
         self._outcomes: list[tuple[Any, BaseException | None]] = []
         self._waiters: list[_Wait] = []
+        # The coroutine of `run_call` that waits. A dict, because `pop` is atomic: only one thread continues it.
+        self._call: dict[None, Coroutine[Any, Any, object]] = {}
+        #: The completion of the call that has awaited this future, or None.
+        self.caller: Completion | None = None
 
     def done(self) -> bool:
-        return bool(self._outcomes)
+        """Returns whether the future needs no outcome: it has one, or the call that awaits it was cancelled."""
+        if self._outcomes or self.caller is None or not self.caller.done():
+            return bool(self._outcomes)
+        if (call := self._call.pop(None, None)) is not None:
+            call.close()  # whoever has asked will send no outcome
+        return True
 
     def set_result(self, result: T, /) -> None:
         self.settle(result, None)
+
+    def set_raised(self, error: BaseException, /) -> None:
+        self.settle(None, UserError(error))
 
     def set_exception(self, error: BaseException, /) -> None:
         self.settle(None, error)
@@ -91,7 +105,10 @@ class Future(Generic[T]):
     def settle(self, result: T | None, error: BaseException | None) -> None:
         """Takes the outcome in the form in which a ``Background`` gives it."""
         self._outcomes.append((result, error))
-        _wake(self._waiters)
+        if self._waiters:
+            _wake(self._waiters)
+        if self.caller is not None and (call := self._call.pop(None, None)) is not None:
+            run_call(call, self.caller)
 
     def result(self) -> T:
         """Returns the result, or raises the error. The future must be done."""
@@ -114,8 +131,35 @@ class Future(Generic[T]):
 
     def __await__(self) -> Generator[Any, Any, T]:
         if not self._outcomes:
-            yield _Wait(self._waiters, future=self)
+            yield self
         return self.result()
+
+
+def run_call(call: Coroutine[Any, Any, object], completion: Completion) -> None:
+    """Runs the coroutine of a call, at a node or at a client. ``completion`` gets its result or its error.
+
+    The first step runs now, on this thread. The coroutine can use only ``await future``, and continues at once on the thread
+    that completes the future. For a pause or for work on the applying thread, give the future to ``Tasks.start``.
+
+    Nothing else ends the call, so each future must get an outcome when its node or client closes. If ``completion`` is
+    cancelled, the awaited future is ``done``, and the coroutine is closed as soon as somebody asks that.
+    """
+    try:
+        while True:
+            future = call.send(None)
+            if type(future) is not Future:
+                raise TypeError(f"a call has awaited {future!r}, but it can await only a Future of paxos.tasks")
+            future.caller, future._call[None] = completion, call
+            # Another thread may have completed the future just before that, and found no call.
+            if not future._outcomes or future._call.pop(None, None) is None:
+                return
+    except StopIteration as stop:
+        result = stop.value
+    except Exception as error:
+        # The frames and their futures would keep an expected error, and with it the node, alive in a cycle.
+        complete_with(completion, error.with_traceback(None) if isinstance(error, PaxosError | UserError) else error)
+        return
+    complete(completion, result)
 
 
 class Signal:
@@ -227,6 +271,8 @@ class Task:
         return self._cancelled or self._tasks.abandoned or (self._completion is not None and self._completion.done())
 
     def _begin_wait(self, wait: object) -> None:
+        if isinstance(wait, Future):
+            wait = _Wait(wait._waiters, future=wait)
         if not isinstance(wait, _Wait):
             raise TypeError(f"a task of a node has awaited {wait!r}, but it can await only what paxos.tasks offers")
         wait.task, self._wait = self, wait
