@@ -1,4 +1,4 @@
-"""Measures how much `paxos backup` delays writes.
+"""Measures how much `paxos backup create` delays writes.
 
 Three nodes of the key-value service hold data that cannot be compressed. Clients write to the leader at a fixed rate. Each
 latency counts from the time at which the write was due. Phases without and with a backup take turns. A backup includes a
@@ -89,14 +89,14 @@ def test_backup_beside_writes(report: Report, service: Service, tmp_path: Path, 
             await service.call(leader, "SET", f"data {number}", os.urandom(VALUE))
         if not tiny:
             for port in [*service.ports.values()] * 2:  # the first call may only wait for a checkpoint of the filling
-                await paxos("checkpoint", "--at", f"127.0.0.1:{port}")
+                await paxos("admin", "checkpoint", "--at", f"127.0.0.1:{port}")
 
     async def one_round(number: int) -> tuple[float, float]:
         """Returns the p99 without and with a backup."""
         leader, follower = service.ports[await service.leader()], service.ports[await service.follower()]
         await measure(leader, asyncio.sleep(seconds * 2))  # recovery
         nothing = await measure(leader, asyncio.sleep(seconds))
-        backup = await measure(leader, paxos("backup", "--at", f"127.0.0.1:{follower}", file))
+        backup = await measure(leader, paxos("backup", "create", "--at", f"127.0.0.1:{follower}", file))
         figures["bytes of the backup"] = file.stat().st_size
         file.unlink()
         for phase, found in (("nothing", nothing), ("backup", backup)):

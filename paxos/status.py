@@ -28,7 +28,7 @@ class GroupInfo:
     name: str
     kind: str
     id: int
-    """The number of the group in the log, as for ``paxos log --group``."""
+    """The number of the group in the log, as for ``paxos inspect log --group``."""
     voters: tuple[int, ...]
     leader: Leader | None = None
     """The present leader, or None if this node knows none."""

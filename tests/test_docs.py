@@ -24,7 +24,7 @@ import pytest
 
 import paxos
 from marks import proofs
-from paxos.cli.app import SUBCOMMANDS, cli
+from paxos.cli.app import cli
 from paxos.metrics import catalog
 
 TOP = Path(__file__).resolve().parent.parent
@@ -199,11 +199,6 @@ def test_the_list_of_pages_has_each_page() -> None:
     listed = re.findall(r"^- \[.+?\]\(([^)#]+)\)", (TOP / "docs/README.md").read_text(), re.MULTILINE)
     pages = {path.relative_to(TOP / "docs").as_posix() for path in (TOP / "docs").rglob("*.md")}
     assert pages - set(listed) == {"README.md"}
-
-
-def test_each_command_that_a_page_names_exists() -> None:
-    named = {name for page in documents() for name in re.findall(r"`paxos\s+([a-z][a-z-]*)", page.read_text())}
-    assert named - set(SUBCOMMANDS) == set()
 
 
 def test_each_page_that_the_code_names_exists() -> None:

@@ -328,7 +328,7 @@ class Admin(_Admin):
     async def backup(
         self, to: str | os.PathLike[str] | BinaryIO, *, partial: bool = False, timeout: float = 30.0
     ) -> BackupInfo:
-        """Writes a backup of all groups while the cluster runs. ``paxos restore`` makes a new cluster from it.
+        """Writes a backup of all groups while the cluster runs. ``paxos backup restore`` makes a new cluster from it.
 
         The backup has every value that any node has acknowledged before this call. Each group is saved at one moment, but
         different groups at different moments. The state machines must have snapshots. Cancelling the call ends the backup.

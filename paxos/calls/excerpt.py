@@ -1,4 +1,4 @@
-"""Sends what a running node has on its disk about one group, for ``paxos state`` and ``paxos history``.
+"""Sends what a running node has on its disk about one group, for ``paxos inspect state`` and ``paxos inspect history``.
 
 The tool builds the state and decodes the commands. The node only reads files, on the thread of the stream. It makes no
 checkpoint, because that would shorten the log. It needs neither its state machines nor a majority.

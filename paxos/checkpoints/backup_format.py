@@ -95,7 +95,9 @@ class BackupReader:
         self._instances: dict[str, int] = {}
         self._missing: dict[str, str] = {}
         if self._take(len(MAGIC)) != MAGIC:
-            raise DamagedBackup(f"{name}, offset 0: this is no backup. Name a file that `paxos backup` has written")
+            raise DamagedBackup(
+                f"{name}, offset 0: this is no backup. Name a file that `paxos backup create` has written"
+            )
         body = self._record("the head", _MAX_TEXT)
         if (version := self._decode(body, _Version).version) != VERSION:
             raise unknown_version(name, version, VERSION)

@@ -12,11 +12,10 @@ import click
 from paxos import PaxosError, __version__
 from paxos.cli.output import complain
 
-#: Each subcommand is the object ``command`` in the module with its name, which has ``_`` in place of ``-``.
+#: Each subcommand is the object ``command`` in the module with its name.
 SUBCOMMANDS: Final = (
-    "backup", "bench", "certs", "checkpoint", "copy", "demo", "doctor", "drop", "history", "log", "member",
-    "recover", "rehearse", "reset-time", "restore", "serve", "sim", "skip", "sql", "state", "status", "upgrade",
-    "verify",
+    "admin", "backup", "bench", "certs", "copy", "demo", "doctor", "inspect", "member", "recover", "serve", "sim",
+    "sql", "status",
 )  # fmt: skip
 
 EXAMPLES = """\b
@@ -26,14 +25,14 @@ Examples:
   paxos serve --id 1 --cluster 1=10.0.0.1:7101,2=10.0.0.2:7101,3=10.0.0.3:7101 --data /var/lib/paxos \\
     --secret /etc/paxos/secret --resp 0.0.0.0:6379 --resp-password-file /etc/paxos/password
   paxos sql shop "select count(*) from orders" --at unix:/run/shop/paxos.sock
-  paxos state --app shop:Shop --at unix:/run/shop/paxos.sock
-  paxos history --app shop:Shop --at unix:/run/shop/paxos.sock --text alice
+  paxos inspect state --app shop:Shop --at unix:/run/shop/paxos.sock
+  paxos inspect history --app shop:Shop --at unix:/run/shop/paxos.sock --text alice
   paxos bench --clients 1000 --value-size 100 --seconds 5
-  paxos verify /var/lib/paxos        # stop the node first
-  paxos log /var/lib/paxos
-  paxos rehearse copy-of-node1 --app shop:Shop
-  paxos checkpoint --at 10.0.0.1:6379
-  paxos backup --at 10.0.0.1:6379 monday.paxos
+  paxos inspect verify /var/lib/paxos        # stop the node first
+  paxos inspect log /var/lib/paxos
+  paxos inspect rehearse copy-of-node1 --app shop:Shop
+  paxos admin checkpoint --at 10.0.0.1:6379
+  paxos backup create --at 10.0.0.1:6379 monday.paxos
   paxos status --at 10.0.0.1:6379
   paxos member add 4 10.0.0.4:7101 --at 10.0.0.1:6379
   paxos recover /mnt/old2            # after a majority of the nodes was lost for good: shows what is left
@@ -49,7 +48,7 @@ class _Subcommands(click.Group):
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         if cmd_name not in SUBCOMMANDS:
             return None
-        command: click.Command = importlib.import_module(f"paxos.cli.{cmd_name.replace('-', '_')}").command
+        command: click.Command = importlib.import_module(f"paxos.cli.{cmd_name}").command
         return command
 
 

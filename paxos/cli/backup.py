@@ -1,4 +1,4 @@
-"""``paxos backup``: fetches a backup from a running node."""
+"""``paxos backup``: fetches a backup from a running node, and makes a new cluster from backups."""
 
 from __future__ import annotations
 
@@ -10,19 +10,28 @@ import time
 from contextlib import closing
 from dataclasses import asdict
 from datetime import UTC, datetime
+from pathlib import Path
 from typing import Final
 
 import click
 
 from paxos import BackupFailed, BackupInfo
-from paxos.cli.files import exit_on_sigterm, showing_progress
-from paxos.cli.params import json_option
+from paxos.cli.files import exit_on_sigterm, refusing, showing_progress
+from paxos.cli.params import Commands, json_option, parse_cluster, parsed
 from paxos.cli.resp_client import ask, connect_node
 from paxos.cli.target import Target, at_option
-from paxos.offline import save_backup
+from paxos.offline import restore, save_backup
 
 #: Without ``--json``, the commands name at most this number of missing groups.
 SHOWN: Final = 20
+
+
+@click.group("backup", cls=Commands)
+def command() -> None:
+    """Save a running cluster to a file, or make a new cluster from such a file.
+
+    `paxos inspect verify FILE` checks a backup. See docs/how-to/backup.md.
+    """
 
 
 def print_backup(name: str, info: BackupInfo, as_json: bool, err: bool = False) -> None:
@@ -45,12 +54,12 @@ def print_backup(name: str, info: BackupInfo, as_json: bool, err: bool = False) 
         click.echo(f"… and {len(info.missing) - SHOWN} more: --json lists all", err=True)
 
 
-@click.command(
-    "backup",
+@command.command(
+    "create",
     epilog="""\b
 Examples:
-  paxos backup --at 10.0.0.2:6379 /backup/monday.paxos
-  paxos backup --at unix:/run/app/paxos.sock - | gpg --encrypt --recipient ops > monday.paxos.gpg
+  paxos backup create --at 10.0.0.2:6379 /backup/monday.paxos
+  paxos backup create --at unix:/run/app/paxos.sock - | gpg --encrypt --recipient ops > monday.paxos.gpg
 """,
 )
 @click.argument("file", type=click.Path(dir_okay=False, allow_dash=True))
@@ -62,7 +71,7 @@ Examples:
 @click.option("--timeout", type=click.FloatRange(min=0.1), default=3600.0, show_default=True,
               help="Seconds without progress after which the command gives up.")  # fmt: skip
 @json_option
-def command(file: str, at: Target, partial: bool, rate: float | None, timeout: float, as_json: bool) -> None:
+def create(file: str, at: Target, partial: bool, rate: float | None, timeout: float, as_json: bool) -> None:
     """Write a backup of a running cluster to a new FILE, or with - to stdout.
 
     The backup has every write that was acknowledged before the command began. FILE appears only after it is complete,
@@ -101,3 +110,55 @@ def command(file: str, at: Target, partial: bool, rate: float | None, timeout: f
             except OSError as error:
                 raise BackupFailed(f"stdout: {error.strerror}. The backup is incomplete") from error
     print_backup("stdout" if file == "-" else file, info, as_json, err=file == "-")
+
+
+@command.command(
+    "restore",
+    epilog="""\b
+Examples:
+  paxos backup restore monday.paxos --cluster 1=10.0.1.1:7101,2=10.0.1.2:7101,3=10.0.1.3:7101 --to /srv/new
+  gpg --decrypt monday.paxos.gpg | paxos backup restore - --cluster 1=127.0.0.1:7101 --to trial
+""",
+)
+@click.argument("files", metavar="FILE...", nargs=-1, required=True,
+                type=click.Path(exists=True, dir_okay=False, allow_dash=True))  # fmt: skip
+@click.option("--cluster", metavar="1=HOST:PORT,2=…", callback=parsed(parse_cluster), required=True,
+              help="Ids and addresses of the new nodes. Only the ids are stored.")  # fmt: skip
+@click.option("--to", metavar="DIR", type=click.Path(path_type=Path), required=True,
+              help="A new directory. DIR/ID becomes the data directory of the new node ID.")  # fmt: skip
+@click.option(
+    "--accept-loss", is_flag=True, help="Make the new cluster even if some groups are in none of the backups."
+)
+@json_option
+def restore_(files: tuple[str, ...], cluster: dict[int, str], to: Path, accept_loss: bool, as_json: bool) -> None:
+    """Make a new cluster from a backup. With - the backup comes from stdin.
+
+    Run the command once, and move each new data directory to its machine. Old nodes cannot join the new cluster. Existing
+    data is never changed. From several partial backups of one cluster, each group gets its newest state.
+
+    \b
+    Exit status:
+      0  the new cluster was made
+      1  a backup is damaged, groups are missing, or the disk is full
+      2  FILE cannot be opened, or DIR cannot be used
+    """
+    if "-" in files and (sys.stdin.isatty() or files.count("-") > 1):
+        raise click.UsageError("- stands for one backup in a pipe: use a pipe, or name a file")
+    backups = [sys.stdin.buffer if file == "-" else file for file in files]
+    with exit_on_sigterm(), refusing(), showing_progress() as progress:
+        made = restore(*backups, to=to, nodes=list(cluster), accept_loss=accept_loss, progress=progress)
+    if as_json:
+        click.echo(json.dumps(asdict(made)))
+        return
+    click.echo(f"A new cluster was made, signature {made.signature}:")
+    for node, path in made.directories.items():
+        click.echo(f"  node {node} at {cluster[node]}: {path}")
+    if made.lost_groups:
+        click.echo(f"LOST groups: {', '.join(map(repr, made.lost_groups))}", err=True)
+    addresses = ",".join(f"{node}={address}" for node, address in cluster.items())
+    click.echo(
+        "Move each directory to its machine. Never copy one twice. Then start your program on it, or:\n"
+        f"  paxos serve --id ID --cluster {addresses} --data DIRECTORY --resp HOST:PORT\n"
+        "For SQLite databases, run `paxos sql node` instead, with --serve in place of --resp.\n"
+        "Add --secret FILE or --tls DIR. A backup has no secret and no certificates: `paxos certs` makes new ones."
+    )

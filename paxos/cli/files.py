@@ -23,7 +23,7 @@ def refusing() -> Iterator[None]:
         yield
     except (ConfigError, DirectoryInUse) as error:
         raise click.UsageError(str(error)) from error
-    except BrokenPipeError:  # the process that reads the output has ended, as in `paxos log … | head`
+    except BrokenPipeError:  # the process that reads the output has ended, as in `paxos inspect log … | head`
         raise
     except OSError as error:
         raise click.UsageError(f"{error.filename}: {error.strerror}") from error

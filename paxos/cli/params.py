@@ -59,6 +59,15 @@ def parsed(parse: Callable[[Any], object]) -> Callable[[click.Context, click.Par
     return callback
 
 
+class Commands(click.Group):
+    """A command with subcommands. Its help ends with the first example of each."""
+
+    def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        firsts = [str(each.epilog).splitlines()[2].partition("  #")[0].rstrip() for each in self.commands.values()]
+        self.epilog = "\n".join(["\b", "Examples:", *firsts])
+        super().format_epilog(ctx, formatter)
+
+
 node_id = click.IntRange(1, MAX_ID)
 window_option = click.option("--window", type=click.IntRange(int(BOUNDS["window"].least), int(BOUNDS["window"].most)),
                              default=DEFAULTS.window, show_default=True,

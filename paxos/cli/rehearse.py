@@ -1,4 +1,4 @@
-"""``paxos rehearse``: tries new code on the data directory of a stopped node."""
+"""``paxos inspect rehearse``: tries new code on the data directory of a stopped node."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ def _findings(reports: list[Rehearsal], directory: Path, app: str) -> Iterator[s
         else:
             yield "A sample of the state has differed. The cause may lie in earlier instances, or in the restore."
         words = ["--app", app, "--data", str(directory), *(["--group", group] if group else [])]
-        yield f"`paxos history {shlex.join(words)} --from {found.first} --to {found.last}` shows the commands."
+        yield f"`paxos inspect history {shlex.join(words)} --from {found.first} --to {found.last}` shows the commands."
         yield "Give new rules a new version: see docs/how-to/change-your-code.md."
 
 
@@ -107,9 +107,9 @@ def _summary(reports: list[Rehearsal], others: dict[str, int]) -> Iterator[str]:
     "rehearse",
     epilog="""\b
 Examples:
-  paxos rehearse copy-of-node1 --app venue:Venue
-  paxos rehearse copy-of-node1 --app shop:Shop --kind shop
-  paxos rehearse copy-of-node1 --app shop:Shop --group berlin --json | jq '.groups[].upgrade.seconds'
+  paxos inspect rehearse copy-of-node1 --app venue:Venue
+  paxos inspect rehearse copy-of-node1 --app shop:Shop --kind shop
+  paxos inspect rehearse copy-of-node1 --app shop:Shop --group berlin --json | jq '.groups[].upgrade.seconds'
 """,
 )
 @click.argument("directory", metavar="DIR", type=click.Path(exists=True, file_okay=False, path_type=Path))

@@ -33,13 +33,13 @@ Examples:
   paxos sql shop "select count(*) from orders" --at unix:app.sock
   paxos sql export shop copy.sqlite3 --at unix:app.sock
   paxos sql list --at unix:app.sock
-  paxos drop shop --at unix:app.sock                       # deletes the database
+  paxos admin drop shop --at unix:app.sock                       # deletes the database
 """,
 )
 def command() -> None:
     """Run and use replicated SQLite databases. Without a subcommand, this is the shell.
 
-    A database is a group. So backup, restore, members, drop and the other commands of paxos work for databases, too. See
+    A database is a group. So `paxos backup`, `paxos member` and the other commands work for databases, too. See
     docs/how-to/sqlite.md.
     """
 

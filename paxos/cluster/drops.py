@@ -94,5 +94,5 @@ def _unfinished(row: GroupRow) -> OutcomeUnknown:
     return OutcomeUnknown(
         f"the drop has begun, but has not ended in time. It needs a majority of the cluster, and a majority of the nodes "
         f"{list(row.voters)} of the group. The cluster then finishes it by itself. If these nodes are gone for good, use "
-        f"`paxos drop --force`, or force=True. The risk: {RISK}"
+        f"`paxos admin drop --force`, or force=True. The risk: {RISK}"
     )

@@ -129,7 +129,7 @@ class Versions:
             elif agreed.conflicts(members, kind):  # its text may quote defaults, and the status page has no login
                 yield f"the nodes have different schemas for a new version of {kind_title(kind)}: give all the same code"
             else:
-                yield f"all members know version {newest} of {kind_title(kind)}: `paxos upgrade` puts it in force for good"
+                yield f"all members know version {newest} of {kind_title(kind)}: `paxos admin upgrade` puts it in force for good"
 
     # -- the start
 

@@ -162,7 +162,7 @@ class KvStateMachine(StateMachine):
         return len(self._data)
 
     def contents(self) -> dict[str, object]:
-        """Returns the keys that have not expired, and their deadlines in ms since 1970. ``paxos state`` prints this."""
+        """Returns the keys that have not expired, and their deadlines in ms since 1970. ``paxos inspect state`` prints this."""
         state = self._state
         if state.groups:
             return {"the keys are in the groups": [f"keys-{number + 1}" for number in range(state.groups)]}

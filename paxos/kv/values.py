@@ -317,7 +317,7 @@ def decode_exec(value: bytes) -> tuple[bytes, bool, dict[bytes, int], list[bytes
 
 
 def described(value: bytes) -> tuple[str, dict[str, object]]:
-    """Returns the name and the arguments of a command in the log, for ``paxos history``. Raises MalformedValue."""
+    """Returns the name and the arguments of a command in the log, for ``paxos inspect history``. Raises MalformedValue."""
     if len(value) < 2 or value[0] != VERSION or value[1] not in _OPERATIONS:
         raise MalformedValue("no command of this version")
     name = _NAMES[value[1]]

@@ -41,7 +41,7 @@ Describe = Callable[[StateMachine, bytes], tuple[str, dict[str, object]] | None]
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """One command. ``instance``, ``index`` and ``checksum`` name it as ``paxos skip`` does."""
+    """One command. ``instance``, ``index`` and ``checksum`` name it as ``paxos admin skip`` does."""
 
     instance: int
     index: int

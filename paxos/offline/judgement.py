@@ -357,7 +357,7 @@ class Judgement:
         if self._first is None and not any(survivor.system.formed for survivor in self.survivors):
             raise RecoveryRefused(
                 "no log here contains the members of the cluster, so it is unknown what may be lost. Name a directory "
-                "whose log is undamaged up to its formation record; paxos log shows that"
+                "whose log is undamaged up to its formation record; paxos inspect log shows that"
             )
         return max(self._tables(), key=lambda known: (known.trusted, known.version, known.chosen))
 
@@ -617,6 +617,6 @@ def _differ(one: Run, other: Run) -> str | None:
 def _contradiction(one: str, other: str, where: str) -> RecoveryRefused:
     return RecoveryRefused(
         f"{one} and {other} contradict one another {where}: a value that one of them calls chosen was not chosen. The "
-        "data here does not tell which. Look at both (paxos log --instance), and leave the wrong one out (if it is in "
+        "data here does not tell which. Look at both (paxos inspect log --instance), and leave the wrong one out (if it is in "
         "quarantine/: with --no-quarantine)"
     )

@@ -213,7 +213,7 @@ class Recovery:
             return ""
         return (
             f". But no majority is here for the groups {', '.join(names)}. If their other nodes are gone for good, drop "
-            "these groups (paxos drop --force), or make a new cluster from all directories that are left, with --copies"
+            "these groups (paxos admin drop --force), or make a new cluster from all directories that are left, with --copies"
         )
 
     def _read_table(self) -> None:

@@ -1,6 +1,6 @@
 """Tries new code on the checkpoints and the log of a stopped node, before a cluster gets this code. It changes no directory.
 
-``paxos state`` uses the same replay, because other code would show a state that no node has had.
+``paxos inspect state`` uses the same replay, because other code would show a state that no node has had.
 """
 
 from __future__ import annotations

@@ -263,7 +263,7 @@ class StoredGroup(GroupSource):
         damage = node.read(progress).where
         system = node.system(progress, self.id)
         if damage is not None or system.contradiction is not None:
-            raise DamagedLog(f"the log in {node.path} is damaged. `paxos verify` says where, and what to do")
+            raise DamagedLog(f"the log in {node.path} is damaged. `paxos inspect verify` says where, and what to do")
         if not system.formed or (files := node.checkpoint_files(self.id)) is None:
             raise UnknownGroup(f"{node.path} does not hold {group_title(name)}. Use the directory of a node that does")
         self.store, self.skips = CheckpointStore(files), SkipList(files)

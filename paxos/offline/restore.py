@@ -76,7 +76,7 @@ def restore(
     :raises StorageError: the disk is full or has failed, or another process makes a cluster in the same place.
     """
     if not backups:
-        raise ConfigError("no backup was named: name a file that `paxos backup` has written")
+        raise ConfigError("no backup was named: name a file that `paxos backup create` has written")
     place = free_place(to, nodes, filter(_has_log, Path(os.path.realpath(to)).parents))
     with ExitStack() as stack:
         readers = [stack.enter_context(opened_backup(backup, progress)) for backup in backups]
@@ -123,7 +123,9 @@ def opened_backup(backup: Backup, progress: Progress) -> Iterator[BackupReader]:
         try:
             file = stack.enter_context(open(backup, "rb")) if isinstance(backup, str | os.PathLike) else backup
         except OSError as error:
-            raise ConfigError(f"{backup}: {error.strerror}. Name a file that `paxos backup` has written") from error
+            raise ConfigError(
+                f"{backup}: {error.strerror}. Name a file that `paxos backup create` has written"
+            ) from error
         name, at = str(getattr(file, "name", "the backup")), 0
 
         def read(size: int) -> bytes:

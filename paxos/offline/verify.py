@@ -214,7 +214,9 @@ class _LogCheck:
         others = others_of(self.node.folder, self.report.node)
         if others is Others.MAJORITY:
             return rejoins, "Check the disk, then start the node while a majority of the others runs."
-        meaning = "The node refuses to start and changes nothing. paxos log shows the undamaged part of the log."
+        meaning = (
+            "The node refuses to start and changes nothing. paxos inspect log shows the undamaged part of the log."
+        )
         return meaning, f"Keep this directory. The reason: {others.value}."
 
     def _check_other_segments(self, known: int) -> None:

@@ -1,4 +1,4 @@
-"""The command ``BACKUP``, with which ``paxos backup`` and clients fetch a backup::
+"""The command ``BACKUP``, with which ``paxos backup create`` and clients fetch a backup::
 
     BACKUP BEGIN [PARTIAL] [PROGRESS]   begins a backup, and returns its first bytes
     BACKUP NEXT                         returns the next bytes, and none at the end
@@ -77,7 +77,9 @@ class BackupSender:
                 "the program that takes the backup, and begin another one"
             )
         elif words != [b"NEXT"] or self._under_way is None:
-            raise ConfigError("send BACKUP BEGIN [PARTIAL], and then BACKUP NEXT. The command `paxos backup` does this")
+            raise ConfigError(
+                "send BACKUP BEGIN [PARTIAL], and then BACKUP NEXT. The command `paxos backup create` does this"
+            )
         stream, thread = self._under_way
         self._part = asyncio.wrap_future(thread.submit(stream.read, PART))
         self._stop_timer()

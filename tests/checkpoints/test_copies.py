@@ -367,7 +367,9 @@ def test_the_command_for_backups_hears_of_the_progress(tmp_path: Path, monkeypat
 
     async def story(c: Cluster, gate: Gate) -> None:
         await c.nodes[1].propose(b"x")
-        command = asyncio.create_task(asyncio.to_thread(main, ["backup", "--at", at, str(tmp_path / "backup")]))
+        command = asyncio.create_task(
+            asyncio.to_thread(main, ["backup", "create", "--at", at, str(tmp_path / "backup")])
+        )
         await until(lambda: len(set(shown)) > 3, "the bar has moved")
         gate.open.set()
         assert await command == 0

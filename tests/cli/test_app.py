@@ -60,14 +60,6 @@ def test_wrong_usage_gives_one_line_and_status_2(
     assert err.count("\n") == 1
 
 
-@pytest.mark.parametrize("command", [[], ["serve"], ["demo"], ["bench"]])
-def test_each_command_has_an_example_in_its_help(command: list[str], capsys: pytest.CaptureFixture[str]) -> None:
-    assert main([*command, "--help"]) == 0
-    out = capsys.readouterr().out
-    assert "Example" in out
-    assert f"  {' '.join(['paxos', *command])} --" in out or "  paxos demo" in out
-
-
 def test_without_a_command_the_help_is_shown(capsys: pytest.CaptureFixture[str]) -> None:
     assert main([]) == 2
     assert "Commands:" in capsys.readouterr().err

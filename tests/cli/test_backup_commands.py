@@ -1,4 +1,4 @@
-"""``paxos backup``, ``paxos restore``, and the command ``BACKUP`` of both kinds of servers."""
+"""``paxos backup create``, ``paxos backup restore``, and the command ``BACKUP`` of both kinds of servers."""
 
 from __future__ import annotations
 
@@ -62,8 +62,8 @@ def test_the_service_is_saved_and_restored_through_pipes(tmp_path: Path) -> None
             await client.call("EXPIREAT", "key 0", "4000000000")
             await client.call("SET", "expires", "v", "PX", "1500")
             due = time.monotonic() + 1.5
-            data = await asyncio.to_thread(piped, "backup", "--at", f"127.0.0.1:{server.address[1]}", "-")
-        piped("restore", "-", "--cluster", "1=127.0.0.1:7101", "--to", str(tmp_path / "new"), data=data)
+            data = await asyncio.to_thread(piped, "backup", "create", "--at", f"127.0.0.1:{server.address[1]}", "-")
+        piped("backup", "restore", "-", "--cluster", "1=127.0.0.1:7101", "--to", str(tmp_path / "new"), data=data)
         async with service(tmp_path / "new/1", 1) as (server, client):
             assert len(server.batchers) == 3
             assert {key: await client.call("GET", key) for key in DATA} == DATA
@@ -82,7 +82,7 @@ def test_only_an_admin_gets_a_backup_over_tls(tmp_path: Path, monkeypatch: pytes
 
     async def body() -> None:
         async with service(tmp_path / "1", 1, Access(acl_file="acl", tls="tls")) as (server, _):
-            command = f"backup file --at 127.0.0.1:{server.address[1]} --tls-ca tls/tls.crt --user".split()
+            command = f"backup create file --at 127.0.0.1:{server.address[1]} --tls-ca tls/tls.crt --user".split()
             assert "NOPERM" in (await asyncio.to_thread(run, *command, "app")).stderr
             assert "a verified backup" in (await asyncio.to_thread(run, *command, "saver")).stdout
 
@@ -95,15 +95,15 @@ def test_a_node_with_serve_is_saved_to_a_file(tmp_path: Path, capsys: pytest.Cap
         tmp_path / "1", node_id=1, cluster=book(1), state_machine=Journal, kinds={"bare": Bare}, serve=at, **SMALL
     ) as node:
         node.create_group("a", kind="bare", timeout=DEADLINE)
-        assert main(["backup", "--at", at, file]) == 1
+        assert main(["backup", "create", "--at", at, file]) == 1
         assert "use --partial" in capsys.readouterr().err
-        assert main(["backup", "--at", at, file, "--partial"]) == 0
+        assert main(["backup", "create", "--at", at, file, "--partial"]) == 0
         assert "MISSING 'a'" in capsys.readouterr().err
-        assert main(["backup", "--at", at, f"{file}2", "--partial", "--json"]) == 0
+        assert main(["backup", "create", "--at", at, f"{file}2", "--partial", "--json"]) == 0
         out, err = capsys.readouterr()
         assert list(json.loads(out)["missing"]) == ["a"]
         assert "MISSING 'a'" in err
-    assert main(["verify", file, "--json"]) == 0
+    assert main(["inspect", "verify", file, "--json"]) == 0
     assert list(json.loads(capsys.readouterr().out)["missing"]) == ["a"]
 
 
@@ -114,14 +114,17 @@ def test_the_copy_is_never_faster_than_its_rate(tmp_path: Path) -> None:
     ) as node:
         node.execute(DATA["key 0"])
         began = time.monotonic()
-        assert main(["backup", "--at", at, str(file), "--rate", "0.1"]) == 0
+        assert main(["backup", "create", "--at", at, str(file), "--rate", "0.1"]) == 0
         assert time.monotonic() - began >= file.stat().st_size / 100_000
 
 
 def test_a_damaged_file_is_refused_with_the_place(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     file, good = tmp_path / "backup", framed(bodies(b"content"))
     file.write_bytes(good.replace(b"content", b"contend"))
-    for command in (["verify"], ["restore", "--cluster", "1=127.0.0.1:7101", "--to", str(tmp_path / "new")]):
+    for command in (
+        ["inspect", "verify"],
+        ["backup", "restore", "--cluster", "1=127.0.0.1:7101", "--to", str(tmp_path / "new")],
+    ):
         assert main([*command, str(file)]) == 1
         assert (
             f"{file}, offset {good.index(b'content') - 8} (the snapshot of state machine 0" in capsys.readouterr().err
@@ -160,7 +163,9 @@ def test_an_interrupted_backup_leaves_no_file(tmp_path: Path, number: signal.Sig
         paxos.SyncNode.open(
             tmp_path / "1", node_id=1, cluster=book(2), state_machine=Journal, serve=at, **SMALL
         ) as node,
-        subprocess.Popen([*PAXOS, "backup", "--at", at, tmp_path / "backup"], stderr=subprocess.PIPE) as process,
+        subprocess.Popen(
+            [*PAXOS, "backup", "create", "--at", at, tmp_path / "backup"], stderr=subprocess.PIPE
+        ) as process,
     ):
         asyncio.run(until(lambda: node._calls.group.reads._waiting, "the backup waits for a leader"))
         process.send_signal(number)
@@ -202,5 +207,5 @@ def test_each_request_ends_the_idle_time_of_a_backup() -> None:
 
 def test_a_restore_reminds_of_secret_and_tls(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (file := tmp_path / "backup").write_bytes(framed(bodies()))
-    assert main(["restore", str(file), "--cluster", "1=10.0.0.1:7101", "--to", str(tmp_path / "new")]) == 0
+    assert main(["backup", "restore", str(file), "--cluster", "1=10.0.0.1:7101", "--to", str(tmp_path / "new")]) == 0
     assert "--secret FILE or --tls DIR" in capsys.readouterr().out

@@ -1,4 +1,4 @@
-"""``paxos verify``, ``paxos log`` and ``INFO`` for a node with several groups."""
+"""``paxos inspect verify``, ``paxos inspect log`` and ``INFO`` for a node with several groups."""
 
 from __future__ import annotations
 
@@ -47,31 +47,33 @@ def test_the_tools_know_all_groups(tmp_path: Path, capsys: pytest.CaptureFixture
         assert main([str(argument) for argument in arguments]) == status
         return [json.loads(line) for line in capsys.readouterr().out.splitlines()]
 
-    (report,) = lines(0, "verify", directory, "--json")
+    (report,) = lines(0, "inspect", "verify", directory, "--json")
     assert (report["groups"], report["findings"]) == (2, [])
     assert {path["path"].split("-")[0] for path in report["files"]} >= {"checkpoints/g1", "checkpoints/g3"}
 
-    assert main(["verify", str(directory)]) == 0
+    assert main(["inspect", "verify", str(directory)]) == 0
     assert ", 2 checkpoints that verify" in capsys.readouterr().out, "those of the groups 1 and 3 count"
 
-    whole = lines(0, "log", directory, "--json")[0]
+    whole = lines(0, "inspect", "log", directory, "--json")[0]
     assert (whole["group"], whole["groups"], whole["checkpoint"]) == (0, [1, 3], None)
-    third = lines(0, "log", directory, "--json", "--group", 3)[0]
+    third = lines(0, "inspect", "log", directory, "--json", "--group", 3)[0]
     assert (third["group"], third["checkpoint"]) == (3, third["chosen"])
-    assert {record["group"] for record in lines(0, "log", directory, "--records", "--json")} == {0, 1, 2, 3}
-    assert {record["group"] for record in lines(0, "log", directory, "--records", "--json", "--group", 1)} == {1}
-    found = lines(0, "log", directory, "--json", "--group", 1, "--instance", third["chosen"] - 1)
+    assert {record["group"] for record in lines(0, "inspect", "log", directory, "--records", "--json")} == {0, 1, 2, 3}
+    assert {
+        record["group"] for record in lines(0, "inspect", "log", directory, "--records", "--json", "--group", 1)
+    } == {1}
+    found = lines(0, "inspect", "log", directory, "--json", "--group", 1, "--instance", third["chosen"] - 1)
     assert found[0]["value"][0]["hex"] == b"one".hex()
-    assert main(["log", str(directory), "--group", "2"]) == 2
+    assert main(["inspect", "log", str(directory), "--group", "2"]) == 2
     assert "group 2 was dropped" in one_line(capsys.readouterr().err)
-    assert main(["log", str(directory), "--group", "9"]) == 2
+    assert main(["inspect", "log", str(directory), "--group", "9"]) == 2
     assert "It has these groups: 1, 3" in one_line(capsys.readouterr().err)
 
     # The damage is reported with the file, and files of a dropped group are only left over.
     (data,) = directory.glob("checkpoints/g3-*-0.data")
     shutil.copy(data, data.with_name(data.name.replace("g3-", "g2-")))
     data.write_bytes(b"?" + data.read_bytes()[1:])
-    (report,) = lines(1, "verify", directory, "--json")
+    (report,) = lines(1, "inspect", "verify", directory, "--json")
     assert {(finding["path"], finding["level"]) for finding in report["findings"]} == {
         (f"checkpoints/{data.name}", "damage"), (f"checkpoints/{data.name.replace('g3-', 'g2-')}", "left over"),
     }  # fmt: skip

@@ -1,4 +1,4 @@
-"""``paxos state`` and ``paxos history``: at a running node, on a directory, and on a backup."""
+"""``paxos inspect state`` and ``paxos inspect history``: at a running node, on a directory, and on a backup."""
 
 from __future__ import annotations
 
@@ -135,7 +135,7 @@ class Tool:
 
     async def __call__(self, *words: object, status: int = 0) -> str:
         self._capsys.readouterr()
-        found = await asyncio.to_thread(main, [*map(str, words)])
+        found = await asyncio.to_thread(main, ["inspect", *map(str, words)])
         out, self.err = self._capsys.readouterr()
         assert found == status, out + self.err
         self.err = self.err.replace(NOISE + "\n", "")
@@ -221,8 +221,8 @@ def test_each_place_shows_the_same(tmp_path: Path, tool: Tool, name: str, caplog
         with segment.open("r+b") as file:
             file.seek(3 * 4096 + 20)
             file.write(b"damage")
-        assert "paxos verify" in await tool("history", "--data", tmp_path / "damaged", status=1)
-        assert "paxos verify" in await tool("state", *shop, "--data", tmp_path / "damaged", status=1)
+        assert "paxos inspect verify" in await tool("history", "--data", tmp_path / "damaged", status=1)
+        assert "paxos inspect verify" in await tool("state", *shop, "--data", tmp_path / "damaged", status=1)
         for piece in data.glob("checkpoints/*.data"):
             piece.write_bytes(bytes(piece.stat().st_size))
         assert "use another node" in await tool("state", *shop, "--data", data, status=1)

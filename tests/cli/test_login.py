@@ -38,7 +38,10 @@ def strict() -> Access:
 
 def checkpoint(access: Access, options: str, status: int) -> None:
     async def body(node: FakeNode, kv: KvServer, connect: object) -> None:
-        assert await asyncio.to_thread(main, f"checkpoint --at 127.0.0.1:{kv.address[1]} {options}".split()) == status
+        assert (
+            await asyncio.to_thread(main, f"admin checkpoint --at 127.0.0.1:{kv.address[1]} {options}".split())
+            == status
+        )
 
     with_server(body, access=access)
 

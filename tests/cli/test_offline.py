@@ -1,4 +1,4 @@
-"""``paxos verify``, ``paxos log`` and ``paxos checkpoint``, with good and with bad input."""
+"""``paxos inspect verify``, ``paxos inspect log`` and ``paxos admin checkpoint``, with good and with bad input."""
 
 from __future__ import annotations
 
@@ -82,11 +82,11 @@ def test_verify_reports_a_good_directory_and_changes_nothing(
     directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     before = digest(directory)
-    assert main(["verify", str(directory)]) == 0
+    assert main(["inspect", "verify", str(directory)]) == 0
     out = capsys.readouterr().out
     assert "node 1 of 1" in out
     assert "good: " in out
-    (report,) = lines(capsys, 0, "verify", directory, "--json")
+    (report,) = lines(capsys, 0, "inspect", "verify", directory, "--json")
     assert (report["good"], report["node"], report["members"], report["findings"]) == (True, 1, 1, [])
     assert report["checkpoints"] == [report["first_instance"]]
     assert report["bytes"] > 0
@@ -100,11 +100,11 @@ def test_verify_reports_the_place_of_damage_in_a_segment(
 ) -> None:
     flip(segment(directory), offset)
     before = digest(directory)
-    (report,) = lines(capsys, 1, "verify", directory, "--json")
+    (report,) = lines(capsys, 1, "inspect", "verify", directory, "--json")
     (finding,) = [finding for finding in report["findings"] if finding["path"].endswith(".seg")]
     assert finding["level"] == "damage"
     assert finding["offset"] == offset // 4096 * 4096
-    assert main(["verify", str(directory)]) == 1
+    assert main(["inspect", "verify", str(directory)]) == 1
     out = capsys.readouterr().out
     assert f"DAMAGE log/{segment(directory).name}, offset {offset // 4096 * 4096}" in out
     assert "refuses to start" in out
@@ -116,13 +116,13 @@ def test_verify_reports_the_place_of_damage_in_a_segment(
 def test_verify_reports_damaged_and_missing_checkpoints(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (data,) = (directory / "checkpoints").glob("*-0.data")
     flip(data, 3)
-    (report,) = lines(capsys, 1, "verify", directory, "--json")
+    (report,) = lines(capsys, 1, "inspect", "verify", directory, "--json")
     (finding,) = report["findings"]
     assert (finding["path"], finding["offset"]) == (f"checkpoints/{data.name}", 0)
     assert "refuses to start" in finding["meaning"]
     assert report["checkpoints"] == []
     shutil.rmtree(directory / "checkpoints")
-    (report,) = lines(capsys, 1, "verify", directory, "--json")
+    (report,) = lines(capsys, 1, "inspect", "verify", directory, "--json")
     assert "there is no checkpoint of the instances before it" in report["findings"][0]["what"]
 
 
@@ -133,11 +133,11 @@ def test_torn_writes_and_leftovers_are_not_damage(directory: Path, capsys: pytes
     place = directory / "quarantine" / "001"
     place.mkdir(parents=True)
     (place / "why.txt").write_text("a bad sector\n")
-    (report,) = lines(capsys, 0, "verify", directory, "--json")
+    (report,) = lines(capsys, 0, "inspect", "verify", directory, "--json")
     levels = {finding["path"].split("/")[-1]: finding["level"] for finding in report["findings"]}
     assert levels == {segment(directory).name: "torn", "making-3.tmp": "left over", f"{99:016x}-0.data": "left over",
                       "001": "left over"}  # fmt: skip
-    assert main(["verify", str(directory)]) == 0
+    assert main(["inspect", "verify", str(directory)]) == 0
     assert "a bad sector" in capsys.readouterr().out
 
 
@@ -145,8 +145,10 @@ def test_the_old_bytes_of_a_recycled_segment_are_no_torn_write(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def said() -> tuple[list[str], str]:
-        (report,) = lines(capsys, 0, "verify", tmp_path, "--json")
-        return [each["level"] for each in report["findings"]], lines(capsys, 0, "log", tmp_path, "--json")[0]["outcome"]
+        (report,) = lines(capsys, 0, "inspect", "verify", tmp_path, "--json")
+        return [each["level"] for each in report["findings"]], lines(capsys, 0, "inspect", "log", tmp_path, "--json")[
+            0
+        ]["outcome"]
 
     with LogStore(tmp_path, 1, segment_size=65536) as store:
         oldest = 1
@@ -176,17 +178,17 @@ def test_directories_in_use_or_without_a_log_are_refused(
     async def body() -> None:
         async with cluster(tmp_path, 1) as nodes:
             assert leads(nodes[1])
-            assert main([command, str(tmp_path / "1")]) == 2
+            assert main(["inspect", command, str(tmp_path / "1")]) == 2
 
     asyncio.run(body())
     out, err = capsys.readouterr()
     assert out == ""
     assert "is in use by the process with pid" in err
     assert err.count("\n") == 1
-    assert main([command, str(tmp_path / "none")]) == 2
+    assert main(["inspect", command, str(tmp_path / "none")]) == 2
     assert "does not exist" in capsys.readouterr().err
     before = sorted(tmp_path.iterdir())
-    assert main([command, str(tmp_path)]) == 2
+    assert main(["inspect", command, str(tmp_path)]) == 2
     assert "there is no log/ in it" in capsys.readouterr().err
     assert sorted(tmp_path.iterdir()) == before
 
@@ -196,7 +198,7 @@ def test_directories_in_use_or_without_a_log_are_refused(
 
 def test_log_prints_an_overview(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
     before = digest(directory)
-    node, first = lines(capsys, 0, "log", directory, "--json")
+    node, first = lines(capsys, 0, "inspect", "log", directory, "--json")
     assert (node["kind"], node["node"], node["restart_count"], node["formed"], node["outcome"]) == (
         "node",
         1,
@@ -210,7 +212,7 @@ def test_log_prints_an_overview(directory: Path, capsys: pytest.CaptureFixture[s
     assert (first["kind"], first["number"], first["header"]["node"]) == ("segment", 1, 1)
     assert first["size"] == segment(directory).stat().st_size
     assert first["used"] == 4096 * (first["writes"] + 1)
-    assert main(["log", str(directory)]) == 0
+    assert main(["inspect", "log", str(directory)]) == 0
     out = capsys.readouterr().out
     assert "watermark     12 instances known to be chosen" in out
     assert f"promise       round {node['promised']['round']} of node 1" in out
@@ -218,41 +220,41 @@ def test_log_prints_an_overview(directory: Path, capsys: pytest.CaptureFixture[s
 
 
 def test_log_prints_selected_records(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    every = lines(capsys, 0, "log", directory, "--records", "--json")
+    every = lines(capsys, 0, "inspect", "log", directory, "--records", "--json")
     assert {"identity", "formation", "formed", "promise", "accept", "base"} <= {record["type"] for record in every}
     assert [record["instance"] for record in every if record["type"] == "accept"] == list(range(12))
-    some = lines(capsys, 0, "log", directory, "--records", "--from", 3, "--to", 5, "--json")
+    some = lines(capsys, 0, "inspect", "log", directory, "--records", "--from", 3, "--to", 5, "--json")
     assert [record["instance"] for record in some] == [3, 4, 5]
-    assert [r["type"] for r in lines(capsys, 0, "log", directory, "--records", "--type", "promise", "--json")] == [
-        "promise"
-    ]
-    assert len(lines(capsys, 0, "log", directory, "--records", "--limit", 2, "--json")) == 2
-    writes = lines(capsys, 0, "log", directory, "--records", "--type", "write", "--json")
+    assert [
+        r["type"] for r in lines(capsys, 0, "inspect", "log", directory, "--records", "--type", "promise", "--json")
+    ] == ["promise"]
+    assert len(lines(capsys, 0, "inspect", "log", directory, "--records", "--limit", 2, "--json")) == 2
+    writes = lines(capsys, 0, "inspect", "log", directory, "--records", "--type", "write", "--json")
     assert [write["offset"] for write in writes] == [4096 * (n + 1) for n in range(len(writes))]
     assert sum(write["records"] for write in writes) == len(every)
-    assert main(["log", str(directory), "--records", "--limit", "1"]) == 0
+    assert main(["inspect", "log", str(directory), "--records", "--limit", "1"]) == 0
     assert "1:4152  identity" in capsys.readouterr().out
 
 
 def test_log_prints_the_value_of_an_instance(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["log", str(directory), "--instance", "3"]) == 0
+    assert main(["inspect", "log", str(directory), "--instance", "3"]) == 0
     out = capsys.readouterr().out
     assert "instance 3: chosen; accept at log/" in out
     assert "state machine 0, 17 bytes\n" in out
-    assert "`paxos history --from 3 --to 3` decodes" in out
-    assert main(["log", str(directory), "--instance", "3", "--hex"]) == 0
+    assert "`paxos inspect history --from 3 --to 3` decodes" in out
+    assert main(["inspect", "log", str(directory), "--instance", "3", "--hex"]) == 0
     assert b"value\x012".hex() in capsys.readouterr().out
-    (told,) = lines(capsys, 0, "log", directory, "--instance", 3, "--json")
+    (told,) = lines(capsys, 0, "inspect", "log", directory, "--instance", 3, "--json")
     assert told["value"][0]["hex"] == v.encode_set(b"key", b"value\x012", 0).hex()
     assert segment(directory).read_bytes()[told["offset"] + 13] == 6
-    (told,) = lines(capsys, 1, "log", directory, "--instance", 12, "--json")
+    (told,) = lines(capsys, 1, "inspect", "log", directory, "--instance", 12, "--json")
     assert "has accepted no value for it" in told["why"]
 
 
 def test_log_ends_silently_if_nobody_reads_its_output(directory: Path) -> None:
     reader, writer = os.pipe()
     os.close(reader)
-    command = [sys.executable, "-m", "paxos", "log", str(directory)]
+    command = [sys.executable, "-m", "paxos", "inspect", "log", str(directory)]
     done = subprocess.run(command, stdout=writer, stderr=subprocess.PIPE, check=False)
     os.close(writer)
     assert (done.returncode, done.stderr) == (1, b"")
@@ -279,7 +281,7 @@ def members(tmp_path: Path) -> Leftovers:
 def test_log_prints_members_and_membership_changes(members: Leftovers, capsys: pytest.CaptureFixture[str]) -> None:
     one = members.path / "1"
     told = {node: "".join(f"{part:016x}" for part in log.incarnation) for node, log in members.logs.items()}
-    (node, _) = lines(capsys, 0, "log", one, "--json")
+    (node, _) = lines(capsys, 0, "inspect", "log", one, "--json")
     assert [member["role"] for member in node["first_members"]] == ["voter", "voter"]
     assert (node["membership_version"], node["in_force"], node["before"], node["as_of"]) == (2, 66, [1, 2], 3)
     assert [
@@ -290,17 +292,17 @@ def test_log_prints_members_and_membership_changes(members: Leftovers, capsys: p
         (7, 2, "voter", 66, 0, ""),
         (9, 4, "observer", 65, 0, ""),
     ]
-    assert main(["log", str(one)]) == 0
+    assert main(["inspect", "log", str(one)]) == 0
     out = capsys.readouterr().out
     assert f"node 7  {told[7]}  voter, votes count from instance 66 on" in out
     assert f"node 2  {told[2]}  leaving\n" in out
     assert "in force from instance 66 on; below it nodes 1, 2 vote" in out
-    (change,) = lines(capsys, 0, "log", one, "--instance", 1, "--json")
+    (change,) = lines(capsys, 0, "inspect", "log", one, "--instance", 1, "--json")
     assert change["change"]["version"] == 0
     assert change["change"]["members"][2] == {
         "node": 7, "member_index": 2, "role": "learner", "incarnation": told[7], "instead": 2, "address": "host7:1",
     }  # fmt: skip
-    assert main(["log", str(one), "--instance", "1"]) == 0
+    assert main(["inspect", "log", str(one), "--instance", "1"]) == 0
     out = capsys.readouterr().out
     assert "changes version 0 of the membership into\n    node 1  " in out
     assert f"node 7  {told[7]}  learner at host7:1, instead of node 2\n" in out
@@ -316,11 +318,11 @@ def test_log_reports_a_malformed_membership_change(
     old = Leftovers(tmp_path, 1)
     old[1].accept(0, (1, 1), (CHANGE, 0, data))
     old.close()
-    *_, damage = lines(capsys, 1, "log", tmp_path / "1", "--json")
+    *_, damage = lines(capsys, 1, "inspect", "log", tmp_path / "1", "--json")
     assert "contradicts the records before it" in damage["why"]
-    (told,) = lines(capsys, 0, "log", tmp_path / "1", "--instance", 0, "--json")
+    (told,) = lines(capsys, 0, "inspect", "log", tmp_path / "1", "--instance", 0, "--json")
     assert told["change"] == {"malformed": len(data)}
-    assert main(["log", str(tmp_path / "1"), "--instance", "0"]) == 0
+    assert main(["inspect", "log", str(tmp_path / "1"), "--instance", "0"]) == 0
     assert f"  {{'malformed': {len(data)}}}\n" in capsys.readouterr().out
 
 
@@ -328,21 +330,23 @@ def test_log_prints_the_membership_that_a_new_node_received(
     members: Leftovers, capsys: pytest.CaptureFixture[str]
 ) -> None:
     seven = members.path / "7"
-    (node, _) = lines(capsys, 0, "log", seven, "--json")
+    (node, _) = lines(capsys, 0, "inspect", "log", seven, "--json")
     assert [(m["node"], m["role"]) for m in node["first_members"]] == [
         (1, "voter"), (2, "voter"), (7, "learner"), (9, "observer"),
     ]  # fmt: skip
     assert [m["node"] for m in node["members"]] == [1, 2, 7, 9]
     assert (node["outsider"], node["chosen"], node["membership_version"]) == (False, 0, 1)
-    assert main(["log", str(seven)]) == 0
+    assert main(["inspect", "log", str(seven)]) == 0
     out = capsys.readouterr().out
     assert "all instances below 2 are chosen, but this log does not have all of them" in out
     assert "in force from" not in out
     (told,) = [
-        record for record in lines(capsys, 0, "log", seven, "--records", "--json") if record["type"] == "formation"
+        record
+        for record in lines(capsys, 0, "inspect", "log", seven, "--records", "--json")
+        if record["type"] == "formation"
     ]
     assert told["body"]["members"][2]["address"] == "host7:1"
-    (report,) = lines(capsys, 0, "verify", seven, "--json")
+    (report,) = lines(capsys, 0, "inspect", "verify", seven, "--json")
     assert report["members"] == 4
 
 
@@ -355,7 +359,7 @@ def test_log_omits_the_old_voters_after_a_change_is_in_force(
     old.choose(ALPHA, 2)
     old.close()
     for node, told in ((1, True), (2, False)):
-        assert main(["log", str(tmp_path / str(node))]) == 0
+        assert main(["inspect", "log", str(tmp_path / str(node))]) == 0
         assert ("in force from instance 64 on" in capsys.readouterr().out) is told
 
 
@@ -374,7 +378,7 @@ def test_a_base_record_shows_the_membership(tmp_path: Path, capsys: pytest.Captu
     old[1].checkpoint(3)
     old[1].base(3, (1, 1))
     old.close()
-    (base,) = lines(capsys, 0, "log", tmp_path / "1", "--records", "--type", "base", "--json")
+    (base,) = lines(capsys, 0, "inspect", "log", tmp_path / "1", "--records", "--type", "base", "--json")
     body = base["body"]
     assert (body["version"], body["in_force"], body["as_of"], body["before"], body["leader_as_of"]) == (
         0,
@@ -384,7 +388,7 @@ def test_a_base_record_shows_the_membership(tmp_path: Path, capsys: pytest.Captu
         0,
     )
     assert [(m["node"], m["role"], m["member_index"]) for m in body["members"]] == [(1, "voter", 0), (2, "voter", 1)]
-    assert main(["log", str(tmp_path / "1"), "--records", "--type", "base"]) == 0
+    assert main(["inspect", "log", str(tmp_path / "1"), "--records", "--type", "base"]) == 0
     assert " members=1,2 in_force=0 as_of=0 before=1,2 " in capsys.readouterr().out
 
 
@@ -399,7 +403,7 @@ def test_advice_about_damage_depends_on_the_present_members(tmp_path: Path, caps
     with StoppedNode(tmp_path / "1") as node:
         place = list(node.writes(1))[-2].offset
     flip(tmp_path / "1" / "log" / f"{1:016x}.seg", place + 60)
-    (report,) = lines(capsys, 1, "verify", tmp_path / "1", "--json")
+    (report,) = lines(capsys, 1, "inspect", "verify", tmp_path / "1", "--json")
     assert report["members"] == 2
     assert "refuses to start" in report["findings"][0]["meaning"], "an observer cannot take the only voter in again"
     assert "only voter" in report["findings"][0]["way_out"]
@@ -407,12 +411,12 @@ def test_advice_about_damage_depends_on_the_present_members(tmp_path: Path, caps
 
 def test_log_prints_a_damaged_log_up_to_the_damage(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
     flip(segment(directory), 3 * 4096 + 60)
-    *records, damage = lines(capsys, 1, "log", directory, "--records", "--json")
+    *records, damage = lines(capsys, 1, "inspect", "log", directory, "--records", "--json")
     assert [record["type"] for record in records] == ["identity", "starts", "formation", "starts"]
     assert (damage["kind"], damage["segment"], damage["offset"]) == ("damage", 1, 3 * 4096)
-    *writes, damage = lines(capsys, 1, "log", directory, "--records", "--type", "write", "--json")
+    *writes, damage = lines(capsys, 1, "inspect", "log", directory, "--records", "--type", "write", "--json")
     assert [write["offset"] for write in writes] == [4096, 2 * 4096]
-    assert main(["log", str(directory)]) == 1
+    assert main(["inspect", "log", str(directory)]) == 1
     assert f"DAMAGE log/{segment(directory).name}, offset {3 * 4096}" in capsys.readouterr().out
 
 
@@ -431,25 +435,17 @@ def test_log_prints_a_damaged_log_up_to_the_damage(directory: Path, capsys: pyte
 def test_wrong_options_of_log_are_refused(
     directory: Path, options: list[str], words: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert main(["log", str(directory), *options]) == 2
+    assert main(["inspect", "log", str(directory), *options]) == 2
     out, err = capsys.readouterr()
     assert out == ""
     assert words in err
-
-
-@pytest.mark.parametrize("command", ["verify", "log", "checkpoint"])
-def test_offline_commands_have_examples_in_their_help(command: str, capsys: pytest.CaptureFixture[str]) -> None:
-    assert main([command, "--help"]) == 0
-    out = capsys.readouterr().out
-    assert "Examples:" in out
-    assert f"  paxos {command} " in out
 
 
 # -- checkpoint
 
 
 async def _called(port: int, *options: str) -> int:
-    return await asyncio.to_thread(main, ["checkpoint", "--at", f"127.0.0.1:{port}", *options])
+    return await asyncio.to_thread(main, ["admin", "checkpoint", "--at", f"127.0.0.1:{port}", *options])
 
 
 def test_checkpoint_asks_a_running_node_for_a_checkpoint(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -490,12 +486,12 @@ def test_skip_skips_a_value_that_the_service_cannot_apply(tmp_path: Path, capsys
 
             async def skip(*words: object) -> int:
                 at = f"127.0.0.1:{server.address[1]}"
-                return await asyncio.to_thread(main, ["skip", *map(str, words), "--at", at])
+                return await asyncio.to_thread(main, ["admin", "skip", *map(str, words), "--at", at])
 
             with pytest.raises(paxos.StateMachineFailed):
                 await nodes[1].propose(bytes([v.VERSION + 1, 1]))  # a later release wrote it
             (alarm,) = alarms
-            command = f"paxos skip {alarm.instance} {alarm.index} {alarm.checksum} --at HOST:PORT"
+            command = f"paxos admin skip {alarm.instance} {alarm.index} {alarm.checksum} --at HOST:PORT"
             assert command in alarm.text
             assert await skip(alarm.instance, alarm.index, "0" * 8) == 1
             assert f"has not failed at the value {alarm.instance} {alarm.index} 00000000" in capsys.readouterr().err
@@ -537,7 +533,7 @@ def test_checkpoint_refuses_an_address_that_is_no_node(
 ) -> None:
     port, says = stranger
     says.append(answer)
-    assert main(["checkpoint", "--at", f"127.0.0.1:{port}"]) == 1
+    assert main(["admin", "checkpoint", "--at", f"127.0.0.1:{port}"]) == 1
     err = capsys.readouterr().err
     assert "no port of a node for clients" in err
     assert err.count("\n") == 1
@@ -546,7 +542,7 @@ def test_checkpoint_refuses_an_address_that_is_no_node(
 def test_checkpoint_says_which_address_to_give_if_nothing_listens(capsys: pytest.CaptureFixture[str]) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         port = server.getsockname()[1]
-    assert main(["checkpoint", "--at", f"127.0.0.1:{port}"]) == 1
+    assert main(["admin", "checkpoint", "--at", f"127.0.0.1:{port}"]) == 1
     assert "Name the address that a running node was given with --resp" in capsys.readouterr().err
-    assert main(["checkpoint", "--at", "nowhere"]) == 2
+    assert main(["admin", "checkpoint", "--at", "nowhere"]) == 2
     assert "is not HOST:PORT" in capsys.readouterr().err

@@ -147,16 +147,18 @@ async def test_checkpoint_reaches_one_group_or_all_groups(site: Site) -> None:
                 if group.status().result().checkpoint
             }
 
-        said = await site.paxos("checkpoint", "--group", "a")
+        said = await site.paxos("admin", "checkpoint", "--group", "a")
         assert list(saved()) == ["a"]
         assert said == f"node 1: group 'a': a checkpoint of {saved()['a']} instances is on disk, and was read again\n"
-        assert (await site.paxos("checkpoint", "--group", "")).startswith("node 1: the first group: a checkpoint of")
+        assert (await site.paxos("admin", "checkpoint", "--group", "")).startswith(
+            "node 1: the first group: a checkpoint of"
+        )
         before = saved()
         assert list(before) == ["", "a"]
-        told = json.loads(await site.paxos("checkpoint", "--json"))
+        told = json.loads(await site.paxos("admin", "checkpoint", "--json"))
         rows = [{"name": name, "before": before.get(name, 0), "checkpoint": saved()[name]} for name in groups]
         assert told == {"node": 1, "groups": rows, "elsewhere": []}
-        assert "group 'b': the newest checkpoint already holds all" in await site.paxos("checkpoint")
+        assert "group 'b': the newest checkpoint already holds all" in await site.paxos("admin", "checkpoint")
 
 
 @story
@@ -168,12 +170,12 @@ async def test_failed_groups_keep_no_other_group_from_its_checkpoint(site: Site)
         for group in bad[1:]:
             await group.execute(b"unsaved")
         await good.execute(b"one")
-        said = await site.paxos("checkpoint", status=1)
+        said = await site.paxos("admin", "checkpoint", status=1)
         assert (await good.status()).checkpoint
         assert "2 of the 7 groups on this node have a checkpoint" in said
         assert "group 'bad-0': the state machine of this node has failed" in said
         assert "group 'bad-4': ZeroDivisionError('of the snapshot')" in said
-        said = await site.paxos("checkpoint", "--group", "bad-1", status=1)
+        said = await site.paxos("admin", "checkpoint", "--group", "bad-1", status=1)
         assert "of the snapshot" in said
         assert "no checkpoint of group 'bad-1' could be made" in said
         assert re.findall(r"(?m)^(\S+) .*has failed on node 1", await site.paxos("status", status=3)) == ["bad-0"]
@@ -205,7 +207,7 @@ async def test_groups_that_hang_are_named_and_keep_no_other_group_from_its_check
             call = asyncio.ensure_future(slow[0].execute(b"hang", timeout=DEADLINE))
             # The other groups hang later, in snapshot().
             await until(lambda: slow[0].status().result().hangs, "the state machine hangs")
-            said = await site.paxos("checkpoint", "--timeout", DEADLINE, status=1)
+            said = await site.paxos("admin", "checkpoint", "--timeout", DEADLINE, status=1)
             assert (await good.status()).checkpoint
             assert re.findall(r"group '(\S+)': a method of its state machine has not returned", said) == names
             # With this stuck_limit, a pause of the whole process takes the cluster down for a moment.
@@ -223,7 +225,7 @@ async def test_a_group_whose_kind_raises_has_failed_and_is_not_elsewhere(site: S
     async with site.running(words=lambda: 1 / 0) as node:
         await until(node.groups, "the node has applied its log")
         assert "group 'a' does not run on this node, because its kind raised" in await site.paxos(
-            "checkpoint", status=1
+            "admin", "checkpoint", status=1
         )
         await node.wait_ready(DEADLINE)
         said = await site.paxos("status", status=3)
@@ -236,16 +238,18 @@ async def test_commands_name_the_nodes_of_a_group_that_is_elsewhere(site: Site) 
     async with site.running(2) as node:
         await node.create_group("far", kind="words", voters=[2], timeout=DEADLINE)
         for words in (["checkpoint"], ["skip", 1, 0, "00000000"]):
-            assert "is not on this node, but on the nodes [2]" in await site.paxos(*words, "--group", "far", status=1)
-        assert "groups that do not run on node 1 (1): 'far'" in await site.paxos("checkpoint")
-        assert "has not failed at the value" in await site.paxos("skip", 1, 0, "00000000", status=1)
+            assert "is not on this node, but on the nodes [2]" in await site.paxos(
+                "admin", *words, "--group", "far", status=1
+            )
+        assert "groups that do not run on node 1 (1): 'far'" in await site.paxos("admin", "checkpoint")
+        assert "has not failed at the value" in await site.paxos("admin", "skip", 1, 0, "00000000", status=1)
 
 
 @story
 async def test_commands_refuse_an_unknown_group_and_wrong_words(site: Site) -> None:
     async with site.running() as node:
         for words in (["checkpoint"], ["skip", 1, 0, "00000000"], ["upgrade"], ["reset-time"]):
-            assert "there is no group 'shop'" in await site.paxos(*words, "--group", "shop", status=1)
+            assert "there is no group 'shop'" in await site.paxos("admin", *words, "--group", "shop", status=1)
         with contextlib.closing(await RespClient.connect(parse_address(site.at)[1])) as client:
             for line in ("PAXOS.CHECKPOINT GROUP", "PAXOS.UPGRADE KIND a", "PAXOS.SKIP 1 0 00000000 shop",
                          "PAXOS.RESETTIME shop", "PAXOS.DROP shop FORCED", "PAXOS.DROP shop TIMEOUT"):  # fmt: skip
@@ -265,7 +269,7 @@ def test_the_advice_of_the_alarm_skips_the_value_in_its_group_only(site: Site, n
             group = await site.group(name) if name else node
             await site.poison(await site.group("other"))
             await group.execute(b"one")
-            advice = re.search(r"paxos (skip .*) --at HOST:PORT", (await site.poison(group)).text)
+            advice = re.search(r"paxos (admin skip .*) --at HOST:PORT", (await site.poison(group)).text)
             assert advice is not None
             said = await site.paxos(*shlex.split(advice[1]))
             assert said.startswith(f"group {name!r}: the value" if name else "the first group: the value")
@@ -286,12 +290,12 @@ async def test_skip_finds_the_only_failed_group_and_never_guesses(site: Site) ->
     async with site.running():
         a, b = await site.group("a"), await site.group("b")
         alarm = await site.poison(b)
-        said = await site.paxos("skip", *numbers(alarm), "--group", "a", status=1)
+        said = await site.paxos("admin", "skip", *numbers(alarm), "--group", "a", status=1)
         assert re.search("has not failed at the value .* in group 'a'", said)
-        assert (await site.paxos("skip", *numbers(alarm))).startswith("group 'b': ")
+        assert (await site.paxos("admin", "skip", *numbers(alarm))).startswith("group 'b': ")
         alarm = await site.poison(a)
         assert "several groups have failed on this node: 'a', 'b'" in await site.paxos(
-            "skip", *numbers(alarm), status=1
+            "admin", "skip", *numbers(alarm), status=1
         )
         assert not site.skipped()
 
@@ -305,13 +309,13 @@ async def test_a_repeated_skip_for_the_first_group_leaves_other_groups_alone(sit
         theirs = await site.poison(shop)
         own = await site.poison(node)
         assert numbers(own) == numbers(theirs), "the scene needs equal numbers"
-        await site.paxos("skip", *numbers(own))
+        await site.paxos("admin", "skip", *numbers(own))
     async with site.running() as node:
         await until(
             lambda: node.groups().result() and node.group("shop").status().result().state_machine_error,
             "the shop fails again",
         )
-        assert (await site.paxos("skip", *numbers(own))).startswith("the first group: ")
+        assert (await site.paxos("admin", "skip", *numbers(own))).startswith("the first group: ")
         assert "shop" not in site.skipped()
 
 
@@ -327,14 +331,14 @@ async def test_upgrade_raises_one_kind_or_all_kinds(site: Site) -> None:
             groups = [node, *map(node.group, kinds)]
             return [10 + await one.execute(Bank.deposit(0)) - await one.execute(Bank.deposit(10)) for one in groups]
 
-        said = await site.paxos("upgrade", "--group", "a")
+        said = await site.paxos("admin", "upgrade", "--group", "a")
         assert said.splitlines()[0] == "kind 'bank' (2 groups): version 2 of the rules (before: 1)"
         assert "shop" not in said
         assert await fees() == [0, 1, 1, 0]
-        said = await site.paxos("upgrade", "--group", "")
+        said = await site.paxos("admin", "upgrade", "--group", "")
         assert said.splitlines()[0] == "the first group: version 2 of the rules (before: 1)"
         assert await fees() == [1, 1, 1, 0]
-        assert (await site.paxos("upgrade")).splitlines()[:3] == [
+        assert (await site.paxos("admin", "upgrade")).splitlines()[:3] == [
             "the first group: version 2 of the rules, as before",
             "kind 'bank' (2 groups): version 2 of the rules, as before",
             "kind 'shop' (1 group): version 2 of the rules (before: 1)",
@@ -351,11 +355,11 @@ async def test_upgrade_says_what_it_has_raised_while_a_node_holds_another_kind_b
         await site.cluster.stop(2)
         await site.cluster.start(2, kinds={"bank": FeeBank, "shop": Bank})
         await site.cluster.nodes[2].create_group("last", kind="shop", timeout=DEADLINE)  # node 2 has reported its code
-        said = await site.paxos("upgrade", status=1)
+        said = await site.paxos("admin", "upgrade", status=1)
         assert "the nodes [2] hold the newest version back for kind 'shop'" in said
         assert said.endswith("Raised nevertheless: kind 'bank' from version 1 to 2\n")
         assert "kind 'bank' (1 group): version 2 of the rules, as before" in await site.paxos(
-            "upgrade", "--group", "far"
+            "admin", "upgrade", "--group", "far"
         )
 
 
@@ -381,7 +385,7 @@ def test_the_advice_of_the_alarm_and_clients_reset_the_time_of_one_group(
                         await asyncio.sleep(0.01)
             texts = {alarm.group or "": alarm.text for alarm in site.alarms if alarm.kind == "time-ahead"}
             for name, left in (("Bob's", ["", "a", "b"]), ("", ["a", "b"])):
-                advice = re.search(r"paxos (reset-time.*) --at HOST:PORT", texts[name])
+                advice = re.search(r"paxos (admin reset-time.*) --at HOST:PORT", texts[name])
                 assert advice is not None
                 assert (await site.paxos(*shlex.split(advice[1]))).startswith(f"{group_title(name)}: the agreed time")
                 assert await ahead(groups) == left
@@ -401,15 +405,15 @@ async def test_drop_needs_the_nodes_of_the_group_unless_it_is_forced(site: Site)
     async with site.running(3) as node:
         await site.group("near")
         await node.create_group("far", kind="words", voters=[await site.cluster.other_than_leader(1)], timeout=DEADLINE)
-        assert await site.paxos("drop", "near") == "group 'near' is dropped\n"
+        assert await site.paxos("admin", "drop", "near") == "group 'near' is dropped\n"
         (far,) = await node.groups()
         await site.cluster.stop(*far.voters)
-        await site.paxos("drop", "far", "--timeout", 0.05, status=1)
+        await site.paxos("admin", "drop", "far", "--timeout", 0.05, status=1)
         assert [group.name for group in await node.groups()] == ["far"]
-        assert "by force. The risk: nodes of the group" in await site.paxos("drop", "far", "--force")
+        assert "by force. The risk: nodes of the group" in await site.paxos("admin", "drop", "far", "--force")
         assert not await node.groups()
-        assert "there is no group 'far'" in await site.paxos("drop", "far", status=1)
-        assert "group '': use a text" in await site.paxos("drop", "", status=1)
+        assert "there is no group 'far'" in await site.paxos("admin", "drop", "far", status=1)
+        assert "group '': use a text" in await site.paxos("admin", "drop", "", status=1)
 
 
 @pytest.mark.parametrize("count", [25, *nightly(3000)])
@@ -419,14 +423,14 @@ def test_the_output_stays_short_for_many_groups(site: Site, count: int) -> None:
             groups = []
             for first in range(0, count, 25):
                 groups += await asyncio.gather(*(site.group(f"g{number}") for number in range(first, first + 25)))
-            lines = (await site.paxos("checkpoint")).splitlines()
+            lines = (await site.paxos("admin", "checkpoint")).splitlines()
             assert all(group.status().result().checkpoint for group in groups)
             assert lines[20:] == [
                 f"… and {count - 19} more groups: {count - 19} have a new checkpoint, and 0 needed none"
             ]
-            assert f"kind 'words' ({count} groups): version 1" in await site.paxos("upgrade")
+            assert f"kind 'words' ({count} groups): version 1" in await site.paxos("admin", "upgrade")
             alarm = await site.poison(node.group(f"g{count - 1}"))
-            assert (await site.paxos("skip", *numbers(alarm))).startswith(f"group 'g{count - 1}': ")
+            assert (await site.paxos("admin", "skip", *numbers(alarm))).startswith(f"group 'g{count - 1}': ")
 
     asyncio.run(body())
 
@@ -449,14 +453,14 @@ def test_commands_that_hang_at_a_sync_node_delay_neither_other_commands_nor_clos
         await until(lambda: len(node._server.commands) == len(clients), "the node has all commands")
         assert (
             await asyncio.to_thread(
-                main, ["checkpoint", "--at", f"127.0.0.1:{port}", "--group", "a", "--timeout", "30"]
+                main, ["admin", "checkpoint", "--at", f"127.0.0.1:{port}", "--group", "a", "--timeout", "30"]
             )
             == 0
         )
         assert node.group("a").status().checkpoint
-        assert await asyncio.to_thread(main, ["upgrade", "--at", f"127.0.0.1:{port}", "--group", "a"]) == 0
+        assert await asyncio.to_thread(main, ["admin", "upgrade", "--at", f"127.0.0.1:{port}", "--group", "a"]) == 0
         for words in (["reset-time", "--group", "a"], ["drop", "a"]):
-            assert await asyncio.to_thread(main, [*words, "--at", f"127.0.0.1:{port}"]) == 0
+            assert await asyncio.to_thread(main, ["admin", *words, "--at", f"127.0.0.1:{port}"]) == 0
         await asyncio.to_thread(node.close, 0)
         for error in await asyncio.gather(*hanging, return_exceptions=True):
             assert isinstance(error, ReplyError), error

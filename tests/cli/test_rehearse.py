@@ -1,4 +1,4 @@
-"""``paxos rehearse``, on the directory of a real node."""
+"""``paxos inspect rehearse``, on the directory of a real node."""
 
 from __future__ import annotations
 
@@ -156,7 +156,9 @@ def original(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.fixture
 def rehearse(original: Path, capsys: pytest.CaptureFixture[str]) -> Rehearse:
     def run(status: int, app: str, *arguments: str, directory: Path = original) -> dict[str, Any]:
-        assert main(["rehearse", str(directory), "--app", f"{__name__}:{app}", "--json", *arguments]) == status
+        assert (
+            main(["inspect", "rehearse", str(directory), "--app", f"{__name__}:{app}", "--json", *arguments]) == status
+        )
         report: dict[str, Any] = json.loads(capsys.readouterr().out)
         return report
 
@@ -231,7 +233,12 @@ def test_an_upgrade_in_the_log_retired_code_and_a_restored_backup(
             await nodes[1].execute(Bank.deposit(2))
 
     asyncio.run(live())
-    assert main(["restore", str(tmp_path / "backup"), "--to", str(tmp_path / "new"), "--cluster", "1=127.0.0.1:1"]) == 0
+    assert (
+        main(
+            ["backup", "restore", str(tmp_path / "backup"), "--to", str(tmp_path / "new"), "--cluster", "1=127.0.0.1:1"]
+        )
+        == 0
+    )
     capsys.readouterr()
     assert rehearse(0, "Bank", directory=tmp_path / "1")["groups"][0]["compared"] == 2
     assert rehearse(0, "OnlyNew", directory=tmp_path / "1")["groups"][0]["compared"] == 1
@@ -256,7 +263,7 @@ def test_a_rehearsal_that_compares_nothing_does_not_pass(rehearse: Rehearse) -> 
     ],
 )
 def test_the_text(original: Path, capsys: pytest.CaptureFixture[str], app: str, options: str, words: list[str]) -> None:
-    main(["rehearse", str(original), "--app", f"{__name__}:{app}", *options.split()])
+    main(["inspect", "rehearse", str(original), "--app", f"{__name__}:{app}", *options.split()])
     told = capsys.readouterr().out
     assert [word for word in words if word not in told] == [], told
 
@@ -265,8 +272,8 @@ def test_the_text(original: Path, capsys: pytest.CaptureFixture[str], app: str, 
 def test_the_advised_history_has_the_command_that_differs(
     original: Path, capsys: pytest.CaptureFixture[str], options: list[str]
 ) -> None:
-    assert main(["rehearse", str(original), "--app", f"{__name__}:OtherLastResult", *options]) == 1
-    (advice,) = [line for line in capsys.readouterr().out.splitlines() if line.startswith("`paxos history")]
+    assert main(["inspect", "rehearse", str(original), "--app", f"{__name__}:OtherLastResult", *options]) == 1
+    (advice,) = [line for line in capsys.readouterr().out.splitlines() if line.startswith("`paxos inspect history")]
     assert f"--app {__name__}:OtherLastResult" in advice, "arguments of the user's classes need it"
     assert main(shlex.split(advice.split("`")[1])[1:]) == 0
     (line,) = capsys.readouterr().out.splitlines()
@@ -285,7 +292,7 @@ def test_bad_input_is_no_verdict_on_the_code(
         (original, "--kind bank --group one", "either"), (original, "--app nowhere:Bank", "cannot be imported"),
         (tmp_path, "", "not a data directory"), (damaged, "", "checkpoint"),
     ]:  # fmt: skip
-        assert main(["rehearse", str(directory), "--app", f"{__name__}:Bank", *options.split()]) == 2
+        assert main(["inspect", "rehearse", str(directory), "--app", f"{__name__}:Bank", *options.split()]) == 2
         (line,) = capsys.readouterr().err.splitlines()
         assert words in line
 
@@ -297,7 +304,7 @@ def test_bad_input_is_no_verdict_on_the_code(
 def test_the_class_of_a_kind_at_the_first_group_gets_the_missing_option(
     original: Path, command: str, option: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    words = [*command.split(), str(original), "--app", f"{__name__}:NewField"]
+    words = ["inspect", *command.split(), str(original), "--app", f"{__name__}:NewField"]
     assert main(words) == 1
     assert f"add {option}" in "".join(capsys.readouterr())
     assert main([*words, "--group", "one"]) == 1

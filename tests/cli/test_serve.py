@@ -160,9 +160,9 @@ def test_serve_builds_its_state_again_after_a_value_was_skipped(
             await asyncio.to_thread(set_until_ready, client, "a", "1")
             with pytest.raises(redis.ResponseError):
                 await asyncio.to_thread(client.set, "b", "poison")
-        found = re.search(r"paxos skip (\d+) (\d+) (\w+)", caplog.text)
+        found = re.search(r"paxos admin skip (\d+) (\d+) (\w+)", caplog.text)
         assert found is not None
-        assert await asyncio.to_thread(main, ["skip", *found.groups(), "--at", f"127.0.0.1:{resp}"]) == 0
+        assert await asyncio.to_thread(main, ["admin", "skip", *found.groups(), "--at", f"127.0.0.1:{resp}"]) == 0
         await asyncio.wait_for(running, DEADLINE)
         assert not stop.is_set()
         running = asyncio.create_task(serve._run(options, print, stop, 10))

@@ -265,7 +265,7 @@ def test_version_is_no_spelling_of_versions() -> None:
 def test_the_command_line_upgrades(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     async def story(c: Cluster) -> None:
         await deploy(c, FeeBank, 1, serve=f"unix:{tmp_path}/s")
-        assert await asyncio.to_thread(main, ["upgrade", "--at", f"unix:{tmp_path}/s"]) == 0
+        assert await asyncio.to_thread(main, ["admin", "upgrade", "--at", f"unix:{tmp_path}/s"]) == 0
         assert capsys.readouterr().out.splitlines() == [
             "the first group: version 2 of the rules (before: 1)",
             f"the cluster: format {formats.NEWEST}, as before",

@@ -272,7 +272,7 @@ async def test_each_node_says_what_a_new_version_waits_for(sim: SimCluster) -> N
     ]
     await sim.deploy(3, FeeBank)
     assert await waiting() == [
-        "all members know version 2 of the first group: `paxos upgrade` puts it in force for good"
+        "all members know version 2 of the first group: `paxos admin upgrade` puts it in force for good"
     ]
     await sim.node(1).admin.upgrade()
     assert await waiting() == []

@@ -18,8 +18,10 @@ def changes() -> list[str]:
     return [line for line in difflib.unified_diff(listed, list(names.lines()), n=0) if line[1] not in "+-@"]
 
 
-def option(command: str, name: str) -> click.Parameter:
-    return next(each for each in cli.get_command(click.Context(cli), command).params if name in each.opts)
+def backup_option(name: str) -> click.Parameter:
+    return next(
+        each for each in cli.get_command(click.Context(cli), "backup").commands["create"].params if name in each.opts
+    )
 
 
 def test_the_public_names_are_the_listed_ones() -> None:
@@ -42,8 +44,8 @@ def test_the_public_names_are_the_listed_ones() -> None:
             lambda patch: patch.setattr(paxos.Member.__dataclass_fields__["role"], "kw_only", True),
             "+paxos.Member.__init__(",
         ),
-        (lambda patch: patch.setattr(option("backup", "--rate"), "required", True), "+$ paxos backup "),
-        (lambda patch: patch.setattr(option("backup", "--partial"), "is_flag", False), "+$ paxos backup "),
+        (lambda patch: patch.setattr(backup_option("--rate"), "required", True), "+$ paxos backup create "),
+        (lambda patch: patch.setattr(backup_option("--partial"), "is_flag", False), "+$ paxos backup create "),
     ],
     ids=["removed", "added", "default", "attribute", "keyword", "required", "flag"],
 )

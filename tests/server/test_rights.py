@@ -236,9 +236,11 @@ def test_operators_log_in_and_leave_a_line(caplog: pytest.LogCaptureFixture, mon
 
         def backup(user: str) -> int:
             monkeypatch.setenv("PAXOS_PASSWORD", f"hunter2-{user}")
-            return main(["backup", "--at", f"127.0.0.1:{port}", "--tls-ca", authority, "--user", user, "copy"])
+            return main(
+                ["backup", "create", "--at", f"127.0.0.1:{port}", "--tls-ca", authority, "--user", user, "copy"]
+            )
 
-        assert main(["backup", "--at", f"127.0.0.1:{port}", "--tls-ca", authority, "copy"]) == 1
+        assert main(["backup", "create", "--at", f"127.0.0.1:{port}", "--tls-ca", authority, "copy"]) == 1
         assert backup("app") == 1
         assert not Path("copy").exists()
         with connect(port, "admin", tls_ca=authority) as client:

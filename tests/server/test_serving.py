@@ -138,7 +138,7 @@ def test_a_request_of_a_web_page_is_refused(tmp_path: Path) -> None:
 
 def test_the_command_line_reaches_an_embedded_node(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     def run(*words: str) -> Any:
-        status = main([*words, "--json"] if words[0] != "skip" else words)
+        status = main([*words, "--json"] if "skip" not in words else words)
         out, err = capsys.readouterr()
         return json.loads(out) if status in (0, 3) else err
 
@@ -147,7 +147,7 @@ def test_the_command_line_reaches_an_embedded_node(tmp_path: Path, capsys: pytes
     with opened(tmp_path, address) as node:
         node.wait_ready(DEADLINE)
         node.propose(b"a")
-        assert run("checkpoint", *at) == {
+        assert run("admin", "checkpoint", *at) == {
             "node": 1,
             "groups": [{"name": "", "checkpoint": node.status().chosen, "before": 0}],
             "elsewhere": [],
@@ -166,7 +166,7 @@ def test_the_command_line_reaches_an_embedded_node(tmp_path: Path, capsys: pytes
             assert {member["node_id"]: member["role"] for member in told["members"]} == members, words
         assert told["members"][1]["replaces"] == 1
         assert "node.sock: node 9 is no member; there are nodes 1, 3" in run("member", "remove", "9", *at)
-        assert "node.sock: this node has not failed" in run("skip", "1", "0", "1a2b3c4d", *at)
+        assert "node.sock: this node has not failed" in run("admin", "skip", "1", "0", "1a2b3c4d", *at)
     assert "node.sock: nothing listens there" in run("status", *at)
 
 

@@ -275,11 +275,16 @@ def test_nodes_without_code_are_replaced_backed_up_and_restored(tmp_path: Path) 
         assert soon(nodes.address(5)) == [(7,)]
         write = ["sql", "shop", "update t set a = 8", "--at", nodes.address(5)]
         wait_until(lambda: main(write) == 0, "an observer takes a write")
-        assert main(["backup", str(tmp_path / "backup"), *at]) == 0
+        assert main(["backup", "create", str(tmp_path / "backup"), *at]) == 0
         nodes.running[3].terminate()
         assert nodes.running[3].wait(DEADLINE) == 0
-        assert main(["verify", str(tmp_path / "3")]) == 0
-    assert main(["restore", str(tmp_path / "backup"), "--cluster", "1=127.0.0.1:1", "--to", str(tmp_path / "new")]) == 0
+        assert main(["inspect", "verify", str(tmp_path / "3")]) == 0
+    assert (
+        main(
+            ["backup", "restore", str(tmp_path / "backup"), "--cluster", "1=127.0.0.1:1", "--to", str(tmp_path / "new")]
+        )
+        == 0
+    )
     with SqlNodes(tmp_path / "new", size=1) as nodes:
         assert soon(nodes.address(1)) == [(8,)]
 

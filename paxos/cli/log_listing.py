@@ -1,4 +1,4 @@
-"""``paxos log``: prints the content of a stopped node's log."""
+"""``paxos inspect log``: prints the content of a stopped node's log."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ SHOWN: Final = 60
 
 @dataclass(frozen=True)
 class LogOptions:
-    """The options of ``paxos log``."""
+    """The options of ``paxos inspect log``."""
 
     directory: Path
     records: bool
@@ -253,9 +253,7 @@ def _instance(node: StoppedNode, options: LogOptions, instance: int) -> bool:
     if not places:
         why = "it is not in the log"
         if instance < system.first_instance:
-            why = (
-                f"the log begins at instance {system.first_instance}; `paxos history` shows older ones if it has a copy"
-            )
+            why = f"the log begins at instance {system.first_instance}; `paxos inspect history` shows older ones if it has a copy"
         elif instance >= system.chosen:
             why = f"only {system.chosen} instances are known to be chosen, and this node has accepted no value for it"
         told = {"kind": "instance", "instance": instance, "state": None, "why": why}
@@ -296,7 +294,9 @@ def _instance(node: StoppedNode, options: LogOptions, instance: int) -> bool:
                 f"  place {at}, checksum {value_checksum(data)}: {whose}, state machine {machine}, {len(data)} bytes{shown}"
             )
     if not options.as_json:
-        click.echo(f"`paxos history --from {instance} --to {instance}` decodes the commands of a chosen instance")
+        click.echo(
+            f"`paxos inspect history --from {instance} --to {instance}` decodes the commands of a chosen instance"
+        )
     return True
 
 
@@ -315,11 +315,11 @@ def _change(value: Value) -> dict[str, Any]:
     "log",
     epilog="""\b
 Examples:
-  paxos log /var/lib/paxos                                    # the node, its cluster, its segments
-  paxos log /var/lib/paxos --records --limit 20
-  paxos log /var/lib/paxos --records --from 1000 --to 1010
-  paxos log /var/lib/paxos --records --type promise --type base --json
-  paxos log /var/lib/paxos --instance 1003 --hex              # the bytes of one instance, and where they lie
+  paxos inspect log /var/lib/paxos                                    # the node, its cluster, its segments
+  paxos inspect log /var/lib/paxos --records --limit 20
+  paxos inspect log /var/lib/paxos --records --from 1000 --to 1010
+  paxos inspect log /var/lib/paxos --records --type promise --type base --json
+  paxos inspect log /var/lib/paxos --instance 1003 --hex              # the bytes of one instance, and where they lie
 """,
 )
 @click.argument("directory", metavar="DIR", type=click.Path(exists=True, file_okay=False, path_type=Path))
@@ -353,7 +353,7 @@ def command(**given: Any) -> None:
     """Show the content of a stopped node's log.
 
     Without options it prints the state of the node, its cluster, and the segments of the log. To see the commands in
-    the log, use `paxos history`.
+    the log, use `paxos inspect history`.
 
     \b
     Exit status:

@@ -1,0 +1,366 @@
+"""``paxos inspect``: shows and checks the data of a node, and changes nothing."""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import json
+import re
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing, contextmanager, nullcontext, redirect_stdout
+from dataclasses import asdict
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any, Final
+
+import click
+from typing_extensions import Buffer
+
+from paxos import ConfigError, DamagedCheckpoint, DirectoryInUse, SchemaDiffers, StateMachine, StateMachineFailed
+from paxos.cli import log_listing, rehearse
+from paxos.cli.app_option import app_option, revision_option
+from paxos.cli.backup import print_backup
+from paxos.cli.files import exit_on_sigterm, refusing, showing_progress
+from paxos.cli.params import Commands, json_option, parsed
+from paxos.cli.resp_client import ask, connect_node
+from paxos.cli.target import Target, login_options
+from paxos.errors import group_title, listed
+from paxos.kv import KvStateMachine
+from paxos.kv.values import MalformedValue, described
+from paxos.offline import (
+    DEEPEST,
+    Entry,
+    Finding,
+    GroupSource,
+    Report,
+    StoppedNode,
+    StoredGroup,
+    fetched_group,
+    group_in_backup,
+    history,
+    machines_of,
+    part_of,
+    state_of,
+    to_json,
+    verify,
+    verify_backup,
+)
+from paxos.offline.rehearsal import OtherResults, Rehearsal, replayed
+from paxos.rpc.addresses import parse_endpoint
+
+#: No instance has this number.
+NO_END: Final = 1 << 62
+#: Seconds for one answer. The node may have to read its whole log for it.
+_PATIENCE: Final = 600.0
+#: Without ``--json``, a line has at most this many characters of a command.
+SHOWN: Final = 300
+
+
+@click.group("inspect", cls=Commands, commands=[log_listing.command, rehearse.command])
+def command() -> None:
+    """Show and check the data of a node or of a backup. These commands change nothing."""
+
+
+# -- the place of a group, for state and history
+
+
+def _source_options(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Adds the options ``group``, ``at`` and ``data``, and those to log in."""
+    command = login_options("at")(command)
+    for option in (
+        click.option("--data", metavar="DIR", type=click.Path(exists=True, file_okay=False, path_type=Path),
+                     help="The data directory of a stopped node."),
+        click.option("--at", metavar="ADDRESS", callback=parsed(parse_endpoint),
+                     help="A running node: the address of its --resp or serve=."),
+        click.option("--group", metavar="NAME", default="", help="A named group.  [default: the first group]"),
+    ):  # fmt: skip
+        command = option(command)
+    return command
+
+
+class _Excerpt(io.RawIOBase):
+    """The answers of a node to ``BACKUP`` with these words, and to each ``BACKUP NEXT``."""
+
+    def __init__(self, at: Target, words: list[str], stack: ExitStack) -> None:
+        self._at, self._words, self._part = at, words, io.BytesIO()
+        self._runner = stack.enter_context(asyncio.Runner())
+        self._client = stack.enter_context(closing(self._runner.run(connect_node(at))[0]))
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: Buffer, /) -> int:
+        if size := self._part.readinto(buffer):
+            return size
+        words, self._words = self._words, ["NEXT"]
+        self._part = io.BytesIO(self._runner.run(ask(self._client, self._at, "BACKUP", *words, timeout=_PATIENCE)))
+        return self._part.readinto(buffer)
+
+
+@contextmanager
+def _opened(
+    places: dict[str, Any], group: str, first: int | None, end: int, progress: Callable[[str, int, int], None]
+) -> Iterator[GroupSource]:
+    """Yields the group at the one place that the user has named. ``places`` has the values of the options, by their names.
+
+    A running node sends the instances ``first`` to ``end - 1``. Without ``first``, it begins with a checkpoint.
+    """
+    if sum(place is not None for place in places.values()) != 1:
+        raise click.UsageError(f"give exactly one of {', '.join(f'--{name}' for name in places)}")
+    try:
+        with exit_on_sigterm(), ExitStack() as stack:
+            if places["at"] is not None:
+                words = ["STATE", group, str(end)] if first is None else ["LOG", group, str(first), str(end)]
+                stream = io.BufferedReader(_Excerpt(places["at"], words, stack))
+                yield stack.enter_context(fetched_group(stream, group, progress))
+            elif places["data"] is not None:
+                yield StoredGroup(stack.enter_context(StoppedNode(places["data"])), group, progress)
+            else:
+                yield stack.enter_context(group_in_backup(places["backup"], group, progress))
+    except DirectoryInUse as error:
+        raise ConfigError(f"a node is running on {places['data']}: ask that node, with --at ADDRESS") from error
+    except DamagedCheckpoint as error:
+        raise ConfigError(f"a checkpoint is damaged, so use another node or a backup: {error}") from error
+    except SchemaDiffers as error:  # the advice after the first sentence is for a node that does not start
+        hint = "" if group else ". If --app is the class of a named group, add --group NAME"
+        raise ConfigError(f"{str(error).partition('. ')[0]}. Give --app the code that the nodes run{hint}") from error
+
+
+def _json_text(data: object, indent: int | None = None) -> str:
+    """Returns JSON without any character that a terminal would obey."""
+    text = json.dumps(data, indent=indent, ensure_ascii=False)
+    return re.sub(r"[^\n -~]", lambda found: found[0] if found[0].isprintable() else json.dumps(found[0])[1:-1], text)
+
+
+# -- state
+
+
+@command.command(
+    "state",
+    epilog="""\b
+Examples:
+  paxos inspect state --app bank:Bank --at unix:/run/bank/paxos.sock
+  paxos inspect state --app bank:Bank --at 10.0.0.1:7201 --group europe accounts alice   # only accounts["alice"]
+  paxos inspect state --app bank:Bank --data /var/lib/paxos --instance 1002 --depth 1
+  paxos inspect state --app bank:Bank --backup monday.paxos
+  paxos inspect state --app paxos.kv:KvStateMachine --at 10.0.0.1:6379 keys user:7       # a node of `paxos serve`
+""",
+)
+@click.argument("part", nargs=-1)
+@app_option()
+@click.option("--instance", type=click.IntRange(0, NO_END - 1),
+              help="Print the state after this instance.  [default: the last one]")  # fmt: skip
+@click.option("--depth", type=click.IntRange(0, DEEPEST), default=DEEPEST, show_default=True,
+              help="Print this many levels, and only count the items below them.")  # fmt: skip
+@click.option("--backup", metavar="FILE", type=click.Path(dir_okay=False), help="A file of `paxos backup create`.")
+@revision_option
+@_source_options
+def state(
+    part: tuple[str, ...], app: Any, instance: int | None, depth: int, results_revision: int, group: str, **places: Any
+) -> None:
+    """Print the state of a group as JSON, or a PART of it: attributes, keys and indexes, one after the other.
+
+    This command builds its own copy of the state, from a checkpoint and the log. It changes nothing. At a running node, the
+    user needs the commands BACKUP and INFO. See docs/how-to/inspect.md.
+    """
+    report = Rehearsal(group)
+    try:
+        with redirect_stdout(sys.stderr):  # the user's code may print
+            shown, next_ = _read(app, results_revision, report, places, instance, part, depth)
+    except OtherResults as error:
+        raise ConfigError(
+            f"with this --app, {error.what} differ from those at the nodes. Give --app the code that the nodes run. If they "
+            f"have the option results_revision, or to print this other state, give --results-revision {results_revision + 1}"
+        ) from error
+    except StateMachineFailed as error:
+        raise StateMachineFailed(f"{error}. For the state before a failure, give an earlier --instance") from error
+    line = f"{group_title(group)} " + (f"after instance {next_ - 1}" if next_ else "is new")
+    if unsure := report.replayed - report.compared:
+        line += f", if the nodes run the code of --app (instances whose results no checksum confirms: {unsure:,})"
+    click.echo(line, err=True)
+    click.echo(_json_text(shown, indent=2))
+
+
+def _read(
+    app: Any,
+    revision: int,
+    report: Rehearsal,
+    places: dict[str, Any],
+    instance: int | None,
+    part: tuple[str, ...],
+    depth: int,
+) -> tuple[object, int]:
+    """Returns the part of the state, and the number of the instances that made it."""
+    for machine in machines_of(app).values():
+        if type(machine).open_files is not StateMachine.open_files:
+            raise ConfigError(
+                f"{type(machine).__name__} keeps its state in files, so its attributes are not its state. For a SQL database, "
+                "use `paxos sql`. For a class of your own, call one of its queries with paxos.connect()"
+            )
+    group, end = report.group, None if instance is None else instance + 1
+    with showing_progress() as progress, _opened(places, group, None, end or NO_END, progress) as source:
+        if end is not None and end > (known := max([source.end, *(each.instance for each in source.checkpoints)])):
+            raise ConfigError(f"--instance {instance}: the last instance of {group_title(group)} here is {known - 1}")
+        with replayed(source, app, revision, end, report) as copy:
+            states = {
+                id_: each.contents() if isinstance(each, KvStateMachine) else state_of(each)
+                for id_, each in copy.machines.items()
+            }
+            return to_json(part_of(states if len(states) > 1 else next(iter(states.values())), part), depth), copy.next
+
+
+# -- history
+
+
+def _describe(machine: StateMachine, value: bytes) -> tuple[str, dict[str, object]] | None:
+    try:
+        return described(value) if isinstance(machine, KvStateMachine) else None
+    except MalformedValue:
+        return None
+
+
+def _call(entry: Entry) -> str:
+    if entry.arguments is None:
+        return _json_text(to_json(entry.value))
+    arguments = ", ".join(f"{name}={_json_text(to_json(value))}" for name, value in entry.arguments.items())
+    return f"{entry.command}({arguments})"
+
+
+def _line(entry: Entry, call: str, as_json: bool) -> str:
+    time = None if entry.time is None else datetime.fromtimestamp(entry.time, UTC).isoformat(timespec="milliseconds")
+    if as_json:
+        fields = {name: to_json(getattr(entry, name)) for name in Entry.__slots__ if name != "value"}
+        return _json_text(fields | {"time": time, "hex": entry.value.hex() if entry.arguments is None else None})
+    machine = f"machine {entry.machine}: " if entry.machine else ""
+    shown = call if len(call) <= SHOWN else f"{call[:SHOWN]}… ({len(entry.value):,} bytes)"
+    notes = "".join(f"  [{note}]" for note in entry.notes)
+    return f"{entry.instance}.{entry.index}  {time.replace('+00:00', 'Z') if time else '-'}  {machine}{shown}{notes}"
+
+
+def _gap(first: int, last: int) -> None:
+    click.echo(f"the log no longer has the instances {first} to {last}", err=True)
+
+
+@command.command(
+    "history",
+    epilog="""\b
+Examples:
+  paxos inspect history --app bank:Bank --at unix:/run/bank/paxos.sock
+  paxos inspect history --app bank:Bank --at 10.0.0.1:7201 --group europe --command transfer --text alice
+  paxos inspect history --app bank:Bank --data /var/lib/paxos --from 1003 --to 1003 --json
+  paxos inspect history --app paxos.kv:KvStateMachine --at 10.0.0.1:6379 --command set   # a node of `paxos serve`
+""",
+)
+@app_option(required=False)
+@click.option("--command", "names", metavar="NAME", multiple=True,
+              help="Only commands with this name, such as pay or Shop.pay, in any case. You may repeat this.")  # fmt: skip
+@click.option("--text", default="", help="Only commands that contain this text, as they are printed.")
+@click.option("--from", "first", type=click.IntRange(0, NO_END - 1), default=0, help="The first instance.")
+@click.option("--to", "last", type=click.IntRange(0, NO_END - 1), help="The last instance.")
+@click.option("--limit", type=click.IntRange(min=1), help="Stop after this many commands.")
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object in each line, with whole arguments.")
+@_source_options
+def history_(
+    app: Any, names: tuple[str, ...], text: str, first: int, last: int | None, limit: int | None, as_json: bool,
+    group: str, **places: Any,
+) -> None:  # fmt: skip
+    """Print the commands that the log of a group still has, oldest first.
+
+    Each line has the instance and the place in it, the time, and the command. Without --app, only arguments of built-in types
+    are decoded. A command may have raised an exception, or may have been refused: the log does not say so. This command changes
+    nothing. At a running node, the user needs the commands BACKUP and INFO. See docs/how-to/inspect.md.
+    """
+    if last is not None and first > last:
+        raise click.UsageError(f"--from {first} is above --to {last}")
+    end, count = NO_END if last is None else last + 1, 0
+    wanted = {name.rpartition(".")[2].lower() for name in names}  # the line of a slow call and the metrics say Shop.pay
+    seen: set[str | None] = set()
+    # A bar would be torn by lines on the same terminal.
+    bar = nullcontext(lambda what, done, of: None) if sys.stdout.isatty() else showing_progress()
+    out, undecoded = sys.stdout, False  # the user's code may print, and the bar replaces sys.stdout
+    with redirect_stdout(sys.stderr), bar as progress, _opened(places, group, first, end, progress) as source:
+        for entry in history(source, first, end, app, _describe, _gap):
+            seen.add(entry.command)
+            if wanted and (entry.command or "").lower() not in wanted:
+                continue
+            undecoded |= entry.command is not None and entry.arguments is None
+            if text in (call := _call(entry)):
+                click.echo(_line(entry, call, as_json), out)
+                if (count := count + 1) == limit:
+                    break
+    if not count:
+        others = listed(sorted(_json_text(name) for name in seen if name))
+        click.echo("found no such command" + (f". These instances have {others}" if others else ""), err=True)
+    if app is None and None in seen:
+        click.echo(
+            "each value is shown whole. If it is a command of `paxos serve`, give --app paxos.kv:KvStateMachine",
+            err=True,
+        )
+    if app is None and undecoded and text:
+        click.echo("--text may have missed commands whose arguments need --app", err=True)
+
+
+# -- verify
+
+
+def _print(report: Report) -> None:
+    whose = "a new node" if report.node is None else f"node {report.node}"
+    if report.members is not None:
+        whose += f" of {report.members}"
+    if report.groups:
+        whose += f", with {report.groups} groups besides the first one"
+    click.echo(f"{report.directory}: {whose}")
+    width = max((len(file.path) for file in report.files), default=0)
+    for file in report.files:
+        click.echo(f"  {file.path:{width}}  {file.state:12}  {file.bytes:>12,} bytes  {file.what}")
+    for finding in report.findings:
+        _tell(finding)
+    counts = f"{report.bytes:,} bytes, {report.records:,} records, {report.all_checkpoints} checkpoints that verify"
+    damaged = sum(finding.level == "damage" for finding in report.findings)
+    click.echo(f"\n{'good' if report.good else f'DAMAGED in {damaged} places'}: {counts}")
+
+
+def _tell(finding: Finding) -> None:
+    where = finding.path + (f", offset {finding.offset}" if finding.offset is not None else "")
+    click.echo(f"\n{finding.level.upper()} {where}: {finding.what}")
+    click.echo(f"  at the next start: {finding.meaning}")
+    if finding.way_out:
+        click.echo(f"  what to do: {finding.way_out}")
+
+
+@command.command(
+    "verify",
+    epilog="""\b
+Examples:
+  paxos inspect verify /var/lib/paxos
+  paxos inspect verify /var/lib/paxos --json | jq '.findings[]'
+  paxos inspect verify /backup/monday.paxos
+""",
+)
+@click.argument("path", metavar="DIR|FILE", type=click.Path(exists=True, path_type=Path))
+@json_option
+def verify_(path: Path, as_json: bool) -> None:
+    """Check every byte of a stopped node's data directory, or of a backup. The command changes nothing.
+
+    For each problem the command prints the place, the effect at the next start, and what to do.
+
+    \b
+    Exit status:
+      0  nothing is damaged; an incomplete last write is no damage
+      1  something is damaged
+      2  DIR cannot be checked, for example because a node runs on it
+    """
+    if not path.is_dir():
+        with refusing(), showing_progress() as progress:
+            info = verify_backup(path, progress)
+        print_backup(str(path), info, as_json)
+        return
+    with refusing(), showing_progress() as progress:
+        report = verify(path, progress)
+    if as_json:
+        click.echo(json.dumps({"good": report.good, "bytes": report.bytes, **asdict(report)}))
+    else:
+        _print(report)
+    if not report.good:
+        raise SystemExit(1)

@@ -1,0 +1,63 @@
+"""Each command and flag that a message, a help text or a page names exists. Otherwise its advice cannot be followed."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+
+import click
+import pytest
+
+from paxos.cli.app import cli
+from sources import TOP
+
+#: A command ends with its line, its quotes or its sentence, or where the shell begins another one.
+NAMED = re.compile(
+    r"paxos (?:(?<![\w./-]paxos )|(?<=bin/paxos ))(?<!(?:from|port|INFO) paxos )(?<! of paxos )([a-z](?:(?![.,:] |paxos )[^`|#;&()\n])*)"
+)
+#: These words follow the name of the package, in sentences and labels.
+PROSE = ("runs ", "needs ", "instead", "simulations", "secret", "authority")
+#: The end of a line of the shell that goes on, or of a part of a text in Python.
+CONTINUED = re.compile(r'\\+\n|"\n *f?"')
+
+
+def faults(text: str) -> Iterator[str]:
+    for line in NAMED.findall(CONTINUED.sub("", text)):
+        if line.startswith(PROSE):
+            continue
+        command: click.Command | None = cli
+        words = line.replace('"', " ").replace("\\n", " ").split()
+        while isinstance(command, click.Group) and words and (name := re.match(r"[a-z-]+\b", words.pop(0))):
+            if name[0].startswith("-"):
+                break
+            shell = command.commands.get("shell")  # `paxos sql DATABASE`
+            command = command.get_command(click.Context(command), name[0]) or shell
+        if isinstance(command, click.Group):
+            command = command.commands.get("shell", command)
+        flags = set(re.findall(r"(?<= )--?[a-z][a-z-]*", line)) - {"--help"}
+        if command is None or flags - {flag for each in command.params for flag in each.opts + each.secondary_opts}:
+            yield f"paxos {line}"
+
+
+def test_each_named_command_and_flag_exists() -> None:
+    paths = [*TOP.glob("*.md"), *(path for top in ("paxos", "docs", "examples") for path in (TOP / top).rglob("*"))]
+    texts = [path for path in paths if path.suffix in (".py", ".pyx", ".md", ".html", ".yml", ".yaml", ".service")]
+    wrong = [f"{path.relative_to(TOP)}: {line}" for path in texts for line in faults(path.read_text())]
+    assert not wrong, "\n".join(wrong)
+
+
+@pytest.mark.parametrize(
+    "words", ["nope", "admin nope", "admin --at x", 'status "\n  f"--nope', "sql shop \\\n --nope"]
+)
+def test_a_wrong_name_is_found(words: str) -> None:
+    assert list(faults(f"Use `paxos {words}`."))
+
+
+def test_each_command_has_an_example_in_its_help() -> None:
+    waiting = [click.Context(cli, info_name="paxos")]
+    for context in waiting:
+        command, path = context.command, context.command_path.removesuffix(" shell")
+        assert path in context.get_help().partition("Example")[2], path
+        if isinstance(command, click.Group):
+            for name in command.list_commands(context):
+                waiting.append(click.Context(command.get_command(context, name), context, name))
