@@ -206,7 +206,7 @@ def test_transfer(report: Report, tmp_path: Path, tiny: bool, monkeypatch: pytes
             clients = asyncio.create_task(c.clients(1000))
             await asyncio.sleep(0.1 if tiny else 3)
             before = c.p99()
-            async with c.apart(lost, fetch_rate=rate) as node:
+            async with c.apart(lost, checkpoint_rate=rate) as node:
                 await node.opened()
                 took = await node.until(lambda status: bool(status["installed"] and status["votes"]))
                 during = c.p99()
@@ -217,7 +217,7 @@ def test_transfer(report: Report, tmp_path: Path, tiny: bool, monkeypatch: pytes
             await c.start(lost)
         return size * 1.048 / figures["MB_per_s"], figures
 
-    run(report, tmp_path, story, log_hold=0)
+    run(report, tmp_path, story, tuning=paxos.Tuning(log_hold=0))
 
 
 def test_paced_checkpoint(report: Report, tmp_path: Path, tiny: bool, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -254,7 +254,7 @@ def test_restart(report: Report, tmp_path: Path, tiny: bool) -> None:
         took = time.perf_counter() - begun
         return took, {"log_MB": log / 1e6, "open_s": took}
 
-    run(report, tmp_path, story, log_budget=16 << 30, log_hold=1 << 40)
+    run(report, tmp_path, story, log_budget=16 << 30, tuning=paxos.Tuning(log_hold=1 << 40))
 
 
 def test_soak(report: Report, tmp_path: Path, tiny: bool) -> None:
@@ -272,7 +272,7 @@ def test_soak(report: Report, tmp_path: Path, tiny: bool) -> None:
         each = (time.perf_counter() - begun) / (len(memory) * (budget // 1000))
         return each, {"most_of_budget": most, "rss_MiB_first": memory[len(memory) // 4], "rss_MiB_last": memory[-1]}
 
-    run(report, tmp_path, story, log_budget=budget, segment_bytes=segment, max_value=1 << 20)
+    run(report, tmp_path, story, log_budget=budget, tuning=paxos.Tuning(segment_bytes=segment), max_value=1 << 20)
 
 
 def test_swap(report: Report, tmp_path: Path, tiny: bool) -> None:
@@ -298,4 +298,4 @@ def test_swap(report: Report, tmp_path: Path, tiny: bool) -> None:
             )
         return took, {"seconds": took, "p99_ms_before": before, "p99_ms_during": during}
 
-    run(report, tmp_path, story, log_hold=0)
+    run(report, tmp_path, story, tuning=paxos.Tuning(log_hold=0))

@@ -46,7 +46,11 @@ class Live:
 
     async def open(self, i: int) -> None:
         self.nodes[i] = await paxos.Node.open(
-            self.path / str(i), node_id=i, cluster=self.addresses, state_machine=Counting, segment_bytes=16 << 20
+            self.path / str(i),
+            node_id=i,
+            cluster=self.addresses,
+            state_machine=Counting,
+            tuning=paxos.Tuning(segment_bytes=16 << 20),
         )
         await self.nodes[i].wait_ready(30)
         self.loads[i] = [asyncio.create_task(self.client(self.nodes[i])) for _ in range(CLIENTS)]

@@ -59,7 +59,11 @@ class Fleet:
     async def open(self, i: int) -> None:
         told = {k: self.addresses[k] for k in {*(self.nodes or (1, 2, 3)), i}}
         self.nodes[i] = await paxos.Node.open(
-            self.path / str(i), node_id=i, cluster=told, state_machine=Counting, segment_bytes=16 << 20
+            self.path / str(i),
+            node_id=i,
+            cluster=told,
+            state_machine=Counting,
+            tuning=paxos.Tuning(segment_bytes=16 << 20),
         )
 
     def load(self, i: int) -> None:

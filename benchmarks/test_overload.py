@@ -49,7 +49,7 @@ class Case:
 
 # 20 values an instance and two instances in flight: a few thousand values a second. One process can offer 10 times
 # that.
-SMALL = {"window": 2, "batch_values": 20}
+SMALL = {"tuning": {"window": 2, "batch_values": 20}}
 CASES = {
     "batches": Case(100, 0.2, (10, 40)),
     "batches_default": Case(100, 1.0, (10, 40)),

@@ -26,7 +26,7 @@ from paxos.cli.resp_client import ReplyError
 CONNECTIONS = 50
 SIZE = 100
 # Three times the frames a second of three idle nodes: heartbeats to two followers every 50 ms, and their answers.
-BACKGROUND = 3 * 2 * 2 / Options().heartbeat
+BACKGROUND = 3 * 2 * 2 / Options().tuning.heartbeat
 LEASE = 5.0  # seconds; a shorter pause of the whole machine does not end the lease
 
 pytestmark = pytest.mark.long

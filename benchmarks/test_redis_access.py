@@ -16,7 +16,8 @@ import redis
 from harness.report import Report
 from kv_certificates import certificate
 from kv_fakes import FakeNode
-from paxos.kv import Access, KvServer
+from paxos import Access
+from paxos.kv import KvServer
 
 pytestmark = pytest.mark.long
 

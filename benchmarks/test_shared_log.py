@@ -76,7 +76,12 @@ def test_log_of_many_groups(report: Report, tmp_path: Path, tiny: bool, seconds:
     The goal: the log stays within twice its budget of 64 MiB.
     """
     count, budget, value = 5 if tiny else 1000, 64 * MIB, bytes(4000)
-    sizes = {"log_budget": budget, "segment_bytes": 4 * MIB, "max_value": MIB, "batch_bytes": MIB, "max_wait": 0}
+    sizes = {
+        "log_budget": budget,
+        "tuning": paxos.Tuning(segment_bytes=4 * MIB, batch_bytes=MIB),
+        "max_value": MIB,
+        "max_wait": 0,
+    }
 
     async def write(group: paxos.Group, delay: float, end: float) -> int:
         values, due = 0, time.monotonic() + delay

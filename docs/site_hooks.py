@@ -142,8 +142,9 @@ def complete_docstring(app: Sphinx, what: str, name: str, value: Any, options: A
     if name in PUBLIC and not any(lines):
         logger.warning("%s has no docstring", name)
     owner, _, short = name.rpartition(".")
-    if owner == "paxos.Options":
-        lines += ["", f"Default: ``{getattr(DEFAULTS, short)!r}``."]
+    if owner in ("paxos.Options", "paxos.Tuning") and short != "tuning":
+        defaults = DEFAULTS if owner == "paxos.Options" else DEFAULTS.tuning
+        lines += ["", f"Default: ``{getattr(defaults, short)!r}``."]
         lines += [f"Range: {range_of(short)}.", ""] if short in BOUNDS else [""]
     if name in PUBLIC and inspect.isclass(value) and (bases := shown_bases(value)):
         lines[:0] = [f"*Subclass of* {', '.join(f':class:`{base}`' for base in bases)}.", ""]

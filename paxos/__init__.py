@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from paxos.api.sync import SyncNode
     from paxos.codec.classes import Transient
     from paxos.codec.ordered_set import FrozenOrderedSet, OrderedSet
-    from paxos.config import Options
+    from paxos.config import Access, Options, Tuning
     from paxos.errors import *
     from paxos.machine.commands import Command, Query, command, query
     from paxos.machine.context import Context
@@ -62,6 +62,7 @@ if not _has_gil():
     _switch_the_gil_on()
 
 __all__ = [
+    "Access",
     "AccessDenied",
     "Admin",
     "Alarm",
@@ -125,6 +126,7 @@ __all__ = [
     "SyncNode",
     "SyncSubscription",
     "Transient",
+    "Tuning",
     "UnknownGroup",
     "UnknownVersion",
     "ValueTooLarge",
@@ -147,7 +149,7 @@ _MODULES = {
     "api.sync": ("SyncNode",),
     "codec.classes": ("Transient",),
     "codec.ordered_set": ("FrozenOrderedSet", "OrderedSet"),
-    "config": ("Options",),
+    "config": ("Access", "Options", "Tuning"),
     "machine.commands": ("Command", "Query", "command", "query"),
     "machine.context": ("Context",),
     "machine.replicated": ("Replicated",),

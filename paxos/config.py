@@ -9,7 +9,7 @@ import re
 import socket
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, fields
-from typing import Any, Final, Literal, TypedDict, TypeVar, Unpack
+from typing import Any, Final, Literal, Self, TypedDict, TypeVar, Unpack
 
 from paxos.alarm import Alarm
 from paxos.errors import ConfigError
@@ -23,10 +23,11 @@ __all__ = [
     "DEFAULTS",
     "KEY",
     "SECRET_BYTES",
-    "SERVE_FILES",
+    "Access",
     "Bounds",
     "NodeOptions",
     "Options",
+    "Tuning",
     "address_text",
     "doubts",
     "engine_options",
@@ -52,8 +53,6 @@ CATCH_UP: Final = 30.0
 AUTHORITIES = "ca.crt"
 CERTIFICATE = "tls.crt"
 KEY = "tls.key"
-#: The options that protect a TCP address in ``serve=``.
-SERVE_FILES = ("serve_password_file", "serve_acl_file", "serve_tls", "serve_client_ca")
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,14 +93,21 @@ def _number(default: N, bounds: Bounds) -> N:
     return field(default=default, metadata={"bounds": bounds})
 
 
-@dataclass(frozen=True, slots=True)
-class Options:
-    """The options of a node. Times are in seconds and sizes in bytes.
+def _check_fields(options: Options | Tuning, prefix: str = "") -> None:
+    """Checks the numbers and the switches."""
+    for option in fields(options):
+        name, value = prefix + option.name, getattr(options, option.name)
+        if "bounds" in option.metadata:
+            option.metadata["bounds"].check(name, value)
+        elif isinstance(option.default, bool) and not isinstance(value, bool):
+            raise ConfigError(f"option {name}={value!r} must be True or False")
 
-    Every option may differ between the nodes of a cluster. So you can change an option on one node after the other. For ``tls``
-    and ``secret``, follow the steps in docs/how-to/security.md.
 
-    Invalid values, and combinations that cannot work, raise :exc:`ConfigError`.
+@dataclass(frozen=True, kw_only=True)
+class Tuning:
+    """The options that few clusters need. Any release may change their names, meanings and defaults.
+
+    ``a | b`` has the arguments of both, and those of ``b`` win. Unknown names and invalid values raise :exc:`ConfigError`.
     """
 
     window: int = _number(8, Bounds(1, 64))
@@ -112,10 +118,96 @@ class Options:
     """Largest number of values in one instance."""
     heartbeat: float = _number(0.05, Bounds(0.001, 20, "seconds"))
     """Time between two heartbeats while this node is the leader. The other nodes adapt to it."""
+    segment_bytes: int = _number(64 << 20, Bounds(64 << 10, 1 << 30, "bytes"))
+    """Length up to which the segments of the log grow, a multiple of 4096. Segments begin shorter and grow with the log.
+    A larger value gets a longer segment."""
+    direct_io: bool = True
+    """Write the log with ``O_DIRECT|O_DSYNC`` if the file system allows it. Otherwise ``fdatasync`` is used."""
+    spin: float = _number(0.0, Bounds(0, 0.01, "seconds"))
+    """After a write of the log, the native thread polls for this many seconds before it sleeps. This saves the
+    time to wake it, but keeps a core busy while values arrive. Try 0.001 if the machine has a core to spare."""
+    max_pending: int = _number(16384, Bounds(1, 65534))
+    """Largest number of proposals that are under way at this node. Further proposals are refused with
+    ``Overloaded``."""
+    max_pending_bytes: int = _number(128 << 20, Bounds(1, 1 << 40, "bytes"))
+    """Largest total size of the proposals that are under way at this node. Further proposals are refused with
+    ``Overloaded``."""
+    log_hold: int = _number(10_000, Bounds(0, 1 << 50))
+    """Number of instances that stay in the log although a checkpoint covers them. Nodes that return after a short
+    absence learn these instances from the log. The kept instances take at most a quarter of ``log_budget``."""
+    checkpoint_instances: int = _number(0, Bounds(0, 1 << 50))
+    """Number of instances after which a checkpoint is made, even if the log is small. 0: only the size of the log
+    decides."""
+    checkpoints_kept: int = _number(2, Bounds(1, 1000))
+    """Number of checkpoints that stay on disk. The older checkpoints are used if the newest one is damaged."""
+    scrub_rate: int = _number(4 << 20, Bounds(0, 1 << 50, "bytes per second"))
+    """The node regularly reads its log and checkpoints again, to find damage early. This option is the reading speed in
+    bytes per second. 0: the node does not read them again."""
+
+    def __new__(cls, **given: Any) -> Self:
+        """Notes which arguments were given, because a simulation has other defaults for the rest."""
+        known = sorted(field.name for field in fields(cls))
+        for name in sorted(given.keys() - known):
+            raise ConfigError(f"unknown option tuning.{name}; Tuning has: {', '.join(known)}")
+        tuning = super().__new__(cls)
+        vars(tuning)["_given"] = given
+        return tuning
+
+    def __post_init__(self) -> None:
+        _check_fields(self, "tuning.")
+        if self.segment_bytes % 4096:
+            raise ConfigError(f"option tuning.segment_bytes={self.segment_bytes} must be a multiple of 4096")
+
+    def __or__(self, other: Tuning) -> Tuning:
+        if not isinstance(other, Tuning):
+            return NotImplemented
+        return Tuning(**vars(self)["_given"] | vars(other)["_given"])
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Access:
+    """Who may use a port for clients: the TCP address in the option ``serve``, or the port of a :class:`paxos.kv.KvServer`.
+
+    Without arguments, every client has all rights. Arguments that do not fit together raise :exc:`ConfigError`. See
+    docs/how-to/redis-security.md.
+    """
+
+    password_file: str | os.PathLike[str] | None = None
+    """File with the password of the user ``default``, who has all rights."""
+    acl_file: str | os.PathLike[str] | None = None
+    """File with users, their passwords and their rights, like the aclfile of Redis. It excludes ``password_file``."""
+    tls: str | os.PathLike[str] | None = None
+    """Folder with ``tls.crt`` and ``tls.key``. All clients must then use TLS. The files are read again when they change."""
+    client_ca: str | os.PathLike[str] | None = None
+    """With ``tls``: each client needs a certificate from an authority in this file."""
+
+    def __post_init__(self) -> None:
+        for option in fields(self):
+            if (path := getattr(self, option.name)) is not None and not _is_path(path):
+                raise ConfigError(f"option access.{option.name} must be a path")  # the value may be a password
+        if self.password_file is not None and self.acl_file is not None:
+            raise ConfigError(
+                "give a password file or an ACL file, not both. This line of an ACL file replaces the password file: "
+                "user default on >PASSWORD ~* +@all"
+            )
+        if self.client_ca is not None and self.tls is None:
+            raise ConfigError("client certificates need TLS: give tls beside client_ca")
+
+
+@dataclass(frozen=True, slots=True)
+class Options:
+    """The options of a node. Times are in seconds and sizes in bytes.
+
+    Every option may differ between the nodes of a cluster. So you can change an option on one node after the other. For ``tls``
+    and ``secret``, follow the steps in docs/how-to/security.md.
+
+    Invalid values, and combinations that cannot work, raise :exc:`ConfigError`.
+    """
+
     election_timeout: float = _number(0.3, Bounds(0.01, 60, "seconds"))
     """If a node receives no message from a leader for a random time, it asks for an election. The random time is
     between ``election_timeout`` and twice ``election_timeout``. This option must be at least three times
-    ``heartbeat``. If the leader has a longer ``heartbeat``, this node waits longer."""
+    ``tuning.heartbeat``. If the leader has a longer heartbeat, this node waits longer."""
     priority: int = _number(1, Bounds(0, 1000))
     """Nodes with a higher priority are preferred as the leader. If a node with a higher priority stays caught up for
     some time, the leader hands over to it. This time is four times ``election_timeout`` at first, and longer after
@@ -131,57 +223,27 @@ class Options:
     max_value: int = _number(10 << 20, Bounds(1, 64 << 20, "bytes"))
     """Largest size of a value that is proposed at this node. Larger values are refused with ``ValueTooLarge``.
     The node learns larger values of other nodes, whatever this option says."""
-    segment_bytes: int = _number(64 << 20, Bounds(64 << 10, 1 << 30, "bytes"))
-    """Length up to which the segments of the log grow, a multiple of 4096. Segments begin shorter and grow with the log.
-    A larger value gets a longer segment."""
-    direct_io: bool = True
-    """Write the log with ``O_DIRECT|O_DSYNC`` if the file system allows it. Otherwise ``fdatasync`` is used."""
-    spin: float = _number(0.0, Bounds(0, 0.01, "seconds"))
-    """After a write of the log, the native thread polls for this many seconds before it sleeps. This saves the
-    time to wake it, but keeps a core busy while values arrive. Try 0.001 if the machine has a core to spare."""
     max_wait: float = _number(1.0, Bounds(0, 60, "seconds"))
     """Limit for the expected waiting time of a new proposal. If the node expects a longer wait, it refuses the proposal
     at once with ``Overloaded``. The error contains the expected time. 0: no limit."""
-    max_pending: int = _number(16384, Bounds(1, 65534))
-    """Largest number of proposals that are under way at this node. Further proposals are refused with
-    ``Overloaded``."""
-    max_pending_bytes: int = _number(128 << 20, Bounds(1, 1 << 40, "bytes"))
-    """Largest total size of the proposals that are under way at this node. Further proposals are refused with
-    ``Overloaded``."""
     log_budget: int = _number(1 << 30, Bounds(1, 1 << 50, "bytes"))
-    """Planned size of the log, at least four times ``segment_bytes`` and four times the largest value. When the log
+    """Planned size of the log, at least four times ``tuning.segment_bytes`` and four times the largest value. When the log
     reaches about half of this size, the node makes a checkpoint. It then deletes the part of the log that the checkpoint
     covers. If a checkpoint takes long or fails, the log exceeds this size as long as the disk has room. On a small
     volume, the planned size is at most half of the room that is left. Large states on disk raise it by the size of their
     checkpoints."""
-    log_hold: int = _number(10_000, Bounds(0, 1 << 50))
-    """Number of instances that stay in the log although a checkpoint covers them. Nodes that return after a short
-    absence learn these instances from the log. The kept instances take at most a quarter of ``log_budget``."""
-    quarantine: bool = True
-    """Repair a damaged log when the node starts. The node moves the damaged log to ``quarantine/``, joins the cluster
-    again as a new incarnation, and fetches its data from the other nodes. If this option is False, or if there are no
-    other nodes, a node with a damaged log refuses to start."""
-    checkpoint_instances: int = _number(0, Bounds(0, 1 << 50))
-    """Number of instances after which a checkpoint is made, even if the log is small. 0: only the size of the log
-    decides."""
+    self_repair: bool = True
+    """Repair a node whose log is damaged, or whose values differ from those of the majority. At its next start, the node moves
+    its log to ``quarantine/``, joins the cluster again as a new incarnation, and fetches its data from the other nodes. It
+    does so only if the other voters are a majority. If this option is False, a node with a damaged log refuses to start, and
+    a node with other values starts with the same log again."""
     checkpoint_seconds: float = _number(0.0, Bounds(0, 10**9, "seconds"))
     """Time after which a checkpoint is made if anything was applied, even if the log is small. 0: only the size of the
     log decides."""
-    checkpoints_kept: int = _number(2, Bounds(1, 1000))
-    """Number of checkpoints that stay on disk. The older checkpoints are used if the newest one is damaged."""
     checkpoint_rate: int = _number(0, Bounds(64 << 10, 1 << 50, "bytes per second", or_zero=True))
-    """Largest speed for writing a checkpoint, in bytes per second. With a limit, writing a checkpoint slows down the
-    writes to the log less. The limit does not hold while values wait for a snapshot, nor for files that a state machine
-    writes itself. 0: no limit."""
-    fetch_rate: int = _number(0, Bounds(64 << 10, 1 << 50, "bytes per second", or_zero=True))
-    """Largest speed for fetching a checkpoint from another node, in bytes per second. 0: no limit."""
-    scrub_rate: int = _number(4 << 20, Bounds(0, 1 << 50, "bytes per second"))
-    """The node regularly reads its log and checkpoints again, to find damage early. This option is the reading speed in
-    bytes per second. 0: the node does not read them again."""
-    heal_divergence: bool = True
-    """Repair a node whose values differ from those of the majority. Such a node stops taking part in the cluster. At
-    its next start it moves its log to ``quarantine/``, and fetches its data from the other nodes. If this option is
-    False, the node starts with the same log again."""
+    """Largest speed for writing a checkpoint, and for fetching one from another node, in bytes per second. With a limit,
+    checkpoints slow down the writes to the log less. The limit does not hold while values wait for a snapshot, nor for files
+    that a state machine writes itself. 0: no limit."""
     check_results: bool = True
     """Compare checksums of the results and of the state with those of the other nodes, of the mirror, and of each replay. A node
     that differs stops applying values. A node without this option is not compared. While such a node is the leader, the log gets
@@ -227,15 +289,10 @@ class Options:
     :func:`paxos.connect`. Only processes of the same user can use a socket in the file system, because its mode is 0600.
     An address that other machines may reach needs passwords, client certificates, or ``insecure``. See
     docs/how-to/other-processes.md."""
-    serve_password_file: str | os.PathLike[str] | None = None
-    """File with one password for all clients at the TCP address in ``serve``. It gives all rights."""
-    serve_acl_file: str | os.PathLike[str] | None = None
-    """File with the users of the TCP address in ``serve``, their passwords and their rights, like the aclfile of Redis."""
-    serve_tls: str | os.PathLike[str] | None = None
-    """Folder with ``tls.crt`` and ``tls.key``. All clients at the TCP address in ``serve`` must then use TLS. The node reads
-    the files again when they change."""
-    serve_client_ca: str | os.PathLike[str] | None = None
-    """With ``serve_tls``: each client needs a certificate from an authority in this file."""
+    access: Access | None = None
+    """The passwords and certificates for the TCP address in ``serve``."""
+    tuning: Tuning = field(default_factory=Tuning)
+    """The options that few clusters need, as in ``tuning=paxos.Tuning(window=16)``."""
     on_alarm: Callable[[Alarm], object] | None = None
     """Function that is called with each alarm of the node. It must not block. If it raises an exception, the exception
     is only logged.
@@ -246,14 +303,12 @@ class Options:
     """
 
     def __post_init__(self) -> None:
-        for option in fields(self):
-            value = getattr(self, option.name)
-            if "bounds" in option.metadata:
-                option.metadata["bounds"].check(option.name, value)
-            elif isinstance(option.default, bool) and not isinstance(value, bool):
-                raise ConfigError(f"option {option.name}={value!r} must be True or False")
-        largest = max(self.batch_bytes, self.max_value) + (68 << 10)  # with the segment's header and other records
-        if self.log_budget < (least := 4 * max(self.segment_bytes, largest)):
+        _check_fields(self)
+        tuning = self.tuning
+        if not isinstance(tuning, Tuning):
+            raise ConfigError(f"option tuning={tuning!r} must be a paxos.Tuning, as in tuning=paxos.Tuning(window=16)")
+        largest = max(tuning.batch_bytes, self.max_value) + (68 << 10)  # with the segment's header and other records
+        if self.log_budget < (least := 4 * max(tuning.segment_bytes, largest)):
             raise ConfigError(
                 f"option log_budget={self.log_budget} is less than four segments or four of the largest values: give a "
                 f"number from {least} on"
@@ -265,16 +320,13 @@ class Options:
                 f"option secret= must be {SECRET_BYTES} random bytes, or the path of a file that `paxos certs --secret "
                 "FILE` has made. Do not give the text that is in this file"
             )
-        for name in SERVE_FILES:
-            if (path := getattr(self, name)) is None:
-                continue
-            if not _is_path(path):  # this message must not show the value, which may be a password
-                raise ConfigError(f"option {name}= must be a path")
-            if self.serve is None or str(self.serve).startswith("unix:"):
-                raise ConfigError(
-                    f"option {name}= needs a TCP address in serve=, not {self.serve!r}. For unix:PATH, the mode of the "
-                    "socket decides who may connect"
-                )
+        if not isinstance(self.access, Access | None):  # this message must not show the value, which may be a password
+            raise ConfigError("option access= must be a paxos.Access, as in access=paxos.Access(password_file=PATH)")
+        if self.access not in (None, Access()) and (self.serve is None or str(self.serve).startswith("unix:")):
+            raise ConfigError(
+                f"option access= needs a TCP address in serve=, not {self.serve!r}. For unix:PATH, the mode of the "
+                "socket decides who may connect"
+            )
         if self.require_mount is not None and (not isinstance(self.require_mount, str) or not self.require_mount):
             raise ConfigError(f"option require_mount={self.require_mount!r} must be the path of a mount point")
         for name in ("metrics", "join"):
@@ -289,17 +341,15 @@ class Options:
             raise ConfigError(
                 f"option on_alarm={self.on_alarm!r} must be a plain function: the node does not await coroutines"
             )
-        if self.election_timeout < 3 * self.heartbeat:
+        if self.election_timeout < 3 * tuning.heartbeat:
             raise ConfigError(
                 f"option election_timeout={self.election_timeout} s must be at least three times "
-                f"heartbeat={self.heartbeat} s. Otherwise nodes ask for elections while the leader is up"
+                f"tuning.heartbeat={tuning.heartbeat} s. Otherwise nodes ask for elections while the leader is up"
             )
-        if self.segment_bytes % 4096:
-            raise ConfigError(f"option segment_bytes={self.segment_bytes} must be a multiple of 4096")
-        if self.max_pending_bytes < self.max_value + 4:
+        if tuning.max_pending_bytes < self.max_value + 4:
             raise ConfigError(
-                f"option max_pending_bytes={self.max_pending_bytes} has no room for the largest value: make it larger than "
-                f"max_value={self.max_value}, or lower max_value"
+                f"option tuning.max_pending_bytes={tuning.max_pending_bytes} has no room for the largest value: make it "
+                f"larger than max_value={self.max_value}, or lower max_value"
             )
 
     @classmethod
@@ -310,6 +360,12 @@ class Options:
         unknown = sorted(set(options) - known)
         for name in sorted({"event_limit", "key_lifetime", "key_limit"}.intersection(unknown)):
             raise ConfigError(f"{name} must be the same on all nodes, so it is no option: call set_{name}() once")
+        for owner in (Tuning, Access):
+            for name in sorted({part.name for part in fields(owner)}.intersection(unknown)):
+                option = owner.__name__.lower()
+                raise ConfigError(
+                    f"{name} is a part of the option {option}: write {option}=paxos.{owner.__name__}({name}=...)"
+                )
         if unknown:
             raise ConfigError(f"unknown option {unknown[0]!r}; the options are: {', '.join(sorted(known))}")
         return cls(**options)
@@ -318,39 +374,24 @@ class Options:
 #: Other modules take the default and the bounds of an option from here.
 DEFAULTS: Final = Options()
 BOUNDS: Final[dict[str, Bounds]] = {
-    option.name: option.metadata["bounds"] for option in fields(Options) if option.metadata
+    option.name: option.metadata["bounds"] for option in (*fields(Options), *fields(Tuning)) if option.metadata
 }
 
 
 class NodeOptions(TypedDict, total=False):
     """The keyword arguments of ``Node.open`` and ``SyncNode.open``, for type checkers. :class:`Options` explains them."""
 
-    window: int
-    batch_bytes: int
-    batch_values: int
-    heartbeat: float
     election_timeout: float
     priority: int
     stuck_limit: float
     stop_delay: float
     slow_call: float
     max_value: int
-    segment_bytes: int
-    direct_io: bool
-    spin: float
     max_wait: float
-    max_pending: int
-    max_pending_bytes: int
     log_budget: int
-    log_hold: int
-    quarantine: bool
-    checkpoint_instances: int
+    self_repair: bool
     checkpoint_seconds: float
-    checkpoints_kept: int
     checkpoint_rate: int
-    fetch_rate: int
-    scrub_rate: int
-    heal_divergence: bool
     check_results: bool
     results_revision: int
     mirror: bool
@@ -363,23 +404,22 @@ class NodeOptions(TypedDict, total=False):
     secret: bytes | str | os.PathLike[str] | None
     insecure: bool
     serve: str | None
-    serve_password_file: str | os.PathLike[str] | None
-    serve_acl_file: str | os.PathLike[str] | None
-    serve_tls: str | os.PathLike[str] | None
-    serve_client_ca: str | os.PathLike[str] | None
+    access: Access | None
+    tuning: Tuning
     on_alarm: Callable[[Alarm], object] | None
 
 
 def engine_options(options: Options) -> dict[str, Any]:
     """Returns the options in the form in which an engine takes them. Simulated nodes take the same ones."""
+    tuning = options.tuning
     election_min = int(options.election_timeout * 1e9)
     return {
-        "window": options.window, "batch_bytes": options.batch_bytes, "batch_values": options.batch_values,
-        "heartbeat_ns": int(options.heartbeat * 1e9), "election_min_ns": election_min,
+        "window": tuning.window, "batch_bytes": tuning.batch_bytes, "batch_values": tuning.batch_values,
+        "heartbeat_ns": int(tuning.heartbeat * 1e9), "election_min_ns": election_min,
         "election_max_ns": 2 * election_min, "stuck_limit_ns": int(options.stuck_limit * 1e9),
-        "max_value": options.max_value, "segment_size": options.segment_bytes, "direct": options.direct_io,
-        "max_pending": options.max_pending, "max_pending_bytes": options.max_pending_bytes,
-        "log_budget": options.log_budget, "log_hold": options.log_hold, "quarantine": options.quarantine,
+        "max_value": options.max_value, "segment_size": tuning.segment_bytes, "direct": tuning.direct_io,
+        "max_pending": tuning.max_pending, "max_pending_bytes": tuning.max_pending_bytes,
+        "log_budget": options.log_budget, "log_hold": tuning.log_hold, "quarantine": options.self_repair,
         "priority": int(options.priority), "follow": tuple(options.follow), "max_wait_ns": int(options.max_wait * 1e9),
     }  # fmt: skip
 

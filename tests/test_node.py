@@ -60,7 +60,7 @@ def test_any_node_takes_proposals_and_all_apply_the_same(tmp_path: Path) -> None
 
 def test_propose_many_keeps_the_order_of_values(tmp_path: Path) -> None:
     async def main() -> None:
-        async with cluster(tmp_path, 1, batch_bytes=1000, batch_values=7) as nodes:
+        async with cluster(tmp_path, 1, tuning=paxos.Tuning(batch_bytes=1000, batch_values=7)) as nodes:
             assert await nodes[1].propose_many([]) == []
             results = await nodes[1].propose_many([b"%d" % i for i in range(100)], timeout=DEADLINE)
             assert results == list(range(100))
@@ -260,7 +260,7 @@ def test_pending_proposals_are_unknown_when_the_leader_loses_its_quorum(tmp_path
 
 def test_invalid_proposals_are_refused_at_once(tmp_path: Path) -> None:
     async def main() -> None:
-        async with cluster(tmp_path, 1, max_pending=4, max_value=1000) as nodes:
+        async with cluster(tmp_path, 1, tuning=paxos.Tuning(max_pending=4), max_value=1000) as nodes:
             node = nodes[1]
             with pytest.raises(paxos.ValueTooLarge, match="1001 bytes"):
                 node.propose(b"x" * 1001)
@@ -311,14 +311,15 @@ def test_a_cancelled_proposal_is_still_applied(tmp_path: Path) -> None:
         ({"cluster": {1: "::1:7001"}}, r"as in .* or \[::1\]:7101"),
         ({"cluster": {1: "192.0.2.1:7001"}, "insecure": True}, "This machine has no such address"),
         ({"node_id": "1"}, "node id '1' is not an integer"),
-        ({"window": 0}, "window=0 is out of range"),
+        ({"window": 4}, r"write tuning=paxos.Tuning\(window="),
+        ({"acl_file": "users"}, r"write access=paxos.Access\(acl_file="),
+        ({"tuning": {"window": 4}}, "must be a paxos.Tuning"),
+        ({"access": "users"}, "access= must be a paxos.Access"),
         ({"windows": 1}, "unknown option 'windows'"),
-        ({"heartbeat": 1.0}, "three times heartbeat"),
-        ({"segment_bytes": 65537}, "multiple of 4096"),
-        ({"heartbeat": 50, "election_timeout": 300}, "a number of seconds from 0.001 to 20"),  # these are milliseconds
-        ({"election_timeout": 300}, "a number of seconds from 0.01 to 60"),
+        ({"tuning": paxos.Tuning(heartbeat=1.0)}, "three times tuning.heartbeat"),
+        ({"election_timeout": 300}, "a number of seconds from 0.01 to 60"),  # these are milliseconds
         ({"checkpoint_rate": 100}, "a number of bytes per second from 65536"),  # these are megabytes
-        ({"max_pending_bytes": 1000}, "has no room for the largest value"),
+        ({"tuning": paxos.Tuning(max_pending_bytes=1000)}, "has no room for the largest value"),
         ({"log_budget": 1000}, r"give a number from \d{6}"),
         ({"mirror": "no"}, "mirror='no' must be True or False"),
         ({"follow": "2,3"}, "give up to 8 node ids"),

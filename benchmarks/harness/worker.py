@@ -15,6 +15,7 @@ import logging
 import pkgutil
 import sys
 from collections.abc import Callable, Mapping
+from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
@@ -40,7 +41,7 @@ def settings(
     return json.dumps({
         "data": str(data), "node_id": node_id, "cluster": cluster, "machine": full_name(machine), "threads": threads,
         "loop": loop, "kinds": {kind: full_name(each) for kind, each in (kinds or {}).items()}, "options": options,
-    })  # fmt: skip
+    }, default=asdict)  # fmt: skip
 
 
 def request(function: Callable[..., object], **arguments: object) -> bytes:
@@ -60,6 +61,8 @@ def client_settings(address: str) -> str:
 
 async def open_node(given: dict[str, Any]) -> Any:
     options = given["options"]
+    if "tuning" in options:  # JSON carries it as a dict
+        options["tuning"] = paxos.Tuning(**options["tuning"])
     if given["kinds"]:
         options["kinds"] = {kind: pkgutil.resolve_name(name) for kind, name in given["kinds"].items()}
     return await resolved(

@@ -13,6 +13,7 @@ from typing import Any
 import click
 import msgspec
 
+from paxos import Tuning
 from paxos.config import Options
 
 from . import plots, tables
@@ -45,9 +46,15 @@ def select(
     if option:
         try:
             options = {name: json.loads(value) for name, _, value in (text.partition("=") for text in option)}
-            Options(**options)
+            tuning = {
+                name.removeprefix("tuning."): options.pop(name) for name in [*options] if name.startswith("tuning.")
+            }
+            Options.make(**options, tuning=Tuning(**tuning))
+            options |= {"tuning": tuning} if tuning else {}
         except (TypeError, ValueError) as error:
-            message = f"{' '.join(option)}: {error}. Name an option of Node.open and a JSON value, as in window=16."
+            message = (
+                f"{' '.join(option)}: {error}. Name an option of Node.open and a JSON value, as in tuning.window=16."
+            )
             raise click.BadParameter(message, param_hint="--option") from None
         known |= ours("tuned", TOP, options)
     known = in_order(known | PEERS)
@@ -92,7 +99,7 @@ Examples:
   make peers ARGS="--loads long --long 60"
   make peers ARGS="--systems asyncio,uvloop,dragonboat --loads 1,1000"
   make peers ARGS="--checkout ../before --systems asyncio,other-asyncio"
-  make peers ARGS="--option window=16 --systems uvloop,tuned-uvloop"
+  make peers ARGS="--option tuning.window=16 --systems uvloop,tuned-uvloop"
   make peers ARGS="--show build/peers/results.json --publish"
 """
 )

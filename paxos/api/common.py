@@ -44,7 +44,7 @@ def open_endpoint(options: Options) -> Endpoint | None:
     import paxos.server.server  # noqa: F401  (an import may fail, so it comes before the node takes anything)
     from paxos.server.endpoint import Endpoint, ServeGate
 
-    return Endpoint(options.serve, ServeGate(options), options.insecure)
+    return Endpoint(options.serve, ServeGate(options.access), options.insecure)
 
 
 class Process(Protocol):

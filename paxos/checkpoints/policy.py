@@ -25,22 +25,22 @@ class CheckpointPolicy(Struct, frozen=True):
     """The largest desired size of the log, in bytes. A checkpoint is due at about half of this size. The nodes make
     their checkpoints one after another, and the leader is the last. On a small volume the limit is lower: see
     :meth:`Schedule.budget`."""
-    instances: int = DEFAULTS.checkpoint_instances
+    instances: int = DEFAULTS.tuning.checkpoint_instances
     """A checkpoint is due when this number of instances was applied after the last checkpoint. 0: this rule is off."""
     seconds: float = DEFAULTS.checkpoint_seconds
     """A checkpoint is due this number of seconds after the last checkpoint, if any instance was applied since then. 0:
     this rule is off."""
-    kept: int = DEFAULTS.checkpoints_kept
+    kept: int = DEFAULTS.tuning.checkpoints_kept
     """The number of checkpoints to keep, including the newest one."""
-    fetch_rate: float = DEFAULTS.fetch_rate
+    fetch_rate: float = DEFAULTS.checkpoint_rate
     """Largest speed for fetching a checkpoint, in bytes per second. 0: no limit."""
 
     @classmethod
     def of(cls, options: Options) -> Self:
         """Returns the rules that follow from the options of a node."""
         return cls(
-            budget=options.log_budget, instances=options.checkpoint_instances, seconds=options.checkpoint_seconds,
-            kept=options.checkpoints_kept, fetch_rate=options.fetch_rate,
+            budget=options.log_budget, instances=options.tuning.checkpoint_instances, seconds=options.checkpoint_seconds,
+            kept=options.tuning.checkpoints_kept, fetch_rate=options.checkpoint_rate,
         )  # fmt: skip
 
 

@@ -134,7 +134,9 @@ async def _measure(options: BenchOptions, directory: Path) -> dict[str, Any]:
     workers: dict[int, Worker] = {}
     try:
         for number in cluster:
-            workers[number] = await Worker.start(number, cluster, directory, options.loop, window=options.window)
+            workers[number] = await Worker.start(
+                number, cluster, directory, options.loop, tuning={"window": options.window}
+            )
         for worker in workers.values():
             await worker.hear("open")
         leader = await find_leader(workers)

@@ -58,6 +58,7 @@ async def work(options: dict[str, Any]) -> None:
         cluster={int(number): address for number, address in options["cluster"].items()},
         state_machine=Echo,
         kinds={"echo": Echo},
+        tuning=paxos.Tuning(**options["more"].pop("tuning", {})),
         **options["more"],
     )
     load: asyncio.Task[None] | None = None

@@ -70,6 +70,6 @@ class Commands(click.Group):
 
 node_id = click.IntRange(1, MAX_ID)
 window_option = click.option("--window", type=click.IntRange(int(BOUNDS["window"].least), int(BOUNDS["window"].most)),
-                             default=DEFAULTS.window, show_default=True,
+                             default=DEFAULTS.tuning.window, show_default=True,
                              help="Number of instances that are proposed at the same time.")  # fmt: skip
 json_option = click.option("--json", "as_json", is_flag=True, help="Print only one JSON object.")

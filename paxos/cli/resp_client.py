@@ -151,7 +151,7 @@ def _way_in(target: Target, error: Exception) -> str:
         )
     if target.tls and isinstance(error, ssl.SSLError | ConnectionResetError | BrokenPipeError | TimeoutError):
         return (
-            f"Check that the node runs with --resp-tls or serve_tls=. If it has --resp-client-ca or serve_client_ca=, "
+            f"Check that the node runs with --resp-tls or access.tls. If it has --resp-client-ca or access.client_ca, "
             f"give {option}tls-cert and {option}tls-key from that authority"
         )
     return ""

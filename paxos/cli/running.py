@@ -252,7 +252,7 @@ LEVELS = ["debug", "info", "warning", "error"]
 #: options have their own command-line options.
 PLAIN: Final = {
     option.name: type(option.default)
-    for option in fields(paxos.Options)
+    for option in (*fields(paxos.Options), *fields(paxos.Tuning))
     if isinstance(option.default, bool | int | float) and option.name not in ("window", "insecure")
 }
 UNITS: Final = {"K": 1 << 10, "M": 1 << 20, "G": 1 << 30, "T": 1 << 40}
@@ -279,6 +279,7 @@ def parse_option(text: str) -> tuple[str, bool | int | float]:
 def parse_options(values: tuple[str, ...]) -> dict[str, Any]:
     """Parses all values of ``--option``, and checks them together."""
     given: dict[str, Any] = dict(map(parse_option, values))
+    given["tuning"] = paxos.Tuning(**{f.name: given.pop(f.name) for f in fields(paxos.Tuning) if f.name in given})
     paxos.Options(**given)
     return given
 
@@ -335,6 +336,8 @@ def node_options(command: Callable[..., None]) -> Callable[..., None]:
 
 def gather_options(given: dict[str, Any]) -> None:
     """Moves each command-line option with the name of a node option into ``given["options"]``. Checks the id."""
+    given["options"]["tuning"] |= paxos.Tuning(window=given.pop("window"))
+    given["access"] = paxos.Access(**{f.name: given.pop(f"serve_{f.name}", None) for f in fields(paxos.Access)})
     of_node = {option.name: given.pop(option.name, None) for option in fields(paxos.Options)}
     given["options"] |= {name: value for name, value in of_node.items() if value is not None}
     if given["node_id"] not in given["cluster"]:

@@ -16,6 +16,7 @@ from typing import Any, Final
 import click
 
 import paxos
+from paxos import Access
 from paxos.cli.params import parsed
 from paxos.cli.running import (
     WATCH_PERIOD,
@@ -30,7 +31,8 @@ from paxos.cli.running import (
     until,
 )
 from paxos.config import DEFAULTS, address_text, own_name_known, parse_address, reachable_from
-from paxos.kv import Access, KvServer, KvStateMachine, offer_memory
+from paxos.kv import KvServer, KvStateMachine, offer_memory
+from paxos.kv.access import RedisGate
 from paxos.kv.cluster import offer_address
 from paxos.kv.groups import KIND, key_groups, number_of_groups, wait_for_leaders
 from paxos.kv.server import MAX_CLIENTS
@@ -115,7 +117,7 @@ async def _run(options: ServeOptions, say: Say, stop: asyncio.Event, max_clients
     # Listen first. If the port is in use, the error must come before any change in the data directory.
     sock = listen(options.resp, "--resp")
     try:
-        options.access.protect(sock)
+        RedisGate(options.access).protect(sock)
         async with opened(
             options, say, stop, again, state_machine=KvStateMachine, kinds={KIND: KvStateMachine}
         ) as node:
@@ -179,7 +181,7 @@ async def _serve(
     try:
         host, port = options.resp
         shown = f"-h {host} " if host not in ("127.0.0.1", "0.0.0.0", "localhost") else ""
-        shown += "--tls --cacert FILE " if options.access.certificates else ""
+        shown += "--tls --cacert FILE " if options.access.tls else ""
         say(
             f"paxos: node {options.node_id} is ready for Redis clients on {host}:{port} (redis-cli {shown}-p {port}), "
             f"log writes: {(await node.status()).log_mode}, data: {options.data}"

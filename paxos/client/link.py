@@ -413,7 +413,7 @@ class Link:
         except TimeoutError:
             self._reasons[address] = "no answer"
         except ssl.SSLError as error:
-            self._reasons[address] = f"TLS has failed: {reason_of(error)}. Check tls_ca=, and serve_tls= of the node"
+            self._reasons[address] = f"TLS has failed: {reason_of(error)}. Check tls_ca=, and access.tls of the node"
         except OSError as error:
             self._reasons[address] = os.strerror(error.errno) if error.errno else str(error)
         except PaxosError as error:

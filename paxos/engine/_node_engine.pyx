@@ -181,7 +181,7 @@ cdef class NodeEngine:
             if others is not Others.MAJORITY and not unused:
                 raise DamagedLog(f"{why}. Nothing was changed on disk: {others.value}") from error
             if not quarantine:
-                raise DamagedLog(f"{why}. Nothing was changed on disk; with the option quarantine=True the node sets the "
+                raise DamagedLog(f"{why}. Nothing was changed on disk; with the option self_repair=True the node sets the "
                                  "log aside, and recovers from the other nodes") from error
         try:
             self.put_aside(folder, why)
@@ -244,7 +244,7 @@ cdef class NodeEngine:
             # also end every other node that receives the record and has segments of this size.
             raise ConfigError(f"the log in {directory} has segments of {present_size} bytes, and this size cannot change. Such "
                               f"segments hold values of {present_size - RECORD_ROOM - sizeof(ChunkHead) - 4} bytes at most: "
-                              "lower max_value and batch_bytes to this number")
+                              "lower max_value and tuning.batch_bytes to this number")
         self.log_mode = self.log.mode
         self.directory = self.log.directory
         self.segment_bytes = present_size

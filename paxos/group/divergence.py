@@ -206,7 +206,7 @@ class Divergence:
         todo = (
             "restart this node: it then sets its log aside, and fetches everything from the other nodes"
             if self._heal
-            else "open this node again with the option heal_divergence=True: it then moves its log to quarantine/, and "
+            else "open this node again with the option self_repair=True: it then moves its log to quarantine/, and "
             "fetches everything from the other nodes"
         )
         error = self.diverged = Diverged(

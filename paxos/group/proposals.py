@@ -211,9 +211,9 @@ class Proposals(Callers):
         values = list(values)  # another thread may change the caller's list
         if machine in self._validating:
             values = list(self.validate(self._sized(values), machine))
-        count, most = len(values), min(self.max_value, self._options.batch_bytes - 64, self.large.above)
+        count, most = len(values), min(self.max_value, self._options.tuning.batch_bytes - 64, self.large.above)
         if (
-            count <= self._options.batch_values and 0 < raw_size(values) <= most
+            count <= self._options.tuning.batch_values and 0 < raw_size(values) <= most
         ):  # one chunk, so no loop over the values is needed
             self.hand_over(
                 Part(Many(completion, count), 0, count), values, self._engine.now() + nanoseconds(timeout), machine
@@ -224,7 +224,7 @@ class Proposals(Callers):
         if not values:
             completion.set_result([])
             return
-        ends = cuts(values, self._options.batch_bytes - 64, self._options.batch_values, self.large.above)
+        ends = cuts(values, self._options.tuning.batch_bytes - 64, self._options.tuning.batch_values, self.large.above)
         InOrder(self, many, values, ends, self._engine.now() + nanoseconds(timeout), machine).propose_next()
 
     def _sized(self, values: Sequence[bytes]) -> list[bytes]:
@@ -291,7 +291,10 @@ class Proposals(Callers):
 
     def _add_held(self, held: _Held, proposal: _Proposal) -> None:
         size = sum(map(len, proposal.values))
-        if len(held.proposals) >= self._options.max_pending or held.size + size > self._options.max_pending_bytes:
+        if (
+            len(held.proposals) >= self._options.tuning.max_pending
+            or held.size + size > self._options.tuning.max_pending_bytes
+        ):
             raise Overloaded("too many proposals wait for the start of the cluster; the proposal was not executed")
         number = next(self._numbers)
         held.proposals[number] = proposal
@@ -373,7 +376,7 @@ class Proposals(Callers):
     @property
     def chunk_limits(self) -> tuple[int, int]:
         """The most bytes and values that one submission should have."""
-        return min(self._options.batch_bytes - 64, self.large.above), self._options.batch_values
+        return min(self._options.tuning.batch_bytes - 64, self.large.above), self._options.tuning.batch_values
 
     def validates(self, machine: int) -> bool:
         """Returns whether a state machine has a method ``validate``."""

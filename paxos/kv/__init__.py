@@ -11,7 +11,6 @@ the log. Clients get linearizable results at every node, unless the server was m
 
 from __future__ import annotations
 
-from paxos.kv.access import Access
 from paxos.kv.machine import KvStateMachine, UnsupportedValue
 from paxos.kv.memory import offer_memory
 from paxos.kv.resp import OK, ErrorReply, Map, Reply, Status
@@ -20,7 +19,6 @@ from paxos.kv.snapshot_format import MalformedSnapshot, UnsupportedSnapshot
 
 __all__ = [
     "OK",
-    "Access",
     "ErrorReply",
     "KvServer",
     "KvStateMachine",

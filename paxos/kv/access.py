@@ -22,18 +22,7 @@ _PORT: Final = Port(
 )
 
 
-class Access(Gate):
-    """The users and certificates of a :class:`KvServer`. See docs/how-to/redis-security.md.
-
-    Without arguments, every client has all rights, and the server listens only on a loopback address.
-
-    Not thread-safe: give it to one server at a time.
-
-    :param password_file: a file with the password of the user ``default``, who has all rights.
-    :param acl_file: a file with users, in the syntax of ``aclfile`` of Redis. It excludes ``password_file``.
-    :param tls: a directory with ``tls.crt`` and ``tls.key``. All clients must then use TLS.
-    :param client_ca: a file with certificates of authorities. Each client needs a certificate from one of them.
-    :raises ConfigError: a file is unusable, or the arguments do not fit together.
-    """
+class RedisGate(Gate):
+    """The users and certificates of a :class:`KvServer`."""
 
     port = _PORT

@@ -18,7 +18,7 @@ if TYPE_CHECKING:  # a process that only makes snapshots of the state machine ne
 
 
 class Logins(Protocol):
-    """The methods that sessions use of :class:`paxos.kv.Access`."""
+    """The methods that sessions use of :class:`paxos.server.access.Gate`."""
 
     users: dict[bytes, User]
 
@@ -35,7 +35,7 @@ class Service(Protocol):
     max_value: int
 
     @property
-    def access(self) -> Logins: ...
+    def gate(self) -> Logins: ...
     @property
     def address(self) -> tuple[str, int]: ...
     @property
@@ -91,7 +91,7 @@ class Session:
         """Returns to the state of a new connection."""
         self.name = b""
         self.protocol = 2
-        self.user = self.server.access.first_user()
+        self.user = self.server.gate.first_user()
         self._digest = b""  # the hash of the password with which the client has authenticated
         self.end_transaction()
 
@@ -116,7 +116,7 @@ class Session:
     def log_in(self, name: bytes, password: bytes) -> ErrorReply | None:
         """Changes the user, or returns an error and keeps the user."""
         digest = digest_of(password)
-        if (user := self.server.access.log_in(name, digest)) is None:
+        if (user := self.server.gate.log_in(name, digest)) is None:
             # The log does not get the name, because people type passwords in its place.
             self.server.warn(f"{self.address} has sent a wrong user name or password")
             return ErrorReply("WRONGPASS invalid username-password pair or user is disabled.")
@@ -125,7 +125,7 @@ class Session:
 
     def renew_user(self) -> bool:
         """Call this after the users were loaded again. Returns False if the session has lost its password or a right."""
-        if (new := self.server.access.renewed(self.user, self._digest)) is None:
+        if (new := self.server.gate.renewed(self.user, self._digest)) is None:
             return False
         self.user = new
         return True

@@ -575,7 +575,7 @@ def _hello(session: Session, words: Words) -> Local:
 def _auth(session: Session, words: Words) -> Local:
     if len(words) > 3:
         return SYNTAX_ERROR
-    if len(words) == 2 and session.server.access.users.get(DEFAULT, NOBODY).nopass:
+    if len(words) == 2 and session.server.gate.users.get(DEFAULT, NOBODY).nopass:
         return NO_PASSWORD
     return Local(session.log_in(words[1] if len(words) == 3 else DEFAULT, words[-1]) or OK)
 
@@ -745,7 +745,7 @@ COMMANDS: Final[dict[bytes, Command]] = {
     b"ACL": Command(2, _ANY, "", _unknown_subcommand, subcommands={
         b"CAT": Command(2, 3, "slow", _acl_cat),
         b"LOAD": Command(2, 2, "admin slow dangerous", lambda session, _: Work(lambda: session.server.load_users(session))),
-        b"USERS": Command(2, 2, "admin slow dangerous", lambda session, _: Local([*sorted(session.server.access.users)])),
+        b"USERS": Command(2, 2, "admin slow dangerous", lambda session, _: Local([*sorted(session.server.gate.users)])),
         b"WHOAMI": Command(2, 2, "slow", lambda session, _: Local(session.user.name)),
     }),
     b"CLUSTER": Command(2, _ANY, "", _unknown_subcommand, subcommands={

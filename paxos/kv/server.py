@@ -14,9 +14,9 @@ import time
 from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING, Any, Final, cast
 
-from paxos import ConfigError, Consistency, PaxosError
+from paxos import Access, ConfigError, Consistency, PaxosError
 from paxos.config import DEFAULTS
-from paxos.kv.access import Access
+from paxos.kv.access import RedisGate
 from paxos.kv.batcher import Batcher, error_reply
 from paxos.kv.client_state import Session
 from paxos.kv.connection import Clients, Connection
@@ -52,6 +52,7 @@ class KvServer:
     :param groups: the groups that have the keys, from :func:`paxos.kv.groups.key_groups`. Default: the state machine of
         the node.
     :param access: users and certificates. Default: all clients have all rights, but only on a loopback address.
+    :raises ConfigError: a file of ``access`` is unusable.
     """
 
     def __init__(
@@ -66,7 +67,7 @@ class KvServer:
         groups: Sequence[Group] = (),
         access: Access | None = None,
     ) -> None:
-        self.access = access or Access()
+        self.gate = RedisGate(access)
         self.node: Node = node
         self.max_value = max_value
         self.clients = Clients(max_clients, client_memory or max(available_memory() // 8, 4 * max_value))
@@ -87,14 +88,14 @@ class KvServer:
             found = await loop.getaddrinfo(host or "0.0.0.0", port, type=socket.SOCK_STREAM)
             sock = socket.create_server(found[0][4], family=found[0][0])
         try:
-            self.access.protect(sock)
+            self.gate.protect(sock)
         except ConfigError:
             sock.close()
             raise
-        self._renewing = self.access.watch(self.node)
+        self._renewing = self.gate.watch(self.node)
         self._listener = Listener(
             sock,
-            lambda: Connection(self, self.clients, self.access.certificates),
+            lambda: Connection(self, self.clients, self.gate.certificates),
             lambda starting: len(self.clients.connections) + starting >= self.clients.most,
             self.warn,
         )
@@ -176,7 +177,7 @@ class KvServer:
 
     async def load_users(self, asker: Session) -> Reply:
         """Answers ``ACL LOAD``. A connection ends if it has lost its password or a right."""
-        await self.access.reload()
+        await self.gate.reload()
         logger.info("the users were loaded again, at the request of %s", asker.address)
         for connection in list(self.clients.connections):
             if connection.session.renew_user():

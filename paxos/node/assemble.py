@@ -79,7 +79,7 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
         groups, cluster.missing_voters, CertificateAlarms(first.alarms), platform.wall_clock, platform.free_space
     )
     scrub = Scrub(
-        first.engine, first.tasks, first.checkpoints, options.scrub_rate, alarms,
+        first.engine, first.tasks, first.checkpoints, options.tuning.scrub_rate, alarms,
         pause=platform.scrub_pause, oldest_log_user=scheduler.oldest_log_user,
     )  # fmt: skip
     hangs = Hangs(engine, groups, background, options.stuck_limit)
@@ -123,7 +123,7 @@ class _GroupBuilder:
         self._sizes = StoredSizes()
         files = platform.engine.group(0).files()
         self._folders = Folders(platform.directory, lambda: files.hurried)
-        self._budget = Budget(options.max_pending_bytes, running, platform.parts)
+        self._budget = Budget(options.tuning.max_pending_bytes, running, platform.parts)
         engine = platform.engine
         self._own = engine.node_id, engine.incarnation
         self._start = f"{engine.incarnation} {engine.restart_count}"
@@ -199,7 +199,7 @@ class _GroupBuilder:
         )  # fmt: skip
         diverged = applier.diverge
         # Each node has the first group, so its comparison is the one that never rests. An idle named group has no timer.
-        divergence = Divergence(engine, peers, tasks, alarms, diverged, heal=options.heal_divergence, timed=not id_)
+        divergence = Divergence(engine, peers, tasks, alarms, diverged, heal=options.self_repair, timed=not id_)
         skip_vote = Skipping(engine, peers, tasks, alarms, applier, proposals, members, checkpoints, diverged)
         leadership = Leadership(alarms)
         last_resort = LastResort(engine, state, leadership, upkeep, options.election_timeout)

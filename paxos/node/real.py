@@ -99,7 +99,7 @@ def open_node(
     credentials = sources.read()
     engine = Engine(
         os.fspath(path), node_id, book, bind=parse_address(bind) if bind is not None else None,
-        credentials=credentials, insecure=options.insecure, refuse_new=danger, spin_ns=int(options.spin * 1e9),
+        credentials=credentials, insecure=options.insecure, refuse_new=danger, spin_ns=int(options.tuning.spin * 1e9),
         joins=options.join is not None, **engine_options(options),
     )  # fmt: skip
     threads = Threads(engine.group(0).poke)
@@ -150,8 +150,8 @@ def _check_surroundings(path: str | os.PathLike[str], options: Options) -> None:
     if options.require_mount is not None:
         check_mount(options.require_mount, path)
     largest = resource.getrlimit(resource.RLIMIT_FSIZE)[0]
-    if largest != resource.RLIM_INFINITY and largest < max(options.segment_bytes, LARGEST_FILE):
+    if largest != resource.RLIM_INFINITY and largest < max(options.tuning.segment_bytes, LARGEST_FILE):
         raise ConfigError(
             f"this process may write files of at most {largest} bytes, but a file of the log may need "
-            f"{max(options.segment_bytes, LARGEST_FILE)} bytes. Raise the limit with LimitFSIZE= of systemd, or ulimit -f"
+            f"{max(options.tuning.segment_bytes, LARGEST_FILE)} bytes. Raise the limit with LimitFSIZE= of systemd, or ulimit -f"
         )

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Final, Literal, NamedTuple
 
 from paxos.api.node import Node
-from paxos.config import Options, address_text, doubts, parse_address, parse_cluster, unprotected
+from paxos.config import Options, Tuning, address_text, doubts, parse_address, parse_cluster, unprotected
 from paxos.errors import ConfigError, PaxosError, StorageError
 from paxos.kernel import clock_is_synchronized
 from paxos.log._segments import LogStore
@@ -99,7 +99,7 @@ class Doctor:
         else:
             yield Finding("file system", "ok", f"{self._data} is on {found.kind}")
         free = shutil.disk_usage(self._place).free
-        wanted = 2 * self._options.log_budget + 4 * self._options.segment_bytes  # see docs/how-to/sizing.md
+        wanted = 2 * self._options.log_budget + 4 * self._options.tuning.segment_bytes  # see docs/how-to/sizing.md
         for path in self._data.glob("log/*"):
             with contextlib.suppress(FileNotFoundError):  # a running node deletes segments
                 wanted -= path.stat().st_size
@@ -120,7 +120,7 @@ class Doctor:
         try:
             with (
                 self._scratch() as folder,
-                LogStore(folder, 1, segment_size=_SEGMENT, direct=self._options.direct_io) as log,
+                LogStore(folder, 1, segment_size=_SEGMENT, direct=self._options.tuning.direct_io) as log,
             ):
                 for _ in _sampling(times):
                     log.append(_RECORD_ACCEPT, 0, len(times), _VALUE)
@@ -255,7 +255,7 @@ class Doctor:
             for id_ in trial:
                 opening = Node.open(
                     Path(folder, str(id_)), node_id=id_, cluster=trial, state_machine=_Nothing, mirror=False,
-                    segment_bytes=_SEGMENT, direct_io=self._options.direct_io,
+                    tuning=Tuning(segment_bytes=_SEGMENT, direct_io=self._options.tuning.direct_io),
                 )  # fmt: skip
                 nodes[id_] = await stack.enter_async_context(opening)
             await nodes[1].propose(_VALUE, timeout=_WRITE)

@@ -203,7 +203,7 @@ class _LogCheck:
     def _report_damaged_log(self, name: str, offset: int, what: str) -> None:
         meaning, way_out = self._without_log(
             "At the next start the node moves the whole log to quarantine/ and fetches the data from the other nodes. "
-            "It is then a new incarnation, and has no vote until it has caught up (with quarantine=False it refuses "
+            "It is then a new incarnation, and has no vote until it has caught up (with self_repair=False it refuses "
             "to start)."
         )
         self.find(name, offset, "damage", what, meaning, way_out)

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import socket
 from pathlib import Path
 from typing import ClassVar
 
-from paxos.config import address_text, reachable_from
+from paxos.config import Access, address_text, reachable_from
 from paxos.errors import ConfigError
 from paxos.logs import logger
 from paxos.server.acl_file import default_user, read_password, read_users
@@ -17,33 +16,21 @@ from paxos.server.users import DEFAULT, NOBODY, Port, User
 
 
 class Gate:
-    """The users and certificates of one server. Each port has a subclass; :class:`paxos.kv.Access` has the arguments."""
+    """The users and certificates of one server. Each port has a subclass. Raises ConfigError if a file is unusable."""
 
     port: ClassVar[Port]
 
-    def __init__(
-        self,
-        *,
-        password_file: str | os.PathLike[str] | None = None,
-        acl_file: str | os.PathLike[str] | None = None,
-        tls: str | os.PathLike[str] | None = None,
-        client_ca: str | os.PathLike[str] | None = None,
-    ) -> None:
-        if password_file is not None and acl_file is not None:
-            raise ConfigError(
-                "give a password file or an ACL file, not both. This line of an ACL file replaces the password file: "
-                "user default on >PASSWORD ~* +@all"
-            )
-        if client_ca is not None and tls is None:
-            raise ConfigError(f"client certificates need TLS: also give {self.port.tls}")
-        self._password_file, self._acl_file, self._client_ca = (
-            None if path is None else Path(path) for path in (password_file, acl_file, client_ca)
+    def __init__(self, access: Access | None = None) -> None:
+        access = access or Access()
+        self._password_file, self._acl_file, tls, self._client_ca = (
+            None if path is None else Path(path)
+            for path in (access.password_file, access.acl_file, access.tls, access.client_ca)
         )
         self._loading = asyncio.Lock()
         self.public = ""  # the address of the server, if other machines may reach it
         self.danger: str | None = None  # the text of the alarm, if other machines need no proof of identity
         self.users = self._read()
-        self.certificates = None if tls is None else Certificates(Path(tls), self._client_ca, self.port.clients)
+        self.certificates = None if tls is None else Certificates(tls, self._client_ca, self.port.clients)
 
     def _read(self) -> dict[bytes, User]:
         if self._acl_file is not None:

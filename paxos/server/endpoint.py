@@ -12,7 +12,6 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-from paxos.config import Options
 from paxos.errors import ConfigError
 from paxos.rpc.addresses import parse_endpoint
 from paxos.rpc.rights import CREATE, EVENT_LIMIT, KEYS, LEASE, READ, TRANSFER, WRITE
@@ -33,10 +32,10 @@ _PORT: Final = Port(
         **{name: Right(row.categories) for name, row in COMMANDS.items()},
     },
     clients="clients of serve=",
-    password_file="serve_password_file=",
-    acl_file="serve_acl_file=",
-    tls="serve_tls=",
-    client_ca="serve_client_ca=",
+    password_file="access.password_file",
+    acl_file="access.acl_file",
+    tls="access.tls",
+    client_ca="access.client_ca",
     page="docs/how-to/other-processes.md",
     commands_page="docs/how-to/other-processes.md",
     waiver="If you trust everybody who reaches it, add insecure=True. ",
@@ -44,17 +43,9 @@ _PORT: Final = Port(
 
 
 class ServeGate(Gate):
-    """The users and certificates of the port ``serve=``. Raises ConfigError if a file is unusable."""
+    """The users and certificates of the port ``serve=``."""
 
     port = _PORT
-
-    def __init__(self, options: Options) -> None:
-        super().__init__(
-            password_file=options.serve_password_file,
-            acl_file=options.serve_acl_file,
-            tls=options.serve_tls,
-            client_ca=options.serve_client_ca,
-        )
 
 
 class Endpoint:

@@ -24,7 +24,7 @@ from paxos.checkpoints.manifest import Manifest
 from paxos.checkpoints.policy import CheckpointPolicy
 from paxos.cluster.groups import Groups
 from paxos.cluster.kinds import Kinds
-from paxos.config import MAX_MEMBERS, Options
+from paxos.config import MAX_MEMBERS, Options, Tuning
 from paxos.engine._node_engine import GroupEngine
 from paxos.engine.engine_status import EngineStatus
 from paxos.errors import DamagedLog, PaxosError, StorageError, error_parts
@@ -396,8 +396,9 @@ class Replica:
         alarms = Alarms(self.id, None if self.copy else cluster.on_alarm, now=handle.now)
         node_options = cluster.node_options
         shared = {name: options.get(name, default) for name, default in SHARED_OPTIONS.items()}
-        if any(getattr(node_options, name) != value for name, value in shared.items()):
-            node_options = replace(node_options, **shared)
+        max_value, tuning = shared.pop("max_value"), node_options.tuning
+        if max_value != node_options.max_value or any(getattr(tuning, name) != shared[name] for name in shared):
+            node_options = replace(node_options, max_value=max_value, tuning=tuning | Tuning(**shared))
         try:
             self.runtime = assemble(self._platform(handle, node_options), node_options, _Kinds(self), alarms)
             self.handle, self.group = handle, self.runtime.first
@@ -519,7 +520,7 @@ class Cluster:
         self.parts = parts
         self.may_raise = may_raise
         self.kinds = kinds or {}
-        self.node_options = node_options or Options(scrub_rate=0)
+        self.node_options = node_options or Options(tuning=Tuning(scrub_rate=0))
         self.policy = policy or CheckpointPolicy(budget=options.get("log_budget", 1 << 22))
         self.on_alarm = on_alarm
         self.options = options

@@ -18,7 +18,6 @@ from typing import Any, Final, cast
 
 from paxos.api.client import Client, connect
 from paxos.api.node import Node, server_of
-from paxos.config import Options
 from paxos.errors import PaxosError
 from paxos.server.endpoint import Endpoint, ServeGate
 from paxos.server.server import Server
@@ -53,7 +52,7 @@ class _Port(Endpoint):
     make: Callable[[], asyncio.BaseProtocol]
 
     def __init__(self, node: Node) -> None:
-        self.gate = ServeGate(Options())
+        self.gate = ServeGate()
         self.ends: dict[_End, None] = {}
         self._node = node
         self._server: Server | None = None

@@ -23,7 +23,7 @@ from paxos.api.client import Client
 from paxos.api.node import Node, end_killed
 from paxos.checkpoints.policy import CheckpointPolicy
 from paxos.cluster.kinds import Kinds
-from paxos.config import SERVE_FILES, NodeOptions, Options, engine_options
+from paxos.config import NodeOptions, Options, Tuning, engine_options
 from paxos.errors import (
     ConfigError,
     Fenced,
@@ -65,10 +65,8 @@ LEVEL_WITHIN: Final = 60.0
 LIMIT: Final = 600.0
 #: Options whose defaults differ from those of a real node. The sizes are much smaller, because each node of each seed
 #: writes a new log. Returning nodes often need a checkpoint, because the log keeps nothing for them.
-DEFAULTS: Final[NodeOptions] = {
-    "batch_bytes": 1 << 16, "max_value": 1 << 16, "segment_bytes": 1 << 18, "log_hold": 0, "scrub_rate": 0,
-    "max_wait": 0,
-}  # fmt: skip
+DEFAULTS: Final[NodeOptions] = {"max_value": 1 << 16, "max_wait": 0}
+TUNING: Final = Tuning(batch_bytes=1 << 16, segment_bytes=1 << 18, log_hold=0, scrub_rate=0)
 
 
 def fault_kinds(faults: str | Sequence[str]) -> tuple[str, ...]:
@@ -104,16 +102,14 @@ def schedule_for(seed: int, nodes: int, seconds: float, kinds: Sequence[str]) ->
     return draw(dice, nodes, int(seconds * SECOND), kinds, dice.choice([300, 1000, 3000]) * MS)
 
 
-def _options(options: NodeOptions) -> Options:
-    """Checks the options. If ``log_budget`` is missing, the log is small."""
+def _options(options: NodeOptions, defaults: Tuning) -> Options:
+    """Checks the options, and adds the defaults of a simulation. If ``log_budget`` is missing, the log is small."""
     if options.get("require_mount") is not None:
         raise ConfigError(
             f"option require_mount={options['require_mount']!r}: simulated disks are no volumes that can be mounted, so "
             "omit this option in a simulation"
         )
-    if options.get("spin"):
-        raise ConfigError("option spin=: a simulated node has no native thread, so omit this option in a simulation")
-    for name in ("serve", *SERVE_FILES, "metrics", "stop_delay", "tls", "secret", "insecure"):
+    for name in ("serve", "access", "metrics", "stop_delay", "tls", "secret", "insecure"):
         if options.get(name):
             raise ConfigError(
                 f"option {name}=: other processes cannot reach a simulated node, so omit this option in a simulation. "
@@ -123,10 +119,17 @@ def _options(options: NodeOptions) -> Options:
         raise ConfigError(
             "option join=: simulated nodes have no addresses to ask at, so omit this option. Add the node with admin.add()"
         )
+    options = DEFAULTS | options
+    if isinstance(tuning := options.get("tuning", defaults), Tuning):  # Options refuses anything else
+        options["tuning"] = defaults | tuning
     checked = Options.make(**options)
+    if checked.tuning.spin:
+        raise ConfigError(
+            "option tuning.spin: a simulated node has no native thread, so omit this option in a simulation"
+        )
     if "log_budget" in options:
         return checked
-    largest = max(checked.segment_bytes, checked.batch_bytes, checked.max_value)
+    largest = max(checked.tuning.segment_bytes, checked.tuning.batch_bytes, checked.max_value)
     return replace(checked, log_budget=max(1 << 22, 4 * (largest + (1 << 17))))
 
 
@@ -224,10 +227,9 @@ class SimCluster:
         :meth:`settle`.
     :param limit: the maximum number of simulated seconds for one :meth:`run`.
     :param schedule: faults that replace the faults of the seed.
-    :param options: as for :meth:`paxos.Node.open`, except ``require_mount``, ``spin`` and those for ports and TLS.
-        If the options do not set the
-        window, the batch size or the use of O_DIRECT, the seed decides them. By default, values and the log are small, and
-        ``log_hold``, ``scrub_rate`` and ``max_wait`` are 0.
+    :param options: as for :meth:`paxos.Node.open`, except ``require_mount``, ``tuning.spin`` and those for ports and TLS.
+        If ``tuning`` does not name ``window``, ``batch_bytes`` or ``direct_io``, the seed decides them. By default, values
+        and the log are small, and ``tuning.log_hold``, ``tuning.scrub_rate`` and ``max_wait`` are 0.
     :raises ConfigError: a parameter is invalid.
     """
 
@@ -294,19 +296,19 @@ class SimCluster:
             raise ConfigError(f"nodes={nodes!r}: a simulated cluster has 1 to 31 nodes")
         if not isinstance(seconds, int | float) or not 0 <= seconds <= 86400:
             raise ConfigError(f"seconds={seconds!r} must be from 0 to 86400 simulated seconds")
-        _options({**DEFAULTS, **options})
+        _options(options, TUNING)
 
     def _below(self, nodes: int, options: NodeOptions) -> tuple[list[bool], list[int], dict[str, Any]]:
         """Returns two lists with an entry for each node (whether it uses O_DIRECT, and its clock drift in ppm), and the
         options for ``_Cluster``."""
         dice = random.Random(self.seed * 4 + 2)
-        drawn: NodeOptions = {
-            "window": dice.choice([1, 2, 8]),
-            "batch_bytes": dice.choice([64, 1 << 12, 1 << 16]),
-            "direct_io": dice.random() < 0.7,
-        }
+        drawn = Tuning(
+            window=dice.choice([1, 2, 8]),
+            batch_bytes=dice.choice([64, 1 << 12, 1 << 16]),
+            direct_io=dice.random() < 0.7,
+        )
         drifts = [dice.randint(-200, 200) if dice.random() < 0.5 else 0 for _ in range(nodes)]
-        checked = _options({**DEFAULTS, **drawn, **options})
+        checked = _options(options, TUNING | drawn)
         below = engine_options(checked)
         direct = [below.pop("direct")] * nodes
         below |= {

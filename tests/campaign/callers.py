@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final, TypeVar
 
 from campaign.many_groups import Majorities
+from paxos import Tuning
 from paxos.alarm import Alarm
 from paxos.api.client import Client
 from paxos.api.group import Group
@@ -42,9 +43,14 @@ class CallersCluster(SimCluster):
         self.first_kind = first_kind
         self._dropped: dict[str, int] = {}
         super().__init__(
-            kinds[first_kind], kinds=kinds, on_alarm=self._reopen_if_asked, log_budget=1 << 20, segment_bytes=1 << 17,
-            max_value=MAX_VALUE, **options,
-        )  # fmt: skip
+            kinds[first_kind],
+            kinds=kinds,
+            on_alarm=self._reopen_if_asked,
+            log_budget=1 << 20,
+            tuning=Tuning(segment_bytes=1 << 17) | options.pop("tuning", Tuning()),
+            max_value=MAX_VALUE,
+            **options,
+        )
 
     def dropped_events(self, group: str) -> int:
         """Returns the most events that any process has ever dropped from the log of events of a group."""

@@ -19,6 +19,7 @@ import msgspec
 
 from campaign.callers import FIRST, MAX_VALUE, PART, Caller, Callers, CallersCluster
 from campaign.member_changes import ASKED_FOR
+from paxos import Tuning
 from paxos.errors import Applied, Fenced, KeyReused, OutcomeUnknown, PartialOutcome, PaxosError, Refused
 from paxos.machine.commands import command, query
 from paxos.machine.replicated import Replicated
@@ -206,10 +207,19 @@ class ClientsCluster(CallersCluster):
     def __init__(self, seed: int, nodes: int, first: int, seconds: float, schedule: Sequence[Fault]) -> None:
         dice = random.Random(f"clients options {seed}")
         super().__init__(
-            KINDS, dice.choice(["typed", "typed", "bytes", "validate", "own_thread"]), first, nodes=nodes, seed=seed,
-            seconds=seconds, schedule=schedule, batch_bytes=dice.choice([1 << 10, 1 << 14]),
-            log_hold=dice.choice([0, 1000]), checkpoint_instances=dice.choice([0, 0, 40]),
-        )  # fmt: skip
+            KINDS,
+            dice.choice(["typed", "typed", "bytes", "validate", "own_thread"]),
+            first,
+            nodes=nodes,
+            seed=seed,
+            seconds=seconds,
+            schedule=schedule,
+            tuning=Tuning(
+                batch_bytes=dice.choice([1 << 10, 1 << 14]),
+                log_hold=dice.choice([0, 1000]),
+                checkpoint_instances=dice.choice([0, 0, 40]),
+            ),
+        )
 
 
 class ClientCalls:

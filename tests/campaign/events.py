@@ -21,6 +21,7 @@ from campaign.lock_users import LockUsers
 from campaign.member_changes import ASKED_FOR
 from campaign.scene import KIND, NOTICED_WITHIN, PASSING, PROMPT, Scene
 from campaign.subscribers import Herald, Subscribers
+from paxos import Tuning
 from paxos.api.group import Group
 from paxos.errors import OutcomeUnknown, PaxosError, Refused
 from paxos.machine.replicated import Replicated
@@ -63,10 +64,19 @@ class EventsCluster(CallersCluster):
         if 0 in machines and dice.random() < 0.2:
             machines[0] = ThreadHerald
         super().__init__(
-            {KIND: machines}, KIND, first, nodes=nodes, seed=seed, seconds=seconds, schedule=schedule,
-            batch_bytes=dice.choice([1 << 10, 1 << 14]), log_hold=dice.choice([0, 0, 1000]),
-            checkpoint_instances=dice.choice([0, 15, 40]),
-        )  # fmt: skip
+            {KIND: machines},
+            KIND,
+            first,
+            nodes=nodes,
+            seed=seed,
+            seconds=seconds,
+            schedule=schedule,
+            tuning=Tuning(
+                batch_bytes=dice.choice([1 << 10, 1 << 14]),
+                log_hold=dice.choice([0, 0, 1000]),
+                checkpoint_instances=dice.choice([0, 15, 40]),
+            ),
+        )
 
 
 class Events:

@@ -40,6 +40,7 @@ from campaign.restores import run_with_restore
 from campaign.service import Service, ServiceCluster
 from campaign.sql_writers import SqlCluster, SqlWriters
 from campaign.workload import Probe, Registers, Workload, machine_for
+from paxos import Tuning
 from paxos.alarm import Alarm
 from paxos.checkpoints.manager import MAKE_AGAIN
 from paxos.checkpoints.policy import CheckpointPolicy
@@ -410,7 +411,7 @@ def _run_registers(plan: Plan, outcome: Outcome, inspect: Inspect | None) -> Non
         seed=seed * 0x9E3779B1 + 1,
         direct=life.direct,
         policy=life.policy,
-        node_options=Options(scrub_rate=life.scrub_rate),
+        node_options=Options(tuning=Tuning(scrub_rate=life.scrub_rate)),
         own=_own(seed, len(life.modes), plan.spares == 0),
         on_alarm=alarmed,
         parts=random.Random(f"parts {seed}").choice([None, (600, 300)]),
@@ -664,7 +665,7 @@ def _takes_over(cluster: Cluster, workload: Workload, replica: Replica, replicas
 
 def _scrubbed(cluster: Cluster, faults: Faults, replicas: Sequence[Replica]) -> None:
     """Checks that the scrubs have found and repaired all damage to running nodes, and have raised no false alarms."""
-    if not cluster.node_options.scrub_rate:
+    if not cluster.node_options.tuning.scrub_rate:
         return
     for replica in replicas:
         damage = replica.runtime.status(replica.group).scrub_damage if replica.group is not None else 0

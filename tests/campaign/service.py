@@ -33,6 +33,7 @@ from campaign.poisoned_values import Poisoned, SkippingOperator
 from campaign.procedures import SlowOperator
 from campaign.reused_names import WITNESS, ReusedNames, Witness
 from campaign.state_faults import StateFaults
+from paxos import Tuning
 from paxos.alarm import Alarm
 from paxos.api.client import Client
 from paxos.api.group import Group
@@ -176,11 +177,21 @@ class ServiceCluster(SimCluster):
         super().__init__(
             with_thread if self._first_has_thread else plain,
             kinds={KIND: plain, THREAD_KIND: with_thread, WITNESS: Witness},
-            nodes=nodes, seed=seed, seconds=seconds, schedule=schedule, check_results=dice.random() < 0.9,
-            on_alarm=self._reopen_if_asked, log_budget=1 << (24 if long_log else 20), segment_bytes=1 << 17, max_value=1 << 15,
-            batch_bytes=dice.choice([1 << 10, 1 << 14]),
-            log_hold=dice.choice([0, 1000]) or 1000 * long_log, checkpoint_instances=dice.choice([0, 15, 40]),
-        )  # fmt: skip
+            nodes=nodes,
+            seed=seed,
+            seconds=seconds,
+            schedule=schedule,
+            check_results=dice.random() < 0.9,
+            on_alarm=self._reopen_if_asked,
+            log_budget=1 << (24 if long_log else 20),
+            tuning=Tuning(
+                segment_bytes=1 << 17,
+                batch_bytes=dice.choice([1 << 10, 1 << 14]),
+                log_hold=dice.choice([0, 1000]) or 1000 * long_log,
+                checkpoint_instances=dice.choice([0, 15, 40]),
+            ),
+            max_value=1 << 15,
+        )
         self.skipping = SkippingOperator(self)
 
     def _machines_of(self, code: type[AnyLedger]) -> list[StateMachineFactory]:

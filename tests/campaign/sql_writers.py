@@ -23,6 +23,7 @@ from campaign.callers import Caller, Callers, CallersCluster
 from campaign.member_changes import ASKED_FOR
 from campaign.scene import PASSING
 from campaign.state_faults import StateFaults
+from paxos import Tuning
 from paxos.api.group import Group
 from paxos.errors import DamagedState, NotAvailable, OutcomeUnknown, Refused
 from paxos.sql.database import Database
@@ -129,10 +130,19 @@ class SqlCluster(CallersCluster):
     def __init__(self, seed: int, nodes: int, first: int, seconds: float, schedule: Sequence[Fault]) -> None:
         dice = random.Random(f"sql options {seed}")
         super().__init__(
-            {KIND: Database}, KIND, first, nodes=nodes, seed=seed, seconds=seconds, schedule=schedule,
-            batch_bytes=dice.choice([1 << 10, 1 << 14]), log_hold=dice.choice([0, 0, 1000]),
-            checkpoint_instances=dice.choice([0, 15, 40]),
-        )  # fmt: skip
+            {KIND: Database},
+            KIND,
+            first,
+            nodes=nodes,
+            seed=seed,
+            seconds=seconds,
+            schedule=schedule,
+            tuning=Tuning(
+                batch_bytes=dice.choice([1 << 10, 1 << 14]),
+                log_hold=dice.choice([0, 0, 1000]),
+                checkpoint_instances=dice.choice([0, 15, 40]),
+            ),
+        )
 
 
 class SqlWriters:

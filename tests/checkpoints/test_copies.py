@@ -20,7 +20,7 @@ import pytest
 import paxos
 from disk_machines import Table
 from failing import BUDGET, LARGE, Failing, Sum
-from nodes import DEADLINE, Cluster, book, run, until
+from nodes import DEADLINE, Cluster, book, merged, run, until
 from paxos.checkpoints import manager, progress, retention
 from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.checkpoints.manifest import UNCOMPRESSED, Entry, Manifest
@@ -425,7 +425,7 @@ class Stored(Sum):
 
 
 def simulated(story: Callable[[Failing], Any], code: Any, **options: Any) -> None:
-    with Failing(code, **{"window": 8, "direct_io": True} | options) as sim:
+    with Failing(code, **merged({"tuning": paxos.Tuning(window=8, direct_io=True)}, options)) as sim:
         sim.run(story(sim))
 
 
@@ -470,7 +470,7 @@ def test_a_fetched_checkpoint_waits_for_the_function(monkeypatch: pytest.MonkeyP
         assert await sim.total(3, "") == 3
         assert group.applier.restores == 1
 
-    simulated(story, Pinned, mirror=False, log_hold=0)
+    simulated(story, Pinned, mirror=False, tuning=paxos.Tuning(log_hold=0))
 
 
 def hold_workers(group: Any, monkeypatch: pytest.MonkeyPatch) -> list[Callable[[], object]]:
@@ -578,7 +578,7 @@ def test_a_restore_hangs_only_without_progress(advances: bool) -> None:
         assert not (advances and catch_up.called), "the events from the time of the restore cause no second fetch"
         assert ("stuck" in [alarm.kind for alarm in sim.alarms]) != advances
 
-    simulated(story, Slow, log_hold=0)
+    simulated(story, Slow, tuning=paxos.Tuning(log_hold=0))
 
 
 def test_the_log_grows_by_the_size_of_a_state_on_disk_before_the_next_checkpoint() -> None:
@@ -651,7 +651,7 @@ def test_no_log_is_deleted_below_a_checkpoint_that_the_start_has_not_read(monkey
 
     monkeypatch.setattr(retention, "READ_AT_ONCE", 0)
     monkeypatch.setattr(retention.Retention, "verify_rest", later)
-    simulated(story, Table, log_hold=1000)
+    simulated(story, Table, tuning=paxos.Tuning(log_hold=1000))
 
 
 # -- the start of a real node
@@ -753,4 +753,4 @@ def test_a_checkpoint_that_the_start_has_not_read_is_verified_before_its_restore
             assert len(list(tmp_path.glob("1/checkpoints/g*.manifest"))) == 2, "the last copy stays"
 
     monkeypatch.setattr(retention, "READ_AT_ONCE", 0)
-    with_shop(tmp_path, story, log_hold=1000 if has_log else 0)
+    with_shop(tmp_path, story, tuning=paxos.Tuning(log_hold=1000 if has_log else 0))

@@ -282,7 +282,9 @@ def test_a_mirror_reads_the_values_that_were_copied_out_of_the_log(
 
     async def story() -> None:
         kinds: Any = {"journal": machines.Journal}
-        async with cluster(tmp_path, 1, machine=machines.Journal, kinds=kinds, log_hold=0) as nodes:
+        async with cluster(
+            tmp_path, 1, machine=machines.Journal, kinds=kinds, tuning=paxos.Tuning(log_hold=0)
+        ) as nodes:
             group = await nodes[1].create_group("a", kind="journal")
             await group.propose(b"copied")
             checkpoints = nodes[1]._runtime.groups.get("a").checkpoints

@@ -140,7 +140,7 @@ class Life:
 
         self.cluster = Cluster(
             lambda node, before: Registers(), seed=seed, segment_size=1 << 17, max_value=1 << 12, batch_bytes=1 << 12,
-            log_budget=budget, node_options=paxos.Options(scrub_rate=rate),
+            log_budget=budget, node_options=paxos.Options(tuning=paxos.Tuning(scrub_rate=rate)),
         )  # fmt: skip
         self.workload = Workload(self.cluster, random.Random(seed), clients=2, keys=2, rate=100)
         assert self.cluster.run_until(lambda: self.cluster.leader() is not None, 10)
@@ -352,11 +352,11 @@ def test_the_scrub_keeps_its_rate(tmp_path: Path) -> None:
     """At 4 KiB a second the first segment of the log would take a minute."""
 
     async def main() -> None:
-        async with RealCluster(tmp_path, scrub_rate=0) as c:
+        async with RealCluster(tmp_path, tuning=paxos.Tuning(scrub_rate=0)) as c:
             await c.write(700)
             assert all(node.status().result().scrubbed_bytes == 0 for node in c.nodes.values())
             await c.stop(1)
-            await c.start(1, scrub_rate=4096)
+            await c.start(1, tuning=paxos.Tuning(scrub_rate=4096))
             node = c.nodes[1]
             await until(lambda: node.status().result().scrubbed_bytes > 0, "the scrub has begun")
             read_ = (await node.status()).scrubbed_bytes
@@ -369,7 +369,7 @@ def test_the_scrub_keeps_its_rate(tmp_path: Path) -> None:
 
 def test_a_negative_scrub_rate_is_refused() -> None:
     with pytest.raises(paxos.ConfigError, match="scrub_rate"):
-        paxos.Options(scrub_rate=-1)
+        paxos.Options(tuning=paxos.Tuning(scrub_rate=-1))
 
 
 def test_a_log_that_begins_between_formation_and_formed_is_intact() -> None:

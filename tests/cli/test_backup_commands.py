@@ -23,10 +23,11 @@ from commands import run
 from kv_certificates import certificate
 from mirror_machines import Bare, Journal
 from nodes import DEADLINE, book, until
+from paxos import Access
 from paxos.cli import main
 from paxos.cli.resp_client import ReplyError, RespClient
 from paxos.config import parse_address
-from paxos.kv import Access, KvServer, KvStateMachine
+from paxos.kv import KvServer, KvStateMachine
 from paxos.kv.groups import KIND, key_groups
 from paxos.server.backups import BackupSender
 

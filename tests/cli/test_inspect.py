@@ -293,7 +293,7 @@ def test_the_key_value_service_and_its_rights(tmp_path: Path, tool: Tool, monkey
 
     async def story() -> None:
         async with cluster(tmp_path, 1, machine=KvStateMachine) as nodes:
-            server = KvServer(nodes[1], access=paxos.kv.Access(acl_file=acl))
+            server = KvServer(nodes[1], access=paxos.Access(acl_file=acl))
             await server.start(*parse_address(at := book(1)[1]))
             client = await RespClient.connect(parse_address(at)[1])
             try:
@@ -341,7 +341,9 @@ def test_a_log_whose_beginning_is_gone(tmp_path: Path, tool: Tool, monkeypatch: 
     at = book(1)[1]
 
     async def story() -> None:
-        async with cluster(tmp_path, 1, machine=ShopV1, serve=at, mirror=False, log_hold=0) as nodes:
+        async with cluster(
+            tmp_path, 1, machine=ShopV1, serve=at, mirror=False, tuning=paxos.Tuning(log_hold=0)
+        ) as nodes:
             node, count = nodes[1], 0
 
             async def shorten() -> int:

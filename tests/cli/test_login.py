@@ -11,10 +11,11 @@ import pytest
 from kv_certificates import certificate
 from kv_fakes import FakeNode
 from kv_wire import with_server
+from paxos import Access
 from paxos.cli import main
 from paxos.cli.app import cli
 from paxos.cli.processes import free_ports
-from paxos.kv import Access, KvServer, command_table
+from paxos.kv import KvServer, command_table
 from paxos.kv import values as v
 from paxos.server import tls_transport
 

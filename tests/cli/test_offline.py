@@ -32,7 +32,7 @@ from paxos.offline.newcluster import PROMISE
 
 
 async def _live(path: Path) -> None:
-    async with cluster(path, 1, machine=KvStateMachine, mirror=False, log_hold=0) as nodes:
+    async with cluster(path, 1, machine=KvStateMachine, mirror=False, tuning=paxos.Tuning(log_hold=0)) as nodes:
         for number in range(10):
             await nodes[1].propose(v.encode_set(b"key", b"value\x01%d" % number, 0))
         await nodes[1].admin.checkpoint()

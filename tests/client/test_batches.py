@@ -199,7 +199,7 @@ def test_a_batch_keeps_to_the_limits_of_its_node(keys: bool, tmp_path: Path) -> 
         values = [b"%d" % number for number in range(300)] + [b"%900d" % number for number in range(11)]
         assert await outcomes(begun(client, values, keys)) == values
 
-    with_node(tmp_path, Picky, story, max_value=1024, batch_bytes=4096)
+    with_node(tmp_path, Picky, story, max_value=1024, tuning=paxos.Tuning(batch_bytes=4096))
 
 
 @KEYS
@@ -443,7 +443,7 @@ def test_execute_many_tells_which_values_were_executed_before_a_bad_one(tmp_path
         assert machine.values == [b"a", b"b", b"c"]
 
     machine = Picky()
-    with_node(tmp_path, lambda: machine, story, batch_values=4)
+    with_node(tmp_path, lambda: machine, story, tuning=paxos.Tuning(batch_values=4))
 
 
 def test_execute_many_stays_in_doubt_if_the_next_node_refuses_a_value(tmp_path: Path) -> None:
@@ -524,5 +524,5 @@ def test_a_node_gives_up_the_calls_of_a_client_that_has_gone(name: str, group: s
         await sim.sleep(12)
         assert replies() <= before + 4  # the engine still has these
 
-    with SimCluster(Picky, kinds={"g": Picky}, max_pending=4) as sim:
+    with SimCluster(Picky, kinds={"g": Picky}, tuning=paxos.Tuning(max_pending=4)) as sim:
         sim.run(story())

@@ -228,7 +228,7 @@ def test_a_client_works_under_gevent_and_a_node_is_refused(program: str, address
 @pytest.mark.processes
 def test_a_client_uses_tls_although_gevent_has_patched_ssl_after_its_import(tmp_path: Path) -> None:
     authority, _ = certificate(tmp_path / "tls")
-    options: dict[str, Any] = {"serve": f"127.0.0.1:{free_port()}", "serve_tls": tmp_path / "tls"}
+    options: dict[str, Any] = {"serve": f"127.0.0.1:{free_port()}", "access": paxos.Access(tls=tmp_path / "tls")}
     with paxos.SyncNode.open(tmp_path / "data", node_id=1, cluster=book(1), state_machine=Counter, **options):
         program = PRELOADED.replace("(address,", f"(sys.argv[1], tls_ca={authority!r},")
         run_program(HEAD + program, tmp_path, options["serve"])

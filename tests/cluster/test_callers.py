@@ -131,7 +131,7 @@ def test_a_straggler_holds_the_watermark_but_no_other_batch() -> None:
     assert numbers.name(straggler) == (b"a", 0, 0)
 
 
-@simulate(Bank, seeds=4, faults="network,partition,election,leadership", checkpoint_instances=30)
+@simulate(Bank, seeds=4, faults="network,partition,election,leadership", tuning=paxos.Tuning(checkpoint_instances=30))
 async def test_calls_that_share_batches_count_once_under_faults(world: SimCluster) -> None:
     node, balances = world.node(1), []
 
@@ -151,7 +151,7 @@ async def test_calls_that_share_batches_count_once_under_faults(world: SimCluste
     assert sorted(balances) == list(range(1, len(balances) + 1))
 
 
-@simulate(Bank, seeds=1, faults="none", batch_bytes=1 << 16)
+@simulate(Bank, seeds=1, faults="none", tuning=paxos.Tuning(batch_bytes=1 << 16))
 async def test_calls_of_one_iteration_share_a_batch_and_leave_nothing_behind(world: SimCluster) -> None:
     node = world.node(1)
     await asyncio.gather(*[node.execute(Bank.deposit(0)) for _ in range(3)])
@@ -176,7 +176,7 @@ async def test_calls_of_one_iteration_share_a_batch_and_leave_nothing_behind(wor
     assert (batches, (await node.status()).keys) == ([watermark], 0)
 
 
-@simulate(Bank, seeds=1, faults="none", batch_bytes=1 << 16)
+@simulate(Bank, seeds=1, faults="none", tuning=paxos.Tuning(batch_bytes=1 << 16))
 async def test_a_batch_in_doubt_is_repeated_under_its_name(world: SimCluster) -> None:
     node = world.node(1)
     assert await node.execute(Bank.deposit(0)) == 0
@@ -188,7 +188,7 @@ async def test_a_batch_in_doubt_is_repeated_under_its_name(world: SimCluster) ->
     assert await node.execute(Bank.deposit(0)) == 3
 
 
-@simulate(Echo, seeds=1, faults="none", batch_bytes=1 << 16, check_results=False)
+@simulate(Echo, seeds=1, faults="none", tuning=paxos.Tuning(batch_bytes=1 << 16), check_results=False)
 async def test_a_first_attempt_has_the_same_record_on_both_paths(world: SimCluster) -> None:
     node = world.node(1)
     proposals, applier = node._calls.group.proposals, node._calls.group.applier
@@ -212,7 +212,7 @@ async def test_a_first_attempt_has_the_same_record_on_both_paths(world: SimClust
         assert general == Calls.LAYOUT.pack(*head, number + 1, watermark, expiry) + compiled[Calls.LAYOUT.size :]
 
 
-@simulate(Echo, seeds=1, faults="none", batch_values=4, batch_bytes=1 << 16)
+@simulate(Echo, seeds=1, faults="none", tuning=paxos.Tuning(batch_values=4, batch_bytes=1 << 16))
 async def test_many_values_travel_in_order_in_several_batches(world: SimCluster) -> None:
     node, values = world.node(2), [b"%d" % number for number in range(20)]
     values[7] = bytes(60_000)
@@ -236,7 +236,7 @@ class Checked(Echo):
         return value.upper()
 
 
-@simulate(Checked, seeds=1, faults="none", batch_bytes=1 << 16)
+@simulate(Checked, seeds=1, faults="none", tuning=paxos.Tuning(batch_bytes=1 << 16))
 async def test_validate_sees_each_call_once_and_refuses_only_its_own(world: SimCluster) -> None:
     node, Checked.calls = world.node(1), 0
     calls = [node.execute(value) for value in (b"a", b"b", b"bad", b"c")]
@@ -282,7 +282,7 @@ class OnOwnThread(Echo):
 
 @pytest.mark.parametrize("machine", [Echo, OnOwnThread])
 def test_threads_and_their_clients_get_their_own_results(tmp_path: Path, machine: type[Echo]) -> None:
-    options: Any = {"node_id": 1, "cluster": book(1), "state_machine": machine, "batch_values": 8}
+    options: Any = {"node_id": 1, "cluster": book(1), "state_machine": machine, "tuning": paxos.Tuning(batch_values=8)}
     socket, values = f"unix:{tmp_path}/node.sock", [b"%d" % number for number in range(1100)]
     with paxos.SyncNode.open(tmp_path / "data", serve=socket, **options) as node, ThreadPoolExecutor(8) as pool:
         assert list(pool.map(node.execute, values[:200])) == values[:200]
@@ -367,10 +367,10 @@ def test_a_value_that_is_too_large_fails_alone(tmp_path: Path) -> None:
         found = [type(each) if isinstance(each, Exception) else each for each in outcomes]
         assert found == [b"a", b"b", paxos.ValueTooLarge, paxos.ValueTooLarge, b"c"]
 
-    run(tmp_path, story, machine=Echo, max_value=1024, batch_bytes=1 << 16)
+    run(tmp_path, story, machine=Echo, max_value=1024, tuning=paxos.Tuning(batch_bytes=1 << 16))
 
 
-@simulate(Echo, seeds=1, faults="none", batch_bytes=1 << 16)
+@simulate(Echo, seeds=1, faults="none", tuning=paxos.Tuning(batch_bytes=1 << 16))
 async def test_a_time_limit_may_be_infinite_or_in_the_past(world: SimCluster) -> None:
     node = world.node(1)
     await node.execute(b"a")
@@ -380,7 +380,7 @@ async def test_a_time_limit_may_be_infinite_or_in_the_past(world: SimCluster) ->
         assert outcome == b"a" or isinstance(outcome, paxos.NotAvailable | paxos.OutcomeUnknown)
 
 
-@simulate(Echo, seeds=1, faults="none", batch_bytes=1 << 16)
+@simulate(Echo, seeds=1, faults="none", tuning=paxos.Tuning(batch_bytes=1 << 16))
 async def test_any_error_of_an_attempt_ends_the_calls_and_frees_the_watermark(world: SimCluster) -> None:
     node, lock = world.node(1), MagicMock()
     lock.__enter__.side_effect = MemoryError
@@ -406,7 +406,13 @@ async def test_a_slow_clock_does_not_make_a_call_expire(world: SimCluster) -> No
 
 
 def test_a_client_divides_a_batch_that_is_too_large_for_its_node(tmp_path: Path) -> None:
-    options: Any = {"node_id": 1, "cluster": book(1), "state_machine": Echo, "max_value": 4096, "batch_bytes": 4096}
+    options: Any = {
+        "node_id": 1,
+        "cluster": book(1),
+        "state_machine": Echo,
+        "max_value": 4096,
+        "tuning": paxos.Tuning(batch_bytes=4096),
+    }
     socket, values = f"unix:{tmp_path}/node.sock", [b"%1000d" % number for number in range(11)]
     with paxos.SyncNode.open(tmp_path / "data", serve=socket, **options), paxos.connect_sync(socket) as client:
         assert client.execute_many(values) == values

@@ -344,7 +344,7 @@ def test_nodes_without_the_option_are_not_compared_and_hold_up_no_record() -> No
 
 @groups
 def test_records_ride_with_values_and_an_idle_group_writes_one(group: str) -> None:
-    c = Checked(silent(Sum), group=group, batch_bytes=1 << 16)
+    c = Checked(silent(Sum), group=group, tuning=paxos.Tuning(batch_bytes=1 << 16))
 
     async def story() -> None:
         await c.sleep(5)

@@ -87,7 +87,7 @@ def test_a_key_stays_valid_after_a_change_of_leader(tmp_path: Path, machine: typ
 def test_a_key_stays_valid_after_a_restart_of_all_nodes(tmp_path: Path, how: str) -> None:
     """The nodes return with a replay of the log, with a checkpoint of their own, or with one that a mirror made."""
     addresses = book()
-    options = {"mirror": how == "mirror", "log_hold": 0}
+    options = {"mirror": how == "mirror", "tuning": paxos.Tuning(log_hold=0)}
     kind = mirror_machines.Counted
 
     async def before() -> None:

@@ -117,7 +117,7 @@ def test_a_node_whose_first_group_has_failed_serves_new_groups_before_and_after_
         assert await group.execute(b"1") == 6
         assert await sim.at(1, "a").read(None) == 6
 
-    with Failing(log_hold=1 << 20) as sim:
+    with Failing(tuning=paxos.Tuning(log_hold=1 << 20)) as sim:
         sim.run(story())
 
 

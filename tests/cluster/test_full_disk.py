@@ -21,7 +21,7 @@ pytestmark = pytest.mark.processes
 
 SEGMENT = 1 << 17
 VALUE = 8000
-LIMITS = {"segment_bytes": SEGMENT, "max_value": 1 << 13, "batch_bytes": 1 << 13, "log_budget": 1 << 30}
+LIMITS = {"tuning": {"segment_bytes": SEGMENT, "batch_bytes": 1 << 13}, "max_value": 1 << 13, "log_budget": 1 << 30}
 
 
 class Trio:

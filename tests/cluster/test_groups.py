@@ -450,7 +450,7 @@ def test_a_group_whose_values_fill_the_queue_leaves_room_for_others(tmp_path: Pa
         assert await small == b"1"
         assert {await call for call in calls} == {b"0" * 60000}
 
-    run(tmp_path, story, kinds=KINDS, max_pending_bytes=1 << 20)
+    run(tmp_path, story, kinds=KINDS, tuning=paxos.Tuning(max_pending_bytes=1 << 20))
 
 
 def test_bad_requests_name_the_group(tmp_path: Path) -> None:

@@ -11,6 +11,7 @@ import pytest
 
 import paxos
 from failing import BUDGET, LARGE, POISON, Bug, Failing, Fussy, Sum, copied, fill
+from nodes import merged
 from paxos.checkpoints.progress import STALLS
 from paxos.testing.simbackground import hang_while
 
@@ -53,7 +54,9 @@ def play(story: Callable[[Failing], Awaitable[None]], code: Any = Hanging, **opt
     async def run() -> None:
         await story(sim)
 
-    with Failing(code, **{"window": 8, "direct_io": True, "stuck_limit": 0.5} | options) as sim:
+    with Failing(
+        code, **merged({"tuning": paxos.Tuning(window=8, direct_io=True), "stuck_limit": 0.5}, options)
+    ) as sim:
         sim.run(run(), limit=300)
 
 

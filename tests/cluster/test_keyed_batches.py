@@ -61,7 +61,7 @@ def lose_answers(node: paxos.Node) -> None:
     node._calls.group.proposals.end_all(lambda: paxos.OutcomeUnknown("as after a change of the leader"))
 
 
-@simulate(Bank, seeds=3, checkpoint_instances=30, batch_bytes=1 << 12)
+@simulate(Bank, seeds=3, tuning=paxos.Tuning(checkpoint_instances=30, batch_bytes=1 << 12))
 async def test_keys_that_share_batches_count_once_under_faults(world: SimCluster) -> None:
     async def deposit(key: int) -> int:
         while True:
@@ -78,7 +78,7 @@ async def test_keys_that_share_batches_count_once_under_faults(world: SimCluster
         await world.sleep(0.3)
 
 
-@simulate(Journal, seeds=1, faults="none", batch_bytes=1 << 16)
+@simulate(Journal, seeds=1, faults="none", tuning=paxos.Tuning(batch_bytes=1 << 16))
 async def test_each_call_of_a_batch_has_its_own_outcome(world: SimCluster) -> None:
     node = world.node(1)
     await node.admin.set_key_limit(4)
@@ -113,7 +113,7 @@ def test_calls_that_need_no_validation_are_checked_one_by_one(tmp_path: Path) ->
     asyncio.run(story())
 
 
-@simulate(Bank, seeds=1, faults="none", batch_bytes=1 << 16)
+@simulate(Bank, seeds=1, faults="none", tuning=paxos.Tuning(batch_bytes=1 << 16))
 async def test_a_full_table_says_nothing_about_an_attempt_in_doubt(world: SimCluster) -> None:
     node = world.node(1)
     await node.admin.set_key_limit(2)
@@ -123,7 +123,7 @@ async def test_a_full_table_says_nothing_about_an_attempt_in_doubt(world: SimClu
     assert await outcomes(*tasks) == [2, paxos.OutcomeUnknown, paxos.KeyReused]
 
 
-@simulate(Bank, seeds=1, faults="none", batch_bytes=1 << 16)
+@simulate(Bank, seeds=1, faults="none", tuning=paxos.Tuning(batch_bytes=1 << 16))
 async def test_a_cancelled_call_makes_no_new_attempt(world: SimCluster) -> None:
     node = world.node(1)
     world.partition([1], [2, 3])
@@ -175,7 +175,7 @@ async def as_a_client(node: paxos.Node, values: list[bytes]) -> list[object]:
     return [type(each) if isinstance(each, Exception) else each for each in raised.value.outcomes]
 
 
-@simulate(Journal, seeds=1, faults="none", batch_bytes=1 << 16, max_value=600)
+@simulate(Journal, seeds=1, faults="none", tuning=paxos.Tuning(batch_bytes=1 << 16), max_value=600)
 async def test_a_value_of_a_client_is_refused_alone(world: SimCluster) -> None:
     node = world.node(1)
     assert await as_a_client(node, [b"bad"]) == [paxos.InvalidValue]
@@ -192,7 +192,7 @@ async def test_an_unexpected_error_is_never_a_result(world: SimCluster) -> None:
     assert await world.node(1).execute(b"a", key="1") == 1
 
 
-@simulate(Bank, seeds=1, faults="none", batch_bytes=1 << 16)
+@simulate(Bank, seeds=1, faults="none", tuning=paxos.Tuning(batch_bytes=1 << 16))
 async def test_a_command_that_does_not_fit_leaves_its_key_unused(world: SimCluster) -> None:
     node = world.node(1)
     found = await as_a_client(node, [b"", FeeBank.collect().data, Bank.deposit(1).data, b"no command"])

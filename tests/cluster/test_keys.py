@@ -21,7 +21,7 @@ from paxos.system.skip_list import SkipList
 from paxos.testing import SimCluster, simulate
 
 
-@simulate(Bank, seeds=10, checkpoint_instances=30)
+@simulate(Bank, seeds=10, tuning=paxos.Tuning(checkpoint_instances=30))
 async def test_each_key_counts_once_under_faults(world: SimCluster) -> None:
     async def deposit(key: str) -> int:
         while True:

@@ -302,7 +302,11 @@ def test_small_values_are_chosen_while_large_ones_are_sent(tmp_path: Path) -> No
 
     async def body() -> None:
         addresses = book()
-        options: dict[str, Any] = {"max_value": 40 * MIB, "segment_bytes": 41 * MIB, "election_timeout": 5.0}
+        options: dict[str, Any] = {
+            "max_value": 40 * MIB,
+            "tuning": paxos.Tuning(segment_bytes=41 * MIB),
+            "election_timeout": 5.0,
+        }
         async with cluster(tmp_path, addresses=addresses, **options) as nodes:
             leader = await leader_of(nodes)
             other, away = (node for node in nodes.values() if node is not leader)

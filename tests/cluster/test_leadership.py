@@ -103,11 +103,9 @@ def test_a_node_learns_the_leader_from_a_fetched_checkpoint(tmp_path: Path) -> N
     async def main() -> None:
         addresses = book()
         small = {
-            "segment_bytes": 1 << 20,
+            "tuning": paxos.Tuning(segment_bytes=1 << 20, batch_bytes=1 << 16, log_hold=0),
             "max_value": 1 << 16,
-            "batch_bytes": 1 << 16,
             "log_budget": 4 << 20,
-            "log_hold": 0,
         }
         async with cluster(tmp_path, machine=Kept, addresses=addresses, mirror=False, **small) as nodes:
             leader = await known(nodes, 1)

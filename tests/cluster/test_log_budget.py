@@ -14,6 +14,7 @@ import pytest
 import paxos
 from failing import BUDGET, LARGE, Bug, Failing, Sum, copied, fill, longest
 from marks import nightly
+from nodes import merged
 from paxos.checkpoints.maker import Maker
 from paxos.checkpoints.progress import HANGS, STALLS
 from paxos.node.checkpoint_scheduler import MIRRORS
@@ -47,7 +48,7 @@ def play(story: Callable[[Failing], Awaitable[None]], code: Any = Sum, **options
     async def run() -> None:
         await story(sim)
 
-    with Failing(code, **{"window": 8, "direct_io": True} | options) as sim:
+    with Failing(code, **merged({"tuning": paxos.Tuning(window=8, direct_io=True)}, options)) as sim:
         sim.run(run())
 
 
@@ -70,7 +71,7 @@ def test_a_start_knows_the_checkpoint_of_an_idle_group(name: str, code: Any) -> 
         await sim.total(1, "busy")
         await fill(sim, "busy", 2.5)
 
-    play(story, log_hold=1000)
+    play(story, tuning=paxos.Tuning(log_hold=1000))
 
 
 @pytest.mark.parametrize("restart", [False, True])
@@ -88,7 +89,7 @@ def test_a_group_that_has_moved_away_holds_no_log(restart: bool) -> None:
             await sim.until(lambda: sim.cluster.replicas[0].side(id_) is None)
         await fill(sim, "", 2.5)
 
-    play(story, log_hold=1000)
+    play(story, tuning=paxos.Tuning(log_hold=1000))
 
 
 @pytest.mark.parametrize(("name", "code"), [("", Unsavable), ("shop", Unsavable), ("shop", ThreadUnsavable)])
@@ -371,4 +372,4 @@ def test_many_groups_under_writes_keep_the_log_within_twice_its_budget(groups: i
             assert longest(sim) <= 2 * budget
 
     budget = BUDGET * groups // 100
-    play(story, nodes=1, first=1, log_budget=budget, log_hold=1000)
+    play(story, nodes=1, first=1, log_budget=budget, tuning=paxos.Tuning(log_hold=1000))

@@ -121,7 +121,7 @@ def test_a_cluster_of_one_moves_to_another_node(tmp_path: Path) -> None:
 def test_a_leader_hands_over_before_it_is_removed(tmp_path: Path) -> None:
     async def main() -> None:
         # An election by timeout would take longer than this test may.
-        async with Fleet(tmp_path, 5, election_timeout=60, heartbeat=0.05) as f, f.written():
+        async with Fleet(tmp_path, 5, election_timeout=60, tuning=paxos.Tuning(heartbeat=0.05)) as f, f.written():
             for own in (True, False):
                 leader = await f.wait_leader()
                 await f.leave(leader)

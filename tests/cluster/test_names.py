@@ -182,7 +182,9 @@ def test_a_group_that_has_failed_on_all_nodes_is_dropped_without_force(log_is_cu
         await sim.node(2).drop_group("a", timeout=20)
         assert await (await sim.node(1).create_group("a", kind="echo")).propose(b"x") == b"x"
 
-    simulate(story, log_budget=1 << 20, segment_bytes=1 << 17, max_value=1 << 15, batch_bytes=1 << 15)
+    simulate(
+        story, log_budget=1 << 20, tuning=paxos.Tuning(segment_bytes=1 << 17, batch_bytes=1 << 15), max_value=1 << 15
+    )
 
 
 def test_a_node_that_lags_sees_each_create_and_drop() -> None:

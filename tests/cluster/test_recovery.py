@@ -78,7 +78,7 @@ def test_a_node_that_missed_little_needs_no_checkpoint(tmp_path: Path) -> None:
         await c.level()
         assert (await c.nodes[away].status()).installed == 0
 
-    run(tmp_path, story, log_hold=100_000)
+    run(tmp_path, story, tuning=paxos.Tuning(log_hold=100_000))
 
 
 @pytest.mark.parametrize("was", ["leader", "follower"])
@@ -156,8 +156,8 @@ def test_without_quarantine_a_damaged_log_is_refused_and_kept(tmp_path: Path) ->
         first = min(log.glob("*.seg"))
         flip(first, 9000)
         before = {file.name: file.read_bytes() for file in log.iterdir()}
-        with pytest.raises(paxos.DamagedLog, match="quarantine=True"):
-            await c.start(hurt, quarantine=False)
+        with pytest.raises(paxos.DamagedLog, match="self_repair=True"):
+            await c.start(hurt, self_repair=False)
         assert {file.name: file.read_bytes() for file in log.iterdir()} == before
 
     run(tmp_path, story)
@@ -333,7 +333,7 @@ def test_an_interrupted_transfer_continues_after_a_restart(tmp_path: Path) -> No
         lost = await c.other_than_leader()
         await c.stop(lost)
         shutil.rmtree(tmp_path / str(lost))
-        await c.start(lost, fetch_rate=2 << 20)
+        await c.start(lost, checkpoint_rate=2 << 20)
         checkpoints = tmp_path / str(lost) / "checkpoints"
 
         def begun() -> bool:

@@ -124,7 +124,7 @@ def test_a_wiped_node_joins_after_the_old_rules_were_removed(name: str) -> None:
             lambda: sim.at(3, name).status().result().votes and not sim.node(1).status().result().held_back_by
         )
 
-    with Failing(Sum, log_hold=1000) as sim:
+    with Failing(Sum, tuning=paxos.Tuning(log_hold=1000)) as sim:
         sim.run(story())
 
 
@@ -147,7 +147,7 @@ def test_a_failed_node_continues_under_writes_with_a_checkpoint_of_another_node(
         assert await sim.total(3, name) == await sim.total(1, name)
         assert (await sim.node(3).status()).alarms == {"apply-failed": 1}
 
-    with Failing(code, log_hold=1000) as sim:
+    with Failing(code, tuning=paxos.Tuning(log_hold=1000)) as sim:
         sim.run(story(), limit=100)
 
 
@@ -182,7 +182,7 @@ def test_a_failed_node_takes_no_checkpoint_that_it_must_not_use(why: str, monkey
         assert (await sim.node(3).status()).installed == 0
         await sim.restart(3)  # no refused checkpoint keeps the node from starting
 
-    with Failing(log_hold=1000) as sim:
+    with Failing(tuning=paxos.Tuning(log_hold=1000)) as sim:
         sim.run(story())
 
 
@@ -224,7 +224,7 @@ def test_a_node_is_rescued_each_time_that_it_fails(name: str, code: Any) -> None
         assert group is not None
         assert group.applier.machines.failed is None
 
-    with Failing(code, log_hold=1000) as sim:
+    with Failing(code, tuning=paxos.Tuning(log_hold=1000)) as sim:
         sim.run(story())
 
 
@@ -245,5 +245,5 @@ def test_a_checkpoint_under_removed_rules_does_not_end_the_search() -> None:
         await move_on(sim, "", 1)
         assert await sim.total(3, "") == 102
 
-    with Failing(Sum, log_hold=1000) as sim:
+    with Failing(Sum, tuning=paxos.Tuning(log_hold=1000)) as sim:
         sim.run(story())

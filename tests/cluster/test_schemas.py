@@ -394,7 +394,7 @@ def test_a_node_that_has_missed_the_upgrade_stops_when_it_hears_of_the_schema(fe
             assert await world.node(1).execute(Shop.add(0), timeout=30) == 1, "node 3 still votes"
         assert await (await world.deploy(3, Second)).read(Shop.get(), timeout=30) == total
 
-    play(story, checkpoint_instances=10)
+    play(story, tuning=paxos.Tuning(checkpoint_instances=10))
 
 
 @pytest.mark.parametrize("code", [Renamed, OnlyRenamed])
@@ -483,7 +483,7 @@ def test_old_schemas_are_kept_within_bounds() -> None:
 
 
 @pytest.mark.proof
-@simulate(Shop, seeds=3, kinds={"shop": Shop}, checkpoint_instances=40, auto_upgrade=True)
+@simulate(Shop, seeds=3, kinds={"shop": Shop}, tuning=paxos.Tuning(checkpoint_instances=40), auto_upgrade=True)
 async def test_groups_follow_an_upgrade_under_faults(world: SimCluster) -> None:
     """The simulator compares all results. A group that waits for its schema must lose no value, and apply none twice."""
     done, ended = dict.fromkeys("abc", 0), asyncio.Event()
@@ -600,7 +600,7 @@ def test_a_group_that_is_ahead_of_the_first_group_waits_for_the_schema(
             await assert_stopped(world, 3, "remark", "a")
             assert world.machine(3, group="a").total == 0
 
-    play(story, kinds={"shop": Shop}, checkpoint_instances=10)
+    play(story, kinds={"shop": Shop}, tuning=paxos.Tuning(checkpoint_instances=10))
 
 
 # -- members and mirrors

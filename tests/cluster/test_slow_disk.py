@@ -31,7 +31,7 @@ def test_large_values_on_slow_disks_cost_no_election(tmp_path: Path, shim_librar
                 addresses,
                 environment=shim.environment(shim_library, data, rate=20 * MIB),
                 max_value=12 * MIB,
-                segment_bytes=13 * MIB,
+                tuning={"segment_bytes": 13 * MIB},
                 election_timeout=0.3,
             )
             nodes[node] = stack.enter_context(closing(worker))

@@ -69,7 +69,7 @@ async def lead(world: SimCluster, node: int) -> None:
         await world.sleep(0.1)
 
 
-@simulate(Timer, seeds=12, checkpoint_instances=30)
+@simulate(Timer, seeds=12, tuning=paxos.Tuning(checkpoint_instances=30))
 async def test_all_nodes_and_replays_see_the_same_times(world: SimCluster) -> None:
     while world.now < world.seconds:
         with contextlib.suppress(paxos.PaxosError):

@@ -50,14 +50,14 @@ async def roll(world: SimCluster) -> None:
     assert -await world.node(2).execute(Bank.deposit(1)) + await world.node(3).execute(Bank.deposit(10)) == 9
 
 
-@simulate(Bank, seeds=6, checkpoint_instances=40)
+@simulate(Bank, seeds=6, tuning=paxos.Tuning(checkpoint_instances=40))
 async def test_a_rolling_change_under_faults_keeps_all_nodes_equal(world: SimCluster) -> None:
     await roll(world)
 
 
 @pytest.mark.proof
 @pytest.mark.nightly
-@simulate(Bank, seeds=range(100, 200), checkpoint_instances=40)
+@simulate(Bank, seeds=range(100, 200), tuning=paxos.Tuning(checkpoint_instances=40))
 async def test_a_hundred_rolling_changes(world: SimCluster) -> None:
     await roll(world)
 

@@ -64,7 +64,7 @@ def test_the_events_of_several_state_machines_have_one_order(where: str) -> None
             await writer.execute(Other.say("5"), machine=5)
             assert (await anext(live)).topic == "5"
 
-    simulated(story, {0: Board, 5: Other}, batch_bytes=1 << 16, window=1)
+    simulated(story, {0: Board, 5: Other}, tuning=paxos.Tuning(batch_bytes=1 << 16, window=1))
 
 
 @pytest.mark.parametrize("where", ["client", "named client"])

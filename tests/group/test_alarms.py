@@ -287,7 +287,7 @@ def simulated() -> Iterator[SimulatedNodes]:
     heard: list[paxos.Alarm] = []
     made = SimulatedNodes(
         lambda node, before: Registers(), seed=1, segment_size=1 << 17, max_value=1 << 12, batch_bytes=1 << 12,
-        log_budget=1 << 24, node_options=paxos.Options(scrub_rate=1 << 22), on_alarm=heard.append,
+        log_budget=1 << 24, node_options=paxos.Options(tuning=paxos.Tuning(scrub_rate=1 << 22)), on_alarm=heard.append,
     )  # fmt: skip
     made.heard = heard  # type: ignore[attr-defined]
     yield made
@@ -475,7 +475,9 @@ def test_a_simulated_node_passes_alarms_to_the_test(quiet: pytest.LogCaptureFixt
         while not heard:
             await simulation.propose(bytes(1 << 12))
 
-    with SimCluster(Journal, segment_bytes=1 << 18, max_value=1 << 16, on_alarm=on_alarm) as simulation:
+    with SimCluster(
+        Journal, tuning=paxos.Tuning(segment_bytes=1 << 18), max_value=1 << 16, on_alarm=on_alarm
+    ) as simulation:
         simulation.run(fill_one())
         # The full disk fails the node's next checkpoint as well, if one is due.
         assert heard[0] == ("disk-full", 1, True)
@@ -492,7 +494,9 @@ def test_a_callback_that_raises_fails_the_simulation() -> None:
             await simulation.propose(bytes(1 << 12))
 
     with (
-        SimCluster(Journal, segment_bytes=1 << 18, max_value=1 << 16, on_alarm=on_alarm) as simulation,
+        SimCluster(
+            Journal, tuning=paxos.Tuning(segment_bytes=1 << 18), max_value=1 << 16, on_alarm=on_alarm
+        ) as simulation,
         pytest.raises(AssertionError, match="this must not happen"),
     ):
         simulation.run(fill_one())

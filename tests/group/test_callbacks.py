@@ -15,11 +15,11 @@ import pytest
 
 import paxos
 from handles import submit
-from nodes import DEADLINE, Journal, book, cluster
+from nodes import DEADLINE, Journal, book, cluster, merged
 from paxos.group.group import LATE
 from scripted_engine import Script, drain, group
 
-SMALL: dict[str, Any] = {"segment_bytes": 5 << 18, "max_value": 1 << 20}
+SMALL: dict[str, Any] = {"tuning": paxos.Tuning(segment_bytes=5 << 18), "max_value": 1 << 20}
 
 
 class Leaving(Journal):
@@ -153,7 +153,11 @@ def test_close_does_not_wait_for_an_apply_that_hangs(tmp_path: Path, caplog: pyt
             return values
 
     node = paxos.SyncNode.open(
-        tmp_path / "1", node_id=1, cluster=book(1), state_machine=Hanging, batch_values=1, **SMALL
+        tmp_path / "1",
+        node_id=1,
+        cluster=book(1),
+        state_machine=Hanging,
+        **merged(SMALL, {"tuning": paxos.Tuning(batch_values=1)}),
     )
     node.wait_ready(DEADLINE)
     futures = [submit(node, b"%d" % i) for i in range(5)]

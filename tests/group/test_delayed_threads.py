@@ -41,9 +41,12 @@ MODULES = [
     ["checkpoints/manager.py", "checkpoints/maker.py", "checkpoints/checkpoint.py", "checkpoints/snapshot.py"],
 ]
 OPTIONS: dict[str, Any] = {
-    "node_id": 1, "mirror": False, "batch_values": 2, "heartbeat": 0.01, "election_timeout": 0.05,
-    "segment_bytes": 5 << 18, "max_value": 1 << 20,
-}  # fmt: skip
+    "node_id": 1,
+    "mirror": False,
+    "tuning": paxos.Tuning(batch_values=2, heartbeat=0.01, segment_bytes=5 << 18),
+    "election_timeout": 0.05,
+    "max_value": 1 << 20,
+}
 
 
 class Words(Journal):

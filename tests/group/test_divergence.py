@@ -254,7 +254,7 @@ def test_a_log_with_a_wrong_value_is_found_and_set_aside(
         await c.level()
         assert c.of(wrong).values[11] == b"value 11"
 
-    run(tmp_path, story, heal_divergence=heal)
+    run(tmp_path, story, self_repair=heal)
 
 
 # ---- the simulator ----

@@ -39,7 +39,7 @@ class Machine(Journal):
 
 def group_of(engine: Any, id_: int, alarms: Alarms | None = None) -> Group:
     """Returns the Python side of a group that already runs in the engine."""
-    runtime = node(engine, Machine, alarms, {"machine": Machine}, batch_values=20)
+    runtime = node(engine, Machine, alarms, {"machine": Machine}, tuning=paxos.Tuning(batch_values=20))
     row = GroupRow(id_, str(id_), "machine", 0, (), True, (), ())
     return runtime.groups._builder.named(row) if id_ else runtime.first
 

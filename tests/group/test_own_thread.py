@@ -177,7 +177,7 @@ def test_methods_of_one_group_never_run_at_the_same_time(tmp_path: Path, monkeyp
         assert len(await same(c, "careful")) == 300
         assert [(await node.status()).alarms for node in c.nodes.values()] == [{}] * 3
 
-    run(tmp_path, story, kinds={"careful": Careful}, batch_values=4)
+    run(tmp_path, story, kinds={"careful": Careful}, tuning=paxos.Tuning(batch_values=4))
 
 
 def test_calls_end_in_time_while_apply_is_slow(tmp_path: Path) -> None:
@@ -219,7 +219,7 @@ def test_a_slow_group_gets_its_values_when_it_takes_them(tmp_path: Path, monkeyp
         assert sorted([await call for call in calls]) == list(range(1, 202))
         assert len(set(await same(c, "slow"))) == 201
 
-    run(tmp_path, story, kinds={"slow": gated(gate)}, batch_values=1)
+    run(tmp_path, story, kinds={"slow": gated(gate)}, tuning=paxos.Tuning(batch_values=1))
 
 
 def test_a_node_gives_up_a_group_whose_apply_hangs(tmp_path: Path) -> None:

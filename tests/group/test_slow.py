@@ -103,7 +103,11 @@ def play(
         await scene.rest()  # the start may have been slow
         await story(scene)
 
-    options: Any = {"slow_call": limit, "election_timeout": 10, "heartbeat": 2, "window": 8, "batch_bytes": 4096}
+    options: Any = {
+        "slow_call": limit,
+        "election_timeout": 10,
+        "tuning": paxos.Tuning(heartbeat=2, window=8, batch_bytes=4096),
+    }
     with SimCluster(bank, kinds={"bank": bank}, seed=1, limit=1000, **options) as sim:
         sim.run(main())
 

@@ -94,7 +94,7 @@ async def load(
 
 def play(call: str, callers: int, side: str, counted: Counted, end: Callable[[], object] = lambda: None) -> None:
     """Runs a load, and passes all work of one side to ``counted``. Calls ``end`` after the last of it."""
-    options = {"window": 8, "batch_bytes": 1 << 20, "segment_bytes": 1 << 22, "direct_io": True}
+    options = {"tuning": paxos.Tuning(window=8, batch_bytes=1 << 20, segment_bytes=1 << 22, direct_io=True)}
     with (
         patch.object(SimLoop, "add_reader", autospec=True, side_effect=SimLoop.add_reader) as add_reader,
         # The simulator's wrapper has a method `validate`. With it, proposals would not take the path of a real node.

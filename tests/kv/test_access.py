@@ -14,8 +14,9 @@ import redis.asyncio
 
 from kv_fakes import FakeNode
 from kv_wire import Wire, until, with_server
-from paxos import ConfigError
-from paxos.kv import Access, ErrorReply, KvServer, command_table
+from paxos import Access, ConfigError
+from paxos.kv import ErrorReply, KvServer, command_table
+from paxos.kv.access import RedisGate
 from paxos.kv.client_state import Session
 from paxos.kv.command_table import COMMANDS, RIGHTS
 from paxos.server import strangers
@@ -128,7 +129,7 @@ def test_rules_set_passwords(acl: Path, rules: str, valid: str) -> None:
 def test_a_wrong_rule_is_refused_with_its_place_but_not_quoted(acl: Path, line: str) -> None:
     acl.write_text(USERS + line)
     with pytest.raises(ConfigError, match=r"users\.acl, line 5") as caught:
-        Access(acl_file=acl)
+        RedisGate(Access(acl_file=acl))
     assert "hunter2" not in str(caught.value)
 
 
@@ -136,7 +137,7 @@ def test_a_wrong_rule_is_refused_with_its_place_but_not_quoted(acl: Path, line: 
 @pytest.mark.parametrize("path", ["/dev/null", "/dev/zero", "missing"])
 def test_an_unusable_file_does_not_open_the_port(option: str, path: str) -> None:
     with pytest.raises(ConfigError, match=path):
-        Access(**{option: path})
+        RedisGate(Access(**{option: path}))
 
 
 @pytest.mark.parametrize("protocol", [2, 3])
@@ -247,7 +248,7 @@ def test_strangers_make_room(acl: Path, monkeypatch: pytest.MonkeyPatch, most: i
 def test_a_public_address_needs_passwords_also_after_acl_load(acl: Path) -> None:
     with socket.socket() as sock:
         sock.bind(("0.0.0.0", 0))
-        access = Access(acl_file=acl)
+        access = RedisGate(Access(acl_file=acl))
         access.protect(sock)
         acl.write_text(f"{USERS}user guest on nopass")
         with pytest.raises(ConfigError, match="the user guest needs no password"):

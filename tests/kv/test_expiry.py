@@ -349,7 +349,7 @@ def test_an_idle_group_expires_keys_and_follows_the_date(sim_cluster: Any) -> No
 
 @pytest.mark.parametrize("seed", [1, *proofs(*range(2, 20))])
 def test_keys_expire_in_time_and_for_good_while_leaders_change(sim_cluster: Any, seed: int) -> None:
-    service = Service(sim_cluster, seed=seed, checkpoint_instances=20)
+    service = Service(sim_cluster, seed=seed, tuning=paxos.Tuning(checkpoint_instances=20))
     world, ask = service.world, service.ask
     assert world is not None
     dice, seen = world.random, []

@@ -15,8 +15,9 @@ import pytest
 
 from kv_wire import Wire
 from nodes import DEADLINE, cluster, until
-from paxos import ConfigError
-from paxos.kv import Access, KvServer, KvStateMachine
+from paxos import Access, ConfigError
+from paxos.kv import KvServer, KvStateMachine
+from paxos.kv.access import RedisGate
 from paxos.kv.command_table import COMMANDS, describe
 from paxos.kv.lacking import LACKING
 from sources import TOP
@@ -154,7 +155,7 @@ def test_an_acl_file_may_name_what_redis_takes_and_no_typing_error(tmp_path: Pat
     def takes(rule: str) -> bool:
         (tmp_path / "acl").write_text(f"user u on >p {rule}")
         try:
-            Access(acl_file=tmp_path / "acl")
+            RedisGate(Access(acl_file=tmp_path / "acl"))
         except ConfigError as error:
             return "first argument" in str(error)  # the page names this difference
         return True

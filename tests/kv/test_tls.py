@@ -18,8 +18,9 @@ import redis
 from kv_certificates import certificate
 from kv_fakes import FakeNode
 from kv_wire import DEADLINE, Wire, until, with_server
-from paxos import ConfigError
-from paxos.kv import Access, KvServer
+from paxos import Access, ConfigError
+from paxos.kv import KvServer
+from paxos.kv.access import RedisGate
 from paxos.network import renewal
 from paxos.server import strangers
 
@@ -66,7 +67,7 @@ def test_a_certificate_is_renewed_without_a_restart(
     async def body(node: FakeNode, kv: KvServer, connect: Connect) -> None:
         with client(kv, old[0]) as before, client(kv, new[0]) as after:
             shutil.copy(new[0], used)
-            await until(lambda: bool(kv.access.certificates and kv.access.certificates.troubles))
+            await until(lambda: bool(kv.gate.certificates and kv.gate.certificates.troubles))
             assert await asyncio.to_thread(before.ping)
             shutil.copy(new[1], used)
             await until(lambda: "now uses its new certificates" in caplog.text)
@@ -97,17 +98,17 @@ def test_only_client_certificates_replace_a_password(tmp_path: Path) -> None:
     authority, _ = certificate(tmp_path)
     with socket.socket() as sock:
         sock.bind(("0.0.0.0", 0))
-        Access(tls=tmp_path, client_ca=authority).protect(sock)
+        RedisGate(Access(tls=tmp_path, client_ca=authority)).protect(sock)
         with pytest.raises(ConfigError, match="need no password"):
-            Access(tls=tmp_path).protect(sock)
+            RedisGate(Access(tls=tmp_path)).protect(sock)
     with pytest.raises(ConfigError, match="need TLS"):
-        Access(client_ca=authority)
+        RedisGate(Access(client_ca=authority))
 
 
 def test_a_key_with_a_passphrase_is_refused(tmp_path: Path) -> None:
     certificate(tmp_path, passphrase=b"x")
     with pytest.raises(ConfigError, match=r"tls\.key has a passphrase"):
-        Access(tls=tmp_path)
+        RedisGate(Access(tls=tmp_path))
 
 
 @pytest.mark.parametrize("end", ["go on", "drop", "close"])

@@ -220,7 +220,7 @@ def test_a_node_that_has_missed_the_upgrade_gets_the_converted_state(fetches: bo
         assert await world.node(3).execute(Venue.cancel("ada")) == "1A"
         assert await world.node(3).read(Venue.traced()) == ["1 to 2"]
 
-    play(story, checkpoint_instances=10 if fetches else 0)
+    play(story, tuning=paxos.Tuning(checkpoint_instances=10 if fetches else 0))
 
 
 @pytest.mark.parametrize("stops_at_2", [False, True])
@@ -321,7 +321,7 @@ def test_the_old_class_can_be_retired() -> None:
     play(story, kinds={"venue": VenueV1})
 
 
-@simulate(VenueV1, seeds=3, checkpoint_instances=15)
+@simulate(VenueV1, seeds=3, tuning=paxos.Tuning(checkpoint_instances=15))
 async def test_a_changed_layout_is_rolled_out_under_faults(world: SimCluster) -> None:
     booked: dict[str, str] = {}
 

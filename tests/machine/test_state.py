@@ -407,11 +407,11 @@ def test_an_index_is_rebuilt_after_a_restart_and_after_a_fetched_checkpoint(mach
         assert (len(behind.index), behind.callback) == (61, callback)
         assert await world.node(3).execute(Users.add("7" * 10_000)) == 8
 
-    with SimCluster(machine, checkpoint_instances=10) as world:
+    with SimCluster(machine, tuning=paxos.Tuning(checkpoint_instances=10)) as world:
         world.run(story(world))
 
 
-@simulate(Users, seeds=2, checkpoint_instances=10)
+@simulate(Users, seeds=2, tuning=paxos.Tuning(checkpoint_instances=10))
 async def test_an_index_stays_right_under_faults(world: SimCluster) -> None:
     while world.now < world.seconds:
         with contextlib.suppress(paxos.OutcomeUnknown, paxos.Refused):

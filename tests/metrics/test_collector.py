@@ -107,7 +107,7 @@ def test_each_command_is_timed_and_a_slow_one_is_logged(
 
 def test_proposals_without_results_are_counted_by_outcome(tmp_path: Path) -> None:
     async def main() -> None:
-        async with alone(tmp_path / "a", max_pending=1) as node:
+        async with alone(tmp_path / "a", tuning=paxos.Tuning(max_pending=1)) as node:
             await node.create_group("g", kind="slow")
             collector = Collector(node)
             fails = node.propose(b"no number", timeout=DEADLINE)

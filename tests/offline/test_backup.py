@@ -20,7 +20,7 @@ import paxos
 from backups import SMALL
 from banks import Bank, FeeBank
 from mirror_machines import Bare, Counted, Filed
-from nodes import DEADLINE, PATIENT, book, cluster, until
+from nodes import DEADLINE, PATIENT, book, cluster, merged, until
 from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.offline import restore, verify_backup
 
@@ -49,7 +49,7 @@ KINDS = {"listed": Listed, "files": ListedFiles, "apart": Apart}
 
 @contextmanager
 def running(path: Path, count: int = 1, machine: Any = Listed, **options: Any) -> Iterator[list[paxos.SyncNode]]:
-    addresses, options = book(count), SMALL | (PATIENT if count > 1 else {}) | {"kinds": KINDS} | options
+    addresses, options = book(count), merged(SMALL, (PATIENT if count > 1 else {}), {"kinds": KINDS}, options)
     with ExitStack() as stack:
         nodes = [
             stack.enter_context(
@@ -182,7 +182,7 @@ def test_a_group_that_is_dropped_meanwhile_is_not_confused_with_its_successor(tm
 
 
 def test_a_slow_reader_keeps_only_its_own_checkpoint_until_it_closes(tmp_path: Path) -> None:
-    with running(tmp_path, checkpoints_kept=1) as (node,):
+    with running(tmp_path, tuning=paxos.Tuning(checkpoints_kept=1)) as (node,):
 
         def move_on(*kept: int) -> None:
             for _ in range(2):
@@ -210,7 +210,10 @@ def test_memory_does_not_grow_with_the_state(tmp_path: Path) -> None:
 
 def test_a_damaged_checkpoint_fails_the_backup_and_raises_an_alarm(tmp_path: Path) -> None:
     alarms: list[paxos.Alarm] = []
-    with running(tmp_path, on_alarm=alarms.append, scrub_rate=0) as (node,), node.admin.open_backup() as stream:
+    with (
+        running(tmp_path, on_alarm=alarms.append, tuning=paxos.Tuning(scrub_rate=0)) as (node,),
+        node.admin.open_backup() as stream,
+    ):
         stream.read(20)
         next((tmp_path / "1/checkpoints").glob("*-0.data")).write_bytes(b"rotten")
         with pytest.raises(paxos.BackupFailed, match="cannot read its checkpoint of the first group"):
@@ -254,7 +257,7 @@ def test_a_waiting_backup_ends_with_its_task_or_its_node(tmp_path: Path, end: ty
 
 
 def test_a_large_value_under_way_is_restored(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    options: dict[str, Any] = {"max_value": 2 << 20, "segment_bytes": 4 << 20}
+    options: dict[str, Any] = {"max_value": 2 << 20, "tuning": paxos.Tuning(segment_bytes=4 << 20)}
     whole, half, later = (os.urandom(1_200_000) for _ in range(3))
     with running(tmp_path / "old", **options) as (node,):
         group = node.create_group("a", kind="listed", timeout=DEADLINE)

@@ -21,7 +21,7 @@ import paxos
 import shim
 from handles import leads
 from leftovers import digest, flip
-from nodes import Journal, book, cluster, leader_of, until
+from nodes import Journal, book, cluster, leader_of, merged, until
 from paxos.cli import main
 from paxos.kv import KvStateMachine
 from paxos.kv import values as v
@@ -29,7 +29,11 @@ from paxos.offline import Recovery, StoppedNode, make_cluster
 from ports import free_port
 from process_cluster import DEADLINE, Load, MakeCluster
 
-OPTIONS: dict[str, Any] = {"segment_bytes": 1 << 18, "max_value": 1 << 16, "batch_bytes": 1 << 16, "mirror": False}
+OPTIONS: dict[str, Any] = {
+    "tuning": paxos.Tuning(segment_bytes=1 << 18, batch_bytes=1 << 16),
+    "max_value": 1 << 16,
+    "mirror": False,
+}
 
 
 @contextlib.asynccontextmanager
@@ -113,7 +117,7 @@ def test_a_checkpoint_is_recovered_after_a_member_was_replaced(tmp_path: Path) -
 
     async def story() -> None:
         addresses = book(3)
-        options = {**OPTIONS, "log_hold": 0, "election_timeout": 0.2, "heartbeat": 0.02}
+        options = merged(OPTIONS, {"tuning": paxos.Tuning(log_hold=0, heartbeat=0.02), "election_timeout": 0.2})
         async with cluster(tmp_path / "old", 3, addresses=addresses, machine=KvStateMachine, **options) as nodes:
             await put(nodes[1], *range(10))
             lost = next(id_ for id_ in (2, 3) if not leads(nodes[id_]))
@@ -157,7 +161,7 @@ def test_an_old_membership_change_has_no_effect_in_the_new_cluster(tmp_path: Pat
 
     async def story() -> None:
         addresses = book(3)
-        options = {**OPTIONS, "election_timeout": 0.2, "heartbeat": 0.02}
+        options = merged(OPTIONS, {"election_timeout": 0.2, "tuning": paxos.Tuning(heartbeat=0.02)})
         async with cluster(tmp_path / "old", 3, addresses=addresses, **options) as nodes:
             await nodes[1].propose(b"first")
             lost = next(id_ for id_ in (2, 3) if not leads(nodes[id_]))

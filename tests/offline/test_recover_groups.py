@@ -14,7 +14,7 @@ import paxos
 from backups import SMALL
 from leftovers import BASE, LEARN, Leftovers, digest, refused
 from mirror_machines import Journal
-from nodes import DEADLINE, Cluster, book, run, until
+from nodes import DEADLINE, Cluster, book, merged, run, until
 from paxos.cli import main
 from paxos.cluster.groups import Groups
 from paxos.offline import Recovery, make_cluster, restore
@@ -23,7 +23,12 @@ from paxos.offline.stopped_node import StoppedNode
 from paxos.system.group_table import GroupRow
 from paxos.system.records import SYSTEM, CreateGroup, KnownKinds
 
-OPTIONS: dict[str, Any] = {"kinds": {"journal": Journal}, "mirror": False, "election_timeout": 0.2, "heartbeat": 0.02}
+OPTIONS: dict[str, Any] = {
+    "kinds": {"journal": Journal},
+    "mirror": False,
+    "election_timeout": 0.2,
+    "tuning": paxos.Tuning(heartbeat=0.02),
+}
 
 
 async def write(cluster: Cluster, name: str, *values: bytes, node: int = 1) -> None:
@@ -259,7 +264,7 @@ def test_a_program_gets_the_new_groups_although_log_follows_the_checkpoint(
             assert go_on.wait(DEADLINE)
             return values
 
-    options = OPTIONS | SMALL | {"node_id": 1, "cluster": book(1), "state_machine": Held}
+    options = merged(OPTIONS, SMALL) | {"node_id": 1, "cluster": book(1), "state_machine": Held}
     with paxos.SyncNode.open(tmp_path / "old", **options) as old:
         old.create_group("a", kind="journal", timeout=DEADLINE)
         old.admin.checkpoint()
@@ -297,7 +302,7 @@ def test_open_applies_the_log_with_the_old_groups_and_needs_no_other_node(tmp_pa
     async def start(name: str, nodes: int, machine: type[Journal] = Journal) -> paxos.Node:
         async with asyncio.timeout(DEADLINE):
             return await paxos.Node.open(
-                tmp_path / name, node_id=1, cluster=book(nodes), state_machine=machine, **OPTIONS | SMALL
+                tmp_path / name, node_id=1, cluster=book(nodes), state_machine=machine, **merged(OPTIONS, SMALL)
             )
 
     async def story() -> None:

@@ -30,7 +30,11 @@ YEAR = 365 * 86400.0
 #: The rounds of writes. A checkpoint follows the first one, so only the log has the second one.
 ROUNDS = (1, 2)
 DAY = datetime(2020, 2, 29, 12, tzinfo=UTC)
-OPTIONS: dict[str, Any] = {"segment_bytes": 1 << 16, "max_value": 1 << 15, "batch_bytes": 1 << 15, "mirror": False}
+OPTIONS: dict[str, Any] = {
+    "tuning": paxos.Tuning(segment_bytes=1 << 16, batch_bytes=1 << 15),
+    "max_value": 1 << 15,
+    "mirror": False,
+}
 
 
 class Way(enum.Enum):

@@ -529,7 +529,10 @@ def test_callers_behave_as_in_a_queue(plans: list[tuple[float, float, float, lis
 
 @pytest.mark.proof
 @simulate(
-    Lock, seeds=12, faults="network,partition,crash,pause,disk,leadership,election,drift", checkpoint_instances=30
+    Lock,
+    seeds=12,
+    faults="network,partition,crash,pause,disk,leadership,election,drift",
+    tuning=paxos.Tuning(checkpoint_instances=30),
 )
 async def test_a_lock_never_has_two_holders(world: SimCluster) -> None:
     inside: list[int] = []

@@ -258,11 +258,11 @@ def test_the_effects_follow_a_model(steps: list[tuple[str, int]]) -> None:
         await client.close()
         await task
 
-    with SimCluster(kinds=KINDS, checkpoint_instances=10, limit=600) as world:
+    with SimCluster(kinds=KINDS, tuning=paxos.Tuning(checkpoint_instances=10), limit=600) as world:
         world.run(main(world))
 
 
-@simulate(SeatsV1, **QUIET | {"checkpoint_instances": 5})
+@simulate(SeatsV1, **QUIET | {"tuning": paxos.Tuning(checkpoint_instances=5)})
 async def test_effects_outlive_an_upgrade(world: SimCluster) -> None:
     client = await world.connect()
     await client.execute(SeatsV1.book("fails"))

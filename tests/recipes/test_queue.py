@@ -346,7 +346,7 @@ async def test_a_worker_that_is_cut_off_moves_or_gets_an_error(world: SimCluster
 
 
 @pytest.mark.proof
-@simulate(Queue, seeds=6, seconds=6, checkpoint_instances=30)
+@simulate(Queue, seeds=6, seconds=6, tuning=paxos.Tuning(checkpoint_instances=30))
 async def test_each_item_is_done_under_all_faults(world: SimCluster) -> None:
     done: dict[int, int] = {}
 

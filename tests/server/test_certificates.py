@@ -22,7 +22,8 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 import paxos
 from kv_wire import DEADLINE, until
 from nodes import book, free_port
-from paxos.kv import Access, KvServer, KvStateMachine
+from paxos import Access
+from paxos.kv import KvServer, KvStateMachine
 from paxos.network import renewal
 from paxos.network.credentials import Credentials, Sources, read_for_clients
 from paxos.node.certificates import CertificateAlarms, NodeCertificates
@@ -232,7 +233,7 @@ def test_the_expiry_at_each_port_is_an_alarm_and_in_the_status(
         heard: list[paxos.Alarm] = []
         async with paxos.Node.open(
             tmp_path / "data", node_id=1, cluster=book(1), state_machine=KvStateMachine, on_alarm=heard.append,
-            tls=tmp_path / "tls", serve=f"127.0.0.1:{free_port()}", serve_tls=tmp_path / "serve", mirror=False,
+            tls=tmp_path / "tls", serve=f"127.0.0.1:{free_port()}", access=paxos.Access(tls=tmp_path / "serve"), mirror=False,
         ) as node:  # fmt: skip
 
             def days_left() -> int:
@@ -264,6 +265,6 @@ def test_a_node_for_threads_raises_the_alarm_of_its_port(tmp_path: Path) -> None
     root, heard = make("root"), queue.Queue[paxos.Alarm]()
     with paxos.SyncNode.open(
         tmp_path / "data", node_id=1, cluster=book(1), state_machine=KvStateMachine, on_alarm=heard.put, mirror=False,
-        serve=f"127.0.0.1:{free_port()}", serve_tls=put(tmp_path / "tls", [make("node", root, (-300, 5))], [root]),
+        serve=f"127.0.0.1:{free_port()}", access=paxos.Access(tls=put(tmp_path / "tls", [make("node", root, (-300, 5))], [root])),
     ):  # fmt: skip
         assert heard.get(timeout=DEADLINE).kind == "certificate"

@@ -107,7 +107,7 @@ def test_each_call_and_command_needs_its_right() -> None:
         "": set(), "keyless": harmless, "reader": harmless | {b"READ", b"EVENTS"}, "writer": harmless | writes,
         "app": calls - admin, "operator": harmless | admin,
     }  # fmt: skip
-    with serving(serve_acl_file="acl") as port:
+    with serving(access=paxos.Access(acl_file="acl")) as port:
         for user, names in allowed.items():
             for group in ("", "some"):
                 replies = {}
@@ -125,7 +125,7 @@ def test_each_call_and_command_needs_its_right() -> None:
 
 
 def test_clients_log_in_and_get_typed_errors() -> None:
-    with serving(serve_acl_file="acl") as port:
+    with serving(access=paxos.Access(acl_file="acl")) as port:
         with connect(port, "writer") as writer, connect(port, "reader") as reader:
             writer.execute(Dict.set("k", 1))
             with pytest.raises(paxos.AccessDenied, match=r"the user reader lacks the right \+write"):
@@ -142,10 +142,10 @@ def test_clients_log_in_and_get_typed_errors() -> None:
 
 def test_a_client_goes_on_at_a_node_that_takes_its_password() -> None:
     Path("other").write_text("another")
-    with serving(serve_password_file="other") as first:
+    with serving(access=paxos.Access(password_file="other")) as first:
         options = usual(free_port())
         with (
-            paxos.SyncNode.open("second", **options, serve_password_file="password"),
+            paxos.SyncNode.open("second", **options, access=paxos.Access(password_file="password")),
             paxos.connect_sync(
                 [f"127.0.0.1:{first}", options["serve"]], timeout=DEADLINE, password=b"hunter2"
             ) as client,
@@ -169,19 +169,23 @@ def test_a_public_address_needs_protection_or_raises_the_alarm(threads: bool) ->
 
     authority, _ = certificate(Path("tls"))
     Path("free").write_text("user guest on nopass +info")
-    for options in ({"secret": bytes(32)}, {"serve_tls": "tls"}, {"serve_acl_file": "free"}):
+    for options in (
+        {"secret": bytes(32)},
+        {"access": paxos.Access(tls="tls")},
+        {"access": paxos.Access(acl_file="free")},
+    ):
         with pytest.raises(paxos.ConfigError, match=r"other machines may reach 0\.0\.0\.0:.*insecure=True"):
             alarms_of(**options)
     assert not Path("data").exists()
     assert alarms_of(insecure=True) == {"insecure": 1}
-    assert alarms_of(insecure=True, serve_password_file="password") == {}
-    assert alarms_of(serve_tls="tls", serve_client_ca=authority) == {}
+    assert alarms_of(insecure=True, access=paxos.Access(password_file="password")) == {}
+    assert alarms_of(access=paxos.Access(tls="tls", client_ca=authority)) == {}
 
 
 def test_options_that_would_protect_nothing_are_refused() -> None:
     for serve in (None, "unix:socket"):
-        with pytest.raises(paxos.ConfigError, match="serve_acl_file= needs a TCP address"):
-            paxos.Options(serve=serve, serve_acl_file="acl")
+        with pytest.raises(paxos.ConfigError, match="access= needs a TCP address"):
+            paxos.Options(serve=serve, access=paxos.Access(acl_file="acl"))
     logins: list[Any] = [
         {"password": ["hunter2"]},
         {"password": ""},
@@ -199,7 +203,7 @@ def test_tls_carries_large_values_and_checks_both_sides() -> None:
     authority, _ = certificate(Path("tls"))
     own, key = certificate(Path("client"))
     other, other_key = certificate(Path("other"))
-    options = usual(free_port()) | {"serve_tls": "tls", "serve_client_ca": own, "serve_password_file": "password"}
+    options = usual(free_port()) | {"access": paxos.Access(tls="tls", client_ca=own, password_file="password")}
     good: dict[str, Any] = {"password": "hunter2", "tls_ca": authority, "tls_cert": own, "tls_key": key}
 
     async def run() -> None:
@@ -224,7 +228,10 @@ def test_a_client_that_has_forgotten_tls_does_not_send_its_password(monkeypatch:
     certificate(Path("tls"))
     sent, shake = bytearray(), tls_transport.Tunnel.shake
     monkeypatch.setattr(tls_transport.Tunnel, "shake", lambda tunnel, data: sent.extend(data) or shake(tunnel, data))
-    with serving(serve_tls="tls", serve_acl_file="acl") as port, pytest.raises(paxos.AccessDenied, match="tls_ca="):
+    with (
+        serving(access=paxos.Access(tls="tls", acl_file="acl")) as port,
+        pytest.raises(paxos.AccessDenied, match="tls_ca="),
+    ):
         connect(port, "app")
     assert sent
     assert b"hunter2" not in sent
@@ -232,7 +239,7 @@ def test_a_client_that_has_forgotten_tls_does_not_send_its_password(monkeypatch:
 
 def test_operators_log_in_and_leave_a_line(caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch) -> None:
     authority, _ = certificate(Path("tls"))
-    with serving("0.0.0.0", serve_tls="tls", serve_acl_file="acl") as port:
+    with serving("0.0.0.0", access=paxos.Access(tls="tls", acl_file="acl")) as port:
 
         def backup(user: str) -> int:
             monkeypatch.setenv("PAXOS_PASSWORD", f"hunter2-{user}")
@@ -262,7 +269,7 @@ def test_operators_log_in_and_leave_a_line(caplog: pytest.LogCaptureFixture, mon
 
 def test_new_users_end_the_connections_that_have_lost_a_right() -> None:
     with (
-        serving("0.0.0.0", serve_acl_file="acl") as port,
+        serving("0.0.0.0", access=paxos.Access(acl_file="acl")) as port,
         socket.create_connection(("127.0.0.1", port), DEADLINE) as admin,
         connect(port, "writer") as writer,
         connect(port, "reader") as reader,
@@ -279,7 +286,7 @@ def test_new_users_end_the_connections_that_have_lost_a_right() -> None:
 
 
 def test_strangers_have_limits(monkeypatch: pytest.MonkeyPatch) -> None:
-    with serving(serve_acl_file="acl") as port, ExitStack() as stack:
+    with serving(access=paxos.Access(acl_file="acl")) as port, ExitStack() as stack:
 
         def dial() -> socket.socket:
             return stack.enter_context(socket.create_connection(("127.0.0.1", port), DEADLINE))

@@ -80,7 +80,7 @@ def test_a_new_socket_at_the_same_path_is_not_removed(tmp_path: Path) -> None:
         ("unix:{tmp}/none/node.sock", "create the folder .*/none first"),
         ("unix:{tmp}/" + 100 * "x", f"has at most {LONGEST_SOCKET_PATH} bytes"),
         ("node.sock", "is not HOST:PORT"),
-        ("0.0.0.0:{port}", "need no password.*serve_password_file=.*insecure=True"),
+        ("0.0.0.0:{port}", "need no password.*access.password_file.*insecure=True"),
         ("127.0.0.1:{taken}", "another process listens there"),
         (7201, "is no text such as"),
     ],

@@ -142,7 +142,7 @@ def test_a_new_member_gets_the_database_over_tls(fleet: Fleet) -> None:
     cluster, authority = book(4), Authority(fleet.folder / "certs")
     old = {number: cluster[number] for number in (1, 2, 3)}
     for number in old:
-        fleet.open(number, old, tls=authority.issue(number, 1), log_hold=0)
+        fleet.open(number, old, tls=authority.issue(number, 1), tuning=paxos.Tuning(log_hold=0))
     fleet.form(old, "shop")
     db = fleet.connect(1, "shop")
     for number in range(10):
@@ -166,7 +166,13 @@ def test_a_caller_logs_in_over_tls_and_the_metrics_count_its_commits(fleet: Flee
     address, metrics, cluster = f"127.0.0.1:{free_port()}", f"127.0.0.1:{free_port()}", book(1)
     authority, _ = certificate(fleet.folder / "tls")
     (password := fleet.folder / "password").write_text("open sesame")
-    fleet.open(1, cluster, serve=address, serve_tls=fleet.folder / "tls", serve_password_file=password, metrics=metrics)
+    fleet.open(
+        1,
+        cluster,
+        serve=address,
+        access=paxos.Access(tls=fleet.folder / "tls", password_file=password),
+        metrics=metrics,
+    )
     fleet.form(cluster, "shop")
     db = fleet.connect(1, "shop", address, tls_ca=authority, password="open sesame")
     with pytest.raises(paxos.sql.Unavailable, match="password"):

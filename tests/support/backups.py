@@ -6,12 +6,17 @@ from typing import Any
 
 import msgspec
 
+from paxos import Tuning
 from paxos.checkpoints.backup_format import END, MAGIC, BackupHead, Framer, GroupHead
 from paxos.checkpoints.manifest import UNCOMPRESSED, Entry, Manifest
 from paxos.offline.log_records import membership_bytes
 from paxos.protocol._codec import checksum
 
-SMALL: dict[str, Any] = {"segment_bytes": 1 << 20, "max_value": 1 << 16, "batch_bytes": 1 << 16, "mirror": False}
+SMALL: dict[str, Any] = {
+    "tuning": Tuning(segment_bytes=1 << 20, batch_bytes=1 << 16),
+    "max_value": 1 << 16,
+    "mirror": False,
+}
 MEMBERS = membership_bytes(1, {1: (1, 1)}, settled=0)
 
 

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import Any
 
 import paxos
+from nodes import merged
 from paxos.config import NodeOptions
 from paxos.testing import SimCluster
 
@@ -73,8 +74,12 @@ class Failing(SimCluster):
     def __init__(self, code: Any = Fussy, *, first: int = 3, **options: Any) -> None:
         self._first = first
         self.alarms: list[paxos.Alarm] = []
-        small = {"log_budget": BUDGET, "segment_bytes": 1 << 17, "max_value": 1 << 15, "batch_bytes": 1 << 15}
-        super().__init__(code, kinds={"shop": code, "sum": Sum}, on_alarm=self.alarms.append, **small | options)
+        small = {
+            "log_budget": BUDGET,
+            "tuning": paxos.Tuning(segment_bytes=1 << 17, batch_bytes=1 << 15),
+            "max_value": 1 << 15,
+        }
+        super().__init__(code, kinds={"shop": code, "sum": Sum}, on_alarm=self.alarms.append, **merged(small, options))
 
     def _below(self, nodes: int, options: NodeOptions) -> tuple[list[bool], list[int], dict[str, Any]]:
         direct, drifts, below = super()._below(nodes, options)

@@ -5,14 +5,15 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from types import SimpleNamespace
 
-from paxos.kv import Access, KvStateMachine, UnsupportedValue, machine, resp
+from paxos.kv import KvStateMachine, UnsupportedValue, machine, resp
 from paxos.kv._fast_path import apply_sets, fast_path_commands, fast_path_replies, read_gets
+from paxos.kv.access import RedisGate
 from paxos.kv.client_state import Session
 from paxos.kv.command_table import dispatch
 from paxos.kv.values import OP_GET, READ_ONLY, encode_key
 from paxos.server._requests import RequestReader
 
-SESSION = Session(SimpleNamespace(access=Access(), node=None), 1, "")
+SESSION = Session(SimpleNamespace(gate=RedisGate(), node=None), 1, "")
 
 
 def compare_commands(data: bytes) -> bool:

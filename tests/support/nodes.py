@@ -25,7 +25,7 @@ DEADLINE = 30.0
 PATIENT: dict[str, Any] = {"election_timeout": 1.5, "max_wait": DEADLINE}
 #: Limits with which a node soon makes checkpoints and deletes log.
 SMALL: dict[str, Any] = {
-    "segment_bytes": 1 << 18, "max_value": 1 << 16, "batch_bytes": 1 << 16, "log_budget": 1 << 20, "log_hold": 0,
+    "tuning": paxos.Tuning(segment_bytes=1 << 18, batch_bytes=1 << 16, log_hold=0), "max_value": 1 << 16, "log_budget": 1 << 20,
 }  # fmt: skip
 VALUE = b"x" * 500
 
@@ -49,6 +49,14 @@ def table(*rows: tuple[int, int]) -> bytes:
     its incarnation."""
     head = struct.pack("<IIQQQQQII", 1, len(rows), 0, 0, 0, 0, 0, 0, 0)
     return head + b"".join(struct.pack("<IIQQQII", node, role, node, node, 0, 0, 0) for node, role in rows)
+
+
+def merged(*layers: dict[str, Any]) -> dict[str, Any]:
+    """Merges options of a node, also those inside ``tuning``. Later layers win."""
+    options: dict[str, Any] = {"tuning": paxos.Tuning()}
+    for layer in layers:
+        options |= layer | {"tuning": options["tuning"] | layer.get("tuning", paxos.Tuning())}
+    return options
 
 
 def book(count: int = 3) -> dict[int, str]:
@@ -93,7 +101,7 @@ class Cluster:
     ) -> None:
         self.path = path
         self.machine = machine
-        self.options = limits | PATIENT | options
+        self.options = merged(limits, PATIENT, options)
         self.addresses = addresses or book(count)
         self.nodes: dict[int, paxos.Node] = {}
 
@@ -106,7 +114,7 @@ class Cluster:
     async def open(self, id_: int, known: Sequence[int] = (), **options: Any) -> paxos.Node:
         """Starts a node that knows its own address, and those of ``known`` or else of the running nodes."""
         told = {i: self.address(i) for i in [*(known or self.nodes), id_]}
-        options = {"machine": self.machine} | self.options | options
+        options = merged({"machine": self.machine}, self.options, options)
         self.nodes[id_] = node = await paxos.Node.open(
             self.path / str(id_), node_id=id_, cluster=told, state_machine=options.pop("machine"), **options
         )

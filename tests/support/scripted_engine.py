@@ -8,7 +8,8 @@ from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
 
-from nodes import Journal, table
+from nodes import Journal, merged, table
+from paxos import Tuning
 from paxos.alarm import Alarms
 from paxos.checkpoints.policy import CheckpointPolicy
 from paxos.cluster.kinds import Kinds
@@ -150,7 +151,9 @@ def node(
     engine: Any, machine: Any = Journal, alarms: Alarms | None = None, kinds: Any = None, **options: Any
 ) -> NodeRuntime:
     """Returns a node that the real function has built. It is not started, and makes no checkpoints."""
-    limits: dict[str, Any] = {"max_value": 100, "batch_bytes": 1000, "batch_values": 2, "scrub_rate": 0} | options
+    limits: dict[str, Any] = merged(
+        {"max_value": 100, "tuning": Tuning(batch_bytes=1000, batch_values=2, scrub_rate=0)}, options
+    )
     platform = Platform(
         engine=engine, background=NoThreads(engine), workers=Mock(), wall_clock=lambda: 0, new_maker=Mock(),
         policy=CheckpointPolicy(1 << 30), directory=Path(), addresses={}, simulated=True,

@@ -103,7 +103,7 @@ def in_child(work: Callable[[], object], meanwhile: Callable[[], object] = lambd
 
 @pytest.fixture
 def site(tmp_path: Path) -> Iterator[Site]:
-    made = Site(tmp_path, max_value=1 << 17, batch_bytes=1 << 17)
+    made = Site(tmp_path, max_value=1 << 17, tuning=paxos.Tuning(batch_bytes=1 << 17))
     try:
         with made.stack:
             yield made

@@ -23,7 +23,8 @@ class Echo(paxos.StateMachine):
 
 async def serve(arguments: dict[str, Any]) -> None:
     cluster = {int(node): address for node, address in arguments.pop("cluster").items()}
-    node = await paxos.Node.open(cluster=cluster, state_machine=Echo, **arguments)
+    tuning = paxos.Tuning(**arguments.pop("tuning", {}))
+    node = await paxos.Node.open(cluster=cluster, state_machine=Echo, tuning=tuning, **arguments)
     loop = asyncio.get_running_loop()
     while line := await loop.run_in_executor(None, sys.stdin.readline):
         command, argument = json.loads(line)

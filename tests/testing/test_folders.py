@@ -105,7 +105,7 @@ def test_the_simulator_makes_and_restores_checkpoints_of_files_and_repeats_its_r
             calls["restore_files"] += 1
             super().restore_files(directory)
 
-    @simulate(Counted, seeds=1, faults="power,kill", seconds=2, checkpoint_instances=5)
+    @simulate(Counted, seeds=1, faults="power,kill", seconds=2, tuning=paxos.Tuning(checkpoint_instances=5))
     async def story(cluster: SimCluster) -> None:
         await deliveries(cluster)
         await cluster.settle()

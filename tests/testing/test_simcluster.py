@@ -13,7 +13,7 @@ import pytest
 
 import paxos
 from handles import leads
-from paxos.config import SERVE_FILES, Options
+from paxos.config import Options
 from paxos.errors import ConfigError, DamagedLog, NodeClosed, NotAvailable, OutcomeUnknown
 from paxos.testing import NotEnded, NotSimulated, SimCluster, simcluster
 from paxos.testing.simbackground import hang_while
@@ -211,25 +211,38 @@ class Read:
         self.names: set[str] = set()
 
     def __getattr__(self, name: str) -> object:
+        if name == "tuning":
+            return self
         self.names.add(name)
-        return getattr(self.options, name)
+        return getattr(self.options if hasattr(self.options, name) else self.options.tuning, name)
 
 
 def test_every_option_of_a_node_is_honoured_or_refused(
     monkeypatch: pytest.MonkeyPatch, sim_cluster: MakeSimCluster
 ) -> None:
     refused = {"require_mount": "/data", "serve": "unix:/tmp/socket", "tls": "a", "secret": "b", "insecure": True}
-    refused |= {"metrics": "127.0.0.1:9464", "spin": 0.001, "stop_delay": 1.0, "join": "127.0.0.1:1"} | dict.fromkeys(
-        SERVE_FILES, "file"
-    )
+    refused |= {
+        "metrics": "127.0.0.1:9464",
+        "tuning": paxos.Tuning(spin=0.001),
+        "stop_delay": 1.0,
+        "join": "127.0.0.1:1",
+    }
+    refused |= {"access": paxos.Access(tls="a")}
     for name, value in refused.items():
-        with pytest.raises(ConfigError, match=f"option {name}=.* omit this option"):
+        with pytest.raises(ConfigError, match=f"option {name}[=.].* omit this option"):
             sim_cluster(Counter, **{name: value})
     read: list[Read] = []
     make = simcluster._options
-    monkeypatch.setattr(simcluster, "_options", lambda options: read.append(Read(make(options))) or read[-1])
+    monkeypatch.setattr(simcluster, "_options", lambda *given: read.append(Read(make(*given))) or read[-1])
     sim_cluster(Counter)
-    assert read[-1].names == {field.name for field in fields(Options)} - set(refused)
+    assert read[-1].names == {field.name for field in (*fields(Options), *fields(paxos.Tuning))} - {*refused, "spin"}
+
+
+def test_tuning_changes_only_what_it_names(sim_cluster: MakeSimCluster) -> None:
+    """Also a value that is the default of a real node counts."""
+    usual = sim_cluster(Counter).cluster.node_options.tuning
+    tuned = sim_cluster(Counter, tuning=paxos.Tuning(log_hold=10_000)).cluster.node_options.tuning
+    assert tuned == replace(usual, log_hold=10_000) != usual
 
 
 def test_options_for_checkpoints_and_damage_have_an_effect(sim_cluster: MakeSimCluster) -> None:
@@ -240,7 +253,7 @@ def test_options_for_checkpoints_and_damage_have_an_effect(sim_cluster: MakeSimC
         def restore(self, reader: paxos.SnapshotReader) -> None:
             self.total = int(reader.read())
 
-    cluster = sim_cluster(Saved, checkpoint_instances=5, quarantine=False)
+    cluster = sim_cluster(Saved, tuning=paxos.Tuning(checkpoint_instances=5), self_repair=False)
 
     async def story() -> None:
         while (await cluster.node(1).status()).checkpoint < 20:
@@ -249,7 +262,7 @@ def test_options_for_checkpoints_and_damage_have_an_effect(sim_cluster: MakeSimC
         while world.flip(0) is None:
             await cluster.propose(b"1")
         await cluster.crash(1)
-        with pytest.raises(DamagedLog, match="with the option quarantine=True"):
+        with pytest.raises(DamagedLog, match="with the option self_repair=True"):
             await cluster.start(1)
 
     cluster.run(story())

@@ -290,7 +290,8 @@ def test_settle_fails_after_its_time_limit(sim_cluster: MakeSimCluster) -> None:
         ({"faults": ["crash", "x"]}, "unknown fault 'x'"),
         ({"nodes": 0}, "1 to 31 nodes"),
         ({"seconds": -1}, "seconds=-1"),
-        ({"window": 65}, "option window=65 is out of range"),
+        ({"window": 4}, "write tuning=paxos.Tuning"),
+        ({"tuning": {"window": 4}}, "must be a paxos.Tuning"),
         ({"windows": 1}, "unknown option 'windows'"),
     ],
 )

@@ -13,12 +13,15 @@ import gc
 import os
 from dataclasses import fields
 
-from paxos.config import Options
+from paxos.config import Options, Tuning
 
 if not os.environ.get("PAXOS_DEBUG"):
     gc.set_threshold(50_000)
 
-SMALL = {"segment_bytes": 1 << 18, "max_value": 1 << 17, "batch_bytes": 1 << 17, "slow_call": 0}
+assert Tuning.__init__.__kwdefaults__ is not None
+Tuning.__init__.__kwdefaults__.update(segment_bytes=1 << 18, batch_bytes=1 << 17)
+
+SMALL = {"max_value": 1 << 17, "slow_call": 0}
 
 names = [field.name for field in fields(Options)]
 defaults = list(Options.__init__.__defaults__ or ())
