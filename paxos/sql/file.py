@@ -353,7 +353,7 @@ class File(Pages):
             taken = self._session.take_write_lock(self.base)
         except PaxosError as error:
             raise NotCommitted(
-                f"not committed: the write lock to write to {self._group!r} cannot be had: {error}"
+                f"not committed: the write lock of {self._group!r} cannot be had: {error}"
             ) from error
         if taken:
             self.writing[self.owner] = self

@@ -102,7 +102,7 @@ class Reader:
             f"{path.as_uri()}?{mode}", timeout=_WAIT / 1000, isolation_level=None, check_same_thread=False, uri=True
         )
         self._db.execute(_FULL_SYNC)
-        self._db.text_factory = bytes  # damage may write lock a blob into a text
+        self._db.text_factory = bytes  # damage may turn a blob into a text
         self._last_mark = -1  # its instance, as the head names it
 
     def damaged(self, what: str) -> DamagedState:

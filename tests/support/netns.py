@@ -118,7 +118,7 @@ class Network:
         ]
         ip(commands=commands)
         ports = ["here", *[f"node{number}" for number in self.hosts]]
-        ip("-n", switch, commands=[f"link set {port} leader bridge up" for port in ports])
+        ip("-n", switch, commands=[f"link set {port} master bridge up" for port in ports])
         for number, host in self.hosts.items():
             commands = ["link set lo up", f"address add {host}/24 dev up0", "link set up0 up"]
             ip("-n", self.names[number], commands=commands)

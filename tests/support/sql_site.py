@@ -72,11 +72,11 @@ class Site:
 
         self.patch.setattr(Session, "commit", commit)
 
-    def turn(self) -> WriteLock:
+    def write_lock(self) -> WriteLock:
         return session._located(self.node.group("shop").read(Database.locate(), timeout=DEADLINE))[1]
 
     def position(self) -> int:
-        return self.turn().position
+        return self.write_lock().position
 
     def instances(self) -> int:
         return self.node.group("shop").status().applied
