@@ -16,6 +16,7 @@
 #   make sql-campaign the database under faults of real processes; needs root         ARGS="--seconds 1800"
 #   make corruption-rounds, kill-rounds, fault-rounds   damaged directories, kills, faults of real processes
 # And:
+#   make mutant-sample  generated bugs: which of them does `make test` miss?          ARGS="--seed 7", ARGS=--help
 #   make programs     tests that need other programs, such as Prometheus and Ray
 #   make newest       some tests on the newest Python, and a cluster of two Pythons; needs python3.15 or micromamba
 #   make lint         ruff, mypy --strict, stubs against the compiled modules
@@ -53,7 +54,7 @@ unexport PYTHONDONTWRITEBYTECODE
 STUBS   := $(subst /,.,$(patsubst %.pyi,%,$(wildcard paxos/_*.pyi paxos/*/_*.pyi)))
 SOURCES := $(wildcard paxos/*.pyx paxos/*.pxd paxos/*/*.pyx paxos/*/*.pxd tests/proof/*.pyx tests/proof/*.pxd) setup.py
 
-.PHONY: build demo quick test check nightly programs proofs mutants campaign explore log-lives idle-leases corruption-rounds kill-rounds fault-rounds sql-campaign lint site format hints cross \
+.PHONY: build demo quick test check nightly programs proofs mutants mutant-sample campaign explore log-lives idle-leases corruption-rounds kill-rounds fault-rounds sql-campaign lint site format hints cross \
         debug-test newest sim-coverage bench bench-once peers wheel failover fuzz instructions django-suite clean
 
 # -- set-up: a stamp each, so that nothing is done twice
@@ -131,6 +132,9 @@ proofs: build
 
 mutants: build
 	$(PYTEST) tests/proof -m "mutants$(if $(PART), and $(PART))" $(ARGS)
+
+mutant-sample: build
+	$(PROOF) proof.sampling $(ARGS)
 
 campaign: build
 	$(PROOF) campaign $(ARGS)
