@@ -352,9 +352,7 @@ class File(Pages):
         try:
             taken = self._session.take_write_lock(self.base)
         except PaxosError as error:
-            raise NotCommitted(
-                f"not committed: the write lock of {self._group!r} cannot be had: {error}"
-            ) from error
+            raise NotCommitted(f"not committed: the write lock of {self._group!r} cannot be had: {error}") from error
         if taken:
             self.writing[self.owner] = self
         else:
