@@ -10,7 +10,8 @@ from paxos.group.numbers import MARGIN
 from paxos.node.runtime import NodeRuntime
 from paxos.system.answers import Answer
 from paxos.system.records import EMPTY, EVENT_LIMITS, EventLimit, KeyLimit, Lifetime, ResetTime
-from paxos.tasks.completion import Completion, complete, complete_with, in_doubt, nanoseconds
+from paxos.tasks.completion import Completion, complete, complete_with, nanoseconds
+from paxos.tasks.retry import in_doubt
 
 __all__ = ["Expiry", "Timing", "reset_time", "set_event_limit", "set_key_lifetime", "set_key_limit"]
 

@@ -33,7 +33,8 @@ from paxos.node.runtime import NodeRuntime
 from paxos.system.answers import Answer, Verdict
 from paxos.system.outcome import Outcome, required_key
 from paxos.system.records import AbandonKey, KeyedCalls
-from paxos.tasks.completion import Completion, complete, complete_with, copied, in_doubt, nanoseconds
+from paxos.tasks.completion import Completion, complete, complete_with, copied, nanoseconds
+from paxos.tasks.retry import in_doubt
 
 __all__ = ["Abandoning", "execute", "execute_keyed"]
 

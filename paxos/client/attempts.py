@@ -16,7 +16,8 @@ from paxos.client.link import Call, Heard, Link, Target, Word
 from paxos.errors import NotAvailable, OutcomeUnknown, Overloaded, PaxosError, ValueTooLarge, error_repr
 from paxos.group.numbers import LONGEST, MARGIN, Ticket
 from paxos.rpc.replies import NAME, Terms
-from paxos.tasks.completion import Completion, complete_with, in_doubt
+from paxos.tasks.completion import Completion, complete_with
+from paxos.tasks.retry import in_doubt
 
 __all__ = ["Attempts"]
 

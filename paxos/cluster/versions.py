@@ -32,8 +32,9 @@ from paxos.machine.inspection import UNVERSIONED
 from paxos.members.member_table import node_names
 from paxos.system.agreed import FIRST
 from paxos.system.records import EMPTY, Incarnation, Raise
-from paxos.tasks.completion import NOBODY, Completion, in_doubt, nanoseconds
+from paxos.tasks.completion import NOBODY, Completion, nanoseconds
 from paxos.tasks.messages import AskReport, Report
+from paxos.tasks.retry import in_doubt
 from paxos.tasks.runner import Task, Tasks
 
 __all__ = ["Versions"]

@@ -13,12 +13,8 @@ from typing import Any, Final, Protocol, TypeVar
 
 from paxos.alarm import ends_process
 from paxos.errors import (
-    Applied,
     ConfigError,
-    Fenced,
-    KeyReused,
     NotAvailable,
-    OutcomeUnknown,
     PartialOutcome,
     PaxosError,
     Refused,
@@ -41,7 +37,6 @@ __all__ = [
     "copied",
     "cuts",
     "fail",
-    "in_doubt",
     "nanoseconds",
 ]
 
@@ -335,18 +330,6 @@ def copied(error: BaseException) -> BaseException:
     vars(copy).update(vars(error))
     copy.__cause__ = error.__cause__
     return copy
-
-
-def in_doubt(error: BaseException) -> BaseException:
-    """Returns the error for a call of which an earlier attempt may have been executed.
-
-    Most errors only speak of the last attempt, such as the TypeError of a node that runs other code.
-    """
-    if isinstance(error, OutcomeUnknown | Applied | KeyReused | Fenced):
-        return error
-    doubt = OutcomeUnknown(f"an attempt of this call may have been executed. The last attempt has ended with {error!r}")
-    doubt.__cause__ = error
-    return doubt
 
 
 def fail(entry: Completion | Part | None, error: PaxosError) -> None:

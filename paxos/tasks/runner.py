@@ -11,18 +11,18 @@ The call of a user must not wait for such steps, and a client has no background.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Generator, Iterable
+from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Iterable, Sequence
 from functools import partial
-from types import TracebackType
 from typing import Any, Final, Generic, Self, TypeVar
 
 from paxos.alarm import ends_process
-from paxos.errors import NotAvailable, OutcomeUnknown, PaxosError, Refused, StateMachineFailed
+from paxos.errors import PaxosError
 from paxos.logs import logger
 from paxos.tasks.background import Background
-from paxos.tasks.completion import FOREVER, Completion, UserError, complete, complete_with
+from paxos.tasks.completion import FOREVER, NOBODY, Completion, UserError, complete, complete_with
+from paxos.tasks.retry import FIRST_PAUSE, LONGEST_PAUSE
 
-__all__ = ["Attempts", "Future", "Signal", "Task", "Tasks", "run_call"]
+__all__ = ["Future", "Signal", "Task", "Tasks", "run_call"]
 
 
 T = TypeVar("T")
@@ -96,6 +96,10 @@ class Future(Generic[T]):
     def set_result(self, result: T, /) -> None:
         self.settle(result, None)
 
+    def set_results(self, answers: Sequence[T], /) -> None:
+        """Takes the answers to a record and to the values of its batch. The first one has all results."""
+        complete(self, answers[0])
+
     def set_raised(self, error: BaseException, /) -> None:
         self.settle(None, UserError(error))
 
@@ -156,6 +160,8 @@ def run_call(call: Coroutine[Any, Any, object], completion: Completion) -> None:
     except StopIteration as stop:
         result = stop.value
     except Exception as error:
+        if completion is NOBODY:
+            raise
         # The frames and their futures would keep an expected error, and with it the node, alive in a cycle.
         complete_with(completion, error.with_traceback(None) if isinstance(error, PaxosError | UserError) else error)
         return
@@ -411,9 +417,10 @@ class Tasks:
         if all_.error is not None:
             raise all_.error
 
-    def attempts(self, deadline: int, first: float = 0.005, most: float = 0.25) -> Attempts:
-        """Returns attempts until ``deadline`` (ns). The pauses between them double from ``first`` to ``most`` seconds."""
-        return Attempts(self, deadline, first, most)
+    def attempts(self, deadline: int, first: float = FIRST_PAUSE, most: float = LONGEST_PAUSE) -> AsyncIterator[None]:
+        """Polls with ``async for``: at once, and for the last time at ``deadline`` (ns). The pauses double from ``first`` to
+        ``most`` seconds. To repeat a write, use :class:`paxos.tasks.retry.Retry`."""
+        return _Polling(self, deadline, first, most)
 
     def close(self, make_error: Callable[[], BaseException]) -> None:
         """Ends all tasks now: each gets ``make_error()`` at its present ``await``, and again at each later one.
@@ -452,22 +459,10 @@ class Tasks:
         self._tasks.pop(task, None)
 
 
-class Attempts:
-    """Repeats a call, with growing pauses, until a deadline::
+class _Polling:
+    """The iterator of ``Tasks.attempts``. It is no generator, because asyncio would finalize that one in its own loop."""
 
-        async for attempt in tasks.attempts(deadline):
-            with attempt:
-                return await submit(record, deadline)
-
-    The first attempt begins at once, even after the deadline. The last one begins at the deadline. ``with attempt`` catches
-    ``NotAvailable`` and ``OutcomeUnknown``, so use it only for a call that may be executed twice. If the last attempt has
-    ended with such an error, the loop raises it. Otherwise the loop just ends, so it can also poll.
-
-    ``Refused`` promises that nothing was executed. So after an attempt with an unknown outcome, each refusal becomes
-    ``OutcomeUnknown``, and so does the end of the loop.
-    """
-
-    __slots__ = ("_begun", "_deadline", "_error", "_most", "_pause", "_tasks", "_unknown")
+    __slots__ = ("_begun", "_deadline", "_most", "_pause", "_tasks")
 
     def __init__(self, tasks: Tasks, deadline: int, first: float, most: float) -> None:
         self._tasks = tasks
@@ -475,43 +470,15 @@ class Attempts:
         self._pause = first
         self._most = most
         self._begun = False
-        self._error: BaseException | None = None  # the error of the newest attempt
-        self._unknown: OutcomeUnknown | None = None  # the newest error that leaves the outcome open
 
     def __aiter__(self) -> Self:
         return self
 
-    async def __anext__(self) -> Self:
+    async def __anext__(self) -> None:
         if self._begun:
             now = self._tasks.now()
             if now >= self._deadline:
-                raise self._unknown or self._error or StopAsyncIteration
-            try:
-                await _Wait(deadline=min(now + int(self._pause * 1e9), self._deadline))
-            except Refused as error:
-                self._raise_if_uncertain(error)
-                raise
+                raise StopAsyncIteration
+            await _Wait(deadline=min(now + int(self._pause * 1e9), self._deadline))
             self._pause = min(2 * self._pause, self._most)
-        self._begun, self._error = True, None
-        return self
-
-    def __enter__(self) -> None:
-        """Does nothing."""
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> bool:
-        # A node whose state machine has failed applies nothing more, so another attempt cannot succeed.
-        repeat = isinstance(error, NotAvailable | OutcomeUnknown) and not isinstance(error, StateMachineFailed)
-        if repeat and not self._tasks.closed:
-            self._error = error
-            if isinstance(error, OutcomeUnknown):
-                self._unknown = error
-            return True
-        if isinstance(error, Refused):
-            self._raise_if_uncertain(error)
-        return False
-
-    def _raise_if_uncertain(self, refusal: Refused) -> None:
-        if self._unknown is not None:
-            raise OutcomeUnknown(f"{refusal}. An earlier attempt may have been executed: {self._unknown}") from refusal
+        self._begun = True

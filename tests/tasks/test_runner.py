@@ -3,18 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import gc
 import threading
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Generator
 from concurrent.futures import Future as Outcome
 
 import pytest
 
-from paxos.errors import GroupRefused, NodeClosed, NotAvailable, OutcomeUnknown, PaxosError, StateMachineFailed
+from paxos.errors import NodeClosed, NotAvailable, OutcomeUnknown
 from paxos.tasks.background import Shared, Threads
-from paxos.tasks.completion import FOREVER
-from paxos.tasks.runner import Signal, Tasks
+from paxos.tasks.completion import FOREVER, NOBODY, ThreadFuture, complete, complete_raised
+from paxos.tasks.runner import Future, Signal, Tasks, run_call
 from virtual_time import SECOND, VirtualTime, raise_it
 
 
@@ -271,40 +272,61 @@ def test_pauses_between_attempts_double_and_the_last_attempt_is_at_the_deadline(
     assert (rig.outcome.result(), rig.seen) == (None, [0, 0.1, 0.3, 0.6, 0.9, 1])
 
 
-@pytest.mark.parametrize(
-    ("errors", "raised", "count"),
-    [
-        ([NotAvailable, OutcomeUnknown], None, 3),
-        ([NotAvailable] * 3, NotAvailable, 3),
-        ([OutcomeUnknown, NotAvailable, NotAvailable], OutcomeUnknown, 3),
-        ([NotAvailable, GroupRefused], GroupRefused, 2),
-        ([OutcomeUnknown, GroupRefused], OutcomeUnknown, 2),
-        ([StateMachineFailed], StateMachineFailed, 1),
-    ],
-)
-def test_attempts_never_report_a_refusal_after_an_unknown_outcome(
-    rig: Rig, errors: list[type[PaxosError]], raised: type[PaxosError] | None, count: int
-) -> None:
-    async def work() -> None:
-        async for attempt in rig.tasks.attempts(3 * SECOND, first=1, most=1):
-            with attempt:
-                rig.seen.append(None)
-                if len(rig.seen) <= len(errors):
-                    raise errors[len(rig.seen) - 1]("no")
-                return
-
-    rig.tasks.start(work(), rig.outcome)
-    rig.time.until(rig.outcome.done)
-    assert (type(rig.outcome.exception()), len(rig.seen)) == (raised or type(None), count)
+async def call_of(rig: Rig, *futures: Future[int]) -> str:
+    try:
+        for future in futures:
+            rig.seen.append("sent")
+            with contextlib.suppress(NotAvailable):
+                await future
+    finally:
+        rig.seen.append("finally")
+    return "result"
 
 
-def test_a_close_between_attempts_leaves_an_unknown_outcome_unknown(rig: Rig) -> None:
-    async def work() -> None:
-        async for attempt in rig.tasks.attempts(9 * SECOND):
-            with attempt:
-                raise OutcomeUnknown("perhaps")
+def test_a_call_begins_at_once_and_continues_inside_its_futures(rig: Rig) -> None:
+    first, second = Future[int](), Future[int]()
+    run_call(call_of(rig, first, second), rig.outcome)
+    assert rig.seen == ["sent"]
+    first.set_exception(NotAvailable())
+    first.set_result(1)
+    assert rig.seen == ["sent", "sent"]
+    second.set_result(2)
+    assert rig.outcome.result(0) == "result"
 
-    rig.tasks.start(work(), rig.outcome)
-    rig.time.deliver()
-    rig.tasks.close(closed)
-    assert isinstance(rig.outcome.exception(0), OutcomeUnknown)
+
+@pytest.mark.parametrize("event", [Future.done, lambda each: complete(each, 1), lambda each: each.set_results([1, 2])])
+def test_a_cancelled_call_ends_at_its_next_event(rig: Rig, event: Callable[[Future[int]], object]) -> None:
+    future = Future[int]()
+    run_call(call_of(rig, future, Future()), rig.outcome)
+    assert not future.done()
+    rig.outcome.cancel()
+    event(future)
+    assert rig.seen == ["sent", "finally"]
+    assert future.done()
+
+
+@pytest.mark.parametrize("kind", [NotAvailable, StopIteration, GeneratorExit])
+def test_an_exception_of_the_user_passes_through_a_call(rig: Rig, kind: type[BaseException]) -> None:
+    future, outcome, error = Future[int](), ThreadFuture[str](), kind()
+    run_call(call_of(rig, future), outcome)
+    complete_raised(future, error)
+    assert outcome.exception(0) is error
+
+
+def test_a_call_does_not_miss_an_outcome_that_comes_while_it_begins_to_wait(rig: Rig) -> None:
+    class Overtaken:
+        def __await__(self) -> Generator[object, None, None]:
+            future = Future[int]()
+            future.set_result(1)  # as by another thread, after `await` has found no outcome
+            yield future
+
+    async def call() -> None:
+        await Overtaken()
+
+    run_call(call(), rig.outcome)
+    assert rig.outcome.result(0) is None
+
+
+def test_the_error_of_a_call_without_a_caller_is_raised() -> None:
+    with pytest.raises(TypeError, match="can await only a Future"):
+        run_call(asyncio.sleep(0), NOBODY)

@@ -1,0 +1,54 @@
+"""Decides which failed attempts of a write are repeated, and what the caller is told (rules 18 and 39)."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from paxos.errors import Applied, DiskFull, Fenced, KeyReused, NotAvailable, OutcomeUnknown, Overloaded
+
+__all__ = ["FIRST_PAUSE", "LONGEST_PAUSE", "Retry", "in_doubt"]
+
+#: Seconds before the second attempt. The pauses then double, up to the longest one.
+FIRST_PAUSE: Final = 0.005
+LONGEST_PAUSE: Final = 0.25
+
+_TRANSIENT: Final = NotAvailable, Overloaded, DiskFull, OutcomeUnknown
+
+
+class Retry:
+    """The failures of one write, at a node or at a client. ``until`` is its deadline in seconds, on the caller's clock.
+
+    An unknown outcome is repeated, too. So all attempts must have the same expiry, and the same key or number.
+    """
+
+    __slots__ = ("_pause", "doubt", "until")
+
+    def __init__(self, until: float) -> None:
+        self.until = until
+        #: Whether a failed attempt may have been executed.
+        self.doubt = False
+        self._pause = FIRST_PAUSE
+
+    def after(self, error: BaseException, now: float, *, final: bool = False) -> float:
+        """Returns the seconds until the next attempt, or raises the caller's error. ``final``: no attempt can succeed."""
+        self.doubt |= isinstance(error, OutcomeUnknown)
+        pause, self._pause = self._pause, min(2 * self._pause, LONGEST_PAUSE)
+        if final or not isinstance(error, _TRANSIENT) or now + pause >= self.until:
+            raise self.for_caller(error)
+        return pause
+
+    def for_caller(self, error: BaseException) -> BaseException:
+        """Returns the error of the whole call, if its last attempt has ended with ``error``."""
+        return in_doubt(error) if self.doubt else error
+
+
+def in_doubt(error: BaseException) -> BaseException:
+    """Returns the error for a call of which an earlier attempt may have been executed.
+
+    Most errors only speak of the last attempt, such as the TypeError of a node that runs other code.
+    """
+    if isinstance(error, OutcomeUnknown | Applied | KeyReused | Fenced):
+        return error
+    doubt = OutcomeUnknown(f"an attempt of this call may have been executed. The last attempt has ended with {error!r}")
+    doubt.__cause__ = error
+    return doubt
