@@ -1,7 +1,7 @@
 """The attempts of a write at a client. The node repeats the proposal, and the client repeats the call if the node is gone.
 
 All attempts that may have an effect have the same expiry (rule 39). The expiry is a steady time of the group. Each reply tells
-that time, and the client counts on from there with its own clock. So only the first write of a handle needs the call TERM.
+that time, and the client counts on from there with its own clock. So only the first write of a handle needs the call LIMITS.
 
 A wrong clock is harmless. The group applies nothing after the expiry, and a node refuses an expiry that is too far away. After
 such a refusal, the client asks for the time.
@@ -15,7 +15,7 @@ from typing import Any, Final
 from paxos.client.link import Call, Heard, Link, Target, Word
 from paxos.errors import NotAvailable, OutcomeUnknown, Overloaded, PaxosError, ValueTooLarge, error_repr
 from paxos.group.numbers import LONGEST, MARGIN, Ticket
-from paxos.rpc.replies import NAME, Terms
+from paxos.rpc.replies import NAME, Limits
 from paxos.tasks.completion import Completion, complete_with
 from paxos.tasks.retry import in_doubt
 
@@ -40,10 +40,10 @@ class Attempts:
         self, link: Link, group: Target, completion: Completion, until: float, moves: int | None = None
     ) -> None:
         self._link, self._group, self._completion, self._until, self._moves = link, group, completion, until, moves
-        self._expiry: int | None = None  # None: the present attempt only asks for the terms
+        self._expiry: int | None = None  # None: the present attempt only asks for the limits
         self._ticket: Ticket | None = None
         self._doubt = False  # whether an earlier attempt may have been executed
-        self._renewed = False  # whether the terms were asked for again
+        self._renewed = False  # whether the limits were asked for again
         self._length = FIRST
         self._begun = 0.0
 
@@ -65,21 +65,21 @@ class Attempts:
         elif (heard := self._group.heard) is not None and self._is_current(heard):
             self._begin(heard)
         else:
-            self._send("TERM", (), False)
+            self._send("LIMITS", (), False)
 
     def _is_current(self, heard: Heard) -> bool:
-        link, terms = self._link, heard.terms
+        link, limits = self._link, heard.limits
         # The next connection may lead to a restored cluster. A write that was never sent can still be executed there.
         if not link.connected or heard.moves != link.cluster_identity.moves or self._moves not in (None, heard.moves):
             return False
-        return not self.keyed or 2e9 * (link.loop.time() - heard.at) < terms.limit - terms.now
+        return not self.keyed or 2e9 * (link.loop.time() - heard.at) < limits.key_expiry - limits.now
 
     def _begin(self, heard: Heard) -> None:
         """Chooses the expiry, and sends the write."""
-        terms, now = heard.terms, self._link.loop.time()
+        limits, now = heard.limits, self._link.loop.time()
         lasts = min(int(max(self._until - now, 0) * 1e9) + MARGIN, LONGEST)
-        expiry = terms.now + int((now - heard.at) * 1e9) + lasts
-        self._expiry = min(expiry, terms.limit) if self.keyed else expiry  # a later abandon() outlasts the limit
+        expiry = limits.now + int((now - heard.at) * 1e9) + lasts
+        self._expiry = min(expiry, limits.key_expiry) if self.keyed else expiry  # a later abandon() outlasts the limit
         self._moves = heard.moves
         self.attempt()
 
@@ -111,14 +111,14 @@ class Attempts:
     def set_result(self, reply: Any, /) -> None:
         asked = self._expiry is None
         try:
-            terms = Terms.of(reply[0])
+            limits = Limits.of(reply[0])
             moves = self._link.cluster_identity.moves if self._moves is None else self._moves
-            heard = Heard(terms, self._begun, moves)
+            heard = Heard(limits, self._begun, moves)
             self._group.hear(heard)
             if asked:
                 self._begin(heard)
             else:
-                self._answered(reply[1:], terms.refused)
+                self._answered(reply[1:], limits.refused)
         except Exception as error:  # this runs in a callback, so only the completion reaches the caller
             self._end(OutcomeUnknown(f"the client cannot use the reply of the node: {error_repr(error)}"))
 
@@ -137,12 +137,12 @@ class Attempts:
         elif isinstance(error, NotAvailable | ValueTooLarge) and self._may_renew():
             self._close()
             self._renewed, self._expiry = True, None
-            self._send("TERM", (), False)
+            self._send("LIMITS", (), False)
         else:
             self._end(error)
 
     def _may_renew(self) -> bool:
-        """Returns whether the write may begin again with new terms. The old ones may have caused an early refusal."""
+        """Returns whether the write may begin again with new limits. The old ones may have caused an early refusal."""
         return not self._doubt and not self._renewed and self._expiry is not None
 
     def _told(self, error: BaseException) -> BaseException:

@@ -35,7 +35,7 @@ from paxos.logs import logger
 from paxos.rpc.addresses import parse_endpoint
 from paxos.rpc.cluster_identity import ClusterIdentity, Identity
 from paxos.rpc.login import Login
-from paxos.rpc.replies import VERSION, Raised, Terms, decode_error
+from paxos.rpc.replies import VERSION, Limits, Raised, decode_error
 from paxos.rpc.tls_contexts import NEEDS_TLS, reason_of
 from paxos.tasks._pending import is_foreign
 from paxos.tasks.completion import Completion, complete, complete_raised, complete_with
@@ -57,9 +57,9 @@ Word = str | bytes | int | float
 
 
 class Heard(NamedTuple):
-    """The terms that a node has told. The client has asked at the time ``at`` of its loop, after so many ``moves``."""
+    """The limits that a node has told. The client has asked at the time ``at`` of its loop, after so many ``moves``."""
 
-    terms: Terms
+    limits: Limits
     at: float
     moves: int
 
@@ -73,7 +73,7 @@ class Target:
     moves: int = 0
     """The moves of the client at the last call. In a restored cluster, the id may be that of another group."""
     heard: Heard | None = None
-    """The last terms of the group; see :mod:`paxos.client.attempts`."""
+    """The last limits of the group; see :mod:`paxos.client.attempts`."""
 
     @property
     def bound(self) -> bool:
@@ -91,7 +91,7 @@ class Target:
             self.word += f"\0{id_}"
 
     def hear(self, heard: Heard) -> None:
-        """Notes the terms in a reply."""
+        """Notes the limits in a reply."""
         self.heard = heard
 
     def follow(self, moves: int) -> UnknownGroup | None:

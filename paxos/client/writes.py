@@ -58,15 +58,15 @@ class _Callers:
         self.values: list[bytes] = []
         self.keys: list[bytes] = []
 
-    def keep(self, places: Sequence[int]) -> None:
-        """Forgets all calls but those at ``places``."""
-        self.completions = [self.completions[place] for place in places]
-        self.forms = [self.forms[place] for place in places]
-        self.values = [self.values[place] for place in places]
-        self.keys = self.keys and [self.keys[place] for place in places]
+    def keep(self, indexes: Sequence[int]) -> None:
+        """Forgets all calls but those at ``indexes``."""
+        self.completions = [self.completions[index] for index in indexes]
+        self.forms = [self.forms[index] for index in indexes]
+        self.values = [self.values[index] for index in indexes]
+        self.keys = self.keys and [self.keys[index] for index in indexes]
 
     def forget_cancelled(self) -> None:
-        waiting = [place for place, completion in enumerate(self.completions) if not completion.done()]
+        waiting = [index for index, completion in enumerate(self.completions) if not completion.done()]
         if len(waiting) < len(self.values):
             self.keep(waiting)
 
@@ -85,10 +85,10 @@ class _Callers:
         return part
 
     def fail(self, errors: dict[int, BaseException]) -> list[int]:
-        """Ends the calls at some places, and forgets them. Returns the places that the other calls had."""
-        others = [place for place in range(len(self.values)) if place not in errors]
-        for place, error in errors.items():
-            complete_with(self.completions[place], error)
+        """Ends the calls at some indexes, and forgets them. Returns the indexes that the other calls had."""
+        others = [index for index in range(len(self.values)) if index not in errors]
+        for index, error in errors.items():
+            complete_with(self.completions[index], error)
         self.keep(others)
         return others
 
@@ -136,10 +136,10 @@ class _Batch(Attempts):
     def __init__(self, link: Link, group: Target, callers: _Callers, until: float, words: tuple[Word, ...]) -> None:
         super().__init__(link, group, callers, until)
         self._callers, self._words = callers, words
-        self._places: dict[int, list[int]] = {}  # where the calls were in earlier attempts, by the length of those
+        self._indexes: dict[int, list[int]] = {}  # where the calls were in earlier attempts, by the length of those
 
     def _limits(self, heard: Heard) -> tuple[int, int]:
-        return heard.terms.size, heard.terms.values
+        return heard.limits.size, heard.limits.values
 
     def _begin(self, heard: Heard) -> None:
         for part in self._callers.parts(*self._limits(heard)):
@@ -156,23 +156,23 @@ class _Batch(Attempts):
         if refused:
             self._leave_out(outcomes)
             return
-        if (places := self._places.get(len(outcomes))) is not None:
-            outcomes = [outcomes[place] for place in places]
+        if (indexes := self._indexes.get(len(outcomes))) is not None:
+            outcomes = [outcomes[index] for index in indexes]
         self._close()
         if _has_errors(outcomes):
-            outcomes = [outcomes[place] for place in self._fail(outcomes)]
+            outcomes = [outcomes[index] for index in self._fail(outcomes)]
         self._callers.set_result(outcomes)
 
     def _fail(self, outcomes: list[Any]) -> list[int]:
-        """Ends the calls whose outcome is an error. Returns the places of the others."""
-        errors = {place: self._told(each) for place, each in enumerate(outcomes) if isinstance(each, BaseException)}
+        """Ends the calls whose outcome is an error. Returns the indexes of the others."""
+        errors = {index: self._told(each) for index, each in enumerate(outcomes) if isinstance(each, BaseException)}
         return self._callers.fail(errors)
 
     def _leave_out(self, refusals: list[Any]) -> None:
         others = self._fail(refusals)
         if self._doubt:
-            self._places = {length: [old[place] for place in others] for length, old in self._places.items()}
-            self._places[len(refusals)] = others
+            self._indexes = {length: [old[index] for index in others] for length, old in self._indexes.items()}
+            self._indexes[len(refusals)] = others
         self.attempt()
 
 
@@ -182,8 +182,8 @@ class _KeyedBatch(_Batch):
     keyed = True
 
     def _limits(self, heard: Heard) -> tuple[int, int]:
-        size = heard.terms.size
-        count = max(min(heard.terms.values, size // 2 // _EACH_KEY), 1)
+        size = heard.limits.size
+        count = max(min(heard.limits.values, size // 2 // _EACH_KEY), 1)
         return size - count * _EACH_KEY, count
 
     def _request(self) -> tuple[str, Sequence[Word]]:
@@ -198,13 +198,13 @@ class _KeyedBatch(_Batch):
             return
         passing = OutcomeUnknown if any(isinstance(each, OutcomeUnknown) for each in outcomes) else NotAvailable
         again = []
-        for place, outcome in enumerate(outcomes):
+        for index, outcome in enumerate(outcomes):
             if isinstance(outcome, passing):
-                again.append(place)
+                again.append(index)
             elif isinstance(outcome, BaseException):
-                complete_with(callers.completions[place], self._told(outcome))
+                complete_with(callers.completions[index], self._told(outcome))
             else:
-                callers.part(place, place + 1).set_result([outcome])
+                callers.part(index, index + 1).set_result([outcome])
         if again:
             callers.keep(again)
             self.set_exception(outcomes[again[0]])
@@ -221,7 +221,7 @@ def execute_many(
 
 
 class _Many(Attempts):
-    """Gets the terms, and then sends one batch after the other."""
+    """Gets the limits, and then sends one batch after the other."""
 
     def __init__(
         self, link: Link, group: Target, completion: Completion, until: float, words: tuple[Word, ...],
@@ -235,7 +235,7 @@ class _Many(Attempts):
             # Later batches must go to the cluster that has executed the first one.
             _Step(self._link, self._group, sequel, self._until, self._words, values, heard.moves).attempt()
 
-        ends = cuts(self._values, heard.terms.size, heard.terms.values, heard.terms.size)
+        ends = cuts(self._values, heard.limits.size, heard.limits.values, heard.limits.size)
         Sequel(self._completion, self._values, ends, send).send_next()
 
 

@@ -23,9 +23,9 @@ __all__ = [
     "NAME",
     "OPERATOR_TIMEOUT",
     "VERSION",
+    "Limits",
     "Outcomes",
     "Raised",
-    "Terms",
     "decode_error",
     "encode",
     "final",
@@ -48,17 +48,17 @@ _ERRORS: Final[dict[str, type[Exception]]] = {
 }
 _TABLE: Final = Table((), {})
 _WAIT: Final = "expected_wait="
-_TERMS: Final = struct.Struct("<QQII?")
+_LIMITS: Final = struct.Struct("<QQII?")
 _BYTES: Final = {bytes}
 _SHORT: Final = 256  # a result of this many bytes takes no more room than an error in its place
 
 
-class Terms(NamedTuple):
+class Limits(NamedTuple):
     """The times and limits of a group, which a client needs for its next writes. Times are steady times in ns."""
 
     now: int
     """The steady time has not passed this."""
-    limit: int
+    key_expiry: int
     """The latest expiry for a call with a key."""
     size: int
     """The most bytes in a batch of several values."""
@@ -68,11 +68,11 @@ class Terms(NamedTuple):
     """Whether the node has refused the batch of this reply, because of bad values."""
 
     def encode(self) -> bytes:
-        return _TERMS.pack(*self)
+        return _LIMITS.pack(*self)
 
     @classmethod
-    def of(cls, data: bytes) -> Terms:
-        return cls(*_TERMS.unpack(data))
+    def of(cls, data: bytes) -> Limits:
+        return cls(*_LIMITS.unpack(data))
 
 
 def _only_bytes(replies: Sequence[Any]) -> bool:

@@ -1,6 +1,6 @@
 """The node's side of the writes that a client repeats; see :mod:`paxos.client.attempts`.
 
-Each reply is a list. It begins with the :class:`Terms` for the next writes. The outcomes of the values follow.
+Each reply is a list. It begins with the :class:`Limits` for the next writes. The outcomes of the values follow.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from paxos.group.group import Group
 from paxos.group.numbers import LONGEST, MOST_BYTES, MOST_VALUES
 from paxos.machine.replicated import misfits
 from paxos.node.runtime import NodeRuntime
-from paxos.rpc.replies import NAME, Outcomes, Terms
+from paxos.rpc.replies import NAME, Limits, Outcomes
 from paxos.system.records import KeyedCalls
 from paxos.tasks.completion import Completion, Then, complete, complete_with, nanoseconds
 
@@ -40,7 +40,7 @@ class Answering:
         self._refused = False
 
     def term(self) -> None:
-        """Only tells the terms."""
+        """Only tells the limits."""
         self._start(0, lambda term, left: self.set_result([]))
 
     def batch(self, expiry: int, machine: int, name: bytes, values: Sequence[bytes]) -> None:
@@ -126,7 +126,7 @@ class Answering:
             count - 1, MOST_VALUES, (self._group.proposals.max_value - _HEAD) // KeyedCalls.EACH
         )  # the record is a value
         size, count = max(min(size - _HEAD, MOST_BYTES), 0), max(count, 1)
-        outcomes.insert(0, Terms(self._term.lifetime_start, self._term.expiry, size, count, self._refused).encode())
+        outcomes.insert(0, Limits(self._term.lifetime_start, self._term.expiry, size, count, self._refused).encode())
         complete(self._reply, outcomes)
 
 

@@ -790,7 +790,7 @@ _CALLS: Final[dict[bytes, _Call]] = {
     b"HELLO": _Call(ANY_USER, _hello),
     b"PROPOSE": _Call(WRITE, _propose),
     b"PROPOSEMANY": _Call(WRITE, _propose_many),
-    b"TERM": _Call(WRITE, _term),
+    b"LIMITS": _Call(WRITE, _term),
     b"KEYED": _Call(WRITE, _keyed),
     b"ABANDON": _Call(WRITE, _abandon),
     b"BATCH": _Call(WRITE, _batch),

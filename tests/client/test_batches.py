@@ -114,8 +114,8 @@ def with_node(path: Path, machine: Any, story: Callable[[Any, Any], Awaitable[No
 
 @asynccontextmanager
 async def faked(path: Path, answer: Callable[[list[bytes]], bytes | None]) -> AsyncIterator[tuple[Any, Fake]]:
-    """Yields a client and its node, which answers TERM by itself."""
-    node = Fake(path / "s", lambda words: told() if words[3] == b"TERM" else answer(words))
+    """Yields a client and its node, which answers LIMITS by itself."""
+    node = Fake(path / "s", lambda words: told() if words[3] == b"LIMITS" else answer(words))
     async with node, paxos.connect(node.address) as client, asyncio.timeout(DEADLINE):
         yield client, node
 
@@ -136,13 +136,13 @@ async def outcomes(calls: Iterable[Any]) -> list[object]:
 
 
 @KEYS
-def test_calls_share_a_request_and_only_the_first_asks_for_the_terms(
+def test_calls_share_a_request_and_only_the_first_asks_for_the_limits(
     keys: bool, tmp_path: Path, sent: list[link.Call]
 ) -> None:
     async def story(client: Any, node: Any) -> None:
         verb = "KEYED" if keys else "BATCH"
         assert await outcomes(begun(client, [Till.add(1)] * 500, keys)) == list(range(1, 501))
-        assert names(sent) == ["TERM", verb]
+        assert names(sent) == ["LIMITS", verb]
         assert await outcomes(begun(client, [Till.add(2)], keys)) == [502]
         assert names(sent) == [verb]
         assert await outcomes(begun(client, [Till.add(0)] * 1500, keys)) == [502] * 1500
@@ -293,7 +293,7 @@ def test_a_call_that_has_certainly_expired_begins_again(keys: bool, tmp_path: Pa
         replies = [told(expired) if keys else encode(expired), told(b"a")]
         async with faked(tmp_path, lambda words: replies.pop(0)) as (client, node):
             assert await outcomes(begun(client, [b"a"], keys)) == [b"a"]
-            assert node.calls.count(b"TERM") == 2
+            assert node.calls.count(b"LIMITS") == 2
 
     asyncio.run(story())
 
@@ -321,12 +321,12 @@ def test_a_key_without_an_outcome_is_sent_again(tmp_path: Path) -> None:
 
 def test_a_call_with_a_key_expires_within_the_lifetime(tmp_path: Path, sent: list[link.Call]) -> None:
     async def story() -> None:
-        async with faked(tmp_path, lambda words: told(b"a", limit=10**12 + 1)) as (client, node):
+        async with faked(tmp_path, lambda words: told(b"a", key_expiry=10**12 + 1)) as (client, node):
             await client.execute(b"a")
-            node.answer = lambda words: told(*[b"a"] * (words[3] != b"TERM"), limit=10**12 + 5)
+            node.answer = lambda words: told(*[b"a"] * (words[3] != b"LIMITS"), key_expiry=10**12 + 5)
             await client.execute(b"a", key="k")
             assert sent[-1].words[0] == 10**12 + 5
-            assert names(sent) == ["TERM", "BATCH", "TERM", "KEYED"], "the first limit has passed"
+            assert names(sent) == ["LIMITS", "BATCH", "LIMITS", "KEYED"], "the first limit has passed"
 
     asyncio.run(story())
 
@@ -370,17 +370,19 @@ def test_a_client_with_a_wrong_time_asks_again(keys: bool, error: int, tmp_path:
         await client.execute(b"first")
         group = sent[0].group
         assert group.heard is not None
-        terms = group.heard.terms
-        group.heard = group.heard._replace(terms=terms._replace(now=terms.now + error, limit=terms.limit + error))
+        limits = group.heard.limits
+        group.heard = group.heard._replace(
+            limits=limits._replace(now=limits.now + error, key_expiry=limits.key_expiry + error)
+        )
         assert await outcomes(begun(client, [b"a", b"b"], keys)) == [b"a", b"b"]
         assert machine.values == [b"first", b"a", b"b"]
-        assert names(sent).count("TERM") == 2
+        assert names(sent).count("LIMITS") == 2
 
     machine = Picky()
     with_node(tmp_path, lambda: machine, story)
 
 
-def test_the_terms_of_a_cluster_are_not_used_in_a_restored_one(tmp_path: Path) -> None:
+def test_the_limits_of_a_cluster_are_not_used_in_a_restored_one(tmp_path: Path) -> None:
     async def story() -> None:
         async with faked(tmp_path, lambda words: told(b"a")) as (client, node):
             for epoch, signature, ancestor, first in ((1, "b", "a", client.execute), (2, "c", "b", client.read)):
@@ -392,7 +394,7 @@ def test_the_terms_of_a_cluster_are_not_used_in_a_restored_one(tmp_path: Path) -
                 node.calls.clear()
                 await first(b"a")
                 assert await client.execute(b"a") == b"a"
-                assert [name for name in node.calls if name != b"READ"][:3] == [b"HELLO", b"TERM", b"BATCH"]
+                assert [name for name in node.calls if name != b"READ"][:3] == [b"HELLO", b"LIMITS", b"BATCH"]
 
     asyncio.run(story())
 
@@ -400,8 +402,8 @@ def test_the_terms_of_a_cluster_are_not_used_in_a_restored_one(tmp_path: Path) -
 def test_the_next_attempt_leaves_a_silent_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def story() -> None:
         async with (
-            Fake(tmp_path / "1", lambda words: told() if words[3] == b"TERM" else None) as silent,
-            Fake(tmp_path / "2", lambda words: told() if words[3] == b"TERM" else told(b"a")) as other,
+            Fake(tmp_path / "1", lambda words: told() if words[3] == b"LIMITS" else None) as silent,
+            Fake(tmp_path / "2", lambda words: told() if words[3] == b"LIMITS" else told(b"a")) as other,
             paxos.connect([silent.address, other.address]) as client,
         ):
             assert await client.execute(b"a", timeout=DEADLINE) == b"a"
@@ -476,18 +478,18 @@ def test_typed_reads_share_a_request_and_fail_alone(
     with_node(tmp_path, Till, story)
 
 
-def test_a_write_goes_on_however_often_the_call_for_its_terms_is_cut_off(tmp_path: Path) -> None:
+def test_a_write_goes_on_however_often_the_call_for_its_limits_is_cut_off(tmp_path: Path) -> None:
     broken = iter(range(5))
 
     def cut_off(words: list[bytes]) -> bytes | None:
-        if words[3] != b"TERM":
+        if words[3] != b"LIMITS":
             return told(b"a")
         return told() if next(broken, None) is None else b""
 
     async def story() -> None:
         async with Fake(tmp_path / "1", cut_off) as node, paxos.connect(node.address) as client:
             assert await client.execute(b"a", timeout=DEADLINE) == b"a"
-            assert node.calls.count(b"TERM") == 6
+            assert node.calls.count(b"LIMITS") == 6
 
     asyncio.run(story())
 
@@ -509,7 +511,7 @@ def test_a_node_gives_up_the_calls_of_a_client_that_has_gone(name: str, group: s
         sim.partition([1], [2, 3])
         await sim.sleep(5)
         before, target = replies(), handle._calls._target
-        head = target.heard.terms.now + HOUR, "", ""
+        head = target.heard.limits.now + HOUR, "", ""
         for number in range(30):
             words: dict[str, Any] = {
                 "BATCH": (*head, NAME.pack(bytes(16), number, 0), b"x"),

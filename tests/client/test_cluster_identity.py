@@ -151,12 +151,12 @@ def test_a_client_waits_until_a_node_shows_where_it_comes_from(identity: Any, wo
 
 @pytest.mark.parametrize("group", ["", "named"])
 def test_calls_under_way_are_not_repeated_in_a_restored_cluster(group: str, tmp_path: Path) -> None:
-    def only_terms(words: list[bytes]) -> bytes | None:
-        return told() if words[3] == b"TERM" else None
+    def only_limits(words: list[bytes]) -> bytes | None:
+        return told() if words[3] == b"LIMITS" else None
 
     async def main() -> None:
         async with (
-            of(Fake(tmp_path / "1", only_terms), "a") as old,
+            of(Fake(tmp_path / "1", only_limits), "a") as old,
             of(Fake(tmp_path / "2", done), "b", 1, ("a",)) as new,
             paxos.connect([old.address, new.address]) as client,
         ):
@@ -170,7 +170,9 @@ def test_calls_under_way_are_not_repeated_in_a_restored_cluster(group: str, tmp_
                 )
             ]
             read = handle.read(b"a", timeout=DEADLINE)
-            await until(lambda: len([name for name in old.calls if name not in (b"HELLO", b"TERM")]) >= 4, "the calls")
+            await until(
+                lambda: len([name for name in old.calls if name not in (b"HELLO", b"LIMITS")]) >= 4, "the calls"
+            )
             for transport in old.transports:
                 transport.abort()
             for write in writes:

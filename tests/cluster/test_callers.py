@@ -430,7 +430,7 @@ def test_a_node_with_other_code_does_not_settle_a_call_in_doubt(
     replies = [b"", encode(refusal("Nothing was proposed"))]  # the first attempt loses its connection
 
     async def story() -> None:
-        fake = Fake(tmp_path / "node", lambda words: told() if words[3] == b"TERM" else replies.pop(0))
+        fake = Fake(tmp_path / "node", lambda words: told() if words[3] == b"LIMITS" else replies.pop(0))
         async with fake, paxos.connect(fake.address) as client:
             with pytest.raises(paxos.OutcomeUnknown, match="Nothing was proposed"):
                 await client.execute(b"x", key=key)

@@ -45,7 +45,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
         "client-outlasts-abandoned-key",
         "39: a client's call with a key expires after the lifetime of keys",
         "client/attempts.py:_begin",
-        "min(expiry, terms.limit)",
+        "min(expiry, limits.key_expiry)",
         "expiry",
         hunt="test client/test_batches.py::test_a_call_with_a_key_expires_within_the_lifetime",
     ),
@@ -82,12 +82,12 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
         hunt="test client/test_batches.py::test_an_unexpected_error_of_the_node_tells_the_outcome",
     ),
     Mutant(
-        "terms-of-an-earlier-cluster",
+        "limits-of-an-earlier-cluster",
         "47: a new write uses the steady time of the cluster that the client has left",
         "client/attempts.py:_is_current",
         " or heard.moves != link.cluster_identity.moves",
         "",
-        hunt="test client/test_batches.py::test_the_terms_of_a_cluster_are_not_used_in_a_restored_one",
+        hunt="test client/test_batches.py::test_the_limits_of_a_cluster_are_not_used_in_a_restored_one",
     ),
     Mutant(
         "new-id-at-the-next-node",

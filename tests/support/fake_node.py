@@ -10,7 +10,7 @@ from typing import Any
 import hiredis
 
 from nodes import until
-from paxos.rpc.replies import Terms, encode
+from paxos.rpc.replies import Limits, encode
 
 Answer = Callable[[list[bytes]], bytes | None]
 
@@ -69,9 +69,9 @@ def hang_up(words: list[bytes]) -> bytes:
     return b""
 
 
-def told(*outcomes: object, now: int = 10**12, limit: int = 10**15, refused: bool = False) -> bytes:
-    """Returns the reply to TERM, or to a write with these outcomes."""
-    return encode([Terms(now, limit, 1 << 17, 1024, refused).encode(), *outcomes])
+def told(*outcomes: object, now: int = 10**12, key_expiry: int = 10**15, refused: bool = False) -> bytes:
+    """Returns the reply to LIMITS, or to a write with these outcomes."""
+    return encode([Limits(now, key_expiry, 1 << 17, 1024, refused).encode(), *outcomes])
 
 
 def done(words: list[bytes]) -> bytes:
