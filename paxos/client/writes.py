@@ -9,6 +9,9 @@ The public functions are for ``post`` of a link, which runs them in its event lo
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
+from itertools import pairwise
+from operator import methodcaller
 from typing import Any, Final
 
 from paxos.client.attempts import Attempts
@@ -27,6 +30,7 @@ from paxos.tasks.completion import (
     cuts,
     nanoseconds,
 )
+from paxos.tasks.runner import Future, run_call
 
 __all__ = ["abandon", "execute", "execute_many", "read"]
 
@@ -34,6 +38,7 @@ __all__ = ["abandon", "execute", "execute_many", "read"]
 _EACH_KEY: Final = 36
 #: The most queries in one request. The node answers them without a pause.
 _MOST_QUERIES: Final = 256
+_IS_DONE: Final = methodcaller("done")
 
 #: Makes the result of a command or a query from its bytes, or raises its exception. None: the result stays as it is.
 _Form = Callable[[Any], object] | None
@@ -66,17 +71,21 @@ class _Callers:
         self.keys = self.keys and [self.keys[index] for index in indexes]
 
     def forget_cancelled(self) -> None:
-        waiting = [index for index, completion in enumerate(self.completions) if not completion.done()]
-        if len(waiting) < len(self.values):
-            self.keep(waiting)
+        if any(map(_IS_DONE, self.completions)):
+            self.keep([index for index, completion in enumerate(self.completions) if not completion.done()])
 
     def parts(self, size: int, count: int) -> list[_Callers]:
         """Divides the calls that nobody has cancelled into parts of at most ``count`` values and ``size`` bytes."""
         self.forget_cancelled()
         if len(self.values) <= count and sum(map(len, self.values)) + 4 * len(self.values) <= size:
             return [self] if self.values else []
-        ends = cuts(self.values, size, count, size)
-        return [self.part(start, end) for start, end in zip([0, *ends], ends, strict=False)]
+        return self.split(cuts(self.values, size, count, size))
+
+    def split(self, ends: Sequence[int]) -> list[_Callers]:
+        """Moves all calls into parts that end at these indexes. Returns the parts for which somebody waits."""
+        parts = [self.part(start, end) for start, end in pairwise([0, *ends])]
+        self.keep(())
+        return [part for part in parts if not part.done()]
 
     def part(self, start: int, end: int) -> _Callers:
         part = _Callers()
@@ -93,7 +102,7 @@ class _Callers:
         return others
 
     def done(self) -> bool:
-        return all(completion.done() for completion in self.completions)
+        return all(map(_IS_DONE, self.completions))
 
     def set_result(self, results: list[object], /) -> None:
         if len(results) != len(self.values):
@@ -103,6 +112,10 @@ class _Callers:
     def set_exception(self, error: BaseException, /) -> None:
         for completion in self.completions:
             complete_with(completion, copied(error))
+
+    def set_raised(self, error: BaseException, /) -> None:
+        (completion,) = self.completions  # only a query that was asked alone has such an outcome
+        complete_raised(completion, error)
 
 
 # ---- execute ----
@@ -294,45 +307,33 @@ def read(
     callers: _Callers | None = link.collected.get(kind)
     if callers is None:
         callers, words = _Callers(), (machine, type_name(owner), consistency, staleness)
-        link.collect(kind, callers, _Reads(link, group, callers, _until(link, timeout), words).send)
+        link.collect(kind, callers, partial(_send_reads, link, group, callers, _until(link, timeout), words))
     callers.completions.append(completion)
     callers.forms.append(form)
     callers.values.append(query)
 
 
-class _Reads:
-    """Queries that share a request, and its completion. If one of them may have made it fail, each is asked alone."""
+def _send_reads(link: Link, group: Target, callers: _Callers, until: float, words: tuple[Word, ...]) -> None:
+    for part in callers.parts(MOST_BYTES, _MOST_QUERIES):
+        run_call(_read(link, group, part, until, words), part)
 
-    def __init__(self, link: Link, group: Target, callers: _Callers, until: float, words: tuple[Word, ...]) -> None:
-        self._link, self._group, self._callers, self._until, self._words = link, group, callers, until, words
 
-    def send(self, count: int = _MOST_QUERIES, moves: int | None = None) -> None:
-        """Sends requests of at most ``count`` queries."""
-        left = max(self._until - self._link.loop.time(), 0)
-        for part in self._callers.parts(MOST_BYTES, count):
-            reads = _Reads(self._link, self._group, part, self._until, self._words)
-            self._link.begin(
-                Call(reads, self._group, "READ", left, (*self._words, 2, *part.values), False, moves=moves)
-            )
-
-    def done(self) -> bool:
-        return self._callers.done()
-
-    def set_result(self, answers: object, /) -> None:
-        if type(answers) is list and len(answers) == len(self._callers.values):
-            self._callers.set_result(answers)
-        else:
-            self.set_exception(NotAvailable(f"the client cannot use the reply of the node: {answers!r:.80}"))
-
-    def set_exception(self, error: BaseException, /) -> None:
+async def _read(
+    link: Link, group: Target, callers: _Callers, until: float, words: tuple[Word, ...], moves: int | None = None
+) -> list[object]:
+    """Sends queries in one request. If one of them may have made it fail, each is asked alone."""
+    reply: Future[object] = Future()
+    left = max(until - link.loop.time(), 0)
+    link.begin(Call(reply, group, "READ", left, (*words, 2, *callers.values), False, moves=moves))
+    try:
+        answers = await reply
+    except Exception as error:
         common = isinstance(error, Refused) and not isinstance(error, ValueTooLarge)
-        if common or len(self._callers.values) == 1:
-            self._callers.set_exception(error)
-        else:
-            self.send(1, self._link.cluster_identity.moves)
-
-    def set_raised(self, error: BaseException, /) -> None:
-        if len(self._callers.values) == 1:
-            complete_raised(self._callers.completions[0], error)
-        else:
-            self.send(1, self._link.cluster_identity.moves)
+        if common or len(callers.values) == 1:
+            raise
+        for part in callers.split(range(1, len(callers.values) + 1)):
+            run_call(_read(link, group, part, until, words, link.cluster_identity.moves), part)
+        return []
+    if type(answers) is not list or len(answers) != len(callers.values):
+        raise NotAvailable(f"the client cannot use the reply of the node: {answers!r:.80}")
+    return answers
