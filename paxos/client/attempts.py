@@ -9,15 +9,16 @@ such a refusal, the client asks for the time.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from typing import Any, Final
 
 from paxos.client.link import Call, Heard, Link, Target, Word
-from paxos.errors import NotAvailable, OutcomeUnknown, Overloaded, PaxosError, ValueTooLarge, error_repr
+from paxos.errors import NotAvailable, OutcomeUnknown, PaxosError, ValueTooLarge, error_repr
 from paxos.group.numbers import LONGEST, MARGIN, Ticket
 from paxos.rpc.replies import NAME, Limits
-from paxos.tasks.completion import Completion, complete_with
-from paxos.tasks.retry import in_doubt
+from paxos.tasks.completion import BatchRefused
+from paxos.tasks.retry import Retry
+from paxos.tasks.runner import Future
 
 __all__ = ["Attempts"]
 
@@ -25,130 +26,126 @@ __all__ = ["Attempts"]
 #: long, the next attempt gets twice as much time.
 FIRST: Final = 2.0
 
+_BAD_REPLY: Final = "the client cannot use the reply of the node"
+
 
 class Attempts:
-    """Sends a write until its outcome is known. ``attempt`` begins it, in the event loop of the link.
+    """What the attempts of one write share. Use it in the event loop of the link. ``until`` is a time of that loop.
 
-    ``completion`` gets the error if the write fails. ``until`` is a time of the loop. With ``moves``, the write goes only to the
-    cluster in which the client was after that many moves. A subclass has the request, and takes the outcomes.
+    A ``keyed`` write must expire within the lifetime of keys. With ``moves``, the write goes only to the cluster in which the
+    client was after that many moves. The coroutines raise the error for the caller if the write has failed.
     """
 
-    #: Whether the write names keys. It must then expire within their lifetime.
-    keyed = False
-
-    def __init__(
-        self, link: Link, group: Target, completion: Completion, until: float, moves: int | None = None
-    ) -> None:
-        self._link, self._group, self._completion, self._until, self._moves = link, group, completion, until, moves
-        self._expiry: int | None = None  # None: the present attempt only asks for the limits
+    def __init__(self, link: Link, group: Target, until: float, keyed: bool, moves: int | None = None) -> None:
+        self._link, self._group, self._keyed, self.moves = link, group, keyed, moves
+        self.retry = Retry(until)
+        #: None: no attempt can have an effect, and the next one needs ``choose_expiry``.
+        self.expiry: int | None = None
         self._ticket: Ticket | None = None
-        self._doubt = False  # whether an earlier attempt may have been executed
-        self._renewed = False  # whether the limits were asked for again
+        self._renewed = False  # whether the write has given up an expiry
         self._length = FIRST
         self._begun = 0.0
 
-    def _request(self) -> tuple[str, Sequence[Word]]:
-        """Returns the name of the call, and its words after the expiry."""
-        raise NotImplementedError
+    def for_part(self) -> Attempts:
+        """Returns the attempts for a part of a write that has just got its expiry."""
+        part = Attempts(self._link, self._group, self.retry.until, self._keyed, self.moves)
+        part.expiry, part._renewed = self.expiry, self._renewed
+        return part
 
-    def _answered(self, outcomes: list[Any], refused: bool) -> None:
-        """Takes the outcome of each value. ``refused``: nothing was proposed, and each bad value has its error."""
-        raise NotImplementedError
-
-    def attempt(self) -> None:
-        """Makes the next attempt."""
-        if self.done():
-            return
-        if self._expiry is not None:
-            name, words = self._request()
-            self._send(name, (self._expiry, *words), True)
-        elif (heard := self._group.heard) is not None and self._is_current(heard):
-            self._begin(heard)
-        else:
-            self._send("LIMITS", (), False)
+    async def choose_expiry(self) -> Limits:
+        """Sets ``expiry``, and returns the limits of the group. Asks a node for them if necessary."""
+        heard = self._group.heard
+        if heard is not None and (self._renewed or not self._is_current(heard)):
+            heard = None
+        while heard is None:
+            try:
+                reply = await self._request("LIMITS", (), False)
+            except Exception as error:
+                await self.failed(error)
+            else:
+                heard = self._hear(reply)
+        limits, now = heard.limits, self._link.loop.time()
+        lasts = min(int(max(self.retry.until - now, 0) * 1e9) + MARGIN, LONGEST)
+        expiry = limits.now + int((now - heard.at) * 1e9) + lasts
+        self.expiry = min(expiry, limits.key_expiry) if self._keyed else expiry  # a later abandon() outlasts it
+        self.moves = heard.moves
+        return limits
 
     def _is_current(self, heard: Heard) -> bool:
         link, limits = self._link, heard.limits
         # The next connection may lead to a restored cluster. A write that was never sent can still be executed there.
-        if not link.connected or heard.moves != link.cluster_identity.moves or self._moves not in (None, heard.moves):
+        if not link.connected or heard.moves != link.cluster_identity.moves or self.moves not in (None, heard.moves):
             return False
-        return not self.keyed or 2e9 * (link.loop.time() - heard.at) < limits.key_expiry - limits.now
+        return not self._keyed or 2e9 * (link.loop.time() - heard.at) < limits.key_expiry - limits.now
 
-    def _begin(self, heard: Heard) -> None:
-        """Chooses the expiry, and sends the write."""
-        limits, now = heard.limits, self._link.loop.time()
-        lasts = min(int(max(self._until - now, 0) * 1e9) + MARGIN, LONGEST)
-        expiry = limits.now + int((now - heard.at) * 1e9) + lasts
-        self._expiry = min(expiry, limits.key_expiry) if self.keyed else expiry  # a later abandon() outlasts the limit
-        self._moves = heard.moves
-        self.attempt()
+    async def send(
+        self, name: str, words: Sequence[Word], count: int, earlier: Container[int] = ()
+    ) -> list[Any] | None:
+        """Makes one attempt, and returns the outcomes of its ``count`` values. None: it is time for the next attempt.
 
-    def _send(self, name: str, words: tuple[Word, ...], changes: bool) -> None:
+        The node may answer with the outcomes of an attempt whose length is in ``earlier``. Raises BatchRefused.
+        """
+        if self.expiry is None:
+            await self.choose_expiry()
+        assert self.expiry is not None
+        try:
+            reply = await self._request(name, (self.expiry, *words), True)
+        except Exception as error:
+            await self.failed(error)
+            return None
+        refused, outcomes = self._hear(reply).limits.refused, reply[1:]
+        if len(outcomes) != count and (refused or len(outcomes) not in earlier):
+            raise OutcomeUnknown(f"{_BAD_REPLY}: it has {len(outcomes)} results for {count} values")
+        if refused:
+            raise BatchRefused(*outcomes)
+        return outcomes
+
+    def _request(self, name: str, words: tuple[Word, ...], changes: bool) -> Future[list[Any]]:
+        reply: Future[list[Any]] = Future()
         self._begun = self._link.loop.time()
-        timeout = min(max(self._until - self._begun, 0), self._length)
-        self._link.begin(Call(self, self._group, name, timeout, words, changes, moves=self._moves))
+        timeout = min(max(self.retry.until - self._begun, 0), self._length)
+        self._link.begin(Call(reply, self._group, name, timeout, words, changes, moves=self.moves))
+        return reply
 
-    def _name(self) -> bytes:
-        """Returns the name of a batch without keys, with the present watermark."""
+    def _hear(self, reply: list[Any]) -> Heard:
+        try:
+            limits = Limits.of(reply[0])
+        except Exception as error:
+            raise OutcomeUnknown(f"{_BAD_REPLY}: {error_repr(error)}") from None
+        heard = Heard(limits, self._begun, self._link.cluster_identity.moves if self.moves is None else self.moves)
+        self._group.hear(heard)
+        return heard
+
+    async def failed(self, error: BaseException) -> None:
+        """Takes the error of an attempt, and waits until it is time for the next one."""
+        now = self._link.loop.time()
+        late = now >= self._begun + self._length / 2
+        self._length *= 2 if late else 1
+        moved = self.moves not in (None, self._link.cluster_identity.moves)
+        unexpected = type(error.__cause__) is PaxosError  # the next attempt would meet the same fault
+        broken = isinstance(error.__cause__, ConnectionError)  # no node has refused the call
+        # The node has its own Retry. So if it refuses early, it knows that waiting does not help.
+        early = not (late or broken or isinstance(error, OutcomeUnknown))
+        outdated = isinstance(error, ValueTooLarge) or (early and isinstance(error, NotAvailable))
+        if outdated and not (moved or unexpected) and self._may_renew(now):
+            self.close()
+            self._renewed, self.expiry = True, None
+        else:
+            await self._link.pause(self.retry.after(error, now, final=moved or unexpected or early))
+
+    def _may_renew(self, now: float) -> bool:
+        """Returns whether the write may begin again with new limits. The old ones may have caused a refusal."""
+        return not self.retry.doubt and not self._renewed and self.expiry is not None and now < self.retry.until
+
+    def name(self) -> bytes:
+        """Returns the name of a batch without keys, with the present watermark. The batch then needs ``close``."""
         link = self._link
         if self._ticket is None:
             self._ticket = link.numbers.open(lambda: link.random_bytes(16))
         return NAME.pack(*link.numbers.name(self._ticket))
 
-    def _close(self) -> None:
+    def close(self) -> None:
         """Call this when no more attempts follow. The group may then drop the results."""
         if self._ticket is not None:
             self._link.numbers.close(self._ticket)
             self._ticket = None
-
-    # -- the completion of each attempt
-
-    def done(self) -> bool:
-        if cancelled := self._completion.done():
-            self._close()  # the link tells a cancelled call nothing more
-        return cancelled
-
-    def set_result(self, reply: Any, /) -> None:
-        asked = self._expiry is None
-        try:
-            limits = Limits.of(reply[0])
-            moves = self._link.cluster_identity.moves if self._moves is None else self._moves
-            heard = Heard(limits, self._begun, moves)
-            self._group.hear(heard)
-            if asked:
-                self._begin(heard)
-            else:
-                self._answered(reply[1:], limits.refused)
-        except Exception as error:  # this runs in a callback, so only the completion reaches the caller
-            self._end(OutcomeUnknown(f"the client cannot use the reply of the node: {error_repr(error)}"))
-
-    def set_exception(self, error: BaseException, /) -> None:
-        now, unknown = self._link.loop.time(), isinstance(error, OutcomeUnknown)
-        late = now >= self._begun + self._length / 2
-        self._doubt |= unknown
-        self._length *= 2 if late else 1
-        moved = self._moves not in (None, self._link.cluster_identity.moves)
-        unexpected = type(error.__cause__) is PaxosError  # the next attempt would meet the same fault
-        broken = isinstance(error.__cause__, ConnectionError)  # no node has refused the call
-        if now >= self._until or moved or unexpected:
-            self._end(error)
-        elif unknown or broken or (late and isinstance(error, NotAvailable | Overloaded)):
-            self.attempt()
-        elif isinstance(error, NotAvailable | ValueTooLarge) and self._may_renew():
-            self._close()
-            self._renewed, self._expiry = True, None
-            self._send("LIMITS", (), False)
-        else:
-            self._end(error)
-
-    def _may_renew(self) -> bool:
-        """Returns whether the write may begin again with new limits. The old ones may have caused an early refusal."""
-        return not self._doubt and not self._renewed and self._expiry is not None
-
-    def _told(self, error: BaseException) -> BaseException:
-        """Returns the error for the caller. An error of the node speaks only of the last attempt."""
-        return in_doubt(error) if self._doubt else error
-
-    def _end(self, error: BaseException) -> None:
-        self._close()
-        complete_with(self._completion, self._told(error))

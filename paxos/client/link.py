@@ -39,6 +39,7 @@ from paxos.rpc.replies import VERSION, Limits, Raised, decode_error
 from paxos.rpc.tls_contexts import NEEDS_TLS, reason_of
 from paxos.tasks._pending import is_foreign
 from paxos.tasks.completion import Completion, complete, complete_raised, complete_with
+from paxos.tasks.runner import Future
 
 __all__ = ["GRACE", "Call", "Heard", "Link", "Target", "Word"]
 
@@ -168,6 +169,7 @@ class Link:
         self._next = 0  # the address to try next
         self._aparts: list[Link] = []
         self._later: dict[Callable[[], object], asyncio.TimerHandle] = {}
+        self._pausing = 0  # the number of calls in `pause`
         self._wire: _Wire | None = None  # the connection for new calls
         self._wires: dict[_Wire, None] = {}  # in order, so that a simulation can be repeated
         self._waiting: dict[Call, None] = {}  # calls that were not sent, in order
@@ -243,6 +245,18 @@ class Link:
             then()
 
         self._later[run] = self.loop.call_later(seconds, run)
+
+    async def pause(self, seconds: float) -> None:
+        """Waits between two attempts of a call, but not beyond the end of the link. The link is not idle meanwhile."""
+        if self.closed:
+            return
+        over: Future[None] = Future()
+        self.later(seconds, lambda: complete(over, None))
+        self._pausing += 1
+        try:
+            await over
+        finally:
+            self._pausing -= 1
 
     def apart(self) -> Link:
         """Returns another link, which begins at the present node and ends with this link. Raises NodeClosed."""
@@ -446,7 +460,7 @@ class Link:
     def when_idle(self, then: Callable[[], object]) -> None:
         """Calls ``then`` as soon as nobody waits for a call."""
         calls = [*self._waiting, *[call for wire in self._wires for call in wire.calls.values()]]
-        if not self.collected and all(call.watches or call.completion.done() for call in calls):
+        if not (self.collected or self._pausing) and all(call.watches or call.completion.done() for call in calls):
             then()
         else:
             self.loop.call_later(_CHECK_PERIOD, self.when_idle, then)

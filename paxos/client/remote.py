@@ -22,7 +22,7 @@ from paxos.rpc.replies import LARGEST
 from paxos.rpc.verbs import VERBS
 from paxos.status import Leader
 from paxos.system.group_names import FIND_GROUP, checked_name
-from paxos.system.outcome import Outcome, required_key
+from paxos.system.outcome import required_key
 from paxos.tasks.completion import Completion, Then, ThenEach, nanoseconds
 from paxos.tasks.feeds import Attaching, Feed
 from paxos.tasks.subscriptions import NextChange
@@ -140,7 +140,7 @@ class RemoteGroup:
         self._post(writes.execute_many, done, self._target, data, timeout, _receiver(machine, values))
 
     def abandon(self, done: Completion, key: str | bytes, timeout: float) -> None:
-        self._post(writes.abandon, Then(done, lambda reply: Outcome(*reply)), self._target, required_key(key), timeout)
+        self._post(writes.abandon, done, self._target, required_key(key), timeout)
 
     def propose(self, done: Completion, value: _Value, timeout: float, machine: int | None) -> None:
         if type(value) is bytes and len(value) <= LARGEST:  # the fast path

@@ -15,21 +15,23 @@ from operator import methodcaller
 from typing import Any, Final
 
 from paxos.client.attempts import Attempts
-from paxos.client.link import Call, Heard, Link, Target, Word
+from paxos.client.link import Call, Link, Target, Word
 from paxos.codec.classes import type_name
 from paxos.errors import NotAvailable, OutcomeUnknown, PartialOutcome, Refused, ValueTooLarge
 from paxos.group._caller import deliver
 from paxos.group.numbers import MOST_BYTES
+from paxos.system.outcome import Outcome
 from paxos.tasks.completion import (
+    BatchRefused,
     Completion,
-    Sequel,
-    complete,
     complete_raised,
     complete_with,
     copied,
     cuts,
+    in_batches,
     nanoseconds,
 )
+from paxos.tasks.retry import Retry, in_doubt
 from paxos.tasks.runner import Future, run_call
 
 __all__ = ["abandon", "execute", "execute_many", "read"]
@@ -53,7 +55,10 @@ def _has_errors(outcomes: list[Any]) -> bool:
 
 
 class _Callers:
-    """The calls that share a request. As a completion, it stands for all of them. ``keys`` is empty without keys."""
+    """The calls that share a request. ``keys`` is empty without keys.
+
+    As a completion, it stands for the calls that it still has. So a coroutine returns only the results of those.
+    """
 
     __slots__ = ("completions", "forms", "keys", "values")
 
@@ -93,11 +98,14 @@ class _Callers:
         part.values, part.keys = self.values[start:end], self.keys[start:end]
         return part
 
-    def fail(self, errors: dict[int, BaseException]) -> list[int]:
-        """Ends the calls at some indexes, and forgets them. Returns the indexes that the other calls had."""
-        others = [index for index in range(len(self.values)) if index not in errors]
-        for index, error in errors.items():
-            complete_with(self.completions[index], error)
+    def fail(self, outcomes: Sequence[object], retry: Retry) -> list[int]:
+        """Ends the calls whose outcome is an error, and forgets them. Returns the indexes that the other calls had."""
+        others = []
+        for index, outcome in enumerate(outcomes):
+            if isinstance(outcome, BaseException):
+                complete_with(self.completions[index], retry.for_caller(outcome))
+            else:
+                others.append(index)
         self.keep(others)
         return others
 
@@ -105,8 +113,6 @@ class _Callers:
         return all(map(_IS_DONE, self.completions))
 
     def set_result(self, results: list[object], /) -> None:
-        if len(results) != len(self.values):
-            raise ValueError(f"it has {len(results)} results for {len(self.values)} values")
         deliver(self.completions, self.forms, results, None)
 
     def set_exception(self, error: BaseException, /) -> None:
@@ -130,8 +136,8 @@ def execute(
     callers: _Callers | None = link.collected.get(kind)
     if callers is None:
         callers, words = _Callers(), (machine, type_name(owner) if owner else "")
-        batch = (_Batch if key is None else _KeyedBatch)(link, group, callers, _until(link, timeout), words)
-        link.collect(kind, callers, batch.attempt)
+        attempts = Attempts(link, group, _until(link, timeout), keyed=key is not None)
+        link.collect(kind, callers, partial(_send_batch, attempts, callers, words))
     callers.completions.append(completion)
     callers.forms.append(form)
     callers.values.append(value)
@@ -139,88 +145,84 @@ def execute(
         callers.keys.append(key)
 
 
-class _Batch(Attempts):
-    """Calls of ``execute`` without keys. ``words`` name the state machine and the class.
+def _send_batch(attempts: Attempts, callers: _Callers, words: tuple[Word, ...]) -> None:
+    """Begins calls of ``execute``. ``words`` name the state machine and the class."""
+    run_call((_execute_keyed if callers.keys else _execute)(attempts, callers, words), callers)
+
+
+async def _prepare(attempts: Attempts, callers: _Callers, words: tuple[Word, ...]) -> None:
+    """Chooses the expiry of a batch. If the batch is too large for the group, new batches take over all its calls."""
+    limits = await attempts.choose_expiry()
+    size, count = limits.size, limits.values
+    if callers.keys:
+        count = max(min(count, size // 2 // _EACH_KEY), 1)
+        size -= count * _EACH_KEY
+    for part in callers.parts(size, count):
+        if part is not callers:
+            _send_batch(attempts.for_part(), part, words)
+
+
+async def _execute(attempts: Attempts, callers: _Callers, words: tuple[Word, ...]) -> list[object]:
+    """Sends calls without keys until their outcome is known.
 
     A node takes all values of a batch, or none. If it refuses some, the others are sent again under the same name, because an
     earlier attempt may have been applied. The attempts differ in length, so the number of results shows which one was applied.
     """
-
-    def __init__(self, link: Link, group: Target, callers: _Callers, until: float, words: tuple[Word, ...]) -> None:
-        super().__init__(link, group, callers, until)
-        self._callers, self._words = callers, words
-        self._indexes: dict[int, list[int]] = {}  # where the calls were in earlier attempts, by the length of those
-
-    def _limits(self, heard: Heard) -> tuple[int, int]:
-        return heard.limits.size, heard.limits.values
-
-    def _begin(self, heard: Heard) -> None:
-        for part in self._callers.parts(*self._limits(heard)):
-            batch = self
-            if part is not self._callers:
-                batch = type(self)(self._link, self._group, part, self._until, self._words)
-                batch._renewed = self._renewed
-            Attempts._begin(batch, heard)
-
-    def _request(self) -> tuple[str, Sequence[Word]]:
-        return "BATCH", (*self._words, self._name(), *self._callers.values)
-
-    def _answered(self, outcomes: list[Any], refused: bool) -> None:
-        if refused:
-            self._leave_out(outcomes)
-            return
-        if (indexes := self._indexes.get(len(outcomes))) is not None:
-            outcomes = [outcomes[index] for index in indexes]
-        self._close()
-        if _has_errors(outcomes):
-            outcomes = [outcomes[index] for index in self._fail(outcomes)]
-        self._callers.set_result(outcomes)
-
-    def _fail(self, outcomes: list[Any]) -> list[int]:
-        """Ends the calls whose outcome is an error. Returns the indexes of the others."""
-        errors = {index: self._told(each) for index, each in enumerate(outcomes) if isinstance(each, BaseException)}
-        return self._callers.fail(errors)
-
-    def _leave_out(self, refusals: list[Any]) -> None:
-        others = self._fail(refusals)
-        if self._doubt:
-            self._indexes = {length: [old[index] for index in others] for length, old in self._indexes.items()}
-            self._indexes[len(refusals)] = others
-        self.attempt()
+    earlier: dict[int, list[int]] = {}  # the indexes of the calls in earlier attempts, by the length of those
+    outcomes = None
+    try:
+        while outcomes is None:
+            if attempts.expiry is None:
+                await _prepare(attempts, callers, words)
+            if not (values := callers.values):
+                return []
+            try:
+                outcomes = await attempts.send("BATCH", (*words, attempts.name(), *values), len(values), earlier)
+            except BatchRefused as refusal:
+                others = callers.fail(refusal.args, attempts.retry)
+                if callers.done():
+                    return []
+                if attempts.retry.doubt:
+                    earlier = {length: [old[index] for index in others] for length, old in earlier.items()}
+                    earlier[len(values)] = others
+    finally:
+        attempts.close()
+    if (indexes := earlier.get(len(outcomes))) is not None:
+        outcomes = [outcomes[index] for index in indexes]
+    if _has_errors(outcomes):
+        outcomes = [outcomes[index] for index in callers.fail(outcomes, attempts.retry)]
+    return outcomes
 
 
-class _KeyedBatch(_Batch):
-    """Calls of ``execute`` with keys. Each value has its own outcome, and its key makes the next attempt safe."""
+async def _execute_keyed(attempts: Attempts, callers: _Callers, words: tuple[Word, ...]) -> list[object]:
+    """Sends calls with keys until each has its own outcome. Its key makes the next attempt safe."""
+    while True:
+        if attempts.expiry is None:
+            await _prepare(attempts, callers, words)
+        if not (values := callers.values):
+            return []
+        outcomes = await attempts.send("KEYED", (*words, *callers.keys, *values), len(values))
+        if outcomes is not None:
+            if not _has_errors(outcomes):
+                return outcomes
+            if (error := _settle(callers, outcomes, attempts.retry)) is not None:
+                await attempts.failed(error)
+        callers.forget_cancelled()  # their callers may have abandoned the keys
 
-    keyed = True
 
-    def _limits(self, heard: Heard) -> tuple[int, int]:
-        size = heard.limits.size
-        count = max(min(heard.limits.values, size // 2 // _EACH_KEY), 1)
-        return size - count * _EACH_KEY, count
-
-    def _request(self) -> tuple[str, Sequence[Word]]:
-        if self._doubt:
-            self._callers.forget_cancelled()  # their callers may have abandoned the keys
-        return "KEYED", (*self._words, *self._callers.keys, *self._callers.values)
-
-    def _answered(self, outcomes: list[Any], refused: bool) -> None:
-        callers = self._callers
-        if not _has_errors(outcomes):
-            callers.set_result(outcomes)
-            return
-        passing = OutcomeUnknown if any(isinstance(each, OutcomeUnknown) for each in outcomes) else NotAvailable
-        again = []
-        for index, outcome in enumerate(outcomes):
-            if isinstance(outcome, passing):
-                again.append(index)
-            elif isinstance(outcome, BaseException):
-                complete_with(callers.completions[index], self._told(outcome))
-            else:
-                callers.part(index, index + 1).set_result([outcome])
-        if again:
-            callers.keep(again)
-            self.set_exception(outcomes[again[0]])
+def _settle(callers: _Callers, outcomes: list[Any], retry: Retry) -> BaseException | None:
+    """Ends the calls with keys whose outcome is final, and forgets them. Returns the error of the others, if any remain."""
+    transient = OutcomeUnknown if any(isinstance(each, OutcomeUnknown) for each in outcomes) else NotAvailable
+    again = []
+    for index, outcome in enumerate(outcomes):
+        if isinstance(outcome, transient):
+            again.append(index)
+        elif isinstance(outcome, BaseException):
+            complete_with(callers.completions[index], retry.for_caller(outcome))
+        else:
+            callers.part(index, index + 1).set_result([outcome])
+    callers.keep(again)
+    return outcomes[again[0]] if again else None
 
 
 # ---- execute_many ----
@@ -230,69 +232,50 @@ def execute_many(
     link: Link, completion: Completion, group: Target, values: list[bytes], timeout: float, words: tuple[Word, ...]
 ) -> None:
     """Begins a call of ``execute_many``. ``words`` name the state machine and the classes."""
-    _Many(link, group, completion, _until(link, timeout), words, values).attempt()
+    if not completion.done():
+        run_call(_execute_many(link, group, values, _until(link, timeout), words), completion)
 
 
-class _Many(Attempts):
-    """Gets the limits, and then sends one batch after the other."""
+async def _execute_many(
+    link: Link, group: Target, values: list[bytes], until: float, words: tuple[Word, ...]
+) -> list[object]:
+    first = Attempts(link, group, until, keyed=False)
+    limits = await first.choose_expiry()
 
-    def __init__(
-        self, link: Link, group: Target, completion: Completion, until: float, words: tuple[Word, ...],
-        values: list[bytes], moves: int | None = None,
-    ) -> None:  # fmt: skip
-        super().__init__(link, group, completion, until, moves)
-        self._words, self._values = words, values
+    async def send(batch: list[bytes]) -> list[object]:
+        # Later batches must go to the cluster that has executed the first one.
+        attempts, outcomes = Attempts(link, group, until, keyed=False, moves=first.moves), None
+        try:
+            while outcomes is None:
+                outcomes = await attempts.send("BATCH", (*words, attempts.name(), *batch), len(batch))
+        except BatchRefused as refusal:
+            if attempts.retry.doubt:
+                error = next(filter(None, refusal.args))
+                raise in_doubt(error) from error
+            raise
+        finally:
+            attempts.close()
+        if _has_errors(outcomes):
+            raise PartialOutcome("some values have no result; see .outcomes", outcomes)
+        return outcomes
 
-    def _begin(self, heard: Heard) -> None:
-        def send(sequel: Completion, values: list[bytes]) -> None:
-            # Later batches must go to the cluster that has executed the first one.
-            _Step(self._link, self._group, sequel, self._until, self._words, values, heard.moves).attempt()
-
-        ends = cuts(self._values, heard.limits.size, heard.limits.values, heard.limits.size)
-        Sequel(self._completion, self._values, ends, send).send_next()
-
-
-class _Step(_Many):
-    """One batch of ``execute_many``."""
-
-    _completion: Sequel
-    _begin = Attempts._begin
-
-    def _request(self) -> tuple[str, Sequence[Word]]:
-        return "BATCH", (*self._words, self._name(), *self._values)
-
-    def _answered(self, outcomes: list[Any], refused: bool) -> None:
-        self._close()
-        if refused and self._doubt:
-            self._end(next(filter(None, outcomes)))
-        elif refused:
-            self._completion.refuse(outcomes)
-        elif _has_errors(outcomes):
-            self._completion.set_exception(PartialOutcome("some values have no result; see .outcomes", outcomes))
-        else:
-            self._completion.set_result(outcomes)
+    return await in_batches(values, cuts(values, limits.size, limits.values, limits.size), send)
 
 
 # ---- abandon ----
 
 
 def abandon(link: Link, completion: Completion, group: Target, key: bytes, timeout: float) -> None:
-    """Begins a call of ``abandon``. ``completion`` gets a list with one item: whether a value was applied."""
-    _Abandon(link, group, completion, _until(link, timeout), key).attempt()
+    """Begins a call of ``abandon``."""
+    if not completion.done():
+        run_call(_abandon(Attempts(link, group, _until(link, timeout), keyed=True), key), completion)
 
 
-class _Abandon(Attempts):
-    keyed = True
-
-    def __init__(self, link: Link, group: Target, completion: Completion, until: float, key: bytes) -> None:
-        super().__init__(link, group, completion, until)
-        self._key = key
-
-    def _request(self) -> tuple[str, Sequence[Word]]:
-        return "ABANDON", (self._key,)
-
-    def _answered(self, outcomes: list[Any], refused: bool) -> None:
-        complete(self._completion, outcomes)
+async def _abandon(attempts: Attempts, key: bytes) -> Outcome:
+    outcomes = None
+    while outcomes is None:
+        outcomes = await attempts.send("ABANDON", (key,), 1)
+    return Outcome(*outcomes)
 
 
 # ---- typed reads ----

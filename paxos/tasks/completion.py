@@ -6,7 +6,7 @@ import asyncio
 import concurrent.futures
 import contextlib
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import InvalidStateError
 from dataclasses import dataclass
 from typing import Any, Final, Protocol, TypeVar
@@ -23,6 +23,7 @@ from paxos.errors import (
 
 __all__ = [
     "NOBODY",
+    "BatchRefused",
     "Completion",
     "Many",
     "Part",
@@ -37,6 +38,7 @@ __all__ = [
     "copied",
     "cuts",
     "fail",
+    "in_batches",
     "nanoseconds",
 ]
 
@@ -322,6 +324,45 @@ class Sequel:
             self._outcomes += [error] * (self._ends[-1] - len(self._outcomes))
             self._outcomes += [unsent] * (len(self._values) - len(self._outcomes))
             self.send_next()
+
+
+class BatchRefused(Exception):
+    """No value of a batch was proposed. ``args`` has the error of each bad value, and None for each other one."""
+
+
+async def in_batches(
+    values: list[bytes], ends: list[int], send: Callable[[list[bytes]], Awaitable[Sequence[object]]]
+) -> list[object]:
+    """Sends the batches of an ``execute_many`` call, each after the outcome of the one before. Returns all results.
+
+    ``ends`` divides the values; see :func:`cuts`. ``send`` raises PartialOutcome if an applied batch lacks some results.
+    """
+    outcomes: list[object] = []
+    partial = False
+    for end in ends:
+        if len(outcomes) == len(values):
+            break
+        try:
+            outcomes += await send(values[len(outcomes) : end])
+            continue
+        except PartialOutcome as error:
+            outcomes += error.outcomes
+        except BatchRefused as refusal:
+            if not outcomes:
+                raise next(filter(None, refusal.args)) from None
+            unsent = NotAvailable("another value of the call was refused, so this value was not executed")
+            outcomes += [error or unsent for error in refusal.args] + [unsent] * (len(values) - end)
+        except Exception as error:
+            if not outcomes and (len(ends) == 1 or isinstance(error, Refused | ConfigError | TypeError)):
+                raise  # it is the outcome of all values
+            unsent = NotAvailable("an earlier value of the call has no outcome, so this value was not executed")
+            outcomes += [error] * (end - len(outcomes)) + [unsent] * (len(values) - end)
+        partial = True
+    if partial:
+        raise PartialOutcome(
+            f"some of {len(values)} values have no result; .outcomes has each result or error", outcomes
+        )
+    return outcomes
 
 
 def copied(error: BaseException) -> BaseException:

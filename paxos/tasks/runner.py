@@ -160,8 +160,8 @@ def run_call(call: Coroutine[Any, Any, object], completion: Completion) -> None:
     except StopIteration as stop:
         result = stop.value
     except Exception as error:
-        if completion is NOBODY:
-            raise
+        if completion is NOBODY and not isinstance(error, PaxosError):
+            raise  # a bug, which no caller would report
         # The frames and their futures would keep an expected error, and with it the node, alive in a cycle.
         complete_with(completion, error.with_traceback(None) if isinstance(error, PaxosError | UserError) else error)
         return

@@ -386,9 +386,9 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "new-key-for-each-attempt",
         "39: each attempt of a client has another key",
-        "client/attempts.py:set_exception",
-        "        self._doubt |= unknown\n",
-        "        self._doubt |= unknown\n        self._completion.keys = [key + b'2' for key in self._completion.keys]\n",
+        "client/writes.py:_execute_keyed",
+        "callers.forget_cancelled()",
+        "callers.keys = [key + b'2' for key in callers.keys]",
         hunt="test cluster/test_keys.py::test_a_client_goes_on_at_another_node",
     ),
     Mutant(
