@@ -221,7 +221,7 @@ class Options:
     """A write or a read that takes longer at this node logs a warning that says where its time went. For 5 s after such a
     line, only a call that is twice as slow gets one. 0: no call counts as slow."""
     max_value: int = _number(10 << 20, Bounds(1, 64 << 20, "bytes"))
-    """Largest size of a value that is proposed at this node. Larger values are refused with ``ValueTooLarge``.
+    """Largest size of a value that is proposed at this node. Larger values are refused with ``InvalidValue``.
     The node learns larger values of other nodes, whatever this option says."""
     max_wait: float = _number(1.0, Bounds(0, 60, "seconds"))
     """Limit for the expected waiting time of a new proposal. If the node expects a longer wait, it refuses the proposal

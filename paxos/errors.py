@@ -17,31 +17,22 @@ from typing import Self
 __all__ = [
     "AccessDenied",
     "Applied",
-    "BackupFailed",
-    "CheckpointFailed",
+    "ChangeRefused",
     "ConfigError",
-    "DamagedBackup",
-    "DamagedCheckpoint",
-    "DamagedLog",
     "DamagedState",
-    "DirectoryInUse",
     "DiskFull",
     "Diverged",
     "EventRefused",
     "EventsLost",
     "Fenced",
-    "GroupRefused",
-    "InvalidCursor",
     "InvalidValue",
     "KeyReused",
-    "MembershipRefused",
     "NodeClosed",
     "NotAvailable",
     "OutcomeUnknown",
     "Overloaded",
     "PartialOutcome",
     "PaxosError",
-    "RecoveryRefused",
     "Refused",
     "ResultNotKept",
     "SchemaDiffers",
@@ -49,9 +40,7 @@ __all__ = [
     "StorageError",
     "UnknownGroup",
     "UnknownVersion",
-    "ValueTooLarge",
     "VersionRefused",
-    "WrongDirectory",
 ]
 
 
@@ -104,12 +93,9 @@ class DiskFull(Refused):
     """
 
 
-class ValueTooLarge(Refused):
-    """The value is larger than the option ``max_value`` allows."""
-
-
 class InvalidValue(Refused):
-    """An argument of a command is bad, or ``validate`` has refused the value. Its exception then is in ``__cause__``."""
+    """The value is larger than ``max_value``, an argument of a command is bad, or ``validate`` has refused the value. The
+    exception of ``validate`` is in ``__cause__``."""
 
 
 class NodeClosed(Refused):
@@ -124,13 +110,9 @@ class AccessDenied(Refused):
 WAS_REMOVED = "was removed from the cluster"
 
 
-class MembershipRefused(Refused):
-    """A change of the members was refused, because it is impossible or would harm the cluster. The message says what to
-    do."""
-
-
-class GroupRefused(Refused):
-    """A group was not created or dropped. The message names the group and the reason."""
+class ChangeRefused(Refused):
+    """A change of the members or of the groups was refused, because it is impossible or would harm the cluster. The message
+    says what to do."""
 
 
 class UnknownGroup(Refused, LookupError):
@@ -213,10 +195,6 @@ class ConfigError(PaxosError, ValueError):
     do."""
 
 
-class InvalidCursor(ConfigError):
-    """A cursor is garbled, or belongs to another group."""
-
-
 class UnknownVersion(ConfigError):
     """The code of this node does not know the version of the rules that its data needs, so the node applies nothing."""
 
@@ -232,20 +210,8 @@ class Diverged(PaxosError):
 
 
 class StorageError(PaxosError):
-    """The data directory cannot be used. The message names the file, and says what to do."""
-
-
-class DamagedLog(StorageError):
-    """The log is damaged: data that was durable has a wrong checksum or is missing. Nothing was changed on the disk."""
-
-
-class DamagedCheckpoint(StorageError):
-    """A checkpoint is damaged, or another node has sent a damaged part of a checkpoint. The message names the file and
-    the offset."""
-
-
-class DamagedBackup(StorageError):
-    """A backup is damaged or incomplete. The message names the offset, and the data that is stored there."""
+    """A data directory or a backup cannot be used: for example, it is damaged, in use, or belongs to another node. The message
+    names the file, and says what to do."""
 
 
 class DamagedState(StorageError):
@@ -279,6 +245,26 @@ def caught_damage() -> DamagedState | None:
     return error
 
 
+# Only the library tells the next classes apart. Callers catch their public bases.
+
+
+class ValueTooLarge(InvalidValue):
+    """The value is larger than the option ``max_value`` allows."""
+
+
+class DamagedLog(StorageError):
+    """The log is damaged: data that was durable has a wrong checksum or is missing. Nothing was changed on the disk."""
+
+
+class DamagedCheckpoint(StorageError):
+    """A checkpoint is damaged, or another node has sent a damaged part of a checkpoint. The message names the file and
+    the offset."""
+
+
+class DamagedBackup(StorageError):
+    """A backup is damaged or incomplete. The message names the offset, and the data that is stored there."""
+
+
 class DirectoryInUse(StorageError):
     """Another process uses the data directory."""
 
@@ -296,10 +282,6 @@ class RecoveryRefused(StorageError):
 
 class CheckpointFailed(PaxosError):
     """A checkpoint could not be made, for the reason in the message. The node continues, and keeps its log."""
-
-
-class BackupFailed(PaxosError):
-    """A backup could not be made, for the reason in the message. The node continues."""
 
 
 def error_repr(error: BaseException) -> str:

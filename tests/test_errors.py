@@ -19,8 +19,9 @@ import paxos.recipes
 import paxos.testing
 from nodes import DEADLINE, book
 from paxos.codec.table import Table
+from paxos.errors import ValueTooLarge
 from paxos.machine import outcomes
-from paxos.rpc.replies import Raised, decode_error
+from paxos.rpc.replies import Raised, decode_error, encode
 
 PUBLIC = {
     kind
@@ -40,6 +41,13 @@ def test_each_error_can_be_pickled_and_copied(kind: type[BaseException]) -> None
     pickled = [pickle.loads(pickle.dumps(error, protocol)) for protocol in range(pickle.HIGHEST_PROTOCOL + 1)]
     for twin in (copy.copy(error), copy.deepcopy(error), *pickled):
         assert (type(twin), twin.args, str(twin), vars(twin)) == (kind, error.args, str(error), vars(error))
+
+
+def test_a_client_gets_a_private_error_as_it_is() -> None:
+    """Clients split a batch that is too large. Their callers catch the public base."""
+    error = decode_error(encode(ValueTooLarge("text"))[1:].decode())
+    assert type(error) is ValueTooLarge
+    assert isinstance(error, paxos.InvalidValue)
 
 
 def test_no_error_tells_two_outcomes() -> None:

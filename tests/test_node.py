@@ -16,6 +16,7 @@ import pytest
 import paxos
 from handles import leads
 from nodes import DEADLINE, Journal, book, cluster, leader_of, until
+from paxos.errors import DirectoryInUse, ValueTooLarge, WrongDirectory
 from ports import free_port
 
 
@@ -262,9 +263,9 @@ def test_invalid_proposals_are_refused_at_once(tmp_path: Path) -> None:
     async def main() -> None:
         async with cluster(tmp_path, 1, tuning=paxos.Tuning(max_pending=4), max_value=1000) as nodes:
             node = nodes[1]
-            with pytest.raises(paxos.ValueTooLarge, match="1001 bytes"):
+            with pytest.raises(ValueTooLarge, match="1001 bytes"):
                 node.propose(b"x" * 1001)
-            with pytest.raises(paxos.ValueTooLarge):
+            with pytest.raises(ValueTooLarge):
                 node.propose_many([b"ok", b"x" * 1001])
             assert await node.propose(b"x" * 1000, timeout=DEADLINE) == 0, "the limit itself is allowed"
             futures = [node.propose(b"%d" % i, timeout=DEADLINE) for i in range(4)]
@@ -375,9 +376,9 @@ def test_a_node_warns_once_of_a_doubtful_configuration(
 def test_a_directory_of_another_node_or_in_use_is_refused(tmp_path: Path) -> None:
     async def main() -> None:
         async with cluster(tmp_path, 1):
-            with pytest.raises(paxos.DirectoryInUse):
+            with pytest.raises(DirectoryInUse):
                 await paxos.Node.open(tmp_path / "1", node_id=1, cluster=book(1), state_machine=Journal)
-        with pytest.raises(paxos.WrongDirectory):
+        with pytest.raises(WrongDirectory):
             await paxos.Node.open(tmp_path / "1", node_id=2, cluster=book(2), state_machine=Journal)
 
     asyncio.run(main())

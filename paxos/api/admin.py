@@ -67,7 +67,7 @@ class Admin(_Admin):
         log that the checkpoint covers. If a checkpoint is already being made, this method waits for that checkpoint. If
         the state machine's ``snapshot`` raises an exception, this method raises it, too.
 
-        :raises CheckpointFailed, StorageError: the checkpoint could not be made, for the reason in the message.
+        :raises PaxosError: the checkpoint could not be made, for the reason in the message.
         :raises NodeClosed: the node was closed.
         """
         done = self._waiter.expect(math.inf)
@@ -192,7 +192,7 @@ class Admin(_Admin):
         :param address: ``HOST:PORT`` at which the other nodes reach the new node.
         :param observer: add the node as an observer. An observer never votes, and delays no write. It applies values,
             answers reads and takes proposals.
-        :raises MembershipRefused: another member has this address, the member with this id has another address, or
+        :raises ChangeRefused: another member has this address, the member with this id has another address, or
             there are 31 members already.
         :raises ConfigError: the id or the address is not valid.
         :raises NodeClosed: the node was closed.
@@ -220,7 +220,7 @@ class Admin(_Admin):
             their data.
         :param force: remove the node even if the leader has no connection to a majority of the remaining voters. If
             these voters never return, the cluster cannot choose values any more.
-        :raises MembershipRefused: the node is no member, or it is the only voter, or the leader has no connection to a
+        :raises ChangeRefused: the node is no member, or it is the only voter, or the leader has no connection to a
             majority of the remaining voters (then the message names the missing nodes).
         """
         kind = ChangeKind.REMOVE_FORCED if force else ChangeKind.REMOVE
@@ -236,7 +236,7 @@ class Admin(_Admin):
         With named groups, ``old`` stays a member until it is replaced in each of them. Keep its data until then.
 
         :param address: ``HOST:PORT`` at which the other nodes reach ``new``.
-        :raises MembershipRefused: ``old`` is no voter, ``new`` is a voter already, or another member has the address.
+        :raises ChangeRefused: ``old`` is no voter, ``new`` is a voter already, or another member has the address.
         """
         return await self._change(MembershipChange.checked(ChangeKind.REPLACE, new, old, address), timeout)
 
@@ -246,7 +246,7 @@ class Admin(_Admin):
         The observer first becomes a learner, and then a voter after it has caught up. This method returns the members
         as soon as the node is a learner. For other errors, see :meth:`add`.
 
-        :raises MembershipRefused: the node is no member, or is being removed.
+        :raises ChangeRefused: the node is no member, or is being removed.
         """
         return await self._change(MembershipChange.checked(ChangeKind.PROMOTE, node_id, 0, ""), timeout)
 
@@ -255,7 +255,7 @@ class Admin(_Admin):
 
         The member itself must listen at this address; see :meth:`Node.open`. For other errors, see :meth:`add`.
 
-        :raises MembershipRefused: the node is no member, or another member has the address.
+        :raises ChangeRefused: the node is no member, or another member has the address.
         """
         return await self._change(MembershipChange.checked(ChangeKind.MOVE, node_id, 0, address), timeout)
 
@@ -285,7 +285,7 @@ class Admin(_Admin):
         :param voters: voters of the cluster that know the kind of the group. None: all voters, also later ones.
         :raises ConfigError: the voters are not valid.
         :raises UnknownGroup: there is no group with this name.
-        :raises GroupRefused: some nodes do not know the kind, the group was dropped, or it was given other voters meanwhile.
+        :raises ChangeRefused: some nodes do not know the kind, the group was dropped, or it was given other voters meanwhile.
         :raises OutcomeUnknown, NotAvailable: the group does not have these voters yet. The message says what it waits for.
             The change may still happen.
         """
@@ -339,7 +339,7 @@ class Admin(_Admin):
             ``missing`` of the result names them.
         :param timeout: the time within which each group must find its leader and catch up. The copy has no time limit.
         :raises ConfigError: the file exists, or its directory does not.
-        :raises BackupFailed: a group is not on this node, has no majority, or cannot make a checkpoint. Or the file cannot
+        :raises PaxosError: a group is not on this node, has no majority, or cannot make a checkpoint. Or the file cannot
             be written.
         :raises NodeClosed: the node was closed.
         """

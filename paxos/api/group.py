@@ -93,8 +93,7 @@ class Group:
         :raises Fenced: the key was abandoned; see :meth:`abandon`.
         :raises ResultNotKept: the value was executed before. Its result was no plain data of at most 4 KiB, or is gone.
         :raises VersionRefused: the command needs a later version of the rules than the one in force; see :meth:`Admin.upgrade`.
-        :raises ValueTooLarge: the value is larger than ``max_value``.
-        :raises InvalidValue: :meth:`StateMachine.validate` has refused the value.
+        :raises InvalidValue: the value is larger than ``max_value``, or :meth:`StateMachine.validate` has refused it.
         :raises ConfigError: ``machine`` is missing or not valid.
         :raises NodeClosed: the node or the client was closed.
         """
@@ -334,7 +333,7 @@ class Group:
             ever. A quiet topic is no reason for an error.
         :param machine: the id or the class of a state machine, to get only its events. None: those of all in the group.
         :raises EventsLost: the group no longer has the next event, or the cursor is of another epoch, or an event was refused.
-        :raises InvalidCursor: the cursor is garbled, or belongs to another group.
+        :raises ConfigError: the cursor is garbled, or belongs to another group.
         :raises NotAvailable: the node is cut off, or its state machine has failed or is blocked. Go on, or use another node.
         :raises UnknownGroup: the group was dropped.
         :raises NodeClosed: the node or the client was closed.
@@ -438,7 +437,7 @@ class FirstGroup(Group):
             the number of these voters, as far as it has nodes. If this node is not among them, the methods of the
             returned group raise ``NotAvailable``. The error names the right nodes.
         :raises ConfigError: the name, the kind or the voters are not valid.
-        :raises GroupRefused: the group exists with another kind or is still being dropped, or some nodes do not know the kind.
+        :raises ChangeRefused: the group exists with another kind or is still being dropped, or some nodes do not know the kind.
         :raises OutcomeUnknown, NotAvailable: the group may or may not exist. Call this method again.
         """
         done = self._expect(timeout)

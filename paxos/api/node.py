@@ -137,7 +137,7 @@ class Node(FirstGroup, AnyNode):
         :param kinds: the kinds of groups that this node knows, as ``{name: state machine}``; see :meth:`create_group`.
         :param options: see :class:`paxos.Options`.
         :raises ConfigError: an option, an address or a port is not usable, or gevent has replaced the threads.
-        :raises MembershipRefused: the cluster at ``join`` does not take this node. The message says why.
+        :raises ChangeRefused: the cluster at ``join`` does not take this node. The message says why.
         :raises StorageError: the directory is in use, belongs to another node, or is damaged.
         """
         refuse_greenlets()

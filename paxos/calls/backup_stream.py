@@ -26,7 +26,6 @@ from paxos.checkpoints.snapshot import table_in
 from paxos.cluster.groups import Groups
 from paxos.config import CATCH_UP
 from paxos.errors import (
-    BackupFailed,
     CheckpointFailed,
     DamagedCheckpoint,
     NodeClosed,
@@ -102,7 +101,7 @@ class BackupStream(io.RawIOBase):
         try:
             with self._reading:
                 if self._stop.done():  # a backup that has failed must not seem to be complete
-                    raise BackupFailed("this backup was closed, or has failed: begin another one")
+                    raise PaxosError("this backup was closed, or has failed: begin another one")
                 while at < len(room) and (rest := self._rest or memoryview(next(self._parts, b""))):
                     size = min(len(room) - at, len(rest))
                     room[at : at + size], self._rest = rest[:size], rest[size:]
@@ -170,17 +169,17 @@ class _Taking:
                 yield msgspec.json.encode(self._left_out(row, error))
             else:
                 if 0 < schemas.newest(row.kind) < group.agreed.in_force:  # the restored group would wait for its schema
-                    raise BackupFailed(f"the kind {row.kind!r} was upgraded during the backup. Make the backup again")
+                    raise PaxosError(f"the kind {row.kind!r} was upgraded during the backup. Make the backup again")
                 yield from self._saved(row.id, group, manifest)
         yield END
 
     def _check_all_here(self) -> None:
-        """Raises BackupFailed if this node lacks groups, so that the caller need not wait for a useless copy."""
+        """Raises PaxosError if this node lacks groups, so that the caller need not wait for a useless copy."""
         node, rows = self._groups.first.node_id, self._groups.table.rows.copy().values()
         staying = [row for row in rows if row.id not in self._groups.table.dropping]
         if away := [row for row in staying if not row.everywhere and node not in row.hosts]:
             named = listed([f"{row.name!r} is on the nodes {list(row.hosts)}" for row in away])
-            raise BackupFailed(f"node {node} lacks {len(away)} of {len(rows)} groups: {named}. {_PARTIAL}")
+            raise PaxosError(f"node {node} lacks {len(away)} of {len(rows)} groups: {named}. {_PARTIAL}")
 
     def _left_out(self, row: GroupRow, error: PaxosError) -> GroupHead:
         """Returns the record for a group without a checkpoint. Raises an error if the backup cannot do without it."""
@@ -190,7 +189,7 @@ class _Taking:
         if isinstance(error, UnknownGroup) or row.id in table.dropping or table.was_dropped(row.id):
             return GroupHead(row.id, row.name, "dropped")
         if not self._partial:
-            raise BackupFailed(f"{error}. To leave this group out, use --partial or partial=True") from error
+            raise PaxosError(f"{error}. To leave this group out, use --partial or partial=True") from error
         return GroupHead(row.id, row.name, "missing", "".join(filter(str.isprintable, str(error)[:1000])))
 
     def _catch_up(self, group: Group) -> None:
@@ -211,7 +210,7 @@ class _Taking:
                 or group.state.lost_majority
                 or f"{late}. Try again, or try another node"
             )
-            raise BackupFailed(f"no backup of {group_title(group.name)}: {why}") from error
+            raise PaxosError(f"no backup of {group_title(group.name)}: {why}") from error
 
     def _checkpoint(self, group: Group) -> Manifest:
         """Returns a checkpoint with all acknowledged values. The node keeps it until the next call."""
@@ -227,7 +226,7 @@ class _Taking:
                     raise group.state.gone() from None  # perhaps only the group has ended
                 except Exception as error:  # snapshot() may raise any exception
                     why = error if isinstance(error, PaxosError) else error_repr(error)
-                    raise BackupFailed(f"a backup needs a checkpoint of {group_title(group.name)}: {why}") from error
+                    raise PaxosError(f"a backup needs a checkpoint of {group_title(group.name)}: {why}") from error
                 finally:
                     self.awaited = None
             self._pins.enter_context(store.pinned(range(instance, instance + 1)))
@@ -251,7 +250,7 @@ class _Taking:
             if isinstance(error, DamagedCheckpoint):  # otherwise an idle group would offer it to each later backup
                 group.tasks.background.soon(partial(group.checkpoints.on_damage, instance, str(error)))
             why = group.state.gone() if group.closed else error
-            raise BackupFailed(
+            raise PaxosError(
                 f"node {group.node_id} cannot read its checkpoint of {group_title(group.name)}: {why}. Try again, or try "
                 "another node"
             ) from error
@@ -262,5 +261,5 @@ class _Taking:
         self._wait([future, self._stop])
         if self._stop.done():
             future.cancel()
-            raise BackupFailed("the backup was given up")
+            raise PaxosError("the backup was given up")
         return future.result()

@@ -14,7 +14,7 @@ from typing import BinaryIO
 
 from paxos.checkpoints.backup_format import BackupReader
 from paxos.checkpoints.files import SYNC_BYTES
-from paxos.errors import BackupFailed, ConfigError
+from paxos.errors import ConfigError, PaxosError
 from paxos.kernel import sync_all, sync_data
 from paxos.log._data_dir import sync_directory
 from paxos.status import BackupInfo
@@ -39,7 +39,7 @@ def save_backup(
             # One large sync at the end would delay the log of a node that uses the same disk.
             return _copy(read, file, lambda: sync_data(file.fileno()), progress)
     except OSError as error:
-        raise BackupFailed(f"{to} cannot be written: {error.strerror or error}. Name another place") from error
+        raise PaxosError(f"{to} cannot be written: {error.strerror or error}. Name another place") from error
 
 
 async def save_apart(stream: io.RawIOBase, to: str | os.PathLike[str] | BinaryIO) -> BackupInfo:

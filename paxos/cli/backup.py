@@ -15,7 +15,7 @@ from typing import Final
 
 import click
 
-from paxos import BackupFailed, BackupInfo
+from paxos import BackupInfo, PaxosError
 from paxos.cli.files import exit_on_sigterm, refusing, showing_progress
 from paxos.cli.params import Commands, json_option, parse_cluster, parsed
 from paxos.cli.resp_client import ask, connect_node
@@ -108,7 +108,7 @@ def create(file: str, at: Target, partial: bool, rate: float | None, timeout: fl
             try:
                 info = save_backup(read, to, progress)
             except OSError as error:
-                raise BackupFailed(f"stdout: {error.strerror}. The backup is incomplete") from error
+                raise PaxosError(f"stdout: {error.strerror}. The backup is incomplete") from error
     print_backup("stdout" if file == "-" else file, info, as_json, err=file == "-")
 
 

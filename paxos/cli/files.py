@@ -12,7 +12,8 @@ import click
 from rich.console import Console
 from rich.progress import BarColumn, Progress, TaskID, TextColumn, TimeRemainingColumn
 
-from paxos import ConfigError, DirectoryInUse
+from paxos import ConfigError
+from paxos.errors import DirectoryInUse
 
 
 @contextlib.contextmanager

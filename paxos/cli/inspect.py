@@ -17,7 +17,7 @@ from typing import Any, Final
 import click
 from typing_extensions import Buffer
 
-from paxos import ConfigError, DamagedCheckpoint, DirectoryInUse, SchemaDiffers, StateMachine, StateMachineFailed
+from paxos import ConfigError, SchemaDiffers, StateMachine, StateMachineFailed
 from paxos.cli import log_listing, rehearse
 from paxos.cli.app_option import app_option, revision_option
 from paxos.cli.backup import print_backup
@@ -25,7 +25,7 @@ from paxos.cli.files import exit_on_sigterm, refusing, showing_progress
 from paxos.cli.params import Commands, json_option, parsed
 from paxos.cli.resp_client import ask, connect_node
 from paxos.cli.target import Target, login_options
-from paxos.errors import group_title, listed
+from paxos.errors import DamagedCheckpoint, DirectoryInUse, group_title, listed
 from paxos.kv import KvStateMachine
 from paxos.kv.values import MalformedValue, described
 from paxos.offline import (

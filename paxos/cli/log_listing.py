@@ -12,8 +12,8 @@ from typing import Any, Final
 
 import click
 
-from paxos import DamagedLog
 from paxos.cli.files import refusing, showing_progress
+from paxos.errors import DamagedLog
 from paxos.offline import (
     TYPES,
     WITH_INSTANCE,

@@ -147,7 +147,7 @@ async def opened(
                     options.data, node_id=options.node_id, cluster=options.cluster, bind=options.bind, on_alarm=on_alarm,
                     **machines, **options.options,
                 )  # fmt: skip
-            except paxos.MembershipRefused as error:
+            except paxos.ChangeRefused as error:
                 if WAS_REMOVED not in str(error):
                     raise
                 if said != str(error):

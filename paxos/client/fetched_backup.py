@@ -12,7 +12,7 @@ from typing import Any
 from typing_extensions import Buffer
 
 from paxos.client.link import Call, Link, Target
-from paxos.errors import BackupFailed, NotAvailable, OutcomeUnknown
+from paxos.errors import NotAvailable, OutcomeUnknown, PaxosError
 from paxos.tasks.completion import NOBODY, Completion, ThreadFuture, complete
 
 __all__ = ["FetchedBackup"]
@@ -58,7 +58,7 @@ class FetchedBackup(io.RawIOBase):
 
     def _check_open(self) -> None:
         if self._stop.done():  # a backup that has failed must not seem to be complete
-            raise BackupFailed("this backup was closed, or has failed: begin another one")
+            raise PaxosError("this backup was closed, or has failed: begin another one")
 
     def _fetch(self) -> bytes:
         part: ThreadFuture[bytes] = ThreadFuture()
@@ -70,7 +70,7 @@ class FetchedBackup(io.RawIOBase):
         try:
             return part.result()
         except (NotAvailable, OutcomeUnknown) as error:
-            raise BackupFailed(f"the backup is incomplete, so begin another one: {error}") from error
+            raise PaxosError(f"the backup is incomplete, so begin another one: {error}") from error
 
     def _ask(self, link: Link, part: Completion, words: tuple[str, ...]) -> None:
         self._check_open()

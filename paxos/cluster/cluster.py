@@ -16,7 +16,7 @@ from paxos.cluster.member_steps import MemberSteps
 from paxos.cluster.missing_voters import MissingVoters
 from paxos.cluster.versions import Versions
 from paxos.config import voter_ids
-from paxos.errors import ConfigError, GroupRefused, NotAvailable, OutcomeUnknown, PaxosError, UnknownGroup
+from paxos.errors import ChangeRefused, ConfigError, NotAvailable, OutcomeUnknown, PaxosError, UnknownGroup
 from paxos.group.group import Group
 from paxos.group.state import State
 from paxos.members.change_requests import MembershipChanges
@@ -199,7 +199,7 @@ class Cluster:
             if (row := self._table.find(name)) is None:
                 raise UnknownGroup(f"there is no group {name!r}")
             if row.id in self._table.dropping:
-                raise GroupRefused(f"group {name!r}: it is being dropped")
+                raise ChangeRefused(f"group {name!r}: it is being dropped")
             staying = staying_voters(first.members.present(), dict.fromkeys(self._table.leaving.copy(), 0))
             if voters is not None and not 0 < len(staying.intersection(voters)) == len(voters):
                 raise ConfigError(
@@ -208,13 +208,13 @@ class Cluster:
                 )
             answer = await self._commit(SetVoters(row.id, voters).encode(), deadline)
             if answer.group is None:
-                raise GroupRefused(f"group {name!r}: {answer.refusal}")
+                raise ChangeRefused(f"group {name!r}: {answer.refusal}")
             (info,) = self._groups.describe([asked := answer.group])
             async for _ in self._tasks.attempts(deadline, first=0.02):
                 if (now := self._table.rows.get(row.id)) is None:
-                    raise GroupRefused(f"group {name!r}: it has been dropped")
+                    raise ChangeRefused(f"group {name!r}: it has been dropped")
                 if (now.everywhere, now.hosts) != (asked.everywhere, asked.hosts):
-                    raise GroupRefused(f"group {name!r}: it was given other voters meanwhile. Look at the groups")
+                    raise ChangeRefused(f"group {name!r}: it was given other voters meanwhile. Look at the groups")
                 (info,) = self._groups.describe([now])
                 if not info.joining and not info.leaving:
                     return info
@@ -239,7 +239,7 @@ class Cluster:
                 members = [member for member in asked if member[0] not in leaving]
                 removed = {*first.members.present().leaving, *(n for n, new in table.leaving.items() if not new)}
                 if not members or removed.intersection(voters or ()):
-                    obstacle = GroupRefused(f"group {name!r}: the nodes {leaving} are leaving the cluster")
+                    obstacle = ChangeRefused(f"group {name!r}: the nodes {leaving} are leaving the cluster")
                 elif early:
                     # Until the leader has reported its kinds, it may begin such a change at any moment.
                     obstacle = NotAvailable("no leader has answered in time")
@@ -253,7 +253,7 @@ class Cluster:
                     answer = await self._commit(record.encode(), deadline)
                     if not answer.refusal:
                         return answer.group
-                    obstacle = GroupRefused(f"group {name!r}: {answer.refusal}")
+                    obstacle = ChangeRefused(f"group {name!r}: {answer.refusal}")
                     if not answer.missing or self._tasks.now() > repeat_until:
                         break
             raise obstacle
@@ -266,7 +266,7 @@ class Cluster:
         if not self.versions.reported:
             return NotAvailable("this node has not reported its code in time")
         conflict = self._first.agreed.first_conflict(kind, voters, self._table.nodes_with(kind))
-        return None if conflict is None else GroupRefused(f"group {name!r}: {conflict}. Give all nodes the same code")
+        return None if conflict is None else ChangeRefused(f"group {name!r}: {conflict}. Give all nodes the same code")
 
     async def _confirmed_wall(self, deadline: int) -> int:
         """Returns the present time in ns, as the wall clocks of a majority confirm it.

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple
 
 from paxos.engine._node_engine import GroupEngine
-from paxos.errors import ConfigError, EventsLost, InvalidCursor, NotAvailable, PaxosError, group_title
+from paxos.errors import ConfigError, EventsLost, NotAvailable, PaxosError, group_title
 from paxos.group.applier import Applier
 from paxos.group.reads import Reads
 from paxos.group.state import GroupState
@@ -241,12 +241,12 @@ class Publisher:
         )
 
     def _checked_number(self, feed: Feed) -> int:
-        """Returns the number in the cursor of a feed. Raises InvalidCursor or EventsLost."""
+        """Returns the number in the cursor of a feed. Raises ConfigError or EventsLost."""
         log, group = self._log, group_title(self._state.name)
         number = feed.reached()
         cursor = cursor_text(feed.origin, number)
         if not same_group(feed.origin, self.origin()):
-            raise InvalidCursor(
+            raise ConfigError(
                 f"the cursor {cursor!r} belongs to another group than {group}. Keep a cursor for each group"
             )
         if feed.origin != self.origin() or number > log.end:

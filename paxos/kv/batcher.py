@@ -20,7 +20,8 @@ import logging
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final, Protocol, cast
 
-from paxos import Consistency, OutcomeUnknown, PartialOutcome, PaxosError, Refused, ValueTooLarge
+from paxos import Consistency, OutcomeUnknown, PartialOutcome, PaxosError, Refused
+from paxos.errors import ValueTooLarge
 from paxos.kv import values as v
 from paxos.kv.groups import group_of, slot_of
 from paxos.kv.resp import ErrorReply, Unsure

@@ -23,8 +23,8 @@ from typing import Final, Protocol
 from paxos.alarm import text_of_peer
 from paxos.engine._node_engine import GroupEngine
 from paxos.errors import (
+    ChangeRefused,
     ConfigError,
-    MembershipRefused,
     NodeClosed,
     NotAvailable,
     OutcomeUnknown,
@@ -44,7 +44,7 @@ from paxos.members.member_table import (
 )
 from paxos.members.own_place import OwnPlace
 from paxos.tasks.completion import Completion, nanoseconds
-from paxos.tasks.messages import ChangeDone, ChangeRefused, RequestChange
+from paxos.tasks.messages import ChangeDenied, ChangeDone, RequestChange
 from paxos.tasks.peers import Peers
 from paxos.tasks.runner import Signal, Task, Tasks
 
@@ -70,7 +70,7 @@ class _OwnRequest:
     change: MembershipChange
     timeout: float
     deadline: int
-    answer: Members | MembershipRefused | None = None  # the first answer of a leader
+    answer: Members | ChangeRefused | None = None  # the first answer of a leader
     news: Signal = field(default_factory=Signal)  # notified after an answer, new members, or a new leader
 
 
@@ -155,7 +155,7 @@ class MembershipChanges:
         leadership.watch(lambda leader: self._wake_tasks())
         peers.on(RequestChange, self._on_request)
         peers.on(ChangeDone, self._on_answer)
-        peers.on(ChangeRefused, self._on_answer)
+        peers.on(ChangeDenied, self._on_answer)
 
     def _wake_tasks(self) -> None:
         with self._lock:
@@ -194,7 +194,7 @@ class MembershipChanges:
         try:
             await self._ask_leader(number, request)
             answer = request.answer
-            if isinstance(answer, MembershipRefused):
+            if isinstance(answer, ChangeRefused):
                 raise answer
             if answer is not None:
                 # The caller should find the change in `members()` of this node.
@@ -232,12 +232,12 @@ class MembershipChanges:
                     self._peers.send(leader.node_id, message)
             await request.news.wait(min(ask_at, request.deadline))
 
-    def _on_answer(self, node: int, answer: ChangeDone | ChangeRefused) -> None:
+    def _on_answer(self, node: int, answer: ChangeDone | ChangeDenied) -> None:
         request = self._own.get(answer.number)
         if request is None or request.answer is not None:
             return
-        if isinstance(answer, ChangeRefused):
-            request.answer = MembershipRefused(text_of_peer(answer.reason))
+        if isinstance(answer, ChangeDenied):
+            request.answer = ChangeRefused(text_of_peer(answer.reason))
         else:
             try:
                 request.answer = Table.decode(answer.table).members(answer.chosen)
@@ -341,8 +341,8 @@ class MembershipChanges:
                 change = MembershipChange(ChangeKind.ADD, change.node_id, 0, change.address)
             try:
                 wanted = judge(table, change, ClusterView(self._addresses, reached, request.seen, removed))
-            except MembershipRefused as error:
-                self._answer(node, ChangeRefused(number, str(error).encode()))
+            except ChangeRefused as error:
+                self._answer(node, ChangeDenied(number, str(error).encode()))
                 continue
             if wanted is None:
                 if request.change.done(table):
@@ -376,7 +376,7 @@ class MembershipChanges:
             self._ordered = (table, now)
             self._engine.change_members(table)
 
-    def _answer(self, node: int, answer: ChangeDone | ChangeRefused) -> None:
+    def _answer(self, node: int, answer: ChangeDone | ChangeDenied) -> None:
         del self._accepted[node, answer.number]
         if node == self._node_id:
             self._on_answer(node, answer)

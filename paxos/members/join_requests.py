@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from paxos.engine._node_engine import GroupEngine
-from paxos.errors import ConfigError, MembershipRefused, PaxosError
+from paxos.errors import ChangeRefused, ConfigError, PaxosError
 from paxos.logs import logger
 from paxos.members.change_requests import MembershipChanges
 from paxos.members.member_table import ChangeKind, Members, MembershipChange
@@ -34,7 +34,7 @@ def admit_nodes(
             await changed.wait()
             members = changed.result()
         except PaxosError as error:
-            final = isinstance(error, MembershipRefused | ConfigError)
+            final = isinstance(error, ChangeRefused | ConfigError)
             peers.send(ASKING, JoinAnswer(node, address, str(error).encode(), final))
             return
         if len(configured) == 1:

@@ -17,7 +17,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from paxos.config import MAX_MEMBERS, address_text, member_id, parse_address, reachable_from
-from paxos.errors import WAS_REMOVED, ConfigError, MembershipRefused
+from paxos.errors import WAS_REMOVED, ChangeRefused, ConfigError
 
 __all__ = [
     "ALPHA",
@@ -395,7 +395,7 @@ class ClusterView(Struct, frozen=True):
 def judge(table: Table, change: MembershipChange, situation: ClusterView) -> Table | None:
     """Returns the table that must be chosen next, or None if ``table`` already contains the change.
 
-    Raises MembershipRefused if the change is not possible, or would harm the cluster.
+    Raises ChangeRefused if the change is not possible, or would harm the cluster.
     """
     if change.removes:
         return _remove(table, change, situation)
@@ -419,9 +419,9 @@ def node_names(nodes: Collection[int]) -> str:
     return f"node {min(nodes)}" if len(nodes) == 1 else f"nodes {', '.join(map(str, sorted(nodes)))}"
 
 
-def _unknown(table: Table, node: int) -> MembershipRefused:
+def _unknown(table: Table, node: int) -> ChangeRefused:
     there = node_names([row.node for row in table.rows if row.node])
-    return MembershipRefused(f"node {node} is no member; there are {there}")
+    return ChangeRefused(f"node {node} is no member; there are {there}")
 
 
 def _usable_address(table: Table, change: MembershipChange, situation: ClusterView) -> None:
@@ -432,12 +432,12 @@ def _usable_address(table: Table, change: MembershipChange, situation: ClusterVi
         if row.node in (0, node) or not there:
             continue
         if there == address:
-            raise MembershipRefused(
+            raise ChangeRefused(
                 f"node {row.node} is at {address} already: give node {node} an address of its own, or move node "
                 f"{row.node} first"
             )
         if _reach(address) == "this machine" and _reach(there) == "anywhere":
-            raise MembershipRefused(
+            raise ChangeRefused(
                 f"{address} leads each machine to itself, and node {row.node} is at {there}: it could not find node "
                 f"{node}. Give the address at which the other machines find node {node}"
             )
@@ -451,7 +451,7 @@ def _at_the_address(row: Row, address: str, situation: ClusterView) -> None:
     there = situation.address(row)
     if there != address:
         at = f"at {there}" if there else "at an address that the leader does not know"
-        raise MembershipRefused(
+        raise ChangeRefused(
             f"node {row.node} is a member already, {at}, not at {address}: use move to change its address. Another "
             "node needs another id"
         )
@@ -459,7 +459,7 @@ def _at_the_address(row: Row, address: str, situation: ClusterView) -> None:
 
 def _room(table: Table) -> None:
     if len(table.rows) >= MAX_MEMBERS and all(row.node for row in table.rows):
-        raise MembershipRefused(f"there are {MAX_MEMBERS} members already, which is the limit: remove one first")
+        raise ChangeRefused(f"there are {MAX_MEMBERS} members already, which is the limit: remove one first")
 
 
 def _add(table: Table, change: MembershipChange, situation: ClusterView) -> Table | None:
@@ -469,7 +469,7 @@ def _add(table: Table, change: MembershipChange, situation: ClusterView) -> Tabl
         _room(table)
         return table.put(Row(change.node_id, OBSERVER if observer else LEARNER, address=change.address))
     if row.departing:
-        raise MembershipRefused(
+        raise ChangeRefused(
             f"node {row.node} is leaving, but still votes in other groups: keep its data directory, and use promote to "
             "keep the node"
         )
@@ -477,12 +477,12 @@ def _add(table: Table, change: MembershipChange, situation: ClusterView) -> Tabl
     if row.role == LEAVING:
         return table  # the request waits until the node has left the table; then the node can be added again
     if observer and row.role != OBSERVER:
-        raise MembershipRefused(
+        raise ChangeRefused(
             f"node {row.node} is {called(ROLES[row.role])} already, no observer: remove it first, then add it again "
             "with a new directory, and keep the old one until the node votes"
         )
     if not observer and row.role == OBSERVER:
-        raise MembershipRefused(f"node {row.node} is an observer: use promote to give it a vote")
+        raise ChangeRefused(f"node {row.node} is an observer: use promote to give it a vote")
     return None
 
 
@@ -490,7 +490,7 @@ def _join(table: Table, change: MembershipChange, situation: ClusterView) -> Tab
     """A node asks for itself. It changes no row that is there, and it does not undo a removal (rule 62)."""
     node, row = change.node_id, table.find(change.node_id)
     if node in situation.removed if row is None else row.role == LEAVING:
-        raise MembershipRefused(
+        raise ChangeRefused(
             f"node {node} {WAS_REMOVED}, so it does not join by itself. To let it join again: "
             f"paxos member add {node} {change.address}"
         )
@@ -511,13 +511,13 @@ def _remove(table: Table, change: MembershipChange, situation: ClusterView) -> T
     if row.role == VOTER:
         left = table.voters - {row.node}
         if not left:
-            raise MembershipRefused(
+            raise ChangeRefused(
                 f"node {row.node} is the only voter: without it, nothing could be chosen any more. Add a node, "
                 "wait until it is a voter, and then remove this one"
             )
         missing = left - frozenset(situation.reached)
         if change.kind is not ChangeKind.REMOVE_FORCED and 2 * (len(left) - len(missing)) <= len(left):
-            raise MembershipRefused(
+            raise ChangeRefused(
                 f"without node {row.node}, a majority of {node_names(left)} must be up, but the leader has no connection "
                 f"to {node_names(missing)}: nothing could be chosen any more. Start the missing nodes, or remove them "
                 f"first. Node {row.node} can be removed now only with force"
@@ -533,14 +533,14 @@ def _replace(table: Table, change: MembershipChange, situation: ClusterView) -> 
         if new.instead == change.other or (gone and new.role in (VOTER, LEARNER)):
             return None
         if gone and new.role == OBSERVER:
-            raise MembershipRefused(
+            raise ChangeRefused(
                 f"node {change.other} has no vote any more, and node {new.node} is an observer: use promote to give it "
                 "a vote"
             )
     if old is None:
         raise _unknown(table, change.other)
     if old.role != VOTER:
-        raise MembershipRefused(
+        raise ChangeRefused(
             f"node {old.node} is {called(old.public_role)}, no voter, so it has no vote to pass on: "
             f"add node {change.node_id}, and remove node {old.node}"
         )
@@ -550,11 +550,11 @@ def _replace(table: Table, change: MembershipChange, situation: ClusterView) -> 
     if new.role == LEAVING:
         return table
     if new.departing:
-        raise MembershipRefused(f"node {new.node} is leaving: use promote to keep it, and then remove node {old.node}")
+        raise ChangeRefused(f"node {new.node} is leaving: use promote to keep it, and then remove node {old.node}")
     if new.role == VOTER:
-        raise MembershipRefused(f"node {new.node} is a voter already: remove node {old.node}")
+        raise ChangeRefused(f"node {new.node} is a voter already: remove node {old.node}")
     if new.instead:
-        raise MembershipRefused(f"node {new.node} is already replacing node {new.instead}")
+        raise ChangeRefused(f"node {new.node} is already replacing node {new.instead}")
     return table.put(replace(new, role=LEARNER, instead=old.node))
 
 
@@ -563,7 +563,7 @@ def _promote(table: Table, change: MembershipChange) -> Table | None:
     if row is None:
         raise _unknown(table, change.node_id)
     if row.role == LEAVING:
-        raise MembershipRefused(
+        raise ChangeRefused(
             f"node {row.node} is being removed: after it has left, add it again with a new directory, and keep the old "
             "one until the node votes"
         )

@@ -21,7 +21,7 @@ import msgspec
 from paxos.alarm import text_of_peer
 from paxos.config import Options, address_text, parse_address, reachable_from
 from paxos.engine.known_members import copy_in, newest, owner_of, signature_of
-from paxos.errors import ConfigError, MembershipRefused, StorageError, WrongDirectory
+from paxos.errors import ChangeRefused, ConfigError, StorageError, WrongDirectory
 from paxos.kernel import sync_all
 from paxos.log._data_dir import DataDir, sync_directory
 from paxos.logs import logger
@@ -105,7 +105,7 @@ def has_place(
 ) -> bool:
     """Returns whether the node may open. If it has no place yet, asks for one. ``own`` is its address in ``cluster=``.
 
-    False: no member has answered, and ``tell`` logs why. Raises MembershipRefused, ConfigError or StorageError.
+    False: no member has answered, and ``tell`` logs why. Raises ChangeRefused, ConfigError or StorageError.
     """
     assert options.join is not None
     folder, top = DataDir(os.fspath(path)), Path(path)
@@ -186,7 +186,7 @@ def _ask_all(
             except OSError as error:
                 silent.append(f"{place}: {error}")
                 hopeful |= not isinstance(error, ConnectionRefusedError)
-            except (ConfigError, MembershipRefused) as error:
+            except (ConfigError, ChangeRefused) as error:
                 silent.append(f"{place}: {error}")
                 # A port for clients fails in the handshake, too.
                 port = ". join= needs a port for nodes, not one of serve=, --resp or metrics" * (
@@ -195,7 +195,7 @@ def _ask_all(
                 refusals.append(type(error)(f"node {node} cannot join at {place}: {error}{port}"))
             else:
                 if answer.reason:
-                    raise MembershipRefused(f"node {node} cannot join at {place}: {text_of_peer(answer.reason)}")
+                    raise ChangeRefused(f"node {node} cannot join at {place}: {text_of_peer(answer.reason)}")
                 return answer
     if refusals and not hopeful:
         raise refusals[0]
@@ -217,12 +217,12 @@ def _ask(
 
     def take(reason: int, data: bytes) -> JoinAnswer | None:
         if reason == OTHER_CLUSTER:
-            raise MembershipRefused(
+            raise ChangeRefused(
                 f"{text_of_peer(data)} than the data directory of this node. Correct join=. To move the node to that "
                 "cluster, give it a new directory, and keep the old one"
             )
         if reason:
-            raise (OSError if reason == NOT_FORMED else MembershipRefused)(text_of_peer(data))
+            raise (OSError if reason == NOT_FORMED else ChangeRefused)(text_of_peer(data))
         try:
             answer = decode(data)
         except ValueError as error:

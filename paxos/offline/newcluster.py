@@ -190,9 +190,9 @@ def make_cluster(
     The directory ``to`` appears only after the new cluster is complete.
 
     :raises ConfigError: the place or the node ids cannot be used.
-    :raises DirectoryInUse: another process is making a new cluster in the same place.
-    :raises RecoveryRefused: nothing would be kept, or chosen values would be lost and ``accept_loss`` is not set.
-    :raises StorageError: the disk is full or has failed. Files that were already written are removed. They are also
+    :raises StorageError: another process is making a new cluster in the same place.
+        Or nothing would be kept, or chosen values would be lost and ``accept_loss`` is not set.
+        Or the disk is full or has failed. Files that were already written are removed. They are also
         removed after an interrupt.
     """
     place = check_place(recovery, to, nodes)

@@ -47,9 +47,8 @@ class Recovery:
     ``quarantined``: whether to use the logs in ``quarantine/`` as well. ``copies``: whether the directories are copies,
     such as backups. Then they may also be those of a majority. The directories are never changed. Not thread-safe.
 
-    :raises RecoveryRefused: no new cluster may be made from these directories.
+    :raises StorageError: no new cluster may be made from these directories, or a node uses one of them.
     :raises ConfigError: a directory is not a data directory, or is named twice.
-    :raises DirectoryInUse: a node uses one of the directories.
     """
 
     def __init__(

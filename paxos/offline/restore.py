@@ -50,7 +50,7 @@ _TABLE, _ROW = 4 << 20, 4 << 10
 def verify_backup(backup: Backup, progress: Progress = silent) -> BackupInfo:
     """Checks every byte of a backup, and describes it. ``backup`` is a path, or a stream that is read to its end.
 
-    :raises DamagedBackup: the backup is damaged or incomplete. The message names the offset.
+    :raises StorageError: the backup is damaged or incomplete. The message names the offset.
     :raises ConfigError: the file cannot be opened.
     """
     with opened_backup(backup, progress) as reader:
@@ -71,9 +71,8 @@ def restore(
 
     :param accept_loss: leave out the groups that are in none of the backups. ``lost_groups`` of the result names them.
     :raises ConfigError: a file cannot be opened, ``to`` is not empty, or the node ids cannot be used.
-    :raises DamagedBackup: a backup is damaged or incomplete. The message names the offset.
-    :raises RecoveryRefused: groups are missing, or the backups belong to different clusters.
-    :raises StorageError: the disk is full or has failed, or another process makes a cluster in the same place.
+    :raises StorageError: a backup is damaged or incomplete. Or groups are missing, or the backups belong to different clusters.
+        Or the disk is full or has failed, or another process makes a cluster in the same place.
     """
     if not backups:
         raise ConfigError("no backup was named: name a file that `paxos backup create` has written")

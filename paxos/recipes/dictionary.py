@@ -18,7 +18,6 @@ from paxos import (
     ConfigError,
     Event,
     Group,
-    InvalidCursor,
     Subscription,
     SyncGroup,
     Transient,
@@ -355,7 +354,7 @@ class _Listing:
                 return found
         except ValueError:
             found = None  # the error below says more
-        raise InvalidCursor(
+        raise ConfigError(
             f"after={cursor!r:.80} is no cursor, or it is garbled. Give the text of `change.cursor` unchanged, or None to "
             "begin with the present values"
         )
@@ -459,7 +458,7 @@ class AsyncWatch(_AnyWatch[V]):
 
         :raises EventsLost: the group no longer has the next change, or it was restored. Forget all values that you have got,
             and begin a new watch without ``after``.
-        :raises InvalidCursor: ``after`` is garbled, or belongs to another group.
+        :raises ConfigError: ``after`` is garbled, or belongs to another group.
         :raises NotAvailable: the node was cut off for the ``timeout`` of :meth:`Dict.on`. A client tries its other nodes first.
         """
         return await self._next(timeout)

@@ -43,7 +43,11 @@ OPERATOR_TIMEOUT: Final = 30.0
 NAME: Final = struct.Struct("<16sQQ")
 
 _ERRORS: Final[dict[str, type[Exception]]] = {
-    **{name: getattr(errors, name) for name in errors.__all__ if name != "PartialOutcome"},
+    **{
+        name: kind
+        for name, kind in vars(errors).items()
+        if isinstance(kind, type) and issubclass(kind, PaxosError) and kind is not PartialOutcome
+    },
     "TypeError": TypeError,
 }
 _TABLE: Final = Table((), {})

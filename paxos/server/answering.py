@@ -77,7 +77,7 @@ class Answering:
             try:
                 proposals.check_commands((value,), machine)  # the client may run other code
                 accepted += checked(group, (value,), machine)
-            except (InvalidValue, ValueTooLarge, VersionRefused) as error:
+            except (InvalidValue, VersionRefused) as error:
                 refusals[place] = error
         return accepted, refusals
 

@@ -22,7 +22,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Final, Protocol, runtime_checkable
 
 from paxos.config import CATCH_UP
-from paxos.errors import BackupFailed, ConfigError
+from paxos.errors import ConfigError, PaxosError
 
 __all__ = ["BackupSender"]
 
@@ -64,15 +64,15 @@ class BackupSender:
         """
         words = [word.upper() for word in words]
         if self._closed:
-            raise BackupFailed("the connection has ended")
+            raise PaxosError("the connection has ended")
         if self._part is not None and not self._part.done():
-            raise BackupFailed("wait for the reply to BACKUP before you send it again")
+            raise PaxosError("wait for the reply to BACKUP before you send it again")
         if words in ([b"BEGIN"], [b"BEGIN", b"PARTIAL"]):
             self._end()
             self._tells &= instead is None
             self._under_way = instead or self._begin(len(words) == 2, timeout), ThreadPoolExecutor(1, "paxos-backup")
         elif self._stalled:
-            raise BackupFailed(
+            raise PaxosError(
                 f"the node has ended the backup, because the client asked for no data for {IDLE:g} s. Check the disk or "
                 "the program that takes the backup, and begin another one"
             )

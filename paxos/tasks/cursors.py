@@ -10,7 +10,7 @@ import re
 import zlib
 from typing import Final
 
-from paxos.errors import InvalidCursor
+from paxos.errors import ConfigError
 
 __all__ = ["cursor_text", "origin_of", "parse_cursor", "same_group"]
 
@@ -38,10 +38,10 @@ def cursor_text(origin: str, number: int) -> str:
 
 
 def parse_cursor(cursor: object) -> tuple[str, int]:
-    """Returns the origin and the number of a cursor. Raises InvalidCursor."""
+    """Returns the origin and the number of a cursor. Raises ConfigError."""
     found = _CURSOR.fullmatch(cursor) if isinstance(cursor, str) else None
     if found is None or cursor_text(found[1], int(found[2])) != cursor:
-        raise InvalidCursor(
+        raise ConfigError(
             f"after={cursor!r:.80} is no cursor, or it is garbled. Give the text of `event.cursor` unchanged, or None to "
             "begin with the next event"
         )

@@ -45,7 +45,7 @@ class Source(Protocol):
 
 
 class Feed:
-    """The events of one subscriber. Raises InvalidCursor.
+    """The events of one subscriber. Raises ConfigError.
 
     The subscriber wants the topics that begin with ``prefix``. ``machine`` is the id or the class of their state machine, or
     None for all. The source may be without a working node for ``timeout`` seconds.

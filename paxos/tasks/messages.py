@@ -168,7 +168,7 @@ class ChangeDone(Message, frozen=True):
     table: Data  # the members, encoded as in the log
 
 
-class ChangeRefused(Message, frozen=True):
+class ChangeDenied(Message, frozen=True):
     number: U64
     reason: Data  # UTF-8; show it only through ``text_of_peer``
 
@@ -262,7 +262,7 @@ class Facts(Message, frozen=True):
 
 ALL: Final = (
     AskOffer, Offer, AskManifestPart, ManifestPart, AskPiece, Piece, AskChain, Chain, ResultChecksums, AskSkip, SkipReply,
-    RequestChange, ChangeDone, ChangeRefused, AskMembers, MemberTable, AskReport, Report, SpareMe, AskCopy, CopyPart,
+    RequestChange, ChangeDone, ChangeDenied, AskMembers, MemberTable, AskReport, Report, SpareMe, AskCopy, CopyPart,
     AskResults, Objection, AskToJoin, JoinAnswer, AskFacts, Facts,
 )  # fmt: skip
 #: The messages that need no state machine. A group handles them also while a method of its state machines hangs.

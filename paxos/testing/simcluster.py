@@ -35,7 +35,6 @@ from paxos.errors import (
     Refused,
     StorageError,
     UnknownGroup,
-    ValueTooLarge,
     error_repr,
 )
 from paxos.machine.commands import Command
@@ -601,7 +600,7 @@ class SimCluster:
             if self._nodes and left > 0:
                 try:
                     return await write(self._dice.choice(self.nodes), left)
-                except (ValueTooLarge, InvalidValue, Fenced, KeyReused):
+                except (InvalidValue, Fenced, KeyReused):
                     raise
                 except OutcomeUnknown as error:
                     if not repeatable:

@@ -12,7 +12,7 @@ from typing import Any, Final
 from campaign.callers import FIRST, SERVED_WITHIN, Caller, Callers
 from campaign.scene import KIND, NEVER, NOTICED_WITHIN, PASSING, Scene
 from paxos.api.group import Group
-from paxos.errors import GroupRefused, NodeClosed, NotAvailable, Refused
+from paxos.errors import ChangeRefused, NodeClosed, NotAvailable, Refused
 from paxos.machine.commands import command, query
 from paxos.recipes import AsyncQueue, Counts, Effect, Job, Outbox, Queue, run_outbox
 
@@ -220,7 +220,7 @@ class Handlers(Scene):
 
     async def operate(self, caller: Caller) -> None:
         if self._new_groups and self.dice.random() < 0.05:
-            with contextlib.suppress(GroupRefused):  # a node that is cut off may not have told its kinds yet
+            with contextlib.suppress(ChangeRefused):  # a node that is cut off may not have told its kinds yet
                 await self.callers.make_group(self._new_groups.pop(), KIND)
         handle = self.callers.handle(caller, self.dice.choice(self.callers.groups))
         await handle.execute(Shop.order(next(self._numbers), self.dice.choice([0, 0, 0, 0.3])), timeout=1)

@@ -27,6 +27,7 @@ from paxos.checkpoints.manifest import UNCOMPRESSED, Entry, Manifest
 from paxos.checkpoints.policy import CheckpointPolicy, Schedule, StoredSizes
 from paxos.cli import main
 from paxos.cluster import dropped_files
+from paxos.errors import CheckpointFailed
 from paxos.testing import SimCluster
 from paxos.testing.simbackground import hang_while
 from process_cluster import wait_until
@@ -385,7 +386,7 @@ def test_a_function_that_hangs_is_given_up(tmp_path: Path, monkeypatch: pytest.M
         making = await begin(c.nodes[1], gate)
         with monkeypatch.context() as patch:
             patch.setattr(manager, "HANGS", 0)
-            with pytest.raises(paxos.CheckpointFailed, match="no progress"):
+            with pytest.raises(CheckpointFailed, match="no progress"):
                 await making
         assert await c.nodes[1].propose(b"x") == 2
         gate.open.set()
@@ -465,7 +466,7 @@ def test_a_fetched_checkpoint_waits_for_the_function(monkeypatch: pytest.MonkeyP
         await asyncio.sleep(1)
         assert group.applier.restores == 0
         held.pop()()
-        with pytest.raises(paxos.CheckpointFailed, match="replaces its state"):
+        with pytest.raises(CheckpointFailed, match="replaces its state"):
             await making
         assert await sim.total(3, "") == 3
         assert group.applier.restores == 1
@@ -541,7 +542,7 @@ def test_a_repair_waits_for_the_function(monkeypatch: pytest.MonkeyPatch) -> Non
         await asyncio.sleep(1)
         assert "close_files" not in sim.machine(1).calls
         held.pop()()
-        with pytest.raises(paxos.CheckpointFailed, match="replaces its state"):
+        with pytest.raises(CheckpointFailed, match="replaces its state"):
             await making
         assert await writing == 2
 

@@ -16,6 +16,7 @@ from nodes import DEADLINE, SMALL, Cluster, book, run, until
 from paxos.alarm import Alarms
 from paxos.checkpoints import manager
 from paxos.checkpoints.progress import HANGS, Failures, Progress
+from paxos.errors import CheckpointFailed
 
 
 class Unwilling(machines.Journal):
@@ -120,7 +121,7 @@ def test_the_leadership_moves_while_the_leaders_checkpoint_hangs(
         )  # only now, because a busy machine may hold up the start of the child
         await asyncio.wait_for(c.write(20_000), DEADLINE)  # more than twice the budget
         await until(lambda: c.leader() in (2, 3), "another node leads")
-        with pytest.raises(paxos.CheckpointFailed, match="no progress"):
+        with pytest.raises(CheckpointFailed, match="no progress"):
             await begun
         assert [(alarm.kind, alarm.node_id) for alarm in heard if alarm.kind != "log-too-long"] == [
             ("checkpoint-failed", 1)

@@ -249,7 +249,7 @@ def test_the_service_checks_and_runs_member_commands() -> None:
         }
         wire.send(*bad)
         assert await wire.replies(len(bad)) == [("error", f"ERR {words}") for words in bad.values()]
-        node.error = paxos.MembershipRefused("it is the only voter")
+        node.error = paxos.ChangeRefused("it is the only voter")
         wire.send("PAXOS.MEMBER REMOVE 1", "PING")
         assert await wire.replies(2) == [("error", "ERR it is the only voter"), b"PONG"]
         assert len(node.changes) == len(good)

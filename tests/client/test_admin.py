@@ -76,11 +76,11 @@ def opened(path: Path) -> paxos.SyncNode:
 
 def test_a_change_goes_to_the_next_node_only_after_a_refusal(tmp_path: Path) -> None:
     async def main() -> None:
-        async with Fake(tmp_path / "1", hang_up) as one, Fake(tmp_path / "2", says(paxos.GroupRefused())) as two:
+        async with Fake(tmp_path / "1", hang_up) as one, Fake(tmp_path / "2", says(paxos.ChangeRefused())) as two:
             for change in [*CHANGES, lambda client: client.create_group("a", kind="k")]:
                 for one.answer, error in (
                     (hang_up, paxos.OutcomeUnknown),
-                    (says(paxos.NotAvailable()), paxos.GroupRefused),
+                    (says(paxos.NotAvailable()), paxos.ChangeRefused),
                 ):
                     async with paxos.connect([one.address, two.address]) as client:
                         with pytest.raises(error):
@@ -283,7 +283,7 @@ def test_a_backup_ends_with_its_connection_its_task_and_its_client(tmp_path: Pat
                     stream.read(1)
                 assert await asyncio.to_thread(stream.read, 3) == b"abc"
                 for _ in range(2):
-                    with pytest.raises(paxos.BackupFailed):
+                    with pytest.raises(paxos.PaxosError, match="backup"):
                         await asyncio.to_thread(stream.read, 1)
             assert not two.calls
             one.answer = lambda words: None
@@ -295,7 +295,9 @@ def test_a_backup_ends_with_its_connection_its_task_and_its_client(tmp_path: Pat
                     saving.cancel()
                 else:
                     await client.close()
-                with pytest.raises(asyncio.CancelledError if cancel else paxos.BackupFailed):
+                with pytest.raises(
+                    asyncio.CancelledError if cancel else paxos.PaxosError, match=None if cancel else "backup"
+                ):
                     await saving
                 await until(lambda: len(one.transports) <= 1, "its connection has ended")
 

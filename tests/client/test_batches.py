@@ -21,6 +21,7 @@ from fake_node import Fake, told
 from nodes import DEADLINE, book, until
 from paxos.client import attempts as executing
 from paxos.client import link
+from paxos.errors import ValueTooLarge
 from paxos.rpc.cluster_identity import Identity
 from paxos.rpc.replies import NAME, encode
 from paxos.server import server
@@ -181,7 +182,7 @@ def test_a_bad_value_or_result_fails_alone(keys: bool, tmp_path: Path) -> None:
     async def story(client: Any, node: Any) -> None:
         values = [b"a", b"bad", bytes(1001), b"dict", b"error", b"b"]
         returned = paxos.ResultNotKept if keys else paxos.Applied
-        expected = [b"a", paxos.InvalidValue, paxos.ValueTooLarge, paxos.Applied, returned, b"b"]
+        expected = [b"a", paxos.InvalidValue, ValueTooLarge, paxos.Applied, returned, b"b"]
         assert await outcomes(begun(client, values, keys)) == expected
         assert machine.values == [b"a", b"dict", b"error", b"b"]
         for many in (client.execute_many, client.propose_many):
@@ -467,7 +468,7 @@ def test_typed_reads_share_a_request_and_fail_alone(
         assert names(sent) == ["READ"]
         await outcomes(client.read(Till.share(1), consistency=each) for each in ("stale", "linearizable", "stale"))
         assert sorted((call.words[2], len(call.words[5:])) for call in sent) == [("linearizable", 1), ("stale", 2)]
-        for bad, error in ((broken(Till.share(1)), TypeError), (Till.filler(20_000), paxos.ValueTooLarge)):
+        for bad, error in ((broken(Till.share(1)), TypeError), (Till.filler(20_000), ValueTooLarge)):
             assert await outcomes(map(client.read, (Till.share(1), bad, Till.share(2)))) == [12, error, 6]
         sent.clear()
         assert await outcomes(map(client.read, [Till.filler(3000)] * 2)) == [bytes(3000)] * 2

@@ -18,6 +18,7 @@ import pytest
 import paxos
 from fake_node import Fake, done, hang_up
 from nodes import DEADLINE, Journal, book, until
+from paxos.errors import ValueTooLarge
 from paxos.rpc.replies import encode
 from paxos.tasks.completion import ThreadFuture
 
@@ -200,9 +201,9 @@ def test_errors_of_the_node_reach_the_client_unchanged(tmp_path: Path) -> None:
                 raise ValueError("two\nlines")
 
     async def body(client: paxos.Client, node: paxos.Node) -> None:
-        with pytest.raises(paxos.ValueTooLarge, match="value of 2000 bytes is above the limit of 1000"):
+        with pytest.raises(ValueTooLarge, match="value of 2000 bytes is above the limit of 1000"):
             await client.propose(bytes(2000))
-        with pytest.raises(paxos.ValueTooLarge, match="too much for one call"):
+        with pytest.raises(ValueTooLarge, match="too much for one call"):
             client.propose_many([bytes(1000)] * 70_000)
         with pytest.raises(paxos.InvalidValue, match="two lines"):
             await client.propose(b"bad")

@@ -180,7 +180,7 @@ async def use_group(script: Script, group: Any, peer: paxos.Group) -> None:
     assert (await script.next(events)).value == 1
     events.close()
     assert await script.next(events) == END
-    await expect(paxos.InvalidCursor, group, "events", after=cursor[1:])
+    await expect(paxos.ConfigError, group, "events", after=cursor[1:])
     await expect([2, 3], group, "execute_many", [PAY, PAY])
     await expect(4, group, "propose", PAY)
     await expect([5, 6], group, "propose_many", iter([PAY, PAY]))
@@ -248,7 +248,7 @@ async def use_cluster(script: Script, node: Any, peer: paxos.Node, path: Path) -
     assert (await expect(paxos.Members, node, "admin.replace", 2, 4, "127.0.0.1:5")).learners == (3, 4)
     await expect(paxos.Members, node, "admin.remove", 4, force=True)
     assert (await expect(paxos.Members, node, "admin.remove", 3, give_up=["kept"])).ids == (1, 2)
-    await expect(paxos.MembershipRefused, node, "admin.promote", 3)
+    await expect(paxos.ChangeRefused, node, "admin.promote", 3)
     assert len(heard) == 1
     await expect(1, node, "admin.upgrade")
 
@@ -259,14 +259,14 @@ async def use_cluster(script: Script, node: Any, peer: paxos.Node, path: Path) -
     with await script.call(node, "admin.open_backup") as stream:
         assert (await asyncio.to_thread(save_backup, stream.read, io.BytesIO())).signature == info.signature
         assert await asyncio.to_thread(stream.read, 1) == b""
-    with pytest.raises(paxos.BackupFailed, match="closed"):
+    with pytest.raises(paxos.PaxosError, match="closed"):
         await asyncio.to_thread(stream.read, 1)
 
     away = await script.call(node, "create_group", "away", kind="bank", voters=range(2, 3))
-    await expect(paxos.GroupRefused, node, "create_group", "away", kind="plain")
+    await expect(paxos.ChangeRefused, node, "create_group", "away", kind="plain")
     await expect(paxos.NotAvailable, away, "status")
     await expect(paxos.NotAvailable, await script.call(node, "group", "away"), "read", TOTAL)
-    await expect(paxos.BackupFailed, node, "admin.backup", io.BytesIO())
+    await expect(paxos.PaxosError, node, "admin.backup", io.BytesIO())
     assert list((await expect(paxos.BackupInfo, node, "admin.backup", io.BytesIO(), partial=True)).missing) == ["away"]
     assert [group.voters for group in await expect(list, node, "groups")] == [(1,), (2,)]
     assert (await expect(paxos.GroupInfo, node, "admin.set_voters", "away", {1})).voters == (1,)

@@ -17,6 +17,7 @@ import paxos
 from banks import Bank
 from fake_node import Fake, told
 from nodes import Cluster, Journal, book, run, until
+from paxos.errors import ValueTooLarge
 from paxos.group.numbers import Numbers
 from paxos.rpc.replies import encode
 from paxos.system import callers
@@ -365,7 +366,7 @@ def test_a_value_that_is_too_large_fails_alone(tmp_path: Path) -> None:
         values = [b"a", b"b", bytes(1000), bytes(5000), b"c"]
         outcomes = await asyncio.gather(*map(c.nodes[1].execute, values), return_exceptions=True)
         found = [type(each) if isinstance(each, Exception) else each for each in outcomes]
-        assert found == [b"a", b"b", paxos.ValueTooLarge, paxos.ValueTooLarge, b"c"]
+        assert found == [b"a", b"b", ValueTooLarge, ValueTooLarge, b"c"]
 
     run(tmp_path, story, machine=Echo, max_value=1024, tuning=paxos.Tuning(batch_bytes=1 << 16))
 
@@ -418,7 +419,7 @@ def test_a_client_divides_a_batch_that_is_too_large_for_its_node(tmp_path: Path)
         assert client.execute_many(values) == values
         with pytest.raises(paxos.PartialOutcome) as raised:
             client.execute_many([b"a", bytes(5000), b"b"])
-        assert list(map(type, raised.value.outcomes)) == [bytes, paxos.ValueTooLarge, paxos.NotAvailable]
+        assert list(map(type, raised.value.outcomes)) == [bytes, ValueTooLarge, paxos.NotAvailable]
         assert len(client.execute(b"state")) == 13
 
 

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 import paxos
+from paxos.errors import ValueTooLarge
 from paxos.testing.cluster import MS, Callback, Cluster, Replica
 
 
@@ -54,7 +55,7 @@ def test_max_value_limits_only_what_a_node_proposes_itself(leader: int) -> None:
     for at in cluster.replicas[:2]:
         assert isinstance(propose(cluster, at, large), int)
     assert isinstance(propose(cluster, cluster.replicas[2], b"small"), int)
-    with pytest.raises(paxos.ValueTooLarge):
+    with pytest.raises(ValueTooLarge):
         propose(cluster, cluster.replicas[2], large)
     assert cluster.run_until(cluster.level, 5), "node 3 has learned the large values"
     cluster.crash(cluster.replicas[2])

@@ -13,6 +13,7 @@ import mirror_machines
 import paxos
 from nodes import DEADLINE, book, cluster, leader_of, until
 from paxos.calls.keyed import HEAD
+from paxos.errors import ValueTooLarge
 from paxos.machine.statemachine import RESERVED
 from paxos.system.answers import Verdict
 from paxos.system.records import SYSTEM, KeyLimit
@@ -251,7 +252,7 @@ def test_invalid_calls_raise_an_error(tmp_path: Path) -> None:
                     await node.execute(b"x", key="k", machine=id_)
             most = 1000 - HEAD
             with pytest.raises(
-                paxos.ValueTooLarge, match=rf"{most + 1} bytes is above the limit of {most} \(option max_value"
+                ValueTooLarge, match=rf"{most + 1} bytes is above the limit of {most} \(option max_value"
             ):
                 await node.execute(bytes(most + 1), key="k")
             assert await node.execute(bytes(most), key="k") == most

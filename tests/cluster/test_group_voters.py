@@ -298,7 +298,7 @@ async def test_a_move_that_was_overruled_reports_no_success(sim: Sim, instead: s
     move = asyncio.create_task(sim.node(1).admin.set_voters("shop", [1, 3], timeout=30))
     await sim.until(lambda: sim.node(2).groups().result()[0].joining == (3,))
     await (sim.node(2).drop_group("shop") if instead == "dropped" else sim.node(2).admin.set_voters("shop", [1, 2]))
-    with pytest.raises(paxos.GroupRefused, match=instead):
+    with pytest.raises(paxos.ChangeRefused, match=instead):
         await move
 
 
@@ -375,7 +375,7 @@ async def test_a_group_that_has_lost_its_majority_with_a_disk_says_so(sim: Sim) 
     assert await sim.node(2).group("two").read(Account.get(), consistency="stale") == 7
     with pytest.raises(paxos.OutcomeUnknown):
         await sim.node(1).drop_group("two", timeout=0.5)
-    with pytest.raises(paxos.GroupRefused, match="being dropped"):
+    with pytest.raises(paxos.ChangeRefused, match="being dropped"):
         await sim.node(1).admin.set_voters("two", [1], timeout=0.5)
     await sim.node(1).drop_group("two", force=True)
     await sim.make("two", [2, 3])
@@ -437,7 +437,7 @@ async def test_a_node_that_a_group_has_kept_from_leaving_can_stay(sim: Sim) -> N
     with pytest.raises(paxos.OutcomeUnknown):
         await sim.node(1).admin.remove(3, timeout=9)
     assert (await sim.node(1).members()).leaving == (3,)
-    with pytest.raises(paxos.MembershipRefused, match="use promote"):
+    with pytest.raises(paxos.ChangeRefused, match="use promote"):
         await sim.node(1).admin.add(3, "node3:7101")
     await sim.node(1).admin.promote(3)
     await sim.start(3)

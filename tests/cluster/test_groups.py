@@ -18,6 +18,7 @@ from mirror_machines import Journal
 from nodes import DEADLINE, Cluster, book, run, until
 from paxos.calls import backup_stream
 from paxos.cli import main
+from paxos.errors import RecoveryRefused
 from paxos.offline import Recovery, restore, value_checksum
 
 KINDS: dict[str, Any] = {"sum": Sum, "journal": Journal}
@@ -371,7 +372,7 @@ def test_values_that_no_node_can_apply_outlive_the_log(tmp_path: Path, capsys: p
         assert main(["inspect", "history", "--data", str(tmp_path / "1"), "--group", "a", "--json"]) == 0
         assert f'"checksum": "{value_checksum(b"100")}"' in capsys.readouterr().out
         with (
-            pytest.raises(paxos.RecoveryRefused, match=r"unapplied.*Correct the state machine"),
+            pytest.raises(RecoveryRefused, match=r"unapplied.*Correct the state machine"),
             Recovery([tmp_path / "1"]),
         ):
             pass
@@ -427,7 +428,7 @@ def test_a_backup_says_that_a_state_machine_hangs(tmp_path: Path, monkeypatch: p
         call = group.propose(b"1", timeout=DEADLINE)
         try:
             await until(entered.is_set, "the state machine hangs")
-            with pytest.raises(paxos.BackupFailed, match="group 'a': a method of its state machine has not returned"):
+            with pytest.raises(paxos.PaxosError, match="group 'a': a method of its state machine has not returned"):
                 await c.nodes[1].admin.backup(tmp_path / "backup")
         finally:
             release.set()
@@ -457,7 +458,7 @@ def test_bad_requests_name_the_group(tmp_path: Path) -> None:
     async def story(c: Cluster) -> None:
         node = c.nodes[1]
         await node.create_group("a", kind="sum", timeout=DEADLINE)
-        with pytest.raises(paxos.GroupRefused, match="group 'a': it exists already, with the kind 'sum'"):
+        with pytest.raises(paxos.ChangeRefused, match="group 'a': it exists already, with the kind 'sum'"):
             await node.create_group("a", kind="journal", timeout=DEADLINE)
         with pytest.raises(paxos.ConfigError, match=r"'b'.*'nothing'"):
             await node.create_group("b", kind="nothing")
@@ -477,7 +478,7 @@ def test_bad_requests_name_the_group(tmp_path: Path) -> None:
                 "node 3 knows the group",
             )
         await until(lambda: c.nodes[1]._runtime.groups.table.kinds[3] == ("journal",), "node 3 has reported its kinds")
-        with pytest.raises(paxos.GroupRefused, match=r"group 'b': the nodes \[3\] do not know .* kinds=, and restart"):
+        with pytest.raises(paxos.ChangeRefused, match=r"group 'b': the nodes \[3\] do not know .* kinds=, and restart"):
             await node.create_group("b", kind="sum", timeout=1.5)
 
     run(tmp_path, story, kinds=KINDS)

@@ -22,6 +22,7 @@ from nodes import DEADLINE, Journal, book
 from paxos.children import environment
 from paxos.cli.certs import Authority
 from paxos.config import Options, parse_address
+from paxos.errors import WrongDirectory
 from paxos.kv import KvStateMachine
 from paxos.kv.groups import KIND
 from paxos.members.member_table import ChangeKind, Table
@@ -139,7 +140,7 @@ def test_a_stranger_cannot_join(site: Site, caplog: pytest.LogCaptureFixture) ->
 
 def test_without_tls_the_cluster_needs_insecure(site: Site) -> None:
     first = site.first(insecure=False)
-    with pytest.raises(paxos.MembershipRefused, match=r"lets no node join without TLS.*insecure=True"):
+    with pytest.raises(paxos.ChangeRefused, match=r"lets no node join without TLS.*insecure=True"):
         site.open(2, join=1, insecure=True)
     first.close()
     site.first(insecure=True)
@@ -149,9 +150,9 @@ def test_without_tls_the_cluster_needs_insecure(site: Site) -> None:
 @pytest.mark.proof
 def test_a_node_takes_neither_the_id_nor_the_address_of_a_member(site: Site) -> None:
     first = site.first()
-    with pytest.raises(paxos.MembershipRefused, match=r"node 1 is a member already.*another id"):
+    with pytest.raises(paxos.ChangeRefused, match=r"node 1 is a member already.*another id"):
         site.open(1, join=1, folder="x", cluster={1: site.at[2]}, **SECRET)
-    with pytest.raises(paxos.MembershipRefused, match=r"node 1 is at .* already"):
+    with pytest.raises(paxos.ChangeRefused, match=r"node 1 is at .* already"):
         site.open(2, join=1, cluster={2: site.at[1]}, bind=site.at[2], **SECRET)
     with pytest.raises(paxos.ConfigError, match="cannot listen"):
         site.open(2, join=1, bind=site.at[1], **SECRET)
@@ -188,7 +189,7 @@ def test_a_removed_node_joins_with_its_old_volume_after_add(site: Site, away: bo
     old = site.files("3")
     if not away:
         for folder in ("3", "empty"):
-            with pytest.raises(paxos.MembershipRefused, match=re.escape(f"paxos member add 3 {site.at[3]}")):
+            with pytest.raises(paxos.ChangeRefused, match=re.escape(f"paxos member add 3 {site.at[3]}")):
                 site.open(3, join=2, folder=folder)
         assert site.files("3") == old
         first.admin.add(3, site.at[3], timeout=DEADLINE)
@@ -215,7 +216,7 @@ def test_data_of_one_cluster_never_joins_another_one(site: Site) -> None:
     (site.path / "2/joined").unlink()  # as in a node that has formed the cluster
     other = site.open(3)
     other.execute(b"z", timeout=DEADLINE)
-    with pytest.raises(paxos.MembershipRefused, match=r"belongs to another cluster.*new directory"):
+    with pytest.raises(paxos.ChangeRefused, match=r"belongs to another cluster.*new directory"):
         wait_until(lambda: site.asks(2, 3, **SECRET) or other.members().ids != (3,), "an answer")
     assert other.members().ids == (3,)
 
@@ -226,7 +227,7 @@ def test_the_directory_of_another_node_stays_as_it_is(site: Site) -> None:
     with site.open(2, join=1) as second:
         votes(second)
     old = site.files("2")
-    with pytest.raises(paxos.WrongDirectory, match="belongs to node 2, not to node 3"):
+    with pytest.raises(WrongDirectory, match="belongs to node 2, not to node 3"):
         may_open(site.path / "2", 3, {3: site.at[3]}, None, Options(join=site.at[1], **SECRET), 0)
     assert site.files("2") == old
     assert first.members().ids == (1, 2)

@@ -16,6 +16,7 @@ from banks import Bank, FeeBank
 from nodes import book
 from paxos.calls.expiry import Expiry, Timing
 from paxos.calls.keyed import HEAD, execute_keyed
+from paxos.errors import ValueTooLarge
 from paxos.system.answers import Verdict
 from paxos.system.machines import Machines
 from paxos.system.records import CALLS, KeyedCalls
@@ -107,7 +108,7 @@ def test_calls_that_need_no_validation_are_checked_one_by_one(tmp_path: Path) ->
         async with paxos.Node.open(tmp_path, node_id=1, cluster=book(1), state_machine=Bank, max_value=600) as node:
             await node.execute(Bank.deposit(0))
             found = await outcomes(*await begun(node, *calls))
-            assert found[3:9] == [paxos.ValueTooLarge, *[paxos.ConfigError] * 3, paxos.InvalidValue, TypeError]
+            assert found[3:9] == [ValueTooLarge, *[paxos.ConfigError] * 3, paxos.InvalidValue, TypeError]
             assert found[:3] + found[9:] == [*range(1, 45), 1, 45, 45]
 
     asyncio.run(story())
@@ -179,7 +180,7 @@ async def as_a_client(node: paxos.Node, values: list[bytes]) -> list[object]:
 async def test_a_value_of_a_client_is_refused_alone(world: SimCluster) -> None:
     node = world.node(1)
     assert await as_a_client(node, [b"bad"]) == [paxos.InvalidValue]
-    assert await as_a_client(node, [b"bad", b"a", bytes(600), b"b"]) == [paxos.InvalidValue, 1, paxos.ValueTooLarge, 2]
+    assert await as_a_client(node, [b"bad", b"a", bytes(600), b"b"]) == [paxos.InvalidValue, 1, ValueTooLarge, 2]
     assert await node.execute(b"b", key="3") == 2
     too_many = await as_a_client(node, [b"bad", b"a", b"c", b"b", *[b"d"] * 60])
     assert too_many == [paxos.InvalidValue, 1, 3, 2, *range(4, 64)], "the record of all keys would be too long"

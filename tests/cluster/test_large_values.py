@@ -18,6 +18,7 @@ import paxos
 from engines import HOUR, PATIENCE, Engines
 from frames import ACCEPT, FORWARD, HEARTBEAT, HEARTBEAT_REPLY, HELLO, PIECE, STARTS
 from nodes import Journal, book, cluster, leader_of, until
+from paxos.errors import ValueTooLarge
 from paxos.testing import cluster as simulated
 from proof._bare_core import check_frame
 from proof._large_frames import Assembly, deaf
@@ -372,7 +373,7 @@ def test_a_value_of_64_mib_is_chosen(tmp_path: Path) -> None:
         async with cluster(tmp_path, 1, max_value=64 * MIB) as nodes:
             value = bytes(64 * MIB)
             assert await nodes[1].propose(value, timeout=60) == 0
-            with pytest.raises(paxos.ValueTooLarge):
+            with pytest.raises(ValueTooLarge):
                 await nodes[1].propose(value + b"x")
 
     asyncio.run(body())

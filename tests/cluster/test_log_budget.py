@@ -17,6 +17,7 @@ from marks import nightly
 from nodes import merged
 from paxos.checkpoints.maker import Maker
 from paxos.checkpoints.progress import HANGS, STALLS
+from paxos.errors import CheckpointFailed
 from paxos.node.checkpoint_scheduler import MIRRORS
 from paxos.node.log_budget import LogBudget
 from paxos.testing.simbackground import SimMaker, hang_while
@@ -338,7 +339,7 @@ def test_a_mirror_that_hangs_costs_only_its_group(hanging: int) -> None:
         await fill(sim, healthy, 4)
         assert not any(call.done() for call in calls)
         for call in calls:
-            with pytest.raises(paxos.CheckpointFailed, match="no progress"):
+            with pytest.raises(CheckpointFailed, match="no progress"):
                 await call
         await sim.restart(1)
         assert [await sim.total(1, name) for name in makers] == [1] * len(makers)
@@ -354,7 +355,7 @@ def test_mirrors_that_hang_are_few() -> None:
         calls = asyncio.gather(*(sim.at(1, name).admin.checkpoint() for name in makers), return_exceptions=True)
         await asyncio.sleep(HANGS - 2)
         assert sum(maker.hanging for maker in makers.values()) == MIRRORS
-        assert all(isinstance(error, paxos.CheckpointFailed) for error in await calls)
+        assert all(isinstance(error, CheckpointFailed) for error in await calls)
 
     play(story, nodes=1, first=1)
 

@@ -20,6 +20,7 @@ from leftovers import BASE, Leftovers, digest
 from nodes import DEADLINE, SMALL, Journal, book, flip, until
 from paxos.engine._replay import voters_in
 from paxos.engine.known_members import Others, copy_in, decide, keep, newest, others_of, save
+from paxos.errors import DamagedLog
 from paxos.log._data_dir import DataDir
 from paxos.log.quarantine_mark import NONE_WRONG
 from paxos.members.member_table import ChangeKind
@@ -149,7 +150,7 @@ def test_an_old_copy_from_before_the_cluster_grew_takes_no_writes(tmp_path: Path
         await c.nodes.pop(1).close()
         shutil.rmtree(c.path / "1")
         saved.rename(c.path / "1")
-        with pytest.raises(paxos.DamagedLog, match=r"node [23] has newer members.*`paxos member replace`"):
+        with pytest.raises(DamagedLog, match=r"node [23] has newer members.*`paxos member replace`"):
             await c.open(1, [1, 2, 3])
         alone = await c.open(1, [1])  # it cannot ask anybody, but the others will connect
         await until(lambda: alone.status().result().alarms.get("newer-members") == 1, "the node hears of the cluster")
@@ -277,7 +278,7 @@ def test_a_node_that_cannot_read_its_members_names_both_ways_out(tmp_path: Path)
     before = digest(tmp_path / "1" / "log")
 
     async def story(c: Changed) -> None:
-        with pytest.raises(paxos.DamagedLog, match=r"If other nodes run.*If no other node runs.*Keep this directory"):
+        with pytest.raises(DamagedLog, match=r"If other nodes run.*If no other node runs.*Keep this directory"):
             await c.open(1, [1, 2, 3])
 
     run(tmp_path, story)

@@ -14,7 +14,7 @@ import pytest
 import paxos
 from fleets import Fleet, Kept, run
 from nodes import DEADLINE, book, leader_of, until
-from paxos.tasks.messages import ChangeDone, ChangeRefused, Message, RequestChange, decode, encode
+from paxos.tasks.messages import ChangeDenied, ChangeDone, Message, RequestChange, decode, encode
 from ports import free_port
 
 
@@ -234,7 +234,7 @@ class Losing:
         return getattr(self.engine, name)
 
     def send(self, node: int, data: bytes) -> bool:
-        if self.losses and isinstance(decode(data), RequestChange | ChangeDone | ChangeRefused):
+        if self.losses and isinstance(decode(data), RequestChange | ChangeDone | ChangeDenied):
             self.losses -= 1
             return True
         return bool(self.engine.send(node, data))
@@ -275,7 +275,7 @@ def test_the_leader_removes_a_member_that_the_asking_node_never_saw(tmp_path: Pa
             engine.send = lambda node, data: sent.append((node, decode(data)))  # type: ignore[method-assign]
 
             def answers() -> dict[int, tuple[int, type]]:
-                return {m.number: (node, type(m)) for node, m in sent if isinstance(m, ChangeDone | ChangeRefused)}
+                return {m.number: (node, type(m)) for node, m in sent if isinstance(m, ChangeDone | ChangeDenied)}
 
             for number, node_id in ((7, 4), (8, 9)):
                 peers.receive(other, encode(RequestChange(number, 30_000, 3, False, node_id, 0, "")))
@@ -284,7 +284,7 @@ def test_the_leader_removes_a_member_that_the_asking_node_never_saw(tmp_path: Pa
             peers.receive(other, encode(RequestChange(9, 30_000, 99, False, 4, 0, "")))
             peers.receive(other, encode(ChangeDone(0, 0, b"\x07")))
             await until(lambda: 7 in answers(), "the request is answered")
-            assert answers() == {7: (other, ChangeDone), 8: (other, ChangeRefused)}
+            assert answers() == {7: (other, ChangeDone), 8: (other, ChangeDenied)}
             peers._engine = engine.engine
 
     run(main)
@@ -331,7 +331,7 @@ def test_impossible_membership_changes_are_refused(tmp_path: Path) -> None:
                 (at.admin.replace(1, 2, addresses[2]), "node 2 is a voter already: remove node 1"),
                 (at.admin.add(1, addresses[1], observer=True), "a voter already, no observer"),
             ):
-                with pytest.raises(paxos.MembershipRefused, match=why):
+                with pytest.raises(paxos.ChangeRefused, match=why):
                     await call
             for bad in (0, -1, 1 << 32, "4", True, 1.5, None):
                 with pytest.raises(paxos.ConfigError, match="node id"):
@@ -367,7 +367,7 @@ def test_a_removal_that_would_lose_the_majority_is_refused(tmp_path: Path) -> No
             await f.nodes.pop(down).close()
             await until(lambda: not leader.status().result().peers[down], "the leader knows that it is down")
             for victim in (up, await f.wait_leader()):  # of the other two nodes, one is down
-                with pytest.raises(paxos.MembershipRefused, match=f"no connection to node {down}"):
+                with pytest.raises(paxos.ChangeRefused, match=f"no connection to node {down}"):
                     await f.nodes[up].admin.remove(victim, timeout=DEADLINE)
             # The node that is down may be removed: then two members remain, and both are connected.
             await leader.admin.remove(down, timeout=DEADLINE)
@@ -398,7 +398,7 @@ def test_force_removes_a_node_without_a_connected_majority(tmp_path: Path) -> No
             await until(lambda: not leader.status().result().peers[gone], "the leader knows that it is down")
             victim = await f.other_than_leader()
             with pytest.raises(
-                paxos.MembershipRefused, match=f"no connection to nodes {min(down, gone)}, {max(down, gone)}"
+                paxos.ChangeRefused, match=f"no connection to nodes {min(down, gone)}, {max(down, gone)}"
             ):
                 await leader.admin.remove(victim, timeout=DEADLINE)
             at = leader
@@ -417,7 +417,7 @@ def test_the_only_voter_cannot_be_removed(tmp_path: Path) -> None:
     async def main() -> None:
         async with Fleet(tmp_path, 1) as f:
             for force in (False, True):
-                with pytest.raises(paxos.MembershipRefused, match=r"node 1 is the only voter.*Add a node"):
+                with pytest.raises(paxos.ChangeRefused, match=r"node 1 is the only voter.*Add a node"):
                     await f.nodes[1].admin.remove(1, force=force, timeout=DEADLINE)
 
     run(main)
@@ -517,7 +517,7 @@ def test_a_sync_node_has_the_same_membership_calls(tmp_path: Path) -> None:
         for members in nodes[3].admin.memberships():
             if members.voters == (1, 2, 3, 4) and not members.pending:
                 break
-        with pytest.raises(paxos.MembershipRefused, match="no member"):
+        with pytest.raises(paxos.ChangeRefused, match="no member"):
             nodes[3].admin.remove(9)
         with pytest.raises(paxos.ConfigError):
             nodes[3].admin.move(1, "nowhere")

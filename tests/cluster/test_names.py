@@ -102,7 +102,7 @@ def test_a_name_is_not_free_while_cut_off_nodes_can_use_its_group() -> None:
             paxos.OutcomeUnknown, match=r"nodes \[3, 4, 5\] .* force=True. The risk: .* writes that are lost"
         ):
             await sim.node(1).drop_group("shop", timeout=3)
-        with pytest.raises(paxos.GroupRefused, match="being dropped"):
+        with pytest.raises(paxos.ChangeRefused, match="being dropped"):
             await sim.node(1).create_group("shop", kind="account", voters=[1, 2, 3], timeout=2)
         assert await works(old) == [100] * 4
         # The mark is in checkpoints, and the drop needs neither its caller nor a node that has seen it begin.

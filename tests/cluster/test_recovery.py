@@ -15,6 +15,7 @@ import pytest
 import paxos
 from mirror_machines import Bare, Filed, Journal
 from nodes import DEADLINE, SMALL, VALUE, Cluster, book, flip, other_than, run, until
+from paxos.errors import DamagedLog, WrongDirectory
 from paxos.tasks.background import Threads
 from paxos.tasks.messages import AskOffer, Piece
 
@@ -156,7 +157,7 @@ def test_without_quarantine_a_damaged_log_is_refused_and_kept(tmp_path: Path) ->
         first = min(log.glob("*.seg"))
         flip(first, 9000)
         before = {file.name: file.read_bytes() for file in log.iterdir()}
-        with pytest.raises(paxos.DamagedLog, match="self_repair=True"):
+        with pytest.raises(DamagedLog, match="self_repair=True"):
             await c.start(hurt, self_repair=False)
         assert {file.name: file.read_bytes() for file in log.iterdir()} == before
 
@@ -316,7 +317,7 @@ def test_a_checkpoint_of_another_cluster_is_refused(tmp_path: Path) -> None:
         c = Cluster(tmp_path / "b")
         shutil.rmtree(tmp_path / "b" / "1" / "checkpoints")
         shutil.copytree(tmp_path / "a" / "1" / "checkpoints", tmp_path / "b" / "1" / "checkpoints")
-        with pytest.raises(paxos.WrongDirectory, match="belongs to another cluster"):
+        with pytest.raises(WrongDirectory, match="belongs to another cluster"):
             await c.start(1)
 
     asyncio.run(main())
@@ -687,7 +688,7 @@ def test_a_damaged_directory_of_another_node_is_not_set_aside(tmp_path: Path) ->
         flip(min((tmp_path / str(mine) / "log").glob("*.seg")), 9000)
         (tmp_path / str(other)).rename(tmp_path / "own")
         (tmp_path / str(mine)).rename(tmp_path / str(other))
-        with pytest.raises(paxos.WrongDirectory, match="belongs to node 1, not to node 2, and is also damaged"):
+        with pytest.raises(WrongDirectory, match="belongs to node 1, not to node 2, and is also damaged"):
             await c.start(other)
         assert not (tmp_path / str(other) / "quarantine").exists()
         (tmp_path / str(other)).rename(tmp_path / str(mine))

@@ -227,7 +227,7 @@ def test_a_backup_fails_if_its_groups_are_ahead_of_its_schemas(tmp_path: Path, m
 
     monkeypatch.setattr(backup_stream._Taking, "_checkpoint", upgrade_first)
     with opened(tmp_path / "node", kinds={"shop": Second}) as node:
-        with pytest.raises(paxos.BackupFailed, match="upgraded during the backup"):
+        with pytest.raises(paxos.PaxosError, match="upgraded during the backup"):
             node.admin.backup(tmp_path / "backup")
         node.admin.backup(tmp_path / "backup")
 
@@ -513,7 +513,7 @@ def test_a_kind_gets_its_first_group_only_with_one_schema() -> None:
     async def story(world: SimCluster) -> None:
         await world.deploy(3, kinds={"shop": Careless})
         await world.sleep(2)
-        with pytest.raises(paxos.GroupRefused, match=r"On node 3: .*note"):
+        with pytest.raises(paxos.ChangeRefused, match=r"On node 3: .*note"):
             await world.node(1).create_group("a", kind="shop")
         for node in (1, 2):  # nothing is bound yet
             await world.deploy(node, kinds={"shop": Careless})

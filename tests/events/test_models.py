@@ -186,5 +186,5 @@ def test_a_cursor_with_a_changed_character_is_refused(number: int, data: st.Data
     assert (parse_cursor(cursor), len(cursor) <= 45) == ((ORIGIN, number), True)
     at = data.draw(st.integers(0, len(cursor) - 1))
     other = data.draw(st.sampled_from(["", *sorted(set("0189af-A ") - {cursor[at]})]))
-    with pytest.raises(paxos.InvalidCursor):
+    with pytest.raises(paxos.ConfigError, match="cursor"):
         parse_cursor(cursor[:at] + other + cursor[at + 1 :])

@@ -546,7 +546,7 @@ def test_bad_arguments_are_refused_with_their_value(where: str) -> None:
         other = await cursor_of(await sim.node(1).create_group("other", kind="board"))
         garbled = [good[:-1], good + "\n", good.replace("-0-", "-1-"), "", "٣", 5, good.encode()]
         cases: list[tuple[str, Any, type[Exception]]] = [
-            *(("after", each, paxos.InvalidCursor) for each in (*garbled, other)),
+            *(("after", each, paxos.ConfigError) for each in (*garbled, other)),
             ("prefix", b"a", TypeError), ("prefix", "x" * 8193, paxos.ConfigError), ("machine", 7, paxos.ConfigError),
             ("timeout", -1, paxos.ConfigError), ("timeout", math.nan, paxos.ConfigError), ("timeout", None, TypeError),
         ]  # fmt: skip

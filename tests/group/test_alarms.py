@@ -25,6 +25,7 @@ from nodes import DEADLINE, Cluster, Journal, book, cluster, flip, run, table, u
 from paxos.alarm import Alarms, Kind
 from paxos.checkpoints.scrub import Scrub
 from paxos.engine.engine_events import ChainsDiffer, LeaderChanged, LeadershipChosen, LogLine, MembershipChanged
+from paxos.errors import DamagedCheckpoint
 from paxos.group.divergence import MARK_AGAIN
 from paxos.protocol._codec import checksum
 from paxos.testing.cluster import Cluster as SimulatedNodes
@@ -379,7 +380,7 @@ def test_a_failed_open_still_raises_its_alarms(tmp_path: Path, quiet: pytest.Log
             await c.deleted()
         for data in (tmp_path / "1" / "checkpoints").glob("*.data"):
             flip(data, data.stat().st_size // 2)
-        with pytest.raises(paxos.DamagedCheckpoint):
+        with pytest.raises(DamagedCheckpoint):
             await paxos.Node.open(
                 tmp_path / "1", node_id=1, cluster=addresses, state_machine=c.machine, **c.options,
                 on_alarm=lambda alarm: heard.append(alarm.kind),

@@ -24,6 +24,7 @@ from nodes import DEADLINE, Journal, book
 from paxos.alarm import Alarms
 from paxos.engine.engine_events import AppliedAhead, Chosen, ChunkFailed, LeaderChanged, LogLine
 from paxos.engine.engine_status import Recovered
+from paxos.errors import ValueTooLarge
 from paxos.group.group import Group
 from paxos.group.leader_calls import hand_over, set_lease
 from paxos.log._segments import LogStore
@@ -256,7 +257,7 @@ def test_one_invalid_value_refuses_all_of_propose_many() -> None:
     with pytest.raises(TypeError):
         g.proposals.submit_many(future(), [b"a", b"b", b"c", "text"], 1.0, 0)  # type: ignore[list-item]
     wide = memoryview(bytes(104)).cast("Q")  # 13 items, 104 bytes
-    with pytest.raises(paxos.ValueTooLarge):
+    with pytest.raises(ValueTooLarge):
         g.proposals.submit_many(future(), [b"a", b"b", wide], 1.0, 0)  # type: ignore[list-item]
     assert script.submitted == 0
 

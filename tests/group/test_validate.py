@@ -15,6 +15,7 @@ import paxos
 from handles import submit
 from nodes import DEADLINE, book
 from paxos.codec.classes import type_name
+from paxos.errors import ValueTooLarge
 from paxos.testing import SimCluster
 
 LIMIT = 3 << 20
@@ -94,7 +95,7 @@ async def replaces_bytes(at: Any, limit: int = LIMIT) -> None:
         assert await call(b"kept") == b"4:kept"
         for size in 0, 3, limit // 2:  # at a real node, the last one travels in parts
             assert await call(b"%d" % size) == b"%d:%b" % (size, b"x" * min(size, 10))
-        with pytest.raises(paxos.ValueTooLarge, match=r"validate\(\) has returned a value of"):
+        with pytest.raises(ValueTooLarge, match=r"validate\(\) has returned a value of"):
             await call(b"%d" % (limit + 1 if index < 2 else limit))  # the record of execute needs room, too
         for value, kind in (b"true", "bool"), (b"text", "str"), (b"command", "Command"):
             with pytest.raises(paxos.InvalidValue, match=f"Rewriting.validate .* has the type {kind}. Return None"):

@@ -13,6 +13,7 @@ import redis.asyncio
 import paxos
 from kv_fakes import FakeNode
 from kv_wire import DEADLINE, Wire, until, with_server
+from paxos.errors import ValueTooLarge
 from paxos.kv import KvServer, Map, resp, server
 from paxos.kv.values import OP_DBSIZE, OP_GET, encode_append, encode_bare, encode_key
 from process_cluster import MakeCluster, wait_until
@@ -179,7 +180,7 @@ def test_connections_share_one_call_for_their_writes() -> None:
         (paxos.NodeClosed("closed"), "UNAVAILABLE closed"),
         (paxos.OutcomeUnknown("timed out\r\n+OK"), "UNKNOWN timed out  +OK"),
         (paxos.StateMachineFailed("apply raised"), "UNKNOWN apply raised"),
-        (paxos.ValueTooLarge("too large"), "ERR too large"),
+        (ValueTooLarge("too large"), "ERR too large"),
         (RuntimeError("a bug"), "UNKNOWN internal error: RuntimeError"),
     ],
 )

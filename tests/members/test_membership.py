@@ -115,14 +115,14 @@ def test_impossible_operations_are_refused_with_a_reason(change: MembershipChang
     table, here = TABLE, HERE
     if change.kind is ChangeKind.REMOVE:
         table = Table(9, 100, (*ROWS, Row(9, 0, 9, 9, 0, 0, "h:99")))
-    with pytest.raises(paxos.MembershipRefused, match=why):
+    with pytest.raises(paxos.ChangeRefused, match=why):
         judge(table, change, here)
 
 
 def test_a_repeated_removal_succeeds_after_the_member_is_gone() -> None:
     gone = MembershipChange(ChangeKind.REMOVE, 8)
     assert judge(TABLE, gone, ClusterView({}, {1, 2}, seen=True)) is None
-    with pytest.raises(paxos.MembershipRefused, match="node 8 is no member"):
+    with pytest.raises(paxos.ChangeRefused, match="node 8 is no member"):
         judge(TABLE, gone, HERE)
     # A replacement is complete, too, if the new node is a member.
     for new in (1, 3):
@@ -130,7 +130,7 @@ def test_a_repeated_removal_succeeds_after_the_member_is_gone() -> None:
             judge(TABLE, MembershipChange(ChangeKind.REPLACE, new, 8, f"h:{new}"), ClusterView({}, {1, 2}, seen=True))
             is None
         )
-    with pytest.raises(paxos.MembershipRefused, match="use promote"):
+    with pytest.raises(paxos.ChangeRefused, match="use promote"):
         judge(TABLE, MembershipChange(ChangeKind.REPLACE, 4, 8, "h:4"), ClusterView({}, {1, 2}, seen=True))
     assert [
         MembershipChange(kind, 1, 2).goes for kind in (ChangeKind.REMOVE, ChangeKind.REMOVE_FORCED, ChangeKind.REPLACE)
@@ -140,9 +140,9 @@ def test_a_repeated_removal_succeeds_after_the_member_is_gone() -> None:
 
 def test_a_cluster_has_at_most_31_members() -> None:
     full = Table(1, 0, tuple(Row(i, 0, i, i, address=f"h:{i}") for i in range(1, 32)))
-    with pytest.raises(paxos.MembershipRefused, match="31 members"):
+    with pytest.raises(paxos.ChangeRefused, match="31 members"):
         judge(full, MembershipChange(ChangeKind.ADD, 40, address="h:40"), HERE)
-    with pytest.raises(paxos.MembershipRefused, match="31 members"):
+    with pytest.raises(paxos.ChangeRefused, match="31 members"):
         judge(full, MembershipChange(ChangeKind.REPLACE, 40, 1, "h:40"), HERE)
     place = Table(1, 0, (*full.rows[:5], Row(), *full.rows[6:]))
     found = judge(place, MembershipChange(ChangeKind.ADD, 40, address="h:40"), HERE)
@@ -160,7 +160,7 @@ def test_a_change_stores_only_the_address_that_it_names() -> None:
     moved = judge(table, MembershipChange(ChangeKind.MOVE, 2, address="c:2"), here)
     assert moved is not None
     assert [row.address for row in moved.rows] == ["", "c:2", ""], "the operator has named it"
-    with pytest.raises(paxos.MembershipRefused, match="node 2 is at c:2"):
+    with pytest.raises(paxos.ChangeRefused, match="node 2 is at c:2"):
         judge(table, MembershipChange(ChangeKind.ADD, 6, address="c:2"), here)
 
 
@@ -168,7 +168,7 @@ def test_a_change_stores_only_the_address_that_it_names() -> None:
 def test_a_loopback_address_is_refused_if_members_have_other_machines(address: str) -> None:
     table = Table(0, 0, (Row(1), Row(2)))
     add = MembershipChange.checked(ChangeKind.ADD, 6, 0, address)
-    with pytest.raises(paxos.MembershipRefused, match=r"leads each machine to itself, and node 2 is at 10\.0\.0\.2:7"):
+    with pytest.raises(paxos.ChangeRefused, match=r"leads each machine to itself, and node 2 is at 10\.0\.0\.2:7"):
         judge(table, add, ClusterView({1: "0.0.0.0:7", 2: "10.0.0.2:7"}, {1, 2}))
     assert judge(table, add, ClusterView({1: "127.0.0.1:1", 2: "127.0.0.1:2"}, {1, 2})) is not None
 

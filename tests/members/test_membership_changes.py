@@ -16,7 +16,7 @@ from paxos.members import change_requests
 from paxos.members.change_requests import MOST
 from paxos.members.known_leader import lease_not_chosen
 from paxos.members.member_table import ChangeKind, MembershipChange
-from paxos.tasks.messages import ChangeDone, ChangeRefused, RequestChange, encode
+from paxos.tasks.messages import ChangeDenied, ChangeDone, RequestChange, encode
 from scripted_engine import MEMBERS, OutsiderEngine, drain, group
 
 Future = concurrent.futures.Future
@@ -77,7 +77,7 @@ def test_requests_above_the_limit_are_refused() -> None:
 # ---- texts of other nodes ----
 
 
-def answered(g: Any, engine: OutsiderEngine, kind: type[ChangeDone | ChangeRefused], *fields: Any) -> None:
+def answered(g: Any, engine: OutsiderEngine, kind: type[ChangeDone | ChangeDenied], *fields: Any) -> None:
     """Lets the leader, node 2, answer the first request of node 1."""
     g.leadership.chosen(paxos.Leader(2, 1), 0)
     engine.events = [[PeerMessage(0, 2, encode(kind((engine.restart_count << 32) + 1, *fields)))]]
@@ -98,7 +98,7 @@ def test_no_text_of_another_node_has_control_characters(caplog: pytest.LogCaptur
     drain(g)
     assert len(caplog.messages) == 2
     assert not future.done()
-    answered(g, engine, ChangeRefused, evil.encode())
+    answered(g, engine, ChangeDenied, evil.encode())
     entry = Entry(1, evil, 1, 1 << 40, ZSTD, 0, (0,))
     said = [*caplog.messages, str(future.exception(0)), str(Manifest(1, 1, bytes(16), b"", (entry,)).inflated())]
     assert all(text.isprintable() for text in said), said

@@ -61,7 +61,7 @@ def test_the_reason_of_a_refused_group_is_not_hidden_by_the_deadline() -> None:
         await cluster.settle()
         cluster.cluster.world.network(delay=(40_000_000, 40_000_000))
         for node in (1, 2):
-            with pytest.raises(paxos.GroupRefused, match=r"the nodes \[3\] do not know the kind"):
+            with pytest.raises(paxos.ChangeRefused, match=r"the nodes \[3\] do not know the kind"):
                 await cluster.node(node).create_group("shop", kind="journal", timeout=2)
 
     with SimCluster(kinds={"journal": Journal}) as cluster:

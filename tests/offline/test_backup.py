@@ -22,6 +22,7 @@ from banks import Bank, FeeBank
 from mirror_machines import Bare, Counted, Filed
 from nodes import DEADLINE, PATIENT, book, cluster, merged, until
 from paxos.checkpoints.checkpoint import CheckpointStore
+from paxos.errors import RecoveryRefused
 from paxos.offline import restore, verify_backup
 
 
@@ -151,16 +152,16 @@ def test_groups_on_other_nodes_are_never_left_out_silently(tmp_path: Path) -> No
     with running(tmp_path / "old", 2) as nodes:
         for id_, node in enumerate(nodes, 1):
             node.create_group(f"on {id_}", kind="listed", voters=[id_], timeout=DEADLINE).execute(b"%d" % id_)
-        with pytest.raises(paxos.BackupFailed, match=r"node 1 lacks 1 of 2 groups: 'on 2' is on the nodes \[2\]"):
+        with pytest.raises(paxos.PaxosError, match=r"node 1 lacks 1 of 2 groups: 'on 2' is on the nodes \[2\]"):
             nodes[0].admin.backup(one)
         assert list(nodes[0].admin.backup(one, partial=True).missing) == ["on 2"]
         nodes[1].execute(b"newer")
         nodes[1].admin.backup(two, partial=True)
         nodes[1].close()
         # Node 1 cannot know whether it has all values.
-        with pytest.raises(paxos.BackupFailed, match="the first group: no majority"):
+        with pytest.raises(paxos.PaxosError, match="the first group: no majority"):
             nodes[0].admin.backup(io.BytesIO(), partial=True, timeout=0.1)
-    with pytest.raises(paxos.RecoveryRefused, match="would lack these groups: 'on 2'"):
+    with pytest.raises(RecoveryRefused, match="would lack these groups: 'on 2'"):
         restore(one, to=tmp_path / "part", nodes=[1])
     assert restore(one, to=tmp_path / "part", nodes=[1], accept_loss=True).lost_groups == ("on 2",)
     with running(tmp_path / "part") as (node,):
@@ -216,9 +217,9 @@ def test_a_damaged_checkpoint_fails_the_backup_and_raises_an_alarm(tmp_path: Pat
     ):
         stream.read(20)
         next((tmp_path / "1/checkpoints").glob("*-0.data")).write_bytes(b"rotten")
-        with pytest.raises(paxos.BackupFailed, match="cannot read its checkpoint of the first group"):
+        with pytest.raises(paxos.PaxosError, match="cannot read its checkpoint of the first group"):
             stream.read()
-        with pytest.raises(paxos.BackupFailed, match="has failed"):
+        with pytest.raises(paxos.PaxosError, match="has failed"):
             stream.read()
         wait(lambda: "checkpoint-damaged" in [alarm.kind for alarm in alarms], "the alarm")
 
@@ -226,7 +227,7 @@ def test_a_damaged_checkpoint_fails_the_backup_and_raises_an_alarm(tmp_path: Pat
 def test_a_group_without_snapshots_is_named(tmp_path: Path) -> None:
     with running(tmp_path, kinds={"bare": Bare}) as (node,):
         node.create_group("a", kind="bare", timeout=DEADLINE).execute(b"value")
-        with pytest.raises(paxos.BackupFailed, match=r"checkpoint of group 'a'.*neither snapshot"):
+        with pytest.raises(paxos.PaxosError, match=r"checkpoint of group 'a'.*neither snapshot"):
             node.admin.backup(tmp_path / "backup")
     assert os.listdir(tmp_path) == ["1"]
 

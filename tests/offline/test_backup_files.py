@@ -16,6 +16,7 @@ import paxos
 from backups import bodies, framed
 from nodes import Journal, book
 from paxos.checkpoints.backup_format import MAGIC
+from paxos.errors import DamagedBackup, RecoveryRefused
 from paxos.offline import restore, save_backup, verify_backup
 from paxos.offline.log_records import membership_bytes
 from paxos.protocol._codec import checksum
@@ -30,7 +31,7 @@ def test_each_wrong_byte_and_each_cut_is_refused_with_its_place() -> None:
     for at in range(len(GOOD)):
         record = max(start for start in starts if start <= at)
         for wrong in (GOOD[:at] + bytes([GOOD[at] ^ 1]) + GOOD[at + 1 :], GOOD[:at]):
-            with pytest.raises(paxos.DamagedBackup, match=rf"^the backup, offset {record}\b"):
+            with pytest.raises(DamagedBackup, match=rf"^the backup, offset {record}\b"):
                 verify_backup(io.BytesIO(wrong))
 
 
@@ -82,7 +83,7 @@ def test_a_restore_touches_no_data_and_mixes_no_clusters(tmp_path: Path) -> None
     (tmp_path / "data").write_text("mine")
     with pytest.raises(paxos.ConfigError, match="exists already"):
         restore(io.BytesIO(GOOD), to=tmp_path, nodes=[1])
-    with pytest.raises(paxos.RecoveryRefused, match="one cluster only"):
+    with pytest.raises(RecoveryRefused, match="one cluster only"):
         restore(io.BytesIO(GOOD), io.BytesIO(framed(bodies(signature=b"x" * 16))), to=tmp_path / "new", nodes=[1])
     assert [path.read_text() for path in tmp_path.iterdir()] == ["mine"]
 
@@ -135,7 +136,7 @@ def test_no_file_is_overwritten_and_no_damaged_backup_is_kept(
     if not links:
         monkeypatch.setattr(os, "link", refuse)
     file = tmp_path / "backup"
-    with pytest.raises(paxos.DamagedBackup):
+    with pytest.raises(DamagedBackup):
         save_backup(io.BytesIO(GOOD[:-1]).read, file)
     with pytest.raises(paxos.ConfigError, match="exists already"):
         save_backup(io.BytesIO(GOOD).read, file, lambda *_: file.write_bytes(b"came meanwhile"))

@@ -27,9 +27,10 @@ from leftovers import (
     value,
 )
 from marks import proofs
-from paxos import ConfigError, DamagedLog, DirectoryInUse, RecoveryRefused, StorageError
+from paxos import ConfigError, StorageError
 from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.cli import main
+from paxos.errors import DamagedLog, DirectoryInUse, RecoveryRefused
 from paxos.log._data_dir import DataDir, damage
 from paxos.log._segments import LogStore
 from paxos.log.quarantine_mark import mark

@@ -23,6 +23,7 @@ from handles import leads
 from leftovers import digest, flip
 from nodes import Journal, book, cluster, leader_of, merged, until
 from paxos.cli import main
+from paxos.errors import DamagedLog
 from paxos.kv import KvStateMachine
 from paxos.kv import values as v
 from paxos.offline import Recovery, StoppedNode, make_cluster
@@ -366,7 +367,7 @@ def test_a_node_refuses_the_log_of_an_unfinished_recovery(
         assert not node.system().formed
 
     async def story() -> None:
-        with pytest.raises(paxos.DamagedLog, match="contradicts itself"):
+        with pytest.raises(DamagedLog, match="contradicts itself"):
             await paxos.Node.open(path, node_id=1, cluster=book(1), state_machine=Journal, **OPTIONS)
 
     asyncio.run(story())

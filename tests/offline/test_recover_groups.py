@@ -17,6 +17,7 @@ from mirror_machines import Journal
 from nodes import DEADLINE, Cluster, book, merged, run, until
 from paxos.cli import main
 from paxos.cluster.groups import Groups
+from paxos.errors import RecoveryRefused
 from paxos.offline import Recovery, make_cluster, restore
 from paxos.offline.log_records import ballot_bytes, base_bytes, batch_value, incarnation_text, learn_bytes
 from paxos.offline.stopped_node import StoppedNode
@@ -194,14 +195,14 @@ def test_groups_whose_values_are_all_lost_must_be_accepted(tmp_path: Path, capsy
             ("far", "its values are in none of these directories")
         ]
         assert recovery.report.groups[0].may_be_lost_from is None
-        with pytest.raises(paxos.RecoveryRefused, match=r"would lack these groups: 'far'.*--accept-loss"):
+        with pytest.raises(RecoveryRefused, match=r"would lack these groups: 'far'.*--accept-loss"):
             make_cluster(recovery, tmp_path / "new", [3])
         make_cluster(recovery, tmp_path / "new", [3], accept_loss=True)
     assert main(["recover", str(tmp_path / "old" / "3")]) == 0
     told = capsys.readouterr().out
     assert "LOST 'far': its values are in none of these directories" in told
     assert "'here': kept instances 0 to" in told
-    with pytest.raises(paxos.RecoveryRefused, match=r"no majority is here for the groups 'here'.*drop.*--copies"):
+    with pytest.raises(RecoveryRefused, match=r"no majority is here for the groups 'here'.*drop.*--copies"):
         Recovery([tmp_path / "old" / "1", tmp_path / "old" / "2"]).__enter__()
 
     async def again() -> None:

@@ -356,7 +356,7 @@ def test_bad_input_is_named_and_stops_no_node(sim_cluster: Any) -> None:
         other = Dict.on(await world.node(1).create_group("a", kind="dict"))
         await other.set("k", 0)
         for after in ("", "é.é.é.é", 17, cursor[:-1], cursor.replace(".3.", ".2."), cursor):
-            with pytest.raises(paxos.InvalidCursor):
+            with pytest.raises(paxos.ConfigError, match="cursor"):
                 await anext((other if after is cursor else shared).watch(after=after))  # type: ignore[arg-type]
 
     world.run(story())

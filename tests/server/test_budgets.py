@@ -15,6 +15,7 @@ import pytest
 import paxos
 from kv_wire import until
 from nodes import DEADLINE, book
+from paxos.errors import ValueTooLarge
 from paxos.server import server
 
 LARGE = bytes(100_000)
@@ -98,7 +99,7 @@ def test_reads_wait_until_the_client_takes_its_replies(
 def test_one_call_cannot_ask_for_more_than_the_budget(threads: bool, tmp_path: Path) -> None:
     async def main() -> None:
         async with serving(tmp_path, threads) as (_, client, _):
-            with pytest.raises(paxos.ValueTooLarge, match="Read less in one call"):
+            with pytest.raises(ValueTooLarge, match="Read less in one call"):
                 await client.read_many([b"large"] * 1000, timeout=DEADLINE)
             assert Large.reads < 40
             for many in (client.propose_many, client.execute_many):

@@ -13,10 +13,10 @@ from typing import Any
 import pytest
 
 from frames import CHANGE, chunk, membership, row
-from paxos import RecoveryRefused
 from paxos.checkpoints.checkpoint import CheckpointStore, CheckpointWriter
 from paxos.checkpoints.manifest import Manifest
 from paxos.checkpoints.snapshot import TABLE_FILE
+from paxos.errors import RecoveryRefused
 from paxos.log._segments import LogStore
 from paxos.offline import Recovery, RecoveryReport
 from paxos.protocol._codec import checksum

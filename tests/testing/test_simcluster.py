@@ -14,7 +14,7 @@ import pytest
 import paxos
 from handles import leads
 from paxos.config import Options
-from paxos.errors import ConfigError, DamagedLog, NodeClosed, NotAvailable, OutcomeUnknown
+from paxos.errors import ConfigError, DamagedLog, NodeClosed, NotAvailable, OutcomeUnknown, ValueTooLarge
 from paxos.testing import NotEnded, NotSimulated, SimCluster, simcluster
 from paxos.testing.simbackground import hang_while
 from paxos.testing.simcluster import schedule_for
@@ -41,7 +41,7 @@ def test_the_simulation_runs_real_nodes(sim_cluster: MakeSimCluster) -> None:
         leader = cluster.leader()
         assert leader is not None
         assert leads(leader)
-        with pytest.raises(paxos.ValueTooLarge):
+        with pytest.raises(ValueTooLarge):
             await first.propose(bytes(1 << 17))
         await cluster.settle()
         assert [cluster.machine(node).total for node in (1, 2, 3)] == [15] * 3
