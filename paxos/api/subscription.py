@@ -16,9 +16,10 @@ from paxos.logs import logger
 from paxos.machine.choice import machine_id
 from paxos.machine.events import LONGEST_TOPIC, event_value, topic_bytes, topic_text
 from paxos.machine.replicated import Replicated
-from paxos.tasks.completion import nanoseconds
+from paxos.tasks.completion import NOBODY, nanoseconds
 from paxos.tasks.cursors import cursor_text
 from paxos.tasks.feeds import Entry, Feed
+from paxos.tasks.runner import Future, run_call
 
 __all__ = ["Event", "Subscription", "SyncSubscription"]
 
@@ -64,22 +65,12 @@ class Event:
         return f"Event(topic={self.topic!r}, value={value}, cursor={self.cursor!r})"
 
 
-class _Ready:
-    """Waits for a change of a feed in place of a caller."""
-
-    def __init__(self, call: Callable[[], object]) -> None:
-        self._call = call
-
-    def done(self) -> bool:
-        return False
-
-    def set_result(self, result: object, /) -> None:
-        try:
-            self._call()
-        except Exception:
-            logger.exception("the function of when_ready() has raised an error")
-
-    set_exception = set_result
+async def _call_after(change: Future[None], call: Callable[[], object]) -> None:
+    await change
+    try:
+        call()
+    except Exception:
+        logger.exception("the function of when_ready() has raised an error")
 
 
 class _AnySubscription:
@@ -184,7 +175,9 @@ class _AnySubscription:
         must not block. Its exceptions are logged.
         """
         feed = self._feed
-        feed.waiters.append(_Ready(call))  # first, so that no change is missed
+        change: Future[None] = Future()
+        run_call(_call_after(change, call), NOBODY)
+        feed.waiters.append(change)  # first, so that no change is missed
         if not feed.attached or feed.entries or feed.closed:
             feed.wake()
 
