@@ -10,7 +10,7 @@ A group with waiting subscribers sends no message. It relies on the check that i
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from paxos.engine._node_engine import GroupEngine
@@ -21,9 +21,10 @@ from paxos.group.state import GroupState
 from paxos.machine.choice import Choice
 from paxos.members.known_leader import Leadership
 from paxos.tasks.background import Background
-from paxos.tasks.completion import Completion, complete, complete_with
+from paxos.tasks.completion import Completion, complete_with
 from paxos.tasks.cursors import cursor_text, origin_of, same_group
 from paxos.tasks.feeds import EACH_EVENT, ROOM, Entry, Feed, size_of
+from paxos.tasks.runner import Future, run_call
 
 __all__ = ["Arrival", "Publisher"]
 
@@ -44,15 +45,6 @@ class Arrival(NamedTuple):
     """This node knows that so many instances were chosen."""
     ended: int
     """So many proposals of this process have ended."""
-
-
-class _Start(NamedTuple):
-    """A feed that is to begin, and the id of the state machine that it wants."""
-
-    feed: Feed
-    machine: int | None
-    arrival: Arrival
-    done: Completion
 
 
 class Publisher:
@@ -104,7 +96,8 @@ class Publisher:
         self.checks = 0
         self._by_prefix: dict[bytes, dict[Feed, int | None]] = {}
         self._lengths: dict[int, int] = {}  # how many of these prefixes have each length
-        self._late: deque[_Start] | None = None  # the feeds that wait for their turn; None: no turn has just been
+        # The feeds that wait for a slice. None: `_run_slice` will not be called.
+        self._late: deque[tuple[Feed, Future[None]]] | None = None
         self._history: object = None  # what `_origin` was made of
         self._origin = ""
         self._seen = -1  # the last applied instance at the last check
@@ -152,12 +145,26 @@ class Publisher:
             raise refusal
         machine = self._choice.of_subscriber(feed.machine, names)
         first = next(iter(self._applier.by_id)) if machine is None else machine
-        confirmed = _Confirmed(done, lambda: self._admit(_Start(feed, machine, arrival, done)), self._explain)
-        self._reads.submit(confirmed, (), False, first, "linearizable", None, timeout)
+        read: Future[object] = Future()
+        # The coroutine must wait before the read can end. Only then does it go on inside the read, on the applying thread.
+        run_call(self._admit(read, feed, machine, arrival), done)
+        self._reads.submit(read, (), False, first, "linearizable", None, timeout)
 
-    def _explain(self, error: BaseException) -> BaseException:
-        """The advice for a late read does not fit a subscriber."""
-        return self._cut_off() if type(error) is NotAvailable and self._state.serves else error
+    async def _admit(self, read: Future[object], feed: Feed, machine: int | None, arrival: Arrival) -> None:
+        try:
+            await read
+        except NotAvailable:
+            if self._state.serves:  # the advice for a late read does not fit a subscriber
+                raise self._cut_off() from None
+            raise
+        if self._behind(feed) > _FEW:
+            if self._late is None:
+                self._late = deque()
+                self._background.soon(self._run_slice)
+            admitted: Future[None] = Future()
+            self._late.append((feed, admitted))
+            await admitted
+        self._start(feed, machine, arrival)
 
     def _cut_off(self) -> PaxosError:
         return self._state.explain(
@@ -172,15 +179,6 @@ class Publisher:
         number = feed.reached()
         return self._log.end - number if feed.origin and self._log.begin <= number <= self._log.end else 0
 
-    def _admit(self, start: _Start) -> None:
-        if self._behind(start.feed) <= _FEW:
-            self._try(start)
-        elif self._late is not None:
-            self._late.append(start)
-        else:
-            self._late = deque([start])
-            self._run_slice()
-
     def _run_slice(self) -> None:
         if not self._late:
             self._late = None
@@ -188,19 +186,12 @@ class Publisher:
         searched = 0
         try:
             while self._late and searched < _SLICE:
-                if not (start := self._late.popleft()).done.done():
-                    searched += _FEW + self._behind(start.feed)
-                    self._try(start)
+                feed, admitted = self._late.popleft()
+                if not admitted.done():
+                    searched += _FEW + self._behind(feed)
+                    admitted.set_result(None)
         finally:  # only now, or the next turn would be due at once
             self._background.later(_PAUSE, self._run_slice)
-
-    def _try(self, start: _Start) -> None:
-        try:
-            self._start(start.feed, start.machine, start.arrival)
-        except PaxosError as error:
-            complete_with(start.done, error)
-        else:
-            complete(start.done, None)
 
     def _start(self, feed: Feed, machine: int | None, arrival: Arrival) -> None:
         if not self.classes():
@@ -340,24 +331,4 @@ class Publisher:
         for feed in list(self.feeds):
             self._remove(feed, self._state.refusal(None, "subscribe"))
         while self._late and (refusal := self._state.refusal(None, "subscribe")) is not None:
-            complete_with(self._late.popleft().done, refusal)
-
-
-class _Confirmed:
-    """The completion of the read with which a feed begins."""
-
-    __slots__ = ("_done", "_explain", "_start")
-
-    def __init__(
-        self, done: Completion, start: Callable[[], None], explain: Callable[[BaseException], BaseException]
-    ) -> None:
-        self._done, self._start, self._explain = done, start, explain
-
-    def done(self) -> bool:
-        return self._done.done()
-
-    def set_result(self, answers: object, /) -> None:
-        self._start()
-
-    def set_exception(self, error: BaseException, /) -> None:
-        complete_with(self._done, self._explain(error))
+            complete_with(self._late.popleft()[1], refusal)

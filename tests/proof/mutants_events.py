@@ -157,8 +157,8 @@ EVENTS: Final[tuple[Mutant, ...]] = (
         "late-subscribers-stall-a-node",
         "liveness: all late subscribers search the kept events at once",
         "group/publisher.py:_admit",
-        "self._behind(start.feed) <= _FEW",
-        "True",
+        "self._behind(feed) > _FEW",
+        "False",
         hunt="test events/test_subscriptions.py::test_many_late_subscribers_take_turns_with_the_writes",
     ),
     Mutant(
