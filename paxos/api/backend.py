@@ -58,7 +58,7 @@ class GroupCalls(Protocol):
     ) -> None:
         """With ``single``, the result is the answer to the only query. Otherwise it is a list."""
 
-    def subscribe(self, feed: Feed) -> None:
+    def subscribe(self, done: Completion, feed: Feed) -> None:
         """Attaches a feed to its source. The feed gets the later errors."""
 
     def wait_ready(self, done: Completion, timeout: float | None) -> None: ...

@@ -100,18 +100,11 @@ class _AnySubscription:
         self._last_cursor: str | None = None
         self._feed = Feed(topic_bytes(prefix), machine, after, timeout)
         waiter.check()
-        self._attach()
+        self._feed.attach(calls.subscribe)
 
     def __del__(self) -> None:
         with contextlib.suppress(AttributeError):  # the constructor has refused an argument
             self._feed.close()
-
-    def _attach(self) -> None:
-        self._feed.hand_over()
-        try:
-            self._calls.subscribe(self._feed)
-        except Exception as error:
-            self._feed.detach(error)
 
     async def _change(self, seconds: float, *, for_start: bool = False) -> None:
         """Waits at most ``seconds`` for an event, or for the start. May return earlier. Raises the error of the source."""
@@ -127,7 +120,7 @@ class _AnySubscription:
             if not attached:
                 if (error := feed.take_error()) is not None:
                     raise error
-                self._attach()
+                feed.attach(self._calls.subscribe)
             await done
         finally:
             if done in feed.waiters:  # otherwise the source has ended the wait

@@ -27,7 +27,7 @@ from paxos.system.group_names import FIND_GROUP, checked_name
 from paxos.system.outcome import required_key
 from paxos.system.skip_list import value_id
 from paxos.tasks.completion import Completion, Then, ThenEach, complete, complete_with, nanoseconds
-from paxos.tasks.feeds import Attaching, Feed
+from paxos.tasks.feeds import Feed
 from paxos.tasks.subscriptions import ENDED, NextChange
 
 __all__ = ["ELSEWHERE", "Applying", "LocalGroup", "LocalNode"]
@@ -252,11 +252,11 @@ class LocalGroup:
         at_once = self._applying.has_callers and not group.applier.applying
         group.reads.submit(done, queries, single, into, consistency, max_staleness, timeout, at_once)
 
-    def subscribe(self, feed: Feed) -> None:
+    def subscribe(self, done: Completion, feed: Feed) -> None:
         def begin(group: Group, done: Completion, left: float) -> None:
             group.publisher.attach(feed, done, left, group.publisher.arrival())
 
-        self._call(Attaching(feed), feed.timeout, begin)
+        self._call(done, feed.timeout, begin)
 
     # -- the leader, and the state of the node
 

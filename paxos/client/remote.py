@@ -24,7 +24,7 @@ from paxos.status import Leader
 from paxos.system.group_names import FIND_GROUP, checked_name
 from paxos.system.outcome import required_key
 from paxos.tasks.completion import Completion, Then, ThenEach, nanoseconds
-from paxos.tasks.feeds import Attaching, Feed
+from paxos.tasks.feeds import Feed
 from paxos.tasks.subscriptions import NextChange
 
 __all__ = ["Connection", "RemoteGroup", "RemoteNode"]
@@ -201,8 +201,8 @@ class RemoteGroup:
         words = *_receiver(machine, queries), consistency, staleness, int(single), *data
         self._begin(Call(Then(done, formed), self._target, "READ", timeout, words, False))
 
-    def subscribe(self, feed: Feed) -> None:
-        self._post(subscribe, Attaching(feed), self._target, feed)
+    def subscribe(self, done: Completion, feed: Feed) -> None:
+        self._post(subscribe, done, self._target, feed)
 
     # -- the leader, and the state of the node
 

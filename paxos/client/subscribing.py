@@ -15,7 +15,7 @@ from paxos.errors import NodeClosed, NotAvailable, Overloaded, UnknownGroup
 from paxos.machine.events import ClassNames, loaded_class
 from paxos.rpc.channels import HOLD, MOST_ADDED, Added, FeedNews, News, Request, read_news
 from paxos.rpc.replies import decode_error
-from paxos.tasks.completion import Completion, copied
+from paxos.tasks.completion import Completion, complete, copied
 from paxos.tasks.cursors import cursor_text
 from paxos.tasks.feeds import Entry, Feed, size_of
 
@@ -37,6 +37,7 @@ def subscribe(link: Link, done: Completion, group: Target, feed: Feed) -> None:
     if key not in link.channels:
         link.channels[key] = _Channel(link, key)
     link.channels[key].add(_Member(feed, group, link.loop.time()))
+    complete(done, None)
 
 
 @dataclass(slots=True)

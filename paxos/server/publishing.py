@@ -16,7 +16,7 @@ from paxos.machine.events import LONGEST_TOPIC, names_of
 from paxos.rpc.channels import HOLD, MOST_ADDED, Added, FeedNews, News, Request, read_request
 from paxos.tasks.background import Background
 from paxos.tasks.completion import Completion, complete, complete_with
-from paxos.tasks.feeds import Attaching, Entry, Feed
+from paxos.tasks.feeds import Entry, Feed
 
 __all__ = ["Channels"]
 
@@ -119,8 +119,7 @@ class _RemoteFeed(Feed):
 
     def __init__(self, added: Added, owner: Channels, changed: Callable[[_RemoteFeed], None]) -> None:
         super().__init__(added.prefix, added.machine, added.after, _PATIENCE)
-        self.id, self._changed, self.attached = added.id, changed, True
-        self._owner = owner
+        self.id, self._owner, self._changed = added.id, owner, changed
 
     @property
     def full(self) -> bool:
@@ -183,14 +182,11 @@ class _Channel:
             raise ConfigError("this client adds feeds, but does not take the answers")
         feed = self._feeds[added.id] = _RemoteFeed(added, self._owner, self._note)
         self._owner.feeds += 1
-        try:
-            if self._owner.feeds > MOST_FEEDS:
-                raise Overloaded(
-                    f"this client has {MOST_FEEDS:,} subscriptions already: close some, or use a second client"
-                )
-            self.group.publisher.attach(feed, Attaching(feed), _START, arrival, added.classes)
-        except (PaxosError, TypeError) as error:
-            feed.detach(error)
+        if self._owner.feeds > MOST_FEEDS:
+            text = f"this client has {MOST_FEEDS:,} subscriptions already: close some, or use a second client"
+            feed.detach(Overloaded(text))
+        else:
+            feed.attach(lambda done, feed: self.group.publisher.attach(feed, done, _START, arrival, added.classes))
 
     def _forget(self, id_: int) -> None:
         if (feed := self._feeds.pop(id_, None)) is not None:

@@ -14,10 +14,11 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Final, Protocol, TypeAlias
 
-from paxos.tasks.completion import Completion, complete
+from paxos.tasks.completion import NOBODY, Completion, UserError, complete
 from paxos.tasks.cursors import cursor_text, parse_cursor
+from paxos.tasks.runner import Future, run_call
 
-__all__ = ["EACH_EVENT", "ROOM", "Attaching", "Entry", "Feed", "Source", "size_of"]
+__all__ = ["EACH_EVENT", "ROOM", "Entry", "Feed", "Source", "size_of"]
 
 #: An event: its number, its instance, the id of its state machine, its topic, and its value. An empty value was refused.
 Entry: TypeAlias = tuple[int, int, int, bytes, bytes]
@@ -52,8 +53,8 @@ class Feed:
     """
 
     __slots__ = (
-        "_number", "_put", "_source", "_taken", "attached", "class_of", "closed", "entries", "error", "machine", "origin",
-        "prefix", "started", "timeout", "waiters",
+        "_number", "_put", "_request", "_source", "_taken", "attached", "class_of", "closed", "entries", "error", "machine",
+        "origin", "prefix", "started", "timeout", "waiters",
     )  # fmt: skip
 
     def __init__(self, prefix: bytes, machine: int | type | None, after: str | None, timeout: float) -> None:
@@ -71,6 +72,7 @@ class Feed:
         self.closed = False
         self.error: BaseException | None = None
         self.waiters: list[Completion] = []
+        self._request: Completion = NOBODY  # of the last `attach`
         self._source: Source | None = None
         self._put = self._taken = 0  # bytes; each side writes only one of the two
 
@@ -132,13 +134,25 @@ class Feed:
 
     # -- the side of the subscriber
 
-    def hand_over(self) -> None:
-        """Notes that the subscriber is about to give the feed to a source."""
+    def attach(self, subscribe: Callable[[Completion, Feed], object]) -> None:
+        """Gives the feed to a source with the call ``subscribe``. If that call fails, the feed is detached with its error."""
         self.attached = True
+        run_call(self._attach(subscribe), NOBODY)
+
+    async def _attach(self, subscribe: Callable[[Completion, Feed], object]) -> None:
+        request: Future[None] = Future()
+        self._request = request
+        try:
+            subscribe(request, self)
+            await request
+        except Exception as error:
+            self._request = NOBODY  # the request and the traceback would keep the subscriber alive in a cycle
+            self.detach(error.args[0] if type(error) is UserError else error.with_traceback(None))
 
     def close(self) -> None:
         """Notes that the subscriber is gone. It wakes nobody, so a finalizer may call it."""
         self.closed = True
+        complete(self._request, None)  # the source may forget it
 
     def take_error(self) -> BaseException | None:
         """Returns the error with which the source has detached the feed, but only once."""
@@ -167,21 +181,3 @@ class Feed:
         with contextlib.suppress(IndexError):
             number = self.entries[0][0] - 1
         return cursor_text(origin, number) if origin else None
-
-
-class Attaching:
-    """The completion of a call that attaches a feed. The subscriber gets its error from the feed."""
-
-    __slots__ = ("_feed",)
-
-    def __init__(self, feed: Feed) -> None:
-        self._feed = feed
-
-    def done(self) -> bool:
-        return self._feed.closed
-
-    def set_result(self, result: object, /) -> None:
-        """Does nothing, because the source has woken the subscriber."""
-
-    def set_exception(self, error: BaseException, /) -> None:
-        self._feed.detach(error)
