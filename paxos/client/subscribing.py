@@ -15,9 +15,10 @@ from paxos.errors import NodeClosed, NotAvailable, Overloaded, UnknownGroup
 from paxos.machine.events import ClassNames, loaded_class
 from paxos.rpc.channels import HOLD, MOST_ADDED, Added, FeedNews, News, Request, read_news
 from paxos.rpc.replies import decode_error
-from paxos.tasks.completion import Completion, complete, copied
+from paxos.tasks.completion import NOBODY, Completion, complete, copied
 from paxos.tasks.cursors import cursor_text
 from paxos.tasks.feeds import Entry, Feed, size_of
+from paxos.tasks.runner import Future, run_call
 
 __all__ = ["subscribe"]
 
@@ -92,7 +93,7 @@ class _Channel:
         self.number = 0
         self._added = dict.fromkeys(self._members)  # the feeds that the node does not have yet
         self._removed: list[int] = []
-        self._calls: set[_Poll] = set()
+        self._calls: set[Future[bytes]] = set()
         self._first: Call | None = None  # the call that has begun the channel
         self._begun = False  # whether the node has answered that call
 
@@ -133,27 +134,35 @@ class _Channel:
         request = Request(self._id, not self._begun, [self._members[id_].added(id_) for id_ in ids], self._removed)
         for id_ in ids:
             del self._added[id_]
-        self._removed, poll = [], _Poll(self)
+        self._removed = []
+        reply: Future[bytes] = Future()
         call = Call(
-            poll, self._group, "EVENTS", _REACH, (msgspec.msgpack.encode(request),), False, hold=HOLD, watches=True,
+            reply, self._group, "EVENTS", _REACH, (msgspec.msgpack.encode(request),), False, hold=HOLD, watches=True,
             follows=self._first,
         )  # fmt: skip
         self._first = self._first or call
-        self._calls.add(poll)
+        self._calls.add(reply)
         if not self._members:  # the node ends a channel without feeds, so the next feed must begin a new one
             self._reset()
             self._send()
         self._link.begin(call)
+        run_call(self._receive(reply), NOBODY)
 
-    def answered(self, poll: _Poll, data: bytes) -> None:
-        if poll not in self._calls:
+    async def _receive(self, reply: Future[bytes]) -> None:
+        try:
+            data = await reply
+        except Exception as error:
+            if reply in self._calls:
+                self._fail(error)
+            return
+        if reply not in self._calls:
             return
         try:
             self._take(read_news(data))
         except (msgspec.DecodeError, IndexError, TypeError) as error:
-            self.failed(poll, NotAvailable(f"a node has sent events that cannot be read: {error}"))
+            self._fail(NotAvailable(f"a node has sent events that cannot be read: {error}"))
             return
-        self._calls.remove(poll)
+        self._calls.remove(reply)
         self._begun = True
         self._send()  # at once, because a connection that the link has left ends with its last call
 
@@ -182,10 +191,8 @@ class _Channel:
         else:
             self._remove(news.id, None if news.error is None else decode_error(news.error), at_node=False)
 
-    def failed(self, poll: _Poll, error: BaseException) -> None:
+    def _fail(self, error: BaseException) -> None:
         """Ends the feeds that cannot go on. The others begin again, perhaps at another node."""
-        if poll not in self._calls:
-            return
         now, was_bound = self._link.loop.time(), self._group.bound
         for member in self._members.values():
             member.feed.unfollow()
@@ -213,21 +220,3 @@ def _gave_up(error: BaseException, seconds: float) -> BaseException:
     return NotAvailable(
         f"no node has served this subscription for {seconds:g} s. The last attempt has ended so: {error}"
     )
-
-
-class _Poll:
-    """The completion of a call of a channel."""
-
-    __slots__ = ("_channel",)
-
-    def __init__(self, channel: _Channel) -> None:
-        self._channel = channel
-
-    def done(self) -> bool:
-        return False
-
-    def set_result(self, result: Any, /) -> None:
-        self._channel.answered(self, result)
-
-    def set_exception(self, error: BaseException, /) -> None:
-        self._channel.failed(self, error)

@@ -54,7 +54,7 @@ CAMPAIGN: Final[tuple[Mutant, ...]] = (
     _events(
         "channel-never-gives-up",
         "liveness: a client whose only node is cut off tells its subscribers nothing",
-        "client/subscribing.py:failed",
+        "client/subscribing.py:_fail",
         "now - member.since >= member.feed.timeout",
         "False",
     ),
