@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
+from functools import partial
 from typing import Any, Final
 
 from paxos.alarm import ends_process
 from paxos.client.link import Call, Link, Target
-from paxos.errors import ConfigError, NodeClosed, NotAvailable, Overloaded, UnknownGroup
+from paxos.errors import ConfigError, NodeClosed, NotAvailable, Overloaded, PaxosError, UnknownGroup
 from paxos.logs import logger
 from paxos.members.member_table import Members
 from paxos.rpc.rights import FOR_PROGRAMS
 from paxos.rpc.verbs import VERBS, Effect
 from paxos.status import Leader
 from paxos.tasks.completion import NOBODY, Completion, Then, complete, complete_with
+from paxos.tasks.runner import Future, run_call
 from paxos.tasks.subscriptions import ENDED
 
 __all__ = ["Post", "Watch", "ask"]
@@ -53,21 +55,53 @@ class Watch:
 
     def next_change(self, post: Post, done: Completion, known: object) -> Callable[[], None]:
         """Is a :data:`paxos.tasks.subscriptions.NextChange`, once it has ``post``."""
-        return _Wait(self, done, [known] if isinstance(known, Leader | Members | int | None) else []).start(post)
+        values: list[object] = [known] if isinstance(known, Leader | Members | int | None) else []
+        return _start(post, lambda link: self._next(link, values, may_refuse=not values), done)
 
     def on_change(self, post: Post, call: Callable[[Any], object]) -> Callable[[], None]:
         """Calls ``call`` after each change, in the event loop of the link. Returns a function that ends these calls."""
-        return _Callback(self, call).start(post)
+        return _start(post, lambda link: self._call_after_changes(link, call), NOBODY)
 
-    def call(self, done: Completion, heard: list[object]) -> Call:
-        """Returns a call that the node answers as soon as its value is not in ``heard``."""
-        verb = VERBS[self._name]
-        words = (verb.encode({"known": heard}),)
-        return Call(
-            Then(done, verb.decode), self._group, self._name, _REACH, words, False, hold=verb.hold, watches=True
-        )
+    async def _call_after_changes(self, link: Link, call: Callable[[Any], object]) -> None:
+        try:
+            value = await self._next(link, [])  # as at a node, the first value is no change
+            while value is not ENDED and (value := await self._next(link, [value])) is not ENDED:
+                try:
+                    call(value)
+                except BaseException as error:
+                    if ends_process(error):
+                        raise
+                    logger.exception("a callback for changes has raised an error. The client continues")
+        except Exception as error:
+            logger.error("a client no longer calls %r after changes: %s", call, error)
 
-    def taken(self, value: Leader | Members | int | None, moves: int) -> list[object]:
+    async def _next(self, link: Link, known: list[object], *, may_refuse: bool = False) -> object:
+        """Asks nodes until the value is not in ``known``. Returns it, or ENDED.
+
+        With ``may_refuse``, raises the refusal of the last node, for example of one that does not hold the group.
+        """
+        verb, heard = VERBS[self._name], known
+        while True:
+            reply: Future[Any] = Future()
+            done, words = Then(reply, verb.decode), (verb.encode({"known": heard}),)
+            link.begin(call := Call(done, self._group, self._name, _REACH, words, False, hold=verb.hold, watches=True))
+            try:
+                value, failed = await reply, False
+            except PaxosError as error:
+                if link.closed or (known and isinstance(error, UnknownGroup)):
+                    return ENDED
+                if not isinstance(error, NotAvailable | NodeClosed | Overloaded) or (may_refuse and call.refused):
+                    raise
+                value, failed = None, True
+            if (taken := self._taken(value, link.cluster_identity.moves)) and taken != known:
+                return taken[0]
+            heard = known if failed else [value]
+            if failed:
+                pause: Future[None] = Future()
+                link.later(_PAUSE, partial(complete, pause, None))
+                await pause
+
+    def _taken(self, value: Leader | Members | int | None, moves: int) -> list[object]:
         """Returns a list with the value for the caller, or an empty one. ``value`` is None if no node has told one.
 
         The next node of a client may lag behind, but the versions of one cluster must not go back.
@@ -80,93 +114,22 @@ class Watch:
         return [None] if self._name == "NEXTLEADER" else []
 
 
-class _Wait:
-    """Asks nodes until the value is not in ``known``, and gives it to ``done``. It is the completion of its own calls."""
+def _start(post: Post, watch: Callable[[Link], Coroutine[Any, Any, object]], done: Completion) -> Callable[[], None]:
+    """Runs ``watch`` in the event loop of the link. Returns a function that cancels it, on any thread."""
+    outcome: Future[object] = Future()
+    stopped: Future[None] = Future()
 
-    def __init__(self, watch: Watch, done: Completion, known: list[object]) -> None:
-        self._watch, self._done, self._known = watch, done, known
-        self._stopped = False
-        self._link: Link | None = None
-        self._call: Call | None = None
-
-    def start(self, post: Post) -> Callable[[], None]:
-        """Returns a function that ends the wait. It may be called on any thread."""
-
-        def begin(link: Link, _: Completion) -> None:
-            self._link = link
-            self._ask(link, self._known)
-
+    async def report() -> None:
         try:
-            post(begin, self)
-        except NodeClosed as error:
-            self.set_exception(error)
-        return self._stop
+            complete(done, await outcome)
+        except NodeClosed:
+            complete(done, ENDED)
+        except Exception as error:
+            complete_with(done, error.with_traceback(None))
 
-    def _stop(self) -> None:
-        self._stopped = True
-
-    def _ask(self, link: Link, heard: list[object]) -> None:
-        if not self.done():
-            self._call = self._watch.call(self, heard)
-            link.begin(self._call)
-
-    def done(self) -> bool:
-        return self._stopped or self._done.done()
-
-    def set_result(self, value: Any, /) -> None:
-        assert self._link is not None
-        self._hear(self._link, value)
-        self._ask(self._link, [value])
-
-    def set_exception(self, error: BaseException, /) -> None:
-        link, call = self._link, self._call
-        if link is None or call is None or link.closed or (self._known and isinstance(error, UnknownGroup)):
-            self._end(None)
-        elif not isinstance(error, NotAvailable | NodeClosed | Overloaded) or self._gives_up(call, error):
-            self._end(error)
-        else:
-            self._hear(link, None)
-            link.later(_PAUSE, lambda: self._ask(link, self._known))
-
-    def _gives_up(self, call: Call, error: BaseException) -> bool:
-        """Whether an iteration cannot begin, as at a node that does not hold the group."""
-        return call.refused and not self._known and not isinstance(error, NodeClosed)
-
-    def _hear(self, link: Link, value: Leader | Members | int | None) -> None:
-        if (taken := self._watch.taken(value, link.cluster_identity.moves)) and taken != self._known:
-            self._tell(taken[0])
-
-    def _tell(self, value: object) -> None:
-        self._stop()
-        complete(self._done, value)
-
-    def _end(self, error: BaseException | None) -> None:
-        if error is None:
-            complete(self._done, ENDED)
-        else:
-            complete_with(self._done, error)
-
-
-class _Callback(_Wait):
-    """Goes on after a change. As at a node, the first value is no change."""
-
-    def __init__(self, watch: Watch, callback: Callable[[Any], object]) -> None:
-        super().__init__(watch, NOBODY, [])
-        self._callback = callback
-
-    def _gives_up(self, call: Call, error: BaseException) -> bool:
-        return False
-
-    def _tell(self, value: object) -> None:
-        before, self._known = self._known, [value]
-        try:
-            if before:
-                self._callback(value)
-        except BaseException as error:
-            if ends_process(error):
-                raise
-            logger.exception("a callback for changes has raised an error. The client continues")
-
-    def _end(self, error: BaseException | None) -> None:
-        if error is not None:
-            logger.error("a client no longer calls %r after changes: %s", self._callback, error)
+    try:
+        post(lambda link, _: run_call(watch(link), outcome), outcome)
+    except NodeClosed as error:
+        outcome.set_exception(error)
+    run_call(report(), stopped)
+    return partial(complete, stopped, None)
