@@ -16,8 +16,8 @@ from paxos.group._reads import MAX_WAITING
 from paxos.group.group import Group
 from paxos.members.known_leader import no_leader
 from paxos.system.records import EMPTY
-from paxos.tasks.completion import Completion, complete, complete_raised, complete_with, nanoseconds
-from paxos.tasks.runner import Future, Tasks
+from paxos.tasks.completion import NOBODY, Completion, complete, complete_raised, complete_with, nanoseconds
+from paxos.tasks.runner import Future, Tasks, run_call
 
 __all__ = ["Absent", "Begin", "Lookups", "Reference"]
 
@@ -103,38 +103,17 @@ class _Call:
             complete_with(self._completion, error)
 
 
-class _Wait:
-    """The wait of a call for its group, and the completion of the task that finds the group. ``waits`` has all that go on."""
-
-    __slots__ = ("_waits", "call")
-
-    def __init__(self, call: _Call, waits: dict[_Wait, None]) -> None:
-        self.call = call
-        self._waits = waits
-        waits[self] = None
-
-    def done(self) -> bool:
-        return self not in self._waits
-
-    def set_result(self, result: object, /) -> None:
-        self._waits.pop(self, None)
-
-    def set_exception(self, error: BaseException, /) -> None:
-        self._waits.pop(self, None)
-        self.call.set_exception(error)
-
-
 class Lookups:
     """Runs the calls for named groups at one node. ``tasks`` are those of the node. May be used on any thread."""
 
     def __init__(self, groups: Groups, tasks: Tasks) -> None:
         self._groups = groups
         self._tasks = tasks
-        self._waits: dict[_Wait, None] = {}  # in the order of the calls
+        self._waits: dict[Future[None], _Call] = {}  # the calls that wait for their groups, in order
 
     def find(self, name: str, id_: int) -> Group | None:
         """Like :meth:`Groups.find`. Also returns None while calls wait for this name, so that no call overtakes them."""
-        if self._waits and any(wait.call.reference.name == name for wait in list(self._waits)):
+        if self._waits and any(call.reference.name == name for call in self._waits.copy().values()):
             return None
         return self._groups.find(name, id_)
 
@@ -150,7 +129,19 @@ class Lookups:
         if len(self._waits) >= MAX_WAITING:
             call.set_exception(Overloaded(f"{MAX_WAITING} calls are waiting for unknown groups: try again later"))
         else:
-            self._tasks.start(self._find_and_begin(call), _Wait(call, self._waits))
+            run_call(self._wait(call), NOBODY)
+
+    async def _wait(self, call: _Call) -> None:
+        """Keeps a call in line until its own task has begun it, or that of another call."""
+        begun: Future[None] = Future()
+        self._waits[begun] = call
+        self._tasks.start(self._find_and_begin(call), begun)
+        try:
+            await begun
+        except Exception as error:
+            call.set_exception(error.with_traceback(None))
+        finally:
+            del self._waits[begun]
 
     async def _find_and_begin(self, call: _Call) -> None:
         reference = call.reference
@@ -162,15 +153,16 @@ class Lookups:
         group = self._groups.get(reference.name, reference.id)
         alive = not group.state.tombstoned
         # Later calls go with this one. Otherwise a call that finds the group at once could overtake them.
-        for wait in list(self._waits):
-            other = wait.call
+        for begun, other in self._waits.copy().items():
+            if begun.done():
+                continue  # the thread of that call is about to take it out of the line
             if other is call or (alive and other.reference.name == group.name and other.reference.id in (0, group.id)):
                 try:
                     if not other.done():
                         other.attempt(group, self._left(other))
                 except Exception as error:  # the group has refused the call
                     other.set_exception(error)
-                wait.set_result(None)
+                begun.set_result(None)
 
     async def _catch_up(self, call: _Call) -> None:
         """Waits until this node has applied all that the first group has chosen before now."""
