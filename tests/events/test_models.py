@@ -122,7 +122,7 @@ class FeedModel(RuleBasedStateMachine):
     @precondition(lambda self: not self.feed.attached and not self.feed.entries)
     @rule()
     def attach(self) -> None:
-        self.feed.hand_over()
+        self.feed.attach(lambda done, feed: done.set_result(None))
         entries = [entry for entry in self.wanted if entry[0] > self.feed.reached()]
         self.feed.put(entries, size_of(entries), self.source.number)
         self.feed.follow(self.source)
