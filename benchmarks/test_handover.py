@@ -19,9 +19,8 @@ import pytest
 
 import paxos
 from harness.report import Report
-from paxos.cli.demo import Load
-from paxos.cli.processes import NodeProcess, free_ports
-from paxos.cli.resp_client import RespClient
+from paxos.cli.demo import APP, Load
+from paxos.cli.processes import NodeProcess, free_ports, write_settings
 
 pytestmark = pytest.mark.long
 
@@ -130,33 +129,26 @@ def test_hand_over(report: Report, tmp_path: Path, tiny: bool, how: str) -> None
 
 def test_killed(report: Report, tmp_path: Path, tiny: bool) -> None:
     """The leader's process is killed (``kill -9``) several times, under the load of ``paxos demo``."""
-    ports = free_ports(6)
-    addresses = {i: f"127.0.0.1:{ports[i - 1]}" for i in (1, 2, 3)}
-    nodes = {i: NodeProcess(i, addresses, ports[i + 2], tmp_path) for i in addresses}
+    file = write_settings(tmp_path, 3, f'state_machine = "{APP}"')
+    nodes = {i: NodeProcess(file, i) for i in (1, 2, 3)}
 
-    async def info(node: NodeProcess) -> dict[str, str]:
-        try:
-            client = await RespClient.connect(node.resp_port)
-            try:
-                return await client.info(timeout=2.0)
-            finally:
-                client.close()
-        except (OSError, TimeoutError):
-            return {}
+    async def info(node: NodeProcess) -> paxos.NodeStatus:
+        async with paxos.connect(node.address, timeout=60) as client:
+            return await client.status(timeout=60)
 
     async def agreed() -> int:
         """Waits until all nodes run, know the same leader, and have nearly the same watermark. Returns the leader."""
         while True:
             found = [await info(node) for node in nodes.values()]
-            leaders = {fields.get("paxos_leader_id", "0") for fields in found}
-            applied = [int(fields.get("paxos_applied", "-1000000")) for fields in found]
-            if len(leaders) == 1 and leaders != {"0"} and max(applied) - min(applied) < 1000:
-                return int(leaders.pop())
+            leaders = {status.leader_id for status in found}
+            applied = [status.applied for status in found]
+            if len(leaders) == 1 and leaders != {0} and max(applied) - min(applied) < 1000:
+                return leaders.pop()
             await asyncio.sleep(0.05)
 
     async def main() -> list[float]:
         pauses = []
-        load = Load({i: node.resp_port for i, node in nodes.items()}, 8)
+        load = Load([node.address for node in nodes.values()], 8)
         for node in nodes.values():
             node.start(detached=False)
         try:

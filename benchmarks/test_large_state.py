@@ -155,8 +155,8 @@ def test_large_database(report: Report, tmp_path: Path, tiny: bool, pytestconfig
     budget = min(max(size // 4, 256 << 20), DEFAULTS.log_budget)
     try:
         # Node 1 leads. To kill the leader would cause the pause of an election, which has nothing to do with the size.
-        arguments = "--database", "shop", "--option", f"log_budget={budget}"
-        with SqlNodes(tmp_path, *arguments, each={1: ("--option", "priority=2")}) as nodes:
+        arguments = "--set=databases=shop", "--set", f"log_budget={budget}"
+        with SqlNodes(tmp_path, *arguments, each={1: ("--set", "priority=2")}) as nodes:
             run = Run(nodes, size // (ROW * ROWS) * ROWS)
             with contextlib.closing(run.db), repeated(run.watch, 0.02):
                 try:

@@ -96,7 +96,7 @@ async def send(effect: Effect[Mail]) -> None:
 async def connected(app: FastAPI) -> AsyncIterator[None]:
     """Connects a worker to the node of its machine. All workers share the e-mails of all venues."""
     global node
-    async with paxos.connect(os.environ["PAXOS_NODE"], timeout=30) as node, asyncio.TaskGroup() as tasks:
+    async with paxos.connect(os.environ["WEB_NODE"], timeout=30) as node, asyncio.TaskGroup() as tasks:
         mailer = tasks.create_task(run_outbox(node, Venue, send))
         yield
         mailer.cancel()
@@ -168,7 +168,7 @@ async def failed(request: Request, error: Exception) -> JSONResponse:
 def main(me: int) -> None:
     logging.basicConfig(level="INFO", format="%(asctime)s %(levelname)s %(message)s")  # also for the node
     pathlib.Path("mails").mkdir(exist_ok=True)
-    os.environ["PAXOS_NODE"] = serve = f"unix:{pathlib.Path(f'web-{me}.sock').absolute()}"
+    os.environ["WEB_NODE"] = serve = f"unix:{pathlib.Path(f'web-{me}.sock').absolute()}"
     with paxos.SyncNode.open(f"web-{me}", node_id=me, cluster=CLUSTER, kinds={"venue": Venue}, serve=serve):
         folder = str(pathlib.Path(__file__).parent)
         # A stream of events never ends by itself, so uvicorn must not wait for it.

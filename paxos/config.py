@@ -182,7 +182,7 @@ class Access:
     """With ``tls``: each client needs a certificate from an authority in this file."""
 
     def __post_init__(self) -> None:
-        for option in fields(self):
+        for option in fields(Access):
             if (path := getattr(self, option.name)) is not None and not _is_path(path):
                 raise ConfigError(f"option access.{option.name} must be a path")  # the value may be a password
         if self.password_file is not None and self.acl_file is not None:

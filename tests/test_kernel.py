@@ -81,7 +81,7 @@ WITHOUT_PSUTIL = """
 import sys
 sys.modules["psutil"], sys.stderr = None, sys.stdout
 from paxos.cli import main
-print(main(["serve", "--id", "1", "--cluster", "1=127.0.0.1:1", "--data", sys.argv[1], "--resp", "127.0.0.1:2"]))
+print(main(["run", "--node-id", "1", "--cluster", "1=127.0.0.1:1", "--path", sys.argv[1], "--set=redis.bind=127.0.0.1:2"]))
 """
 
 

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from paxos.cli.processes import NodeProcess
+from paxos.cli.processes import NodeProcess, write_settings
 from paxos.cli.resp_client import ReplyError, RespClient
 from ports import free_ports
 
@@ -49,11 +49,11 @@ class Service:
 
 @contextlib.contextmanager
 def running_service(directory: Path) -> Iterator[Service]:
-    cluster = {number: f"127.0.0.1:{port}" for number, port in enumerate(free_ports(NODES), 1)}
+    file = write_settings(directory, NODES)
     service = Service(dict(enumerate(free_ports(NODES), 1)))
     with contextlib.ExitStack() as stack:
         for number, port in service.ports.items():
-            node = NodeProcess(number, cluster, port, directory)
+            node = NodeProcess(file, number, f"--set=redis.bind=127.0.0.1:{port}")
             stack.callback(node.kill)
             node.start(detached=False)
         yield service

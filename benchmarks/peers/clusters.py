@@ -275,8 +275,10 @@ class Service(RedisPort):
         cluster = ",".join(f"{number}={address}" for number, address in addresses().items())
         self.ports = free_ports(NODES)
         for number, port in enumerate(self.ports, 1):
-            arguments = f"serve --id {number} --cluster {cluster} --resp 127.0.0.1:{port} --until-stdin-ends"
-            await self.spawn(*arguments.split(), "--data", str(self.directory / str(number)))
+            arguments = (
+                f"run --node-id {number} --cluster {cluster} --set redis.bind=127.0.0.1:{port} --until-stdin-ends"
+            )
+            await self.spawn(*arguments.split(), "--path", str(self.directory / str(number)))
 
 
 class Redis(RedisPort):

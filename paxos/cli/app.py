@@ -14,16 +14,15 @@ from paxos.cli.output import complain
 
 #: Each subcommand is the object ``command`` in the module with its name.
 SUBCOMMANDS: Final = (
-    "admin", "backup", "bench", "certs", "copy", "demo", "doctor", "inspect", "member", "recover", "serve", "sim",
+    "admin", "backup", "bench", "certs", "demo", "doctor", "inspect", "member", "recover", "run", "sim",
     "sql", "status",
 )  # fmt: skip
 
 EXAMPLES = """\b
 Examples:
   paxos demo
-  paxos doctor --data /var/lib/paxos
-  paxos serve --id 1 --cluster 1=10.0.0.1:7101,2=10.0.0.2:7101,3=10.0.0.3:7101 --data /var/lib/paxos \\
-    --secret /etc/paxos/secret --resp 0.0.0.0:6379 --resp-password-file /etc/paxos/password
+  paxos doctor -c node.toml --node-id 1
+  paxos run node.toml --node-id 1
   paxos sql shop "select count(*) from orders" --at unix:/run/shop/paxos.sock
   paxos inspect state --app shop:Shop --at unix:/run/shop/paxos.sock
   paxos inspect history --app shop:Shop --at unix:/run/shop/paxos.sock --text alice
@@ -40,7 +39,7 @@ Examples:
 
 
 class _Subcommands(click.Group):
-    """Imports a subcommand only when it is needed. So ``paxos serve`` does not load the simulator, for example."""
+    """Imports a subcommand only when it is needed. So ``paxos run`` does not load the simulator, for example."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         return list(SUBCOMMANDS)
@@ -62,7 +61,7 @@ class _Subcommands(click.Group):
 @click.version_option(__version__, message="%(prog)s %(version)s", help="Show the installed release and exit.")
 @click.pass_context
 def cli(ctx: click.Context) -> None:
-    """Run a replicated key-value service for Redis clients, or replicated SQLite databases, and look after the nodes."""
+    """Run nodes with your classes, SQLite databases or a service for Redis clients, and look after them."""
     if ctx.invoked_subcommand is None:
         click.echo(ctx.get_help(), err=True)
         ctx.exit(2)

@@ -1,8 +1,10 @@
-"""``paxos demo``: starts three nodes, writes, kills the leader, and checks that no write was lost."""
+"""``paxos demo``: runs a class on three nodes, writes, kills the leader, and checks that no write was lost."""
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import inspect
 import itertools
 import json
 import shutil
@@ -17,20 +19,22 @@ from typing import Any, Final, TypeVar
 import click
 from rich.console import Console
 from rich.live import Live
+from rich.syntax import Syntax
 from rich.table import Table
 
 import paxos
+from paxos.cli.demo_app import Shop
 from paxos.cli.params import json_option
-from paxos.cli.processes import NodeProcess, cancel_on_sigterm, free_ports
-from paxos.cli.resp_client import ReplyError, RespClient
+from paxos.cli.processes import NodeProcess, cancel_on_sigterm, write_settings
 
 T = TypeVar("T")
 
 NODES: Final = 3
+APP: Final = f"{Shop.__module__}:{Shop.__name__}"
 #: Time limit for each step, in seconds. Normally a step takes much less time.
 _STEP: Final = 15.0
 _PERIOD: Final = 0.1
-#: Number of keys that the demo reads with one MGET command when it checks the writes.
+#: Number of orders that the demo reads with one query when it checks the writes.
 _READ: Final = 500
 
 
@@ -55,10 +59,8 @@ class Report:
 
     ok: bool = False
     acknowledged: int = 0
-    unavailable: int = 0
-    unknown: int = 0
     missing: int = 0
-    wrong: int = 0
+    repeated: int = 0
     killed_node: int = 0
     new_leader: int = 0
     writes_resumed_s: float = 0.0
@@ -70,17 +72,14 @@ class Report:
 
 
 class Load:
-    """Runs several writers, and remembers each acknowledged write. Each writer has its own connection to one of the nodes.
+    """Runs several writers, and remembers each acknowledged order. Each writer has a client, which begins at one of the nodes.
 
-    After an error, a writer repeats the write with the same key and value until the write is acknowledged. So a write
-    with an unknown outcome may be executed twice, which does no harm.
+    The writers repeat nothing: ``execute`` goes on at another node, and applies each command exactly once.
     """
 
-    def __init__(self, ports: dict[int, int], writers: int) -> None:
-        self.acknowledged: dict[bytes, bytes] = {}
-        self.unavailable = 0
-        self.unknown = 0
-        self._ports = list(ports.values())
+    def __init__(self, addresses: list[str], writers: int) -> None:
+        self.acknowledged: list[str] = []
+        self._addresses = addresses
         self._writers = writers
         self._tasks: list[asyncio.Task[None]] = []
         self._stopping = False
@@ -111,56 +110,30 @@ class Load:
         return self._first
 
     async def _write(self, writer: int) -> None:
-        client: RespClient | None = None
-        turn = itertools.count(writer)
-        try:
+        first = writer % len(self._addresses)
+        async with paxos.connect(self._addresses[first:] + self._addresses[:first], timeout=_STEP) as client:
             for number in itertools.count():
-                key, value = b"demo:%d:%d" % (writer, number), b"value-%d-%d" % (number, writer)
-                while True:
-                    if self._stopping:
-                        return
-                    sent = time.monotonic()
-                    try:
-                        if client is None:
-                            client = await RespClient.connect(self._ports[next(turn) % len(self._ports)])
-                        await client.call("SET", key, value)
-                        break
-                    except ReplyError as error:
-                        if error.code == "UNAVAILABLE":
-                            self.unavailable += 1
-                        elif error.code == "UNKNOWN":
-                            self.unknown += 1
-                        else:
-                            raise
-                        # Try another node, which may know a leader. Wait first, because a node may refuse without any
-                        # delay.
-                        await asyncio.sleep(0.01)
-                    except (OSError, TimeoutError):
-                        await asyncio.sleep(0.01)
-                    if client is not None:
-                        client.close()
-                        client = None
-                self.acknowledged[key] = value
+                if self._stopping:
+                    return
+                name, sent = f"order {number} of writer {writer}", time.monotonic()
+                await client.execute(Shop.order(name), timeout=_STEP)
+                self.acknowledged.append(name)
                 if self._first is None and self._mark is not None and sent >= self._mark:
                     self._first = time.monotonic()
-        finally:
-            if client is not None:
-                client.close()
 
 
-def nodes_table(status: dict[int, dict[str, str]]) -> Table:
+def nodes_table(status: dict[int, paxos.NodeStatus]) -> Table:
     """Returns a table of the nodes. A node without an entry in ``status`` is down."""
     table = Table()
     for name in ("node", "role", "leader", "chosen", "applied", "commits", "log writes"):
         table.add_column(name, justify="left" if name == "role" else "right", no_wrap=True)
     for number in range(1, NODES + 1):
-        fields = status.get(number)
-        if fields is None:
+        own = status.get(number)
+        if own is None:
             table.add_row(str(number), "down", style="red")
             continue
-        counts = [f"{int(fields[f'paxos_{name}']):,}" for name in ("chosen", "applied", "commits", "log_writes")]
-        role = fields["paxos_role"]
-        table.add_row(str(number), role, fields["paxos_leader_id"], *counts, style="green" if role == "leader" else "")
+        counts = [f"{count:,}" for count in (own.chosen, own.applied, own.commits, own.log_writes)]
+        table.add_row(str(number), own.role, str(own.leader_id), *counts, style="green" if own.role == "leader" else "")
     return table
 
 
@@ -173,14 +146,13 @@ class Demo:
     def __init__(self, options: DemoOptions, directory: Path) -> None:
         self.options = options
         self.report = Report()
-        ports = free_ports(2 * NODES)
-        cluster = {number: f"127.0.0.1:{ports[number - 1]}" for number in range(1, NODES + 1)}
-        self.nodes = {number: NodeProcess(number, cluster, ports[NODES + number - 1], directory) for number in cluster}
-        self.load = Load({number: node.resp_port for number, node in self.nodes.items()}, options.writers)
+        self.file = write_settings(directory, NODES, f'state_machine = "{APP}"\n')
+        self.nodes = {number: NodeProcess(self.file, number) for number in range(1, NODES + 1)}
+        self.load = Load([node.address for node in self.nodes.values()], options.writers)
         console = Console(quiet=options.as_json, highlight=False)
         self.live = Live(console=console, auto_refresh=False, transient=True)
-        self.status: dict[int, dict[str, str]] = {}
-        self._watching: dict[int, RespClient] = {}
+        self.status: dict[int, paxos.NodeStatus] = {}
+        self._watching: dict[int, paxos.Client] = {}
         self._down = 0  # the node that the demo has killed, until it is restarted
         self._began = time.monotonic()
 
@@ -188,13 +160,15 @@ class Demo:
         self.live.console.print(f"{time.monotonic() - self._began:5.1f} s  {text}", soft_wrap=True)
 
     async def run(self) -> None:
-        """Runs all steps. Raises :class:`DemoFailed`."""
+        """Runs all steps. Raises :class:`DemoFailed`, or the error of a call."""
         report, load = self.report, self.load
-        self._say("starting three nodes")
+        for text, language in (inspect.getsource(Shop), "python"), (f"# node.toml\n{self.file.read_text()}", "toml"):
+            self.live.console.print(Syntax(text, language, theme="ansi_dark"), soft_wrap=True)
+        self._say("starting three nodes: paxos run node.toml --node-id ID")
         for node in self.nodes.values():
             node.start(detached=self.options.keep)
         leader = await self._until("a leader is elected", self._leader)
-        self._say(f"node {leader} is leader; writing through {self.options.writers} connections")
+        self._say(f"node {leader} is leader; {self.options.writers} clients call execute(Shop.order(name))")
         load.start()
         try:
             await self._phase()
@@ -205,6 +179,7 @@ class Demo:
             self._down = report.killed_node = leader
             killed = time.monotonic()
             self.nodes[leader].kill()
+            load.first_after(killed)  # from now on, the writers note that time
             self._say(f"killed the leader, node {leader}, after {len(load.acknowledged):,} writes")
             resumed = await self._until("writes go on", lambda: load.first_after(killed))
             report.writes_resumed_s = round(resumed - killed, 3)
@@ -223,22 +198,20 @@ class Demo:
         finally:
             await load.stop()
         report.acknowledged = len(load.acknowledged)
-        report.unavailable, report.unknown = load.unavailable, load.unknown
         self._say(f"reading {report.acknowledged:,} acknowledged writes back at node {report.killed_node}")
         await self._read_back()
         await self._until("all nodes have applied the same instances", self._level)
-        report.applied = {number: int(status["paxos_applied"]) for number, status in sorted(self.status.items())}
-        report.checksums = {number: status["paxos_checksum"] for number, status in sorted(self.status.items())}
-        report.ok = not report.missing and not report.wrong and len(set(report.checksums.values())) == 1
+        report.applied = {number: status.applied for number, status in sorted(self.status.items())}
+        report.checksums = {number: str(status.checksum) for number, status in sorted(self.status.items())}
+        report.ok = not report.missing and not report.repeated and len(set(report.checksums.values())) == 1
         report.seconds = round(time.monotonic() - self._began, 1)
 
-    def close(self, keep: bool) -> None:
+    async def close(self, keep: bool) -> None:
         """Closes the connections, and ends the nodes if ``keep`` is False."""
-        for client in self._watching.values():
-            client.close()
         if not keep:
             for node in self.nodes.values():
                 node.kill()
+        await asyncio.gather(*(client.close() for client in self._watching.values()))
 
     # -- watching
 
@@ -246,14 +219,13 @@ class Demo:
         """Asks every node for its status. A node that does not answer has no entry in ``status``."""
 
         async def ask(number: int) -> None:
-            try:
+            self.status.pop(number, None)
+            if number == self._down:
+                return
+            with contextlib.suppress(paxos.NotAvailable):  # the node is still starting
                 if number not in self._watching:
-                    self._watching[number] = await RespClient.connect(self.nodes[number].resp_port)
-                self.status[number] = await self._watching[number].info(timeout=2.0)
-            except (OSError, TimeoutError):
-                self.status.pop(number, None)
-                if number in self._watching:
-                    self._watching.pop(number).close()
+                    self._watching[number] = await paxos.connect(self.nodes[number].address, timeout=2.0)
+                self.status[number] = await self._watching[number].status(timeout=2.0)
 
         await asyncio.gather(*(ask(number) for number in self.nodes))
         self.live.update(nodes_table(self.status), refresh=True)
@@ -280,53 +252,33 @@ class Demo:
             if found:
                 return found
             if time.monotonic() > end:
-                state = {number: status.get("paxos_leader_id") for number, status in sorted(self.status.items())}
+                state = {number: status.leader_id for number, status in sorted(self.status.items())}
                 raise DemoFailed(
                     f"not within {_STEP:.0f} s: {what} (the leader that each answering node names: {state})"
                 )
             await asyncio.sleep(0.02)
 
     def _applied(self, number: int) -> int:
-        return int(self.status[number]["paxos_applied"]) if number in self.status else 0
+        return self.status[number].applied if number in self.status else 0
 
     def _leader(self) -> int | None:
         """Returns the leader if all running nodes report the same one, and otherwise None."""
         running = [number for number, node in self.nodes.items() if node.running]
-        named = {int(self.status[number]["paxos_leader_id"]) if number in self.status else 0 for number in running}
+        named = {self.status[number].leader_id if number in self.status else 0 for number in running}
         return named.pop() or None if len(named) == 1 else None
 
     def _level(self) -> bool:
-        return len(self.status) == NODES and len({status["paxos_applied"] for status in self.status.values()}) == 1
+        return len(self.status) == NODES and len({status.applied for status in self.status.values()}) == 1
 
     # -- the proof
 
     async def _read_back(self) -> None:
-        """Checks every acknowledged write by reading its key at the node that was killed and restarted."""
-        client = await RespClient.connect(self.nodes[self.report.killed_node].resp_port)
-        try:
-            items = list(self.load.acknowledged.items())
-            for at in range(0, len(items), _READ):
-                part = items[at : at + _READ]
-                found = await self._read(client, [key for key, _ in part])
-                for (_, wanted), value in zip(part, found, strict=True):
-                    self.report.missing += value is None
-                    self.report.wrong += value is not None and value != wanted
-        except (OSError, TimeoutError, ReplyError) as error:
-            raise DemoFailed(f"the writes could not be read back: {error}") from error
-        finally:
-            client.close()
-
-    @staticmethod
-    async def _read(client: RespClient, keys: list[bytes]) -> list[bytes | None]:
-        end = time.monotonic() + _STEP
-        while True:
-            try:
-                found: list[bytes | None] = await client.call("MGET", *keys)
-                return found
-            except ReplyError as error:
-                if error.code not in ("UNAVAILABLE", "UNKNOWN") or time.monotonic() > end:
-                    raise
-                await asyncio.sleep(0.02)
+        """Checks at the node that was killed and restarted that every acknowledged order was applied exactly once."""
+        client, names = self._watching[self.report.killed_node], self.load.acknowledged
+        for at in range(0, len(names), _READ):
+            for count in await client.read(Shop.counts(names[at : at + _READ]), timeout=_STEP):
+                self.report.missing += count == 0
+                self.report.repeated += count > 1
 
 
 async def demo(options: DemoOptions) -> bool:
@@ -341,11 +293,11 @@ async def demo(options: DemoOptions) -> bool:
             await run.run()
         keep = options.keep and run.report.ok
         if not run.report.ok:
-            problem = "a write is missing or wrong, or the nodes differ"
-    except DemoFailed as error:
+            problem = "a write is missing or repeated, or the nodes differ"
+    except paxos.PaxosError as error:
         problem = str(error)
     finally:
-        run.close(keep)
+        await run.close(keep)
         if options.data is None and problem is None and not keep:
             shutil.rmtree(directory)
     _print_result(run, directory, problem)
@@ -364,7 +316,7 @@ def _directory(options: DemoOptions) -> Path:
 def _print_result(run: Demo, directory: Path, problem: str | None) -> None:
     report, options = run.report, run.options
     kept = options.keep and report.ok
-    nodes = {number: {"port": node.resp_port, "pid": node.process.pid} for number, node in run.nodes.items()
+    nodes = {number: {"address": node.address, "pid": node.process.pid} for number, node in run.nodes.items()
              if node.process is not None}  # fmt: skip
     if options.as_json:
         result: dict[str, object] = dict(vars(report))
@@ -376,8 +328,8 @@ def _print_result(run: Demo, directory: Path, problem: str | None) -> None:
             result["directory"] = str(directory)
         print(json.dumps(result))
     elif report.applied:
-        verdict = "all were found" if not report.missing and not report.wrong else (
-            f"{report.missing:,} MISSING, {report.wrong:,} WRONG"
+        verdict = "all were applied exactly once" if not report.missing and not report.repeated else (
+            f"{report.missing:,} MISSING, {report.repeated:,} REPEATED"
         )  # fmt: skip
         same = "equal" if len(set(report.checksums.values())) == 1 else "DIFFERENT"
         print(f"acknowledged writes: {report.acknowledged:,}: {verdict}")
@@ -388,8 +340,7 @@ def _print_result(run: Demo, directory: Path, problem: str | None) -> None:
     if problem is not None:
         print(f"paxos demo: {problem}; the nodes' logs are in {directory}", file=sys.stderr)
     if kept and not options.as_json:
-        for number, node in nodes.items():
-            print(f"node {number}: redis-cli -p {node['port']} info paxos")
+        print(f"the nodes still run. Try: paxos status --at {run.nodes[1].address}")
         print(f"to stop them: kill {' '.join(str(node['pid']) for node in nodes.values())}; then remove {directory}")
 
 
@@ -399,7 +350,7 @@ def _print_result(run: Demo, directory: Path, problem: str | None) -> None:
 Examples:
   paxos demo
   paxos demo --json
-  paxos demo --keep        # then: redis-cli -p PORT set greeting hello
+  paxos demo --keep        # then: paxos status --at ADDRESS
 """,
 )
 @json_option
@@ -407,14 +358,14 @@ Examples:
 @click.option("--seconds", type=click.FloatRange(0.5, 60), default=2.5, show_default=True,
               help="Length of each of the three phases of writing.")  # fmt: skip
 @click.option(
-    "--writers", type=click.IntRange(1, 256), default=16, show_default=True, help="Number of connections that write."
+    "--writers", type=click.IntRange(1, 256), default=16, show_default=True, help="Number of clients that write."
 )
 @click.option("--data", type=click.Path(file_okay=False, path_type=Path),
               help="An empty directory for the three nodes.  [default: a temporary one]")  # fmt: skip
 def command(**given: Any) -> None:
-    """Start three nodes, write, kill the leader, restart it, and check that no write was lost.
+    """Run a class on three nodes, write, kill the leader, restart it, and check that no write was lost.
 
-    The exit status is 0 only if every acknowledged write can be read, and all three nodes have the same values.
+    The exit status is 0 only if every acknowledged write was applied once, and all three nodes have the same values.
     """
     if not asyncio.run(demo(DemoOptions(**given))):
         raise SystemExit(1)

@@ -10,6 +10,7 @@ import subprocess
 from pathlib import Path
 
 from paxos.children import RUN_MODULE, environment
+from paxos.cli.node_settings import is_setting
 
 
 def cancel_on_sigterm() -> None:
@@ -35,20 +36,23 @@ def free_ports(count: int) -> list[int]:
         return ports
 
 
-class NodeProcess:
-    """Runs ``paxos serve`` in a child process, which can be killed and restarted."""
+def write_settings(directory: Path, nodes: int, more: str = "") -> Path:
+    """Writes the one file of settings for a cluster on this machine, and returns its path."""
+    cluster = ", ".join(f'{number} = "127.0.0.1:{port}"' for number, port in enumerate(free_ports(nodes), 1))
+    file = directory / "node.toml"
+    file.write_text(f'cluster = {{ {cluster} }}\npath = "{{node_id}}"\n{more}')
+    return file
 
-    def __init__(self, node_id: int, cluster: dict[int, str], resp_port: int, directory: Path) -> None:
-        self.resp_port = resp_port
+
+class NodeProcess:
+    """Runs ``paxos run`` in a child process, which can be killed and restarted."""
+
+    def __init__(self, file: Path, node_id: int, *arguments: str) -> None:
+        #: The address for :func:`paxos.connect`, if ``file`` is from :func:`write_settings`.
+        self.address = f"unix:{file.absolute().with_name(f'{node_id}.sock')}"
         self.process: subprocess.Popen[bytes] | None = None
-        self._log = directory / f"{node_id}.log"
-        self._command = [
-            *(*RUN_MODULE, "paxos", "serve"),
-            *("--id", str(node_id)),
-            *("--cluster", ",".join(f"{number}={address}" for number, address in cluster.items())),
-            *("--data", str(directory / str(node_id))),
-            *("--resp", f"127.0.0.1:{resp_port}"),
-        ]
+        self._log = file.with_name(f"{node_id}.log")
+        self._command = [*RUN_MODULE, "paxos", "run", str(file), "--node-id", str(node_id), *arguments]
 
     @property
     def running(self) -> bool:
@@ -65,7 +69,8 @@ class NodeProcess:
                 stderr=log,
                 # Ctrl-C sends SIGINT only to this process, which then ends the nodes.
                 start_new_session=True,
-                env=environment(),
+                # The settings of a real node, such as PAXOS_PATH, must not replace those of the file.
+                env={name: value for name, value in environment().items() if not is_setting(name)},
             )
 
     def kill(self) -> None:

@@ -7,7 +7,8 @@ import json
 import click
 
 import paxos
-from paxos.cli import sql_files, sql_node, sql_shell
+from paxos.cli import sql_files, sql_shell
+from paxos.cli.node_settings import SQL
 from paxos.cli.params import json_option
 from paxos.cli.target import Target, at_option
 
@@ -24,10 +25,10 @@ class _WithShell(click.Group):
 @click.group(
     "sql",
     cls=_WithShell,
-    commands=[sql_node.command, sql_shell.command, sql_files.import_, sql_files.export],
+    commands=[sql_shell.command, sql_files.import_, sql_files.export],
     epilog="""\b
 Examples:
-  paxos sql node --id 1 --cluster 1=127.0.0.1:7101 --data data --serve unix:app.sock --database shop
+  paxos run --node-id 1 --cluster 1=127.0.0.1:7101 --path app --set databases=shop
   paxos sql import shop db.sqlite3 --at unix:app.sock
   paxos sql shop --at unix:app.sock                        # the same as: paxos sql shell shop ...
   paxos sql shop "select count(*) from orders" --at unix:app.sock
@@ -37,7 +38,7 @@ Examples:
 """,
 )
 def command() -> None:
-    """Run and use replicated SQLite databases. Without a subcommand, this is the shell.
+    """Use replicated SQLite databases. Without a subcommand, this is the shell.
 
     A database is a group. So `paxos backup`, `paxos member` and the other commands work for databases, too. See
     docs/how-to/sqlite.md.
@@ -50,7 +51,7 @@ def command() -> None:
 def create(database: str, at: Target) -> None:
     """Make an empty database on all nodes. If the database exists already, the command changes nothing."""
     with paxos.connect_sync(str(at), **at.login()) as client:
-        client.create_group(database, kind=sql_node.KIND)
+        client.create_group(database, kind=SQL)
     click.echo(f"the database {database!r} is ready")
 
 
@@ -63,6 +64,6 @@ def list_(at: Target, as_json: bool) -> None:
     `paxos status --all` shows their leaders and voters.
     """
     with paxos.connect_sync(str(at), **at.login()) as client:
-        names = sorted(group.name for group in client.groups() if group.kind == sql_node.KIND)
+        names = sorted(group.name for group in client.groups() if group.kind == SQL)
     for line in [json.dumps({"databases": names})] if as_json else names:
         click.echo(line)

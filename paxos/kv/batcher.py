@@ -8,9 +8,6 @@ A batch of read-only commands writes nothing to the log. If a batch has both rea
 
 A read that finds a key due becomes a transaction, too. Its instance has a new time, which decides whether the key has
 expired (rule 50).
-
-If the keys are in several groups, each group has a :class:`Batcher`, and :class:`Parts` splits a batch into one batch
-for each group.
 """
 
 from __future__ import annotations
@@ -18,12 +15,11 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, Final, Protocol, cast
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from paxos import Consistency, OutcomeUnknown, PartialOutcome, PaxosError, Refused
 from paxos.errors import ValueTooLarge
 from paxos.kv import values as v
-from paxos.kv.groups import group_of, slot_of
 from paxos.kv.resp import ErrorReply, Unsure
 from paxos.kv.transactions import Transaction
 
@@ -189,89 +185,3 @@ class _Calls:
             else:
                 self._repeat(caller, values[at : at + size])
             at += size
-
-
-class Parts:
-    """A batch of commands for several groups. Each group gets its part as one batch, and all groups work at the same
-    time.
-
-    ``caller.complete`` gets the outcomes of all commands together, in the order of the commands.
-    """
-
-    def __init__(self, batchers: Sequence[Batcher], caller: Caller, commands: Sequence[bytes]) -> None:
-        self._caller = caller
-        self._commands = commands
-        self._outcomes: list[list[object]] = [[] for _ in commands]
-        parts: dict[int, _Part] = {}
-        count = len(batchers)
-        for place, command in enumerate(commands):
-            if command[1] in v.ALL_KEYS:
-                share = _share(command, count)
-                for number in range(count):
-                    parts.setdefault(number, _Part(self)).add(place, share)
-            else:
-                scans = command[1] == v.OP_SCAN
-                number = v.decode_scan(command)[1] if scans else group_of(slot_of(v.first_key(command)), count)
-                if number not in parts:
-                    parts[number] = _Part(self)
-                parts[number].add(place, command)
-        self._missing = len(parts)
-        for number, part in parts.items():
-            part.submit(batchers[number])
-
-    def take(self, places: Sequence[int], outcomes: Sequence[object]) -> None:
-        """Receives the outcomes of one group."""
-        for place, outcome in zip(places, outcomes, strict=True):
-            self._outcomes[place].append(outcome)
-        self._missing -= 1
-        if not self._missing:
-            self._caller.complete(
-                [_together(command, found) for command, found in zip(self._commands, self._outcomes, strict=True)]
-            )
-
-
-class _Part:
-    """The commands of a batch for one group."""
-
-    def __init__(self, whole: Parts) -> None:
-        self._whole = whole
-        self._places: list[int] = []
-        self._commands: list[bytes] = []
-        self._transaction: Transaction | None = None
-
-    def add(self, place: int, command: bytes) -> None:
-        self._places.append(place)
-        self._commands.append(command)
-
-    def submit(self, batcher: Batcher) -> None:
-        size = sum(map(len, self._commands))
-        self._transaction = batcher.submit(self, self._commands, size)
-
-    def complete(self, outcomes: Sequence[object]) -> None:
-        if self._transaction is not None:
-            outcomes = self._transaction.replies(outcomes[0])
-        self._whole.take(self._places, outcomes)
-
-
-def _share(command: bytes, count: int) -> bytes:
-    """Returns what each of ``count`` groups gets of a command for all keys. Each may use an equal part of the memory."""
-    if command[1] != v.OP_MAXMEMORY:
-        return command
-    limit, fixed = v.decode_maxmemory(command)
-    return v.encode_maxmemory(-(-limit // count), fixed)
-
-
-def _together(command: bytes, found: Sequence[object]) -> object:
-    """Returns the outcome of a command, from the outcomes of all groups that have executed it."""
-    if len(found) == 1:
-        return found[0]
-    errors = [outcome for outcome in found if isinstance(outcome, PaxosError | ErrorReply)]
-    if not errors and command[1] == v.OP_DBSIZE:
-        return sum(cast("Sequence[int]", found))
-    if not errors and command[1] == v.OP_KEYS:
-        return [key for keys in cast("Sequence[list[bytes]]", found) for key in keys]
-    if not errors:
-        return found[0]
-    if command[1] in v.READ_ONLY or (len(errors) == len(found) and all(isinstance(error, Refused) for error in errors)):
-        return errors[0]
-    return ErrorReply(f"UNKNOWN perhaps only some groups have executed this command, so repeat it: {errors[0]}")

@@ -31,19 +31,16 @@ class Service(Protocol):
     """What sessions and their commands use of :class:`paxos.kv.KvServer`."""
 
     node: Node
-    batchers: list[Batcher]
+    batcher: Batcher
     max_value: int
 
     @property
     def gate(self) -> Logins: ...
     @property
     def address(self) -> tuple[str, int]: ...
-    @property
-    def spread(self) -> bool: ...
-    def group_of(self, slot: int) -> int: ...
     def info(self, sections: Collection[str], usage: Usage | None = None) -> str: ...
     async def usage(self) -> Usage | None: ...
-    async def log(self, value: bytes, group: int = 0) -> Reply: ...
+    async def log(self, value: bytes) -> Reply: ...
     async def load_users(self, asker: Session) -> Reply: ...
     def sessions(self) -> list[Session]: ...
     def warn(self, text: str) -> None: ...
@@ -137,8 +134,6 @@ class Session:
         self.multi: Multi | None = None
         #: The versions of the keys that the next transaction watches, by ``values.watched_name``.
         self.watched: dict[bytes, int] = {}
-        #: If the keys are in several groups: the slot of the watched keys.
-        self.slot: int | None = None
 
     def begin_transaction(self) -> None:
         self.multi = Multi()
@@ -147,6 +142,3 @@ class Session:
         """Makes ``EXEC`` fail, if a transaction has begun."""
         if self.multi is not None:
             self.multi = Multi(refused=True)
-
-    def watch_slot(self, slot: int) -> None:
-        self.slot = slot

@@ -4,7 +4,7 @@ Such a client asks one node which nodes have which slots, and sends each command
 serves all keys. So each node says that it has all slots itself, and names the other nodes as its replicas. A client that
 loses its node continues at one of these replicas.
 
-Each node writes its own address to the state machine of the first group, where the other nodes read it;
+Each node writes its own address to the state machine that has the keys, where the other nodes read it;
 see :func:`offer_address`.
 """
 
@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from binascii import crc_hqx
 from typing import TYPE_CHECKING, Final, cast
 
 from paxos import NodeClosed, PaxosError
@@ -21,23 +22,32 @@ from paxos.kv.client_state import Service
 from paxos.kv.resp import Map, Reply
 
 if TYPE_CHECKING:
-    from paxos import Node
+    from paxos import Group
 
 logger = logging.getLogger("paxos")
 
 ALL_SLOTS: Final = (0, 16383)
 
 
-async def offer_address(node: Node, host: str, port: int, retry: float = 1.0) -> None:
+def slot_of(key: bytes) -> int:
+    """Answers ``CLUSTER KEYSLOT``. If the key has a hash tag, as in ``{user1}:name``, only the tag counts."""
+    start = key.find(b"{") + 1
+    if start and (end := key.find(b"}", start)) > start:
+        key = key[start:end]
+    return crc_hqx(key, 0) % 16384
+
+
+async def offer_address(group: Group, host: str, port: int, retry: float = 1.0) -> None:
     """Tells all nodes the address at which this node serves clients. Tries again every ``retry`` seconds until that
     succeeds."""
-    own, address = (await node.status()).node_id, address_text(host, port).encode()
+    address = address_text(host, port).encode()
     while True:
         try:
-            await node.wait_ready()
-            known = cast("Map", await node.read(v.encode_bare(v.OP_ADDRESS)))
+            await group.wait_ready()
+            own = (await group.status()).node_id
+            known = cast("Map", await group.read(v.encode_bare(v.OP_ADDRESS)))
             if (own, address) not in known.pairs:
-                await node.propose(v.encode_address(own, address))
+                await group.propose(v.encode_address(own, address))
             return
         except NodeClosed:
             return
@@ -50,7 +60,7 @@ async def _serving(server: Service) -> list[tuple[int, str, int]]:
     """Returns id, host and port of each node that serves clients. This node comes first. Nodes without a connection to
     this one are missing."""
     status = await server.node.status()
-    found = await server.node.read_many([v.encode_bare(v.OP_ADDRESS)], consistency="stale")
+    found = await server.batcher.group.read_many([v.encode_bare(v.OP_ADDRESS)], consistency="stale")
     known = {node: parse_address(address.decode()) for node, address in found[0].pairs}
     others = [(node, *known[node]) for node, connected in sorted(status.peers.items()) if connected and node in known]
     own = known.get(status.node_id, ("", server.address[1]))  # without a host, clients use the one that they know
@@ -97,7 +107,7 @@ async def nodes(server: Service) -> Reply:
 
 async def info(server: Service) -> Reply:
     """Answers ``CLUSTER INFO``."""
-    works = all(batcher.group.status().result().leader_id for batcher in server.batchers)
+    works = (await server.batcher.group.status()).leader_id
     fields = {
         "cluster_state": "ok" if works else "fail", "cluster_slots_assigned": 16384, "cluster_slots_ok": 16384,
         "cluster_slots_pfail": 0, "cluster_slots_fail": 0, "cluster_known_nodes": len(await _serving(server)),

@@ -24,7 +24,6 @@ from typing import Final, Literal, TypeAlias
 from paxos.kv import cluster
 from paxos.kv import values as v
 from paxos.kv.client_state import Multi, Service, Session, Work
-from paxos.kv.groups import CROSS_SLOT, KIND, one_slot, slot_of
 from paxos.kv.info import REDIS_VERSION, WITH_USAGE, wanted_sections
 from paxos.kv.lacking import LACKING
 from paxos.kv.machine import NOT_AN_INTEGER, parse_int64
@@ -74,10 +73,6 @@ LOCAL_OK: Final = Local(OK)
 BYE: Final = Local(OK, close=True)
 QUEUED: Final = Local(Status(b"QUEUED"))
 REFUSED: Final = Local(ErrorReply("EXECABORT Transaction discarded because of previous errors."))
-
-NO_CLUSTER: Final = Local(
-    ErrorReply("ERR This instance has cluster support disabled: its keys are not spread over groups (--groups)")
-)
 
 NO_PASSWORD: Final = Local(
     ErrorReply(
@@ -169,12 +164,6 @@ def _keep(session: Session, multi: Multi, words: Words) -> Entry:
     size = 64 + sum(map(len, words)) + 4 * len(words)
     if not isinstance(entry, bytes | Local):
         entry = Local(ErrorReply(f"ERR {words[0][:64].decode('latin-1')} is not allowed inside a transaction"))
-    elif isinstance(entry, bytes) and (entry[1] in v.ALL_KEYS or entry[1] == v.OP_SCAN) and session.server.spread:
-        entry = Local(
-            ErrorReply(
-                f"ERR {name.decode()} is not allowed inside a transaction, because the keys are in several groups"
-            )
-        )
     elif isinstance(entry, bytes) and entry[1] == v.OP_SCAN and multi.scans >= _MAX_SCANS:
         entry = Local(ErrorReply(f"ERR a transaction has at most {_MAX_SCANS} SCAN commands: send the others alone"))
     elif multi.size + size > session.server.max_value:
@@ -195,18 +184,10 @@ def _exec(session: Session, words: Words) -> Local | Transaction:
     multi, watched = session.multi, session.watched
     if multi is None:
         return Local(ErrorReply("ERR EXEC without MULTI"))
-    slot = session.slot
     session.end_transaction()
     if multi.refused:
         return REFUSED
-    if not session.server.spread:
-        return Transaction(multi.entries, multi.size, watched)
-    slots = {slot_of(v.first_key(entry)) for entry in multi.entries if isinstance(entry, bytes)}
-    if slot is not None:
-        slots.add(slot)
-    if len(slots) > 1:
-        return Local(CROSS_SLOT)
-    return Transaction(multi.entries, multi.size, watched, session.server.group_of(slots.pop() if slots else 0))
+    return Transaction(multi.entries, multi.size, watched)
 
 
 def _discard(session: Session, words: Words) -> Local:
@@ -221,19 +202,12 @@ def _watch(session: Session, words: Words) -> Local | Work:
     names = {name: key for key in words[1:] if (name := v.watched_name(key)) not in watched}
     if len(names) + len(watched) > _MAX_WATCHED:
         return Local(ErrorReply(f"ERR a transaction can watch at most {_MAX_WATCHED} keys"))
-    group = 0
-    if session.server.spread:
-        slot = slot_of(words[1])
-        if not one_slot(words[1:]) or session.slot not in (None, slot):
-            return Local(CROSS_SLOT)
-        session.watch_slot(slot)
-        group = session.server.group_of(slot)
     # If the versions cannot be found out, the transaction is not executed.
     watched.update(dict.fromkeys(names, NEVER))
 
     async def work() -> Reply:
         if names:
-            versions = await session.server.log(v.encode_many(v.OP_WATCH, [*names.values()]), group)
+            versions = await session.server.log(v.encode_many(v.OP_WATCH, [*names.values()]))
             if not isinstance(versions, list):
                 return versions
             watched.update({name: number for name, number in zip(names, versions, strict=True) if type(number) is int})
@@ -302,9 +276,7 @@ def _bare(operation: int) -> Handler:
 
 
 def _many(operation: int) -> Handler:
-    def handler(session: Session, words: Words) -> bytes | Local:
-        if session.server.spread and operation != v.OP_RPUSH and not one_slot(words[1:]):
-            return Local(CROSS_SLOT)
+    def handler(session: Session, words: Words) -> bytes:
         return v.encode_many(operation, words[1:])
 
     return handler
@@ -370,8 +342,6 @@ def _setnx(session: Session, words: Words) -> bytes:
 def _mset(session: Session, words: Words) -> bytes | Local:
     if len(words) % 2 == 0:
         return _wrong_arity(words[0])
-    if session.server.spread and not one_slot(words[1::2]):
-        return Local(CROSS_SLOT)
     return v.encode_many(v.OP_MSET, words[1:])
 
 
@@ -407,10 +377,8 @@ def _ttl(flags: int) -> Handler:
 
 
 def _scan(session: Session, words: Words) -> bytes | Local:
-    groups = len(session.server.batchers)
-    if not (words[1].isdigit() and len(words[1]) <= 20 and int(words[1]) >> 32 < groups):
+    if not (words[1].isdigit() and len(words[1]) <= 20 and int(words[1]) < 1 << 32):
         return Local(ErrorReply("ERR invalid cursor"))
-    group, place = divmod(int(words[1]), 1 << 32)
     count, types, pattern = 10, sum(v.TYPES.values()), b"*"
     if len(words) % 2:
         return SYNTAX_ERROR
@@ -425,7 +393,7 @@ def _scan(session: Session, words: Words) -> bytes | Local:
             return SYNTAX_ERROR
         elif len(pattern := word) > MAX_PATTERN:
             return Local(ErrorReply(f"ERR the pattern has {len(word)} bytes, and the limit is {MAX_PATTERN}"))
-    return v.encode_scan(place, group, groups, count, types, pattern)
+    return v.encode_scan(int(words[1]), count, types, pattern)
 
 
 def _incrby(session: Session, words: Words) -> bytes | Local:
@@ -484,24 +452,7 @@ def _info(session: Session, words: Words) -> Local | Work:
 
 def _for_operators(session: Session, words: Words) -> Entry:
     user = session.user  # a later AUTH of the pipeline may come before the work starts
-    return _protect_keys(session, words) or Work(lambda: session.operator.run(words, user, session.address))
-
-
-def _protect_keys(session: Session, words: Words) -> Local | None:
-    """Returns the refusal of a command that takes a group of keys from a node. That node could not serve all keys."""
-    upper = [word.upper() for word in words[:4]]
-    if upper[:2] == [b"PAXOS.MEMBER", b"VOTERS"] and upper[3:] not in ([], [b"ALL"]):
-        name, way_out = words[2], "So the group must stay on all nodes: add or remove nodes instead"
-    elif upper[0] == b"PAXOS.DROP" and upper[2:3] != [b"FORCE"]:
-        name, way_out = (
-            words[1],
-            "Only a group that is lost for good needs a drop, by force. Restart all nodes after that",
-        )
-    else:
-        return None
-    if not any(group.kind == KIND and group.name.encode() == name for group in session.operator.node.groups().result()):
-        return None
-    return Local(ErrorReply(f"ERR group {name.decode()!r} has keys, and each node serves all keys. {way_out}"))
+    return Work(lambda: session.operator.run(words, user, session.address))
 
 
 def _ok(session: Session, words: Words) -> Local:
@@ -565,7 +516,7 @@ def _hello(session: Session, words: Words) -> Local:
         (b"version", REDIS_VERSION.encode()),
         (b"proto", protocol),
         (b"id", session.client_id),
-        (b"mode", b"cluster" if session.server.spread else b"standalone"),
+        (b"mode", b"standalone"),
         (b"role", b"master"),
         (b"modules", []),
     ]
@@ -637,10 +588,7 @@ def _config_set(session: Session, words: Words) -> bytes | Local:
 
 
 def _cluster(answer: Callable[[Service], Awaitable[Reply]]) -> Handler:
-    def handler(session: Session, words: Words) -> Local | Work:
-        return Work(lambda: answer(session.server)) if session.server.spread else NO_CLUSTER
-
-    return handler
+    return lambda session, _: Work(lambda: answer(session.server))
 
 
 def _client_setname(session: Session, words: Words) -> Local:
@@ -750,7 +698,7 @@ COMMANDS: Final[dict[bytes, Command]] = {
     }),
     b"CLUSTER": Command(2, _ANY, "", _unknown_subcommand, subcommands={
         b"INFO": Command(2, 2, "slow", _cluster(cluster.info)),
-        b"KEYSLOT": Command(3, 3, "slow", lambda _, words: Local(slot_of(words[2]))),
+        b"KEYSLOT": Command(3, 3, "slow", lambda _, words: Local(cluster.slot_of(words[2]))),
         b"MYID": Command(2, 2, "slow", _cluster(cluster.my_id)),
         b"NODES": Command(2, 2, "slow", _cluster(cluster.nodes)),
         b"SHARDS": Command(2, 2, "slow", _cluster(cluster.shards)),

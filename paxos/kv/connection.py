@@ -20,7 +20,7 @@ from typing import Final, cast
 
 from paxos import PaxosError
 from paxos.kv._fast_path import fast_path_commands, fast_path_replies
-from paxos.kv.batcher import BATCH_BYTES, BATCH_VALUES, Parts, error_reply
+from paxos.kv.batcher import BATCH_BYTES, BATCH_VALUES, error_reply
 from paxos.kv.client_state import Service, Session, Work
 from paxos.kv.command_table import Entry, dispatch
 from paxos.kv.resp import ErrorReply, Local, Reply, encode, size_of
@@ -215,11 +215,8 @@ class Connection(asyncio.Protocol):
             self._batch = values
             self._batch_size = self._unanswered = size
             self.commands += len(values)
-            batchers = self._server.batchers
-            if len(batchers) > 1:
-                Parts(batchers, self, values)
-            else:
-                (batchers[0].proposer if writes else batchers[0].reader).submit(self, values, size)
+            batcher = self._server.batcher
+            (batcher.proposer if writes else batcher.reader).submit(self, values, size)
             if size > _FEW_BYTES:
                 self._send_and_start()
         else:
@@ -387,11 +384,10 @@ class Connection(asyncio.Protocol):
             batch.append(queue.popleft())
             self._clients.work(self, first)
             return
-        batchers = self._server.batchers
         if type(first) is Transaction:
             batch.append(queue.popleft())
             self._batch_size = first.size
-            self._transaction = batchers[first.group].submit_transaction(self, first)
+            self._transaction = self._server.batcher.submit_transaction(self, first)
             return
         values: list[bytes] = []
         limit = self._batch_limit
@@ -410,10 +406,7 @@ class Connection(asyncio.Protocol):
             if type(entry) is bytes and entry[1] == OP_SCAN:
                 break  # it may take milliseconds, so other clients come before the next one
         self._batch_size = size
-        if len(batchers) == 1:
-            self._transaction = batchers[0].submit(self, values, size)
-        else:
-            Parts(batchers, self, values)
+        self._transaction = self._server.batcher.submit(self, values, size)
 
     def _send(self, transport: asyncio.Transport) -> None:
         """Writes replies while the transport accepts them."""

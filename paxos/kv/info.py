@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Collection, Sequence
+from collections.abc import Collection
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from paxos.kv.groups import slots_of
 from paxos.server.operators import status_fields
 
 if TYPE_CHECKING:
@@ -15,24 +14,13 @@ if TYPE_CHECKING:
 #: The version of Redis that this server reports. Clients use it to decide which features they enable.
 REDIS_VERSION: Final = "7.0.0"
 
-SECTIONS: Final = (
-    "server",
-    "clients",
-    "memory",
-    "persistence",
-    "stats",
-    "replication",
-    "cluster",
-    "keyspace",
-    "paxos",
-    "groups",
-)
+SECTIONS: Final = ("server", "clients", "memory", "persistence", "stats", "replication", "cluster", "keyspace", "paxos")
 #: The sections that need an answer of the state machine.
 WITH_USAGE: Final = frozenset({"memory", "stats", "keyspace"})
 
 
 class Usage(NamedTuple):
-    """The figures of the state machines that have the keys."""
+    """The figures of the state machine that has the keys."""
 
     used: int
     """The bytes that the data needs."""
@@ -44,8 +32,6 @@ class Usage(NamedTuple):
     deadlines: int
     expired: int
     """The expired keys that this process has freed."""
-    written: int
-    """The values that this process has applied, without those that only read."""
 
 
 def wanted_sections(words: Collection[str]) -> Collection[str]:
@@ -53,31 +39,18 @@ def wanted_sections(words: Collection[str]) -> Collection[str]:
     return words if words and not {"all", "everything", "default"} & set(words) else SECTIONS
 
 
-def _line(group: NodeStatus, slots: range) -> str:
-    fields = {name: int(getattr(group, name)) for name in ("leader_id", "chosen", "applied", "checksum", "votes")}
-    return ",".join([*(f"{name}={value}" for name, value in fields.items()), f"slots={slots[0]}-{slots[-1]}"])
-
-
 def info_text(
-    status: NodeStatus,
-    sections: Collection[str],
-    clients: int,
-    uptime: float,
-    commands: int,
-    usage: Usage | None,
-    groups: Sequence[NodeStatus] = (),
-    spread: bool = False,
+    status: NodeStatus, sections: Collection[str], clients: int, uptime: float, commands: int, usage: Usage | None
 ) -> str:
     """Returns the reply to ``INFO``.
 
     ``clients``: open connections. ``uptime``: seconds. ``commands``: commands processed so far. ``usage``: None if
-    the node cannot tell. ``groups``: the states of the groups that have the
-    keys, if there are several. ``spread``: whether the keys are in several groups.
+    the node cannot tell.
     """
     everything: dict[str, dict[str, object]] = {
         "server": {
             "redis_version": REDIS_VERSION,
-            "redis_mode": "cluster" if spread else "standalone",
+            "redis_mode": "standalone",  # otherwise some clients refuse commands with keys of several slots
             "process_id": os.getpid(),
             "uptime_in_seconds": int(uptime),
         },
@@ -90,18 +63,14 @@ def info_text(
         "persistence": {"loading": 0, "aof_enabled": 1},
         "stats": {
             "total_commands_processed": commands,
-            **({"expired_keys": usage.expired, "applied_writes": usage.written} if usage else {}),
+            **({"expired_keys": usage.expired} if usage else {}),
         },
         # Redis clients write only to a "master". Here every node accepts writes, so every node reports this role.
         "replication": {"role": "master", "connected_slaves": 0},
-        "cluster": {"cluster_enabled": int(spread)},
+        "cluster": {"cluster_enabled": 1},  # clients of Redis Cluster look at this
         "keyspace": {"db0": f"keys={usage.keys},expires={usage.deadlines},avg_ttl=0"} if usage and usage.keys else {},
         "paxos": status_fields(status),
     }
-    if groups:
-        everything["groups"] = {
-            f"keys-{place + 1}": _line(group, slots_of(place, len(groups))) for place, group in enumerate(groups)
-        }
     parts = []
     for title, fields in everything.items():
         if title in sections:

@@ -11,10 +11,6 @@ when the data has reached the limit, whatever else is in the memory of each node
 A key has expired as soon as the agreed time of an instance has reached its deadline (rule 50). No command sees it from then on.
 Its memory is freed later, some keys in each instance, so that many equal deadlines do not stall the node. A query changes
 nothing. If the clocks of this node say that a key is due, the answer is :class:`Unsure`.
-
-The keys may be in several groups; see :mod:`paxos.kv.groups`. Then each of these groups has such a state machine. The state
-machine of the first group only remembers how many groups there are and where the nodes serve clients. It refuses all commands
-with keys.
 """
 
 from __future__ import annotations
@@ -39,9 +35,6 @@ TOO_LONG: Final = ErrorReply("ERR string exceeds maximum allowed size (512 MiB)"
 MALFORMED: Final = ErrorReply("ERR malformed command in the log")
 FULL: Final = ErrorReply(
     "OOM the data has reached the memory limit 'maxmemory': delete keys, or raise the limit with CONFIG SET maxmemory"
-)
-ELSEWHERE: Final = ErrorReply(
-    "UNAVAILABLE the keys of this cluster are in several groups, and this node does not use them yet: try again"
 )
 FULL_EXEC: Final = ErrorReply(f"EXECABORT Transaction discarded because of: {FULL.text}")
 
@@ -88,8 +81,8 @@ class KvStateMachine(StateMachine):
 
     def __init__(self, clock: Clock | None = None) -> None:
         self._clock = clock or Clock()
-        # Counts since the start of this process, for INFO. They are no part of the state.
-        self._expired = self._written = 0
+        # This count is for INFO, and begins with the process. It is no part of the state.
+        self._expired = 0
         self._take(State())
 
     def _take(self, state: State) -> None:
@@ -128,7 +121,6 @@ class KvStateMachine(StateMachine):
             v.OP_SCAN: self._scan,
             v.OP_TTL: self._ttl,
             v.OP_TYPE: self._type,
-            v.OP_GROUPS: self._groups,
             v.OP_ADDRESS: self._addresses,
         }
         self._writes: dict[int, Callable[[bytes], Reply]] = {
@@ -146,17 +138,8 @@ class KvStateMachine(StateMachine):
             v.OP_MAXMEMORY: self._maxmemory,
             v.OP_WATCH: self._watch,
             v.OP_EXEC: self._exec,
-            v.OP_GROUPS: self._spread,
             v.OP_ADDRESS: self._address,
         }
-        if state.groups:
-            self._refuse_keys()
-
-    def _refuse_keys(self) -> None:
-        """Refuses all commands with keys from now on. So a node that does not know of the groups cannot use keys here."""
-        for operations in (self._reads, self._writes):
-            for operation in operations.keys() - {v.OP_MEMORY, v.OP_MAXMEMORY, v.OP_GROUPS, v.OP_ADDRESS}:
-                operations[operation] = lambda value: ELSEWHERE
 
     def __len__(self) -> int:
         return len(self._data)
@@ -164,8 +147,6 @@ class KvStateMachine(StateMachine):
     def contents(self) -> dict[str, object]:
         """Returns the keys that have not expired, and their deadlines in ms since 1970. ``paxos inspect state`` prints this."""
         state = self._state
-        if state.groups:
-            return {"the keys are in the groups": [f"keys-{number + 1}" for number in range(state.groups)]}
         deadlines = {key: at for key, at in state.deadlines.items() if at > state.time}
         keys = {key: value for key, value in state.data.items() if key in deadlines or key not in state.deadlines}
         return {"keys": keys, "deadlines": deadlines}
@@ -212,15 +193,13 @@ class KvStateMachine(StateMachine):
         :raises UnsupportedValue: a newer release wrote one of the values.
         """
         self._take_time()
-        self._written += len(values)
         writes = self._writes
         results: list[object] = []
         rest = iter(values)  # after an error, the node asks this iterator which value has failed
         while True:
-            limit = 0 if self._state.groups else self._limit  # no SET may pass if other groups have the keys
             changed = self._changed if self._watched else None
             value, self._used = apply_sets(
-                rest, results, self._data, self._deadlines, self._used, limit, self._by_place.add_key, changed
+                rest, results, self._data, self._deadlines, self._used, self._limit, self._by_place.add_key, changed
             )
             if value is None:
                 break
@@ -268,7 +247,7 @@ class KvStateMachine(StateMachine):
 
         :raises ValueError: a query is not a read-only command.
         """
-        if not self._state.groups and (fast_path := read_gets(queries, self._data, self._deadlines)) is not None:
+        if (fast_path := read_gets(queries, self._data, self._deadlines)) is not None:
             return fast_path
         reads = self._reads
         results: list[object] = []
@@ -374,7 +353,6 @@ class KvStateMachine(StateMachine):
         token, whole, watched, writes = v.decode_exec(value)
         asked = ASKED.get(token)
         self._earliest = self._latest = self._state.time  # in an instance, the time is known
-        self._written -= not any(writes)
         answer = self._together(whole, watched, writes, asked.commands if asked is not None else None)
         if asked is not None:
             asked.take_answer(answer)
@@ -646,13 +624,12 @@ class KvStateMachine(StateMachine):
         return [key for key in self._data if key.startswith(prefix) and self._find(key) is not None]
 
     def _scan(self, value: bytes) -> Reply:
-        """Returns the next cursor and some keys. A cursor names a group and a place, so it means the same at each node."""
-        place, group, groups, count, types, pattern = v.decode_scan(value)
+        """Returns the next cursor and some keys. A cursor names a place, so it means the same at each node."""
+        place, count, types, pattern = v.decode_scan(value)
         keys, following = self._by_place.page(place, count)
-        cursor = (group + 1) % groups << 32 if following is None else group << 32 | following
         matches = compiled(pattern).fullmatch
         found: list[Reply] = [key for key in keys if matches(key) and v.TYPES.get(_type_of(self._find(key)), 0) & types]
-        return [b"%d" % cursor, found]
+        return [b"%d" % (following or 0), found]
 
     def _dbsize(self, value: bytes) -> Reply:
         """As in Redis, an expired key counts until it is freed."""
@@ -664,7 +641,7 @@ class KvStateMachine(StateMachine):
         """Returns the fields of :class:`paxos.kv.info.Usage`."""
         state = self._state
         limit = 0 if state.limit == NO_LIMIT else state.limit
-        return [self._used, limit, int(state.fixed), len(self), len(self._deadlines), self._expired, self._written]
+        return [self._used, limit, int(state.fixed), len(self), len(self._deadlines), self._expired]
 
     def _maxmemory(self, value: bytes) -> Reply:
         limit, fixed = v.decode_maxmemory(value)
@@ -676,27 +653,12 @@ class KvStateMachine(StateMachine):
         self._limit = state.limit
         return OK
 
-    def _groups(self, value: bytes) -> Reply:
-        """Returns the number of groups that have the keys, or 0 if no command has decided it yet."""
-        return self._state.groups or int(not self._state.unused())
-
-    def _spread(self, value: bytes) -> Reply:
-        """Decides how many groups have the keys, if no command came before. Returns the number."""
-        count = v.decode_groups(value)
-        state = self._state
-        if count > 1 and state.unused():
-            state.groups = count
-            self._refuse_keys()
-        return state.groups or 1
-
     def _addresses(self, value: bytes) -> Reply:
         """Returns the addresses at which the nodes serve clients, by the ids of the nodes."""
         return Map([*self._state.addresses.items()])
 
     def _address(self, value: bytes) -> Reply:
         node, address = v.decode_address(value)
-        if not self._state.groups:
-            return MALFORMED  # only a cluster with several groups serves clients of Redis Cluster
         self._state.addresses[node] = address
         return OK
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, cast
 
@@ -17,7 +17,7 @@ from paxos import NodeClosed, PaxosError
 from paxos.kv.values import OP_MEMORY, encode_bare, encode_maxmemory
 
 if TYPE_CHECKING:
-    from paxos import Group, Node
+    from paxos import Group
 
 logger = logging.getLogger("paxos")
 
@@ -47,29 +47,24 @@ def _group_limits(root: Path) -> Iterator[int]:
                 yield int(text)
 
 
-async def offer_memory(node: Node, retry: float = 1.0, groups: Sequence[Group] = ()) -> None:
-    """Lowers the memory limit of the cluster if this node has too little memory for this limit.
+async def offer_memory(group: Group, retry: float = 1.0) -> None:
+    """Lowers the memory limit of the group that has the keys, if this node has too little memory for this limit.
 
-    Tries again every ``retry`` seconds until the proposal succeeds. If the keys are in several ``groups``, each of them gets an
-    equal part of the memory.
+    Tries again every ``retry`` seconds until the proposal succeeds.
     """
-    parts = groups or (node,)
     limit = available_memory() // SHARE
-    if any(await asyncio.gather(*(_offer(part, limit // len(parts), retry) for part in parts))):
-        logger.info("the memory limit for the data is at most %d bytes (CONFIG SET maxmemory changes it)", limit)
-
-
-async def _offer(group: Group, limit: int, retry: float) -> bool:
-    """Lowers the memory limit of one group, if necessary. Returns whether the limit was lowered."""
     while True:
         try:
             await group.wait_ready()
             _, now, fixed, *_ = cast("list[int]", await group.read(encode_bare(OP_MEMORY)))
-            if lower := not fixed and (limit < now or not now):
+            if not fixed and (limit < now or not now):
                 await group.propose(encode_maxmemory(limit, fixed=False))
-            return lower
+                logger.info(
+                    "the memory limit for the data is at most %d bytes (CONFIG SET maxmemory changes it)", limit
+                )
+            return
         except NodeClosed:
-            return False
+            return
         except PaxosError as error:
             logger.debug("no memory limit was proposed yet: %s", error)
             await asyncio.sleep(retry)

@@ -12,15 +12,15 @@ import logging
 import socket
 import time
 from collections.abc import Collection, Sequence
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, cast
 
-from paxos import Access, ConfigError, Consistency, PaxosError
+from paxos import Access, ConfigError, Consistency, NotAvailable, PaxosError, UnknownGroup
 from paxos.config import DEFAULTS
 from paxos.kv.access import RedisGate
 from paxos.kv.batcher import Batcher, error_reply
 from paxos.kv.client_state import Session
 from paxos.kv.connection import Clients, Connection
-from paxos.kv.groups import group_of
 from paxos.kv.info import Usage, info_text
 from paxos.kv.memory import available_memory
 from paxos.kv.resp import OK, Reply
@@ -49,8 +49,7 @@ class KvServer:
     :param client_memory: largest number of bytes that all clients hold together, in unfinished and unanswered commands
         and in answers that they have not taken. Default: an eighth of the memory of this machine or container.
     :param reads: the consistency of read-only commands.
-    :param groups: the groups that have the keys, from :func:`paxos.kv.groups.key_groups`. Default: the state machine of
-        the node.
+    :param group: the group of this node that has the keys. It need not exist yet. Default: the first group.
     :param access: users and certificates. Default: all clients have all rights, but only on a loopback address.
     :raises ConfigError: a file of ``access`` is unusable.
     """
@@ -64,14 +63,14 @@ class KvServer:
         max_clients: int = MAX_CLIENTS,
         client_memory: int | None = None,
         reads: Consistency = "linearizable",
-        groups: Sequence[Group] = (),
+        group: Group | None = None,
         access: Access | None = None,
     ) -> None:
         self.gate = RedisGate(access)
         self.node: Node = node
         self.max_value = max_value
         self.clients = Clients(max_clients, client_memory or max(available_memory() // 8, 4 * max_value))
-        self.batchers = [Batcher(group, timeout, reads) for group in groups or (node,)]
+        self.batcher = Batcher(group or node, timeout, reads)
         self._timeout = timeout
         self._renewing: asyncio.Task[None] | None = None
         self._started = time.monotonic()
@@ -117,9 +116,12 @@ class KvServer:
         for connection in list(self.clients.connections):
             connection.finish()
         self.clients.handshakes.close()
-        under_way: list[asyncio.Future[Any]] = [*self.clients.working]
-        for batcher in self.batchers:
-            under_way += [*batcher.proposer.under_way, *batcher.reader.under_way]
+        batcher = self.batcher
+        under_way: list[asyncio.Future[Any]] = [
+            *self.clients.working,
+            *batcher.proposer.under_way,
+            *batcher.reader.under_way,
+        ]
         if under_way:
             await asyncio.wait(under_way, timeout=grace)
             # Callbacks write the replies, and they may run after this task. So this task waits for one more iteration
@@ -131,47 +133,34 @@ class KvServer:
             work.cancel()
         await asyncio.gather(*self.clients.working, return_exceptions=True)
 
-    @property
-    def spread(self) -> bool:
-        """Whether the keys are in several groups."""
-        return len(self.batchers) > 1
-
-    def group_of(self, slot: int) -> int:
-        """Returns the place of the group that has the keys of a slot."""
-        return group_of(slot, len(self.batchers))
-
     def info(self, sections: Collection[str], usage: Usage | None = None) -> str:
         """The text of ``INFO``. ``usage``: the result of :meth:`usage`, for the sections that need it."""
         uptime = time.monotonic() - self._started
-        groups = (
-            [batcher.group.status().result() for batcher in self.batchers]
-            if self.spread and "groups" in sections
-            else []
-        )
+        try:
+            status = self.batcher.group.status().result()
+        except (
+            NotAvailable,
+            UnknownGroup,
+        ):  # the group does not run on this node, so it has no leader and no values here
+            status = replace(
+                self.node.status().result(), role="follower", leader_id=0, chosen=0, applied=0, votes=False
+            )
         clients, commands = len(self.clients.connections), self.clients.count_commands()
-        return info_text(self.node.status().result(), sections, clients, uptime, commands, usage, groups, self.spread)
+        return info_text(status, sections, clients, uptime, commands, usage)
 
     async def usage(self) -> Usage | None:
-        """Returns the figures of all groups together, or None if a state machine has failed."""
-        query = [encode_bare(OP_MEMORY)]
+        """Returns the figures of the state machine, or None if it has failed."""
         try:
-            found = [
-                cast(
-                    "Sequence[int]",
-                    (await batcher.group.read_many(query, consistency="stale", timeout=self._timeout))[0],
-                )
-                for batcher in self.batchers
-            ]
+            found = await self.batcher.group.read(encode_bare(OP_MEMORY), consistency="stale", timeout=self._timeout)
         except PaxosError as error:
             logger.info("the memory of the data is not known: %s", error)
             return None
-        total = Usage(*map(sum, zip(*found, strict=True)))
-        return total if all(Usage(*each).limit for each in found) else total._replace(limit=0)
+        return Usage(*cast("Sequence[int]", found))
 
-    async def log(self, value: bytes, group: int = 0) -> Reply:
-        """Writes a command to the log of a group. Returns its result, or an error reply."""
+    async def log(self, value: bytes) -> Reply:
+        """Writes a command to the log. Returns its result, or an error reply."""
         try:
-            return cast("Reply", (await self.batchers[group].group.propose_many([value], timeout=self._timeout))[0])
+            return cast("Reply", (await self.batcher.group.propose_many([value], timeout=self._timeout))[0])
         except PaxosError as error:
             return error_reply(error)
 

@@ -7,7 +7,6 @@ Numbers are little-endian and without padding::
     agreed time of the last instance i64
     for each watched key, the one that was watched first comes first:
         version u64  deadline i64, or 0  length u32, its name
-    number of groups that have the keys u32, or 0
     number of addresses u32, and for each, ordered by node:
         id of the node u32  length u32, HOST:PORT
     then, in the order of their keys:
@@ -31,12 +30,11 @@ from paxos import SnapshotReader, SnapshotWriter
 from paxos.kv.values import MAX_STRING
 
 MAGIC: Final = b"PXKV"
-VERSION: Final = 6
+VERSION: Final = 7
 
 _HEAD: Final = struct.Struct("<4sIqQ")
 _LIMITS: Final = struct.Struct("<QBQI")
 _WATCHED: Final = struct.Struct("<QqI")
-_GROUPS: Final = struct.Struct("<II")
 _ADDRESS: Final = struct.Struct("<II")
 _KEY: Final = struct.Struct("<BI")
 _LENGTH: Final = struct.Struct("<I")
@@ -75,20 +73,14 @@ class State:
     """The last version that a watched key got."""
     watched: dict[bytes, int] = field(default_factory=dict)
     """The versions of the watched keys, by ``values.watched_name``."""
-    groups: int = 0
-    """The number of other groups that have the keys, or 0 if this state has them."""
     addresses: dict[int, bytes] = field(default_factory=dict)
-    """If other groups have the keys: where each node serves clients, as ``HOST:PORT``."""
+    """Where each node serves clients, as ``HOST:PORT``."""
     time: int = 0
     """The agreed time of the last instance, in ms since 1970."""
     deadlines: dict[bytes, int] = field(default_factory=dict)
     """The times at which keys expire. A key whose deadline is at most ``time`` has expired, even if ``data`` still has it."""
     watched_until: dict[bytes, int] = field(default_factory=dict)
     """The deadlines of watched keys that have not changed since their last ``WATCH``, by ``values.watched_name``."""
-
-    def unused(self) -> bool:
-        """Returns whether nothing is stored here. The first proposal of a memory limit makes this False."""
-        return not (self.data or self.fixed or self.version or self.groups) and self.limit == NO_LIMIT
 
     def next_version(self) -> int:
         self.version += 1
@@ -117,7 +109,7 @@ def write_snapshot(writer: SnapshotWriter, state: State) -> None:
     out += _LIMITS.pack(state.limit, state.fixed, state.version, len(state.watched)) + _TIME.pack(state.time)
     for key, version in state.watched.items():
         out += _WATCHED.pack(version, state.watched_until.get(key, 0), len(key)) + key
-    out += _GROUPS.pack(state.groups, len(state.addresses))
+    out += _LENGTH.pack(len(state.addresses))
     for node, address in sorted(state.addresses.items()):
         out += _ADDRESS.pack(node, len(address)) + address
 
@@ -216,9 +208,7 @@ def read_snapshot(reader: SnapshotReader) -> State:
         watched[key] = number
         if until:
             watched_until[key] = until
-    groups, address_count = _GROUPS.unpack(source.take(_GROUPS.size, "the numbers of groups and addresses"))
-    if groups == 1:
-        raise MalformedSnapshot("the keys are in 1 other groups, but the smallest number is 2")
+    (address_count,) = _LENGTH.unpack(source.take(_LENGTH.size, "the number of addresses"))
     addresses: dict[int, bytes] = {}
     for _ in range(address_count):
         node, length = _ADDRESS.unpack(source.take(_ADDRESS.size, "an address"))
@@ -258,4 +248,4 @@ def read_snapshot(reader: SnapshotReader) -> State:
             raise MalformedSnapshot(f"the key at byte {at} has the unknown kind {kind}")
     if not source.ended():
         raise MalformedSnapshot(f"there are more bytes after the last key, at byte {source.offset}")
-    return State(applied, data, limit, bool(fixed), newest, watched, groups, addresses, time, deadlines, watched_until)
+    return State(applied, data, limit, bool(fixed), newest, watched, addresses, time, deadlines, watched_until)

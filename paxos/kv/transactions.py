@@ -32,22 +32,15 @@ class Transaction:
     limit refuses all of its commands or none. Otherwise each command of the pipeline gets its own reply.
 
     ``watched`` maps keys to versions. ``encode`` reads this mapping late, because an earlier ``WATCH`` may still
-    change it. ``group``: the place of the group that has the keys, if there are several.
+    change it.
     """
 
-    __slots__ = ("__weakref__", "_answer", "_entries", "commands", "group", "size", "watched", "whole")
+    __slots__ = ("__weakref__", "_answer", "_entries", "commands", "size", "watched", "whole")
 
-    def __init__(
-        self,
-        entries: Sequence[bytes | Local],
-        size: int,
-        watched: Mapping[bytes, int] | None = None,
-        group: int = 0,
-    ) -> None:
+    def __init__(self, entries: Sequence[bytes | Local], size: int, watched: Mapping[bytes, int] | None = None) -> None:
         self._entries = entries
         self.commands = [entry for entry in entries if isinstance(entry, bytes)]
         self.size = size
-        self.group = group
         self.whole = watched is not None
         self.watched = watched or {}
         self._answer: Reply = ErrorReply("UNKNOWN this node has not executed the commands itself")

@@ -18,8 +18,7 @@ and without padding. The last field takes the remaining bytes, so the most commo
     EXEC                 token 16 bytes, whole u8, w u32, n u32, w versions u64, w+n lengths u32,
                          the names of the w watched keys, the n commands
     KEYS                 prefix
-    SCAN                 place u32, group u32, groups u32, count u32, types u8, pattern
-    GROUPS               count u32, or nothing in a query
+    SCAN                 place u32, count u32, types u8, pattern
     ADDRESS              node u32, HOST:PORT, or nothing in a query
     DBSIZE FLUSHDB       nothing
     MEMORY               nothing
@@ -57,7 +56,6 @@ OP_MEMORY: Final = 15
 OP_MAXMEMORY: Final = 16
 OP_WATCH: Final = 17
 OP_EXEC: Final = 18
-OP_GROUPS: Final = 19
 OP_KEYS: Final = 20
 OP_ADDRESS: Final = 21
 OP_EXPIRE: Final = 22
@@ -80,9 +78,7 @@ READ_ONLY: Final = frozenset(
     | {OP_TTL, OP_TYPE, OP_SCAN}
 )
 #: Operations that an ``EXEC`` may contain.
-IN_EXEC: Final = _OPERATIONS - READ_ONLY - {OP_WATCH, OP_EXEC, OP_GROUPS, OP_ADDRESS}
-#: Operations that concern all keys. If the keys are in several groups, each group executes them.
-ALL_KEYS: Final = frozenset({OP_DBSIZE, OP_KEYS, OP_FLUSHDB, OP_MAXMEMORY})
+IN_EXEC: Final = _OPERATIONS - READ_ONLY - {OP_WATCH, OP_EXEC, OP_ADDRESS}
 #: Operations that may need more memory. They are refused when the data has reached the memory limit.
 GROWING: Final = frozenset({OP_SET, OP_APPEND, OP_INCRBY, OP_RPUSH, OP_MSET})
 
@@ -113,12 +109,12 @@ MAX_STRING: Final = 512 * 1024 * 1024
 
 _SET_HEAD: Final = struct.Struct("<BBBI")
 _TIMED_HEAD: Final = struct.Struct("<BBBq")
-_SCAN_HEAD: Final = struct.Struct("<BBIIIIB")
+_SCAN_HEAD: Final = struct.Struct("<BBIIB")
 _APPEND_HEAD: Final = struct.Struct("<BBI")
 _INCRBY_HEAD: Final = struct.Struct("<BBq")
 _RANGE_HEAD: Final = struct.Struct("<BBqq")
 _MAXMEMORY: Final = struct.Struct("<BBBQ")
-_GROUPS: Final = struct.Struct("<BBI")
+_ADDRESS_HEAD: Final = struct.Struct("<BBI")
 _EXEC_HEAD: Final = struct.Struct("<BB16sBII")
 
 
@@ -147,9 +143,9 @@ def encode_timed(op: int, key: bytes, flags: int, ms: int = 0) -> bytes:
     return _TIMED_HEAD.pack(VERSION, op, flags, ms) + key
 
 
-def encode_scan(place: int, group: int, groups: int, count: int, types: int, pattern: bytes) -> bytes:
-    """Encodes ``SCAN`` in one of several ``groups``, from 0 on. ``types`` combines values of ``TYPES``."""
-    return _SCAN_HEAD.pack(VERSION, OP_SCAN, place, group, groups, count, types) + pattern
+def encode_scan(place: int, count: int, types: int, pattern: bytes) -> bytes:
+    """Encodes ``SCAN``. ``types`` combines values of ``TYPES``."""
+    return _SCAN_HEAD.pack(VERSION, OP_SCAN, place, count, types) + pattern
 
 
 def encode_append(key: bytes, value: bytes) -> bytes:
@@ -172,14 +168,9 @@ def encode_maxmemory(limit: int, fixed: bool) -> bytes:
     return _MAXMEMORY.pack(VERSION, OP_MAXMEMORY, fixed, limit)
 
 
-def encode_groups(count: int) -> bytes:
-    """Encodes the number of groups that the keys are spread over."""
-    return _GROUPS.pack(VERSION, OP_GROUPS, count)
-
-
 def encode_address(node: int, address: bytes) -> bytes:
     """Encodes the address at which a node serves clients, as ``HOST:PORT``."""
-    return _GROUPS.pack(VERSION, OP_ADDRESS, node) + address
+    return _ADDRESS_HEAD.pack(VERSION, OP_ADDRESS, node) + address
 
 
 def watched_name(key: bytes) -> bytes:
@@ -224,12 +215,12 @@ def decode_timed(value: bytes) -> tuple[bytes, int, int]:
     return value[_TIMED_HEAD.size :], flags, ms
 
 
-def decode_scan(value: bytes) -> tuple[int, int, int, int, int, bytes]:
+def decode_scan(value: bytes) -> tuple[int, int, int, bytes]:
     """Returns the arguments that :func:`encode_scan` got."""
     if len(value) < _SCAN_HEAD.size:
         raise MalformedValue("SCAN shorter than its header")
-    _, _, place, group, groups, count, types = _SCAN_HEAD.unpack_from(value)
-    return place, group, groups, count, types, value[_SCAN_HEAD.size :]
+    _, _, place, count, types = _SCAN_HEAD.unpack_from(value)
+    return place, count, types, value[_SCAN_HEAD.size :]
 
 
 def decode_append(value: bytes) -> tuple[bytes, bytes]:
@@ -265,35 +256,11 @@ def decode_maxmemory(value: bytes) -> tuple[int, bool]:
     return limit, bool(fixed)
 
 
-def decode_groups(value: bytes) -> int:
-    """Returns the number of groups that the keys are spread over."""
-    if len(value) != _GROUPS.size:
-        raise MalformedValue("number of groups of a wrong length")
-    count: int = _GROUPS.unpack(value)[2]
-    return count
-
-
 def decode_address(value: bytes) -> tuple[int, bytes]:
     """Returns the id of a node, and the address at which it serves clients."""
-    if len(value) <= _GROUPS.size:
+    if len(value) <= _ADDRESS_HEAD.size:
         raise MalformedValue("address of a wrong length")
-    return _GROUPS.unpack_from(value)[2], value[_GROUPS.size :]
-
-
-def first_key(value: bytes) -> bytes:
-    """Returns the first key of an encoded command. The command must have a key, and must be valid."""
-    operation = value[1]
-    if operation == OP_SET:
-        return value[7 : 7 + int.from_bytes(value[3:7], "little")]
-    if operation == OP_APPEND:
-        return value[6 : 6 + int.from_bytes(value[2:6], "little")]
-    if operation in (OP_DEL, OP_EXISTS, OP_MGET, OP_RPUSH, OP_WATCH, OP_MSET):
-        count, length = struct.unpack_from("<II", value, 2)
-        start = 6 + 4 * count
-        return value[start : start + length]
-    if operation in (OP_EXPIRE, OP_GETEX, OP_TTL):
-        return value[_TIMED_HEAD.size :]
-    return value[10:] if operation == OP_INCRBY else value[18:] if operation in (OP_LRANGE, OP_GETRANGE) else value[2:]
+    return _ADDRESS_HEAD.unpack_from(value)[2], value[_ADDRESS_HEAD.size :]
 
 
 def decode_many(value: bytes) -> list[bytes]:
@@ -341,8 +308,6 @@ def described(value: bytes) -> tuple[str, dict[str, object]]:
     elif name == "EXEC":
         inner = [each for each in decode_exec(value)[3] if len(each) > 1 and each[1] in IN_EXEC]
         arguments = {"commands": [dict([described(each)]) for each in inner]}
-    elif name == "GROUPS":
-        arguments = {"count": decode_groups(value)}
     elif name in _FIELDS:
         decode, *names = _FIELDS[name]
         arguments = dict(zip(names, decode(value), strict=True))

@@ -51,7 +51,7 @@ def sync_directory(path):
         os.close(fd)
 
 
-def _make_directory(path):
+def make_directories(path):
     """Creates a directory and its missing parents. Makes the new directories durable, so that they survive a loss of
     power."""
     missing = []
@@ -115,11 +115,11 @@ cdef class DataDir:
     def open(self):
         """Creates missing directories durably and takes the lock. Raises StorageError for an unknown format."""
         refuse_unknown_formats(self.path, self.log, SEGMENT_VERSION)
-        _make_directory(self.path)
+        make_directories(self.path)
         self.lock = _lock(self.path)
         self.reserving = True
         reserve_open()
-        _make_directory(self.log)
+        make_directories(self.log)
         # A node that crashed may have created a directory or renamed a segment without syncing the change. Recovery
         # relies on the names in the directory. So the names must be durable before recovery begins.
         sync_directory(self.path)
@@ -133,7 +133,7 @@ cdef class DataDir:
         old log, for messages.
         """
         top = os.path.join(self.path, "quarantine")
-        _make_directory(top)
+        make_directories(top)
         number = 1 + max((int(name) for name in os.listdir(top) if name.isdecimal()), default=0)
         place = os.path.join(top, f"{number:03d}")
         with open(os.path.join(self.log, "why.txt"), "w", encoding="utf-8") as note:
@@ -145,7 +145,7 @@ cdef class DataDir:
         sync_directory(top)
         os.close(self.disk.directory)
         self.disk.directory = -1
-        _make_directory(self.log)
+        make_directories(self.log)
         sync_directory(self.path)
         disk_real(&self.disk, os.open(self.log, os.O_RDONLY | os.O_DIRECTORY))
         return place
@@ -174,7 +174,7 @@ cdef class DataDir:
         """
         if self.checkpoints is None:
             path = os.path.join(self.path, "checkpoints")
-            _make_directory(path)
+            make_directories(path)
             # A node that crashed may have left file names that are not durable yet, see open().
             sync_directory(self.path)
             sync_directory(path)

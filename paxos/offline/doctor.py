@@ -14,6 +14,7 @@ import tempfile
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from typing import Final, Literal, NamedTuple
 
@@ -154,11 +155,10 @@ class Doctor:
         else:
             yield Finding("clock", "ok", f"{shown}, and is synchronized")
 
-    def certificates(self, node: int, clients: Path | None, client_ca: Path | None) -> Iterator[Finding]:
-        """Judges the credentials for other nodes, and those for clients in the folder ``clients``, as a node does."""
+    def certificates(self, node: int, clients: Sequence[tuple[Path, Path | None]]) -> Iterator[Finding]:
+        """Judges the credentials for other nodes, and ``tls`` and ``client_ca`` of each port for clients, as a node does."""
         ports = [("other nodes", node, Sources(self._options).read)]
-        if clients is not None:
-            ports.append(("clients", CLIENTS, lambda: read_for_clients(clients, client_ca)))
+        ports += [("clients", CLIENTS, partial(read_for_clients, *files)) for files in clients]
         for who, id_, read in ports:
             try:
                 if (found := read()) is None:
@@ -182,7 +182,7 @@ class Doctor:
         if join is not None:
             others = {"the member": parse_address(join)}
         if unprotected(dict(enumerate([book[node], *others.values()])), bind, self._options) is not None:
-            text = "without TLS, anybody could act as a member: use --tls or --secret, which `paxos certs` makes"
+            text = "without TLS, anybody could act as a member: set tls or secret, which `paxos certs` makes"
             yield Finding("addresses", "problem", text)
         host, port = book[node] if bind is None else parse_address(bind)
         own = address_text(host, port)
@@ -190,7 +190,7 @@ class Doctor:
             listening, taken = _own_address(host, port)
         except OSError as error:
             text = f"this machine cannot listen on {own} ({error.strerror or error})"
-            yield Finding("addresses", "problem", f"{text}: correct --id or --cluster, or use --bind")
+            yield Finding("addresses", "problem", f"{text}: correct node_id or cluster, or set bind")
         else:
             if taken:
                 text = f"a program listens on {own} already: use another port, unless that program is node {node}"

@@ -12,7 +12,7 @@ from paxos.cli import main
 from paxos.cli.params import parse_cluster
 from paxos.server.listener import listen
 
-GOOD = ["serve", "--id", "1", "--cluster", "1=127.0.0.1:1", "--data", "nowhere"]
+GOOD = ["run", "--node-id", "1", "--cluster", "1=127.0.0.1:1", "--path", "nowhere"]
 
 
 def test_a_cluster_is_parsed_from_ids_and_addresses() -> None:
@@ -33,18 +33,12 @@ def test_malformed_clusters_are_refused(text: str) -> None:
     [
         (["nope"], "No such command 'nope'"),
         (["--nope"], "No such option"),
-        (["serve"], "Missing option '--id'"),
-        ([*GOOD, "--resp", "9"], "'9' is not HOST:PORT"),
-        ([*GOOD, "--resp", "a:1", "--bind", "b"], "'b' is not HOST:PORT"),
-        ([*GOOD, "--resp", "a:1", "--id", "2"], "2 is not in --cluster"),
-        ([*GOOD, "--resp", "a:1", "--cluster", "1=a:1,1=b:1"], "node 1 is named twice"),
-        ([*GOOD, "--resp", "a:1", "--log-level", "loud"], "'loud' is not one of"),
-        ([*GOOD, "--resp", "127.0.0.1:1"], "it is also the address for other nodes"),
-        ([*GOOD, "--resp", "0.0.0.0:1"], "it is also the address for other nodes"),
-        ([*GOOD, "--resp", "a:1", "--timeout", "5000"], "5000.0 is not in the range"),  # these are milliseconds
-        ([*GOOD, "--resp", "a:1", "--groups", "0"], "0 is not in the range 1<=x<=1024"),
-        ([*GOOD, "--resp", "a:1", "--groups", "20000"], "20000 is not in the range 1<=x<=1024"),
-        ([*GOOD, "--resp", "a:1", "--groups", "four"], "'four' is not a valid integer"),
+        (["run"], "node_id is missing"),
+        (GOOD, "there is nothing to run"),
+        ([*GOOD, "--app", "nowhere:Shop"], "nowhere:Shop cannot be imported"),
+        ([*GOOD, "--set", "priority"], "'priority' is not NAME=VALUE"),
+        ([*GOOD, "--path", "long" * 30], "the setting serve: address"),
+        (["run", "none.toml"], "none.toml cannot be read"),
         (["bench", "--clients", "0"], "0 is not in the range"),
         (["demo", "--seconds", "x"], "'x' is not a valid float"),
     ],
@@ -69,12 +63,12 @@ def test_a_port_in_use_is_reported_before_data_is_written(tmp_path: Path, capsys
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         data = tmp_path / "data"
-        arguments = [*GOOD, "--data", str(data), "--resp", f"127.0.0.1:{port}"]
+        arguments = [*GOOD, "--path", str(data), f"--set=redis.bind=127.0.0.1:{port}"]
         assert main(arguments) == 1
     out, err = capsys.readouterr()
     assert out == ""
     assert err == (
-        f"paxos: --resp 127.0.0.1:{port}: the port is in use; stop the process that has it, or give another port\n"
+        f"paxos: redis.bind 127.0.0.1:{port}: the port is in use; stop the process that has it, or give another port\n"
     )
     assert not data.exists()
 
@@ -85,12 +79,10 @@ def test_the_error_names_a_listen_address_that_is_in_use(tmp_path: Path, capsys:
         other.close()
         arguments = [
             *GOOD,
-            "--data",
+            "--path",
             str(tmp_path / "data"),
-            "--resp",
-            f"127.0.0.1:{resp}",
-            "--bind",
-            f"127.0.0.1:{port}",
+            f"--set=redis.bind=127.0.0.1:{resp}",
+            f"--set=bind=127.0.0.1:{port}",
         ]
         assert main(arguments) == 1
     assert f"node 1 cannot listen on 127.0.0.1:{port}" in capsys.readouterr().err
@@ -99,7 +91,7 @@ def test_the_error_names_a_listen_address_that_is_in_use(tmp_path: Path, capsys:
 def test_an_address_of_another_machine_is_refused() -> None:
     # 192.0.2.0/24 is reserved for documentation, so no machine has an address in it.
     with pytest.raises(paxos.ConfigError, match="is not one of this machine"):
-        listen(("192.0.2.1", 1), "--resp")
+        listen(("192.0.2.1", 1), "redis.bind")
 
 
 def test_demo_refuses_a_directory_that_is_not_empty(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -28,7 +28,6 @@ from paxos.cli import main
 from paxos.cli.resp_client import ReplyError, RespClient
 from paxos.config import parse_address
 from paxos.kv import KvServer, KvStateMachine
-from paxos.kv.groups import KIND, key_groups
 from paxos.server.backups import BackupSender
 
 PAXOS = [sys.executable, "-m", "paxos"]
@@ -37,11 +36,11 @@ DATA = {f"key {number}": os.urandom(50_000) for number in range(30)}
 
 @asynccontextmanager
 async def service(
-    path: Path, groups: int, access: Access | None = None, **options: Any
+    path: Path, access: Access | None = None, **options: Any
 ) -> AsyncIterator[tuple[KvServer, RespClient]]:
-    options |= SMALL | {"state_machine": KvStateMachine, "kinds": {KIND: KvStateMachine}}
+    options |= SMALL | {"state_machine": KvStateMachine, "kinds": {"redis": KvStateMachine}}
     async with paxos.Node.open(path, node_id=1, cluster=book(1), **options) as node:
-        server = KvServer(node, groups=await key_groups(node, groups), timeout=DEADLINE, access=access)
+        server = KvServer(node, group=await node.create_group("redis", kind="redis"), timeout=DEADLINE, access=access)
         await server.start("127.0.0.1", 0)
         try:
             with closing(await RespClient.connect(server.address[1])) as client:
@@ -57,7 +56,7 @@ def piped(*arguments: str, data: bytes = b"") -> bytes:
 @pytest.mark.processes
 def test_the_service_is_saved_and_restored_through_pipes(tmp_path: Path) -> None:
     async def body() -> None:
-        async with service(tmp_path / "old", 3) as (server, client):
+        async with service(tmp_path / "old") as (server, client):
             for key, value in DATA.items():
                 await client.call("SET", key, value)
             await client.call("EXPIREAT", "key 0", "4000000000")
@@ -65,8 +64,7 @@ def test_the_service_is_saved_and_restored_through_pipes(tmp_path: Path) -> None
             due = time.monotonic() + 1.5
             data = await asyncio.to_thread(piped, "backup", "create", "--at", f"127.0.0.1:{server.address[1]}", "-")
         piped("backup", "restore", "-", "--cluster", "1=127.0.0.1:7101", "--to", str(tmp_path / "new"), data=data)
-        async with service(tmp_path / "new/1", 1) as (server, client):
-            assert len(server.batchers) == 3
+        async with service(tmp_path / "new/1") as (server, client):
             assert {key: await client.call("GET", key) for key in DATA} == DATA
             await asyncio.sleep(due + 0.01 - time.monotonic())
             assert (await client.call("EXPIRETIME", "key 0"), await client.call("GET", "expires")) == (4000000000, None)
@@ -82,7 +80,7 @@ def test_only_an_admin_gets_a_backup_over_tls(tmp_path: Path, monkeypatch: pytes
     Path("acl").write_text("user saver on >hunter2 ~* +backup +info\nuser app on >hunter2 ~* +@all -@admin")
 
     async def body() -> None:
-        async with service(tmp_path / "1", 1, Access(acl_file="acl", tls="tls")) as (server, _):
+        async with service(tmp_path / "1", Access(acl_file="acl", tls="tls")) as (server, _):
             command = f"backup create file --at 127.0.0.1:{server.address[1]} --tls-ca tls/tls.crt --user".split()
             assert "NOPERM" in (await asyncio.to_thread(run, *command, "app")).stderr
             assert "a verified backup" in (await asyncio.to_thread(run, *command, "saver")).stdout
@@ -135,7 +133,7 @@ def test_a_damaged_file_is_refused_with_the_place(tmp_path: Path, capsys: pytest
 def test_a_backup_ends_with_its_connection(tmp_path: Path) -> None:
     async def body() -> None:
         at = book(1)[1]
-        async with service(tmp_path, 1, serve=at) as (server, client):
+        async with service(tmp_path, serve=at) as (server, client):
             for key, value in DATA.items():
                 await client.call("SET", key, value)
             pins = server.node._calls.group.checkpoints.store._pins
@@ -178,7 +176,7 @@ def test_a_stalled_client_loses_its_backup(tmp_path: Path, monkeypatch: pytest.M
     monkeypatch.setattr("paxos.server.backups.IDLE", 0.0)
 
     async def body() -> None:
-        async with service(tmp_path, 1) as (server, client):
+        async with service(tmp_path) as (server, client):
             for key, value in DATA.items():
                 await client.call("SET", key, value)
             for _ in range(2):

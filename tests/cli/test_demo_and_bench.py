@@ -6,19 +6,19 @@ import asyncio
 import socket
 import time
 from collections.abc import Sequence
+from pathlib import Path
+from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
 import pytest
 from rich.console import Console
 
 import paxos
-from kv_fakes import FakeNode, FakeStatus
+from kv_fakes import FakeStatus
 from paxos.cli.bench import BenchFailed, summarise
 from paxos.cli.bench_load import TIMED, LoadOptions, percentile, run_load
-from paxos.cli.demo import Load, nodes_table
+from paxos.cli.demo import Demo, DemoOptions, nodes_table
 from paxos.cli.processes import free_ports
-from paxos.cli.resp_client import ReplyError, RespClient
-from paxos.kv import KvServer
 
 
 def test_percentiles_are_taken_from_ordered_values() -> None:
@@ -168,54 +168,16 @@ def test_refused_calls_are_counted_and_repeated() -> None:
     assert 0 < result.values <= 10, "the first call may have ended before the window opened"
 
 
-def test_the_demo_load_keeps_acknowledged_values_and_survives_errors() -> None:
-    async def main() -> None:
-        nodes = [FakeNode(), FakeNode()]
-        nodes[0].error = paxos.NotAvailable("no leader")
-        servers = [KvServer(node) for node in nodes]
-        for server in servers:
-            await server.start("127.0.0.1", 0)
-        load = Load({1: servers[0].address[1], 2: servers[1].address[1]}, writers=4)
-        load.start()
-        async with asyncio.timeout(20):
-            while not load.first_after(0.0) or load.unavailable < 2:
-                await asyncio.sleep(0.001)
-        nodes[1].error = paxos.OutcomeUnknown("timed out")
-        async with asyncio.timeout(20):
-            while load.unknown < 1:
-                await asyncio.sleep(0.001)
-        nodes[1].error = None
-        mark = time.monotonic()
-        fresh = Load({1: servers[1].address[1]}, writers=1)
-        assert fresh.first_after(mark) is None
-        await load.stop()
-        assert load.acknowledged
-        client = await RespClient.connect(servers[1].address[1])
-        keys = list(load.acknowledged)
-        assert await client.call("MGET", *keys) == list(load.acknowledged.values())
-        with pytest.raises(ReplyError, match="syntax error") as caught:
-            await client.call("SET", "k", "v", "EX")
-        assert caught.value.code == "ERR"
-        assert (await client.info())["paxos_leader_id"] == "1"
-        client.close()
-        port = servers[1].address[1]
-        for server in servers:
-            await server.close()
-        with pytest.raises(ConnectionError):
-            await RespClient.connect(port)
-
-    asyncio.run(main())
+def test_the_demo_notices_a_missing_and_a_repeated_order(tmp_path: Path) -> None:
+    demo = Demo(DemoOptions(as_json=True, keep=False, seconds=1, writers=1, data=None), tmp_path)
+    demo.load.acknowledged = ["a", "b", "c", "d"]
+    demo._watching[0] = AsyncMock(**{"read.return_value": [0, 1, 2, 0]})
+    asyncio.run(demo._read_back())
+    assert (demo.report.missing, demo.report.repeated) == (2, 1)
 
 
 def test_the_table_of_the_demo_shows_which_nodes_are_up() -> None:
-    fields = {
-        "paxos_role": "leader",
-        "paxos_leader_id": "2",
-        "paxos_chosen": "1234",
-        "paxos_applied": "1233",
-        "paxos_commits": "9876",
-        "paxos_log_writes": "987",
-    }
+    fields = SimpleNamespace(role="leader", leader_id=2, chosen=1234, applied=1233, commits=9876, log_writes=987)
     console = Console(width=100)
     with console.capture() as capture:
         console.print(nodes_table({2: fields}))

@@ -110,8 +110,10 @@ def test_each_command_with_at_can_log_in() -> None:
 
 def test_serve_refuses_a_public_address_before_it_writes_data(capsys: pytest.CaptureFixture[str]) -> None:
     peer, resp = free_ports(2)
-    assert main(f"serve --id 1 --cluster 1=127.0.0.1:{peer} --data data --resp 0.0.0.0:{resp}".split()) == 1
+    assert (
+        main(f"run --node-id 1 --cluster 1=127.0.0.1:{peer} --path data --set redis.bind=0.0.0.0:{resp}".split()) == 1
+    )
     error = capsys.readouterr().err
-    assert "--resp-password-file FILE" in error
-    assert "--resp-client-ca FILE" in error
+    assert "redis.password_file" in error
+    assert "redis.client_ca" in error
     assert not Path("data").exists()

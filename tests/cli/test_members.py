@@ -101,7 +101,7 @@ def test_members_are_added_and_removed_by_command(make_cluster: MakeCluster) -> 
     six = newcomer(cluster, 6)
     done = run("member", "replace", "5", "6", six.address, "--at", at(one))
     assert "learner, for 5" in done.stdout
-    cluster.arguments = ["--when-removed", "idle"]
+    cluster.arguments = ["--set=when_removed=idle"]
     six.start()
     wait_until(lambda: roles(one) == {1: "voter", 2: "voter", 3: "voter", 6: "voter"}, "node 6 has taken its place")
     assert five.process is not None

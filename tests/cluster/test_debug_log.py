@@ -32,7 +32,7 @@ def in_order(told: list[str], *wanted: str) -> bool:
 
 @pytest.mark.processes
 def test_the_survivors_tell_of_the_election_in_order(make_cluster: MakeCluster) -> None:
-    cluster = make_cluster(arguments=["--log-level", "debug", "--reads", "lease", "--lease", "0.2"])
+    cluster = make_cluster(arguments=["--set=log_level=debug", "--set=redis.reads=lease", "--set=redis.lease=0.2"])
     old = cluster.wait_ready()
     before = {node.id: len(lines(node)) for node in cluster}
     old.kill()

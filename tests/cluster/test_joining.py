@@ -24,7 +24,6 @@ from paxos.cli.certs import Authority
 from paxos.config import Options, parse_address
 from paxos.errors import WrongDirectory
 from paxos.kv import KvStateMachine
-from paxos.kv.groups import KIND
 from paxos.members.member_table import ChangeKind, Table
 from paxos.node.joining import joined_addresses
 from paxos.node.real import may_open
@@ -323,11 +322,12 @@ def test_a_pod_waits_after_its_removal_and_returns_with_its_volume(site: Site) -
     """The arguments are those of the example for Kubernetes: the list names the first node, and then the pod itself."""
     site.path.joinpath("secret").write_text(bytes(32).hex())
     first = site.stack.enter_context(
-        paxos.SyncNode.open(site.path / "1", node_id=1, cluster={1: site.at[1]}, state_machine=KvStateMachine,
-                            kinds={KIND: KvStateMachine}, **SECRET)
+        paxos.SyncNode.open(site.path / "1", node_id=1, cluster={1: site.at[1]},
+                            kinds={"redis": KvStateMachine}, **SECRET)
     )  # fmt: skip
-    line = f"serve --id=2 --cluster=1={site.at[1]},2={site.at[2]},2={site.at[2]} --join={site.at[1]} --secret=secret"
-    command = [sys.executable, "-m", "paxos", *line.split(), "--data=2", f"--resp={site.at[3]}", "--when-removed=idle"]
+    line = f"run --node-id=2 --cluster=1={site.at[1]},2={site.at[2]},2={site.at[2]} --set=join={site.at[1]}"
+    line += f" --set=secret=secret --path=2 --set=redis.bind={site.at[3]} --set=when_removed=idle"
+    command = [sys.executable, "-m", "paxos", *line.split()]
     with open(site.path / "said", "w") as said:
         pod = site.stack.enter_context(subprocess.Popen(command, cwd=site.path, env=environment(), stderr=said))
     site.stack.callback(pod.kill)

@@ -94,7 +94,7 @@ def test_writes_go_on_while_one_node_is_paused(make_cluster: MakeCluster, victim
 
 @pytest.mark.proof
 def test_writes_without_a_quorum_fail_until_it_is_back(make_cluster: MakeCluster) -> None:
-    cluster = make_cluster(arguments=["--timeout", "1"])
+    cluster = make_cluster(arguments=["--set=redis.timeout=1"])
     leader = cluster.wait_ready()
     others = [node for node in cluster if node is not leader]
     for node in others:
@@ -162,7 +162,7 @@ def test_reads_return_acknowledged_values_without_a_log_write(make_cluster: Make
 
 @pytest.mark.proof
 def test_a_node_without_a_majority_serves_only_stale_reads(make_cluster: MakeCluster) -> None:
-    cluster = make_cluster(start=False, arguments=["--timeout", "1"])
+    cluster = make_cluster(start=False, arguments=["--set=redis.timeout=1"])
     cluster.start()
     leader = cluster.wait_ready()
     with contextlib.closing(leader.client()) as client:
@@ -179,7 +179,7 @@ def test_a_node_without_a_majority_serves_only_stale_reads(make_cluster: MakeClu
     # The same node again, alone, with the option to read without asking other nodes.
     for node in (others[0], leader):
         node.kill()
-    cluster.arguments += ["--reads", "stale"]
+    cluster.arguments += ["--set=redis.reads=stale"]
     leader.start()
     wait_until(lambda: leader.info() is not None, "the node answers")
     with contextlib.closing(leader.client()) as client:

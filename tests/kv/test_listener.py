@@ -15,7 +15,7 @@ import paxos
 from descriptors import no_free_descriptors
 from kv_fakes import FakeNode
 from kv_wire import Wire, with_server
-from paxos.cli.serve import client_limit
+from paxos.cli.redis_port import client_limit
 from paxos.kv import KvServer
 
 Connect = Callable[[], Awaitable[Wire]]

@@ -205,7 +205,7 @@ def test_encoded_commands_decode_to_the_same(items: list[bytes], key: bytes, val
     assert v.decode_set(v.encode_set(key, value, 5)) == (5, key, value, 0)
     assert v.decode_set(v.encode_set(key, value, v.AT, -7)) == (v.AT, key, value, -7)
     assert v.decode_timed(v.encode_timed(v.OP_EXPIRE, key, 3, -7)) == (key, 3, -7)
-    assert v.decode_scan(v.encode_scan(1, 2, 3, 4, 5, key)) == (1, 2, 3, 4, 5, key)
+    assert v.decode_scan(v.encode_scan(1, 2, 3, key)) == (1, 2, 3, key)
     assert v.decode_append(v.encode_append(key, value)) == (key, value)
 
 

@@ -42,7 +42,7 @@ def test_both_paths_reply_the_same(protocol: int) -> None:
 
 
 def test_both_paths_apply_the_same() -> None:
-    values = [v.encode_groups(2), *(v.encode_maxmemory(limit, True) for limit in (0, 152, 153, 500))]
+    values = [v.encode_maxmemory(limit, True) for limit in (0, 152, 153, 500)]
     values += [v.encode_set(b"ab", b"", 0)[:size] for size in range(9)]
     values += [b"\1\2\0\0\0\0\xff", b"\1\2\0\0\0\1\0", b"\2\2\0\0\0\0\0"]
     for key in (b"", b"a", b"k" * 300):

@@ -161,9 +161,9 @@ def test_each_changed_bit_gives_another_state_or_an_error() -> None:
             assert snapshot(machine) == changed
 
 
-def head(keys: int, applied: int = 0, groups: int = 0) -> bytes:
+def head(keys: int, applied: int = 0) -> bytes:
     """Returns the bytes of a snapshot before its first key."""
-    return struct.pack("<4sIqQQBQIqII", b"PXKV", VERSION, applied, keys, 0, 0, 0, 0, 0, groups, 0)
+    return struct.pack("<4sIqQQBQIqI", b"PXKV", VERSION, applied, keys, 0, 0, 0, 0, 0, 0)
 
 
 @given(st.binary(max_size=100))
@@ -191,7 +191,6 @@ def test_random_bytes_are_refused_and_leave_the_state_unchanged(data: bytes) -> 
         (head(1) + struct.pack("<BI", 3, 0), "unknown kind 3"),
         (head(2) + struct.pack("<BIIBII", 1, 0, 0, 1, 0, 0), "not in order"),
         (head(1 << 63), "ends at byte"),
-        (head(0, groups=1), "in 1 other groups"),
     ],
 )
 def test_the_error_names_the_fault_of_a_snapshot(data: bytes, message: str) -> None:

@@ -136,7 +136,7 @@ def test_a_point_looks_at_few_groups_and_keeps_the_worst_in_view(monkeypatch: py
 class WithPage(Node):
     def arguments(self) -> list[str]:
         self.page = book(1)[1]
-        return [*super().arguments(), "--metrics", self.page]
+        return [*super().arguments(), f"--set=metrics={self.page}"]
 
 
 class WithPages(Cluster):

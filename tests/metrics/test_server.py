@@ -198,8 +198,8 @@ def test_paxos_serve_reports_a_disk_that_hangs(tmp_path: Path, at: str, shim_lib
     peer, resp = book(2).values()
     data, hang = tmp_path / "data", tmp_path / "hang"
     data.mkdir()
-    serve = ["serve", "--id", "1", "--cluster", f"1={peer}", "--data", str(data), "--resp", resp]
-    command = [sys.executable, "-m", "paxos", *serve, "--metrics", at, "--option", "stuck_limit=1"]
+    serve = ["run", "--node-id", "1", "--cluster", f"1={peer}", "--path", str(data), f"--set=redis.bind={resp}"]
+    command = [sys.executable, "-m", "paxos", *serve, f"--set=metrics={at}", "--set", "stuck_limit=1"]
     with subprocess.Popen(command, env={**os.environ, **shim.environment(shim_library, data, hang=hang)}) as node:
         try:
             wait_until(lambda: get(at, "/readyz") == OK, "the node is ready")

@@ -92,7 +92,7 @@ class WatchedNode(Node):
         self.metrics = f"127.0.0.1:{free_port()}"
 
     def arguments(self) -> list[str]:
-        return [*super().arguments(), "--metrics", self.metrics]
+        return [*super().arguments(), f"--set=metrics={self.metrics}"]
 
 
 class WatchedCluster(Cluster):
@@ -138,7 +138,7 @@ class Balancer:
 @pytest.mark.proof
 @pytest.mark.processes
 def test_a_rolling_restart_behind_a_load_balancer_fails_no_request(tmp_path: Path) -> None:
-    options = ["--option", f"stop_delay={HOUR}", "--option", "mirror=no", "--timeout", str(DEADLINE)]
+    options = ["--set", f"stop_delay={HOUR}", "--set", "mirror=no", f"--set=redis.timeout={DEADLINE}"]
     with (
         contextlib.closing(WatchedCluster(tmp_path / "cluster", arguments=options)) as cluster,
         ThreadPoolExecutor() as pool,
@@ -171,7 +171,7 @@ def test_a_rolling_restart_behind_a_load_balancer_fails_no_request(tmp_path: Pat
 @pytest.mark.parametrize("delay", [0.2, HOUR])
 def test_a_sql_node_stops_after_its_delay_or_at_the_second_signal(tmp_path: Path, delay: float) -> None:
     at = f"127.0.0.1:{free_port()}"
-    with SqlNodes(tmp_path, "--option", f"stop_delay={delay}", "--metrics", at, size=1) as nodes:
+    with SqlNodes(tmp_path, "--set", f"stop_delay={delay}", f"--set=metrics={at}", size=1) as nodes:
         nodes.running[1].terminate()
         if delay == HOUR:
             wait_until(lambda: get(at, "/readyz") == (503, f"{STOPPING.reason}\n"), "the node is not ready")

@@ -34,8 +34,8 @@ from proof.sql_judge import ACKNOWLEDGED, BROKEN, Transaction, judge
 
 #: With these limits, the nodes make a checkpoint every few seconds, and a node that was away must often fetch one.
 OPTIONS = {
-    "segment_bytes": 1 << 18, "max_value": MAX_VALUE, "batch_bytes": MAX_VALUE, "log_budget": 4 << 20, "log_hold": 50,
-    "checkpoint_instances": 400,
+    "max_value": MAX_VALUE, "log_budget": 4 << 20, "tuning.segment_bytes": 1 << 18, "tuning.batch_bytes": MAX_VALUE,
+    "tuning.log_hold": 50, "tuning.checkpoint_instances": 400,
 }  # fmt: skip
 RATE = 40  # transactions in a second, of all callers together
 
@@ -55,9 +55,9 @@ class Machine(Node):
     def arguments(self) -> list[str]:
         (secret := self.base / "secret").write_text("5e" * 32)
         return [
-            "-m", "paxos", "sql", "node", "--id", str(self.id), "--cluster", self.cluster.addresses(), "--data", str(self.data),
-            "--serve", self.socket, "--secret", str(secret), "--database", GROUP,
-            *(f"--option={name}={value}" for name, value in OPTIONS.items()),
+            "-m", "paxos", "run", "--node-id", str(self.id), "--cluster", self.cluster.addresses(), "--path", str(self.data),
+            f"--set=serve={self.socket}", f"--set=secret={secret}", f"--set=databases={GROUP}",
+            *(f"--set={name}={value}" for name, value in OPTIONS.items()),
         ]  # fmt: skip
 
     def run(self, function: Callable[..., None], **arguments: object) -> None:

@@ -116,7 +116,7 @@ def main() -> int:
         folder = Path(top)
         run = given.tests or download(folder), given.labels, folder
         wanted = outcomes("on_a_file", {alias: plain(folder / alias) for alias in ALIASES}, *run)
-        with SqlNodes(folder, *(f"--database={alias}" for alias in ALIASES)) as nodes:
+        with SqlNodes(folder, f"--set=databases={','.join(ALIASES)}") as nodes:
             found = outcomes("on_nodes", {alias: replicated(nodes.address(1), alias) for alias in ALIASES}, *run)
             with paxos.connect_sync(nodes.address(3)) as client:
                 print("instances at node 3:", {alias: client.group(alias).status().applied for alias in ALIASES})

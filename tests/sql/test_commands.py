@@ -259,7 +259,7 @@ def test_nodes_without_code_are_replaced_backed_up_and_restored(tmp_path: Path) 
         return rows(address)
 
     assert main(["certs", "--secret", str(tmp_path / "secret")]) == 0
-    with SqlNodes(tmp_path, "--database=shop", "--database=second", f"--secret={tmp_path}/secret") as nodes:
+    with SqlNodes(tmp_path, "--set=databases=shop,second", f"--set=secret={tmp_path}/secret") as nodes:
         at = ["--at", nodes.address(2)]
         soon_ready = ["sql", "shop", "create table if not exists t as select 7 as a", *at]
         wait_until(lambda: main(soon_ready) == 0, "the database takes a write")
@@ -295,7 +295,13 @@ def test_nodes_without_code_are_replaced_backed_up_and_restored(tmp_path: Path) 
 def test_a_node_at_a_port_has_users(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "password").write_text("a&b =c")
     port = f"127.0.0.1:{free_port()}"
-    with SqlNodes(tmp_path, "--database=shop", f"--serve={port}", f"--serve-password-file={tmp_path}/password", size=1):
+    with SqlNodes(
+        tmp_path,
+        "--set=databases=shop",
+        f"--set=serve={port}",
+        f"--set=access.password_file={tmp_path}/password",
+        size=1,
+    ):
         assert main(["sql", "shop", "create table t (a)", "--at", port]) == 1
         monkeypatch.setenv("PAXOS_PASSWORD", "a&b =c")
         assert main(["sql", "shop", "create table t (a)", "--at", port]) == 0

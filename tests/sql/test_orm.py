@@ -210,7 +210,11 @@ if "RECKLESS" in os.environ:
     succeeds("-m", "django", "test", "shop", **own)  # without a node
     assert "would delete the rows" in python("-m", "django", "test", "shop", "--keepdb", RECKLESS="", **own).stderr
     with SqlNodes(
-        tmp_path, "--database=shop", f"--serve={address}", "--serve-password-file", str(tmp_path / "password"), size=1
+        tmp_path,
+        "--set=databases=shop",
+        f"--set=serve={address}",
+        f"--set=access.password_file={tmp_path}/password",
+        size=1,
     ):
         succeeds("-m", "django", "migrate", **own)
         assert succeeds("-m", "django", "dbshell", "--", ".tables", **own) == "django_migrations\nshop_order\n"
@@ -241,7 +245,7 @@ def test_the_shop_under_gunicorn_sells_each_seat_once_although_a_node_is_killed(
         with ThreadPoolExecutor(6) as pool:
             return dict(pool.map(one, machines * 10, (f"{keys}{number}" for number in range(30))))
 
-    with SqlNodes(tmp_path, "--database=shop") as nodes, ExitStack() as stack:
+    with SqlNodes(tmp_path, "--set=databases=shop") as nodes, ExitStack() as stack:
         wait_until(lambda: python("-m", "django", "migrate", cwd=tmp_path).returncode == 0, "the table is made")
         for me, port in ports.items():
             variables = {"DJANGO_SETTINGS_MODULE": "shop.settings", "ME": str(me), "XDG_RUNTIME_DIR": str(tmp_path)}

@@ -70,7 +70,7 @@ def connect(host: str, port: int, timeout: float, password: str | None = None) -
 
 
 class Node:
-    """One ``paxos serve`` process and its directory. Only one thread may use it, except for ``client()``."""
+    """One ``paxos run`` process and its directory. Only one thread may use it, except for ``client()``."""
 
     def __init__(self, cluster: Cluster, node_id: int, host: str, port: int, resp: int) -> None:
         self.cluster = cluster
@@ -81,6 +81,7 @@ class Node:
         self.password = None if host.startswith("127.") else "for-tests"  # other addresses are refused without one
         self.base = cluster.base / f"node{node_id}"
         self.data = self.base / "data"
+        self.serve = f"unix:{self.data}.sock"  # for paxos.connect, and for the commands of operators
         self.state = self.base / "power"
         self.trace = self.base / "trace"
         self.output = self.base / "output"
@@ -93,14 +94,14 @@ class Node:
     def arguments(self) -> list[str]:
         """The arguments of Python that run this node."""
         command = [
-            "-m", "paxos", "serve", "--id", str(self.id), "--cluster", self.cluster.addresses(),
-            "--data", str(self.data), "--resp", f"{self.host}:{self.resp}", *self.cluster.arguments,
+            "-m", "paxos", "run", "--node-id", str(self.id), "--cluster", self.cluster.addresses(),
+            "--path", str(self.data), f"--set=redis.bind={self.host}:{self.resp}", *self.cluster.arguments,
         ]  # fmt: skip
         if self.password is not None:
             (self.base / "password").write_text(self.password)
-            command += ["--resp-password-file", str(self.base / "password")]
+            command += ["--set=redis.password_file=password"]
             (self.base / "secret").write_text("5e" * 32)  # so the tests in network namespaces run over TLS
-            command += ["--secret", str(self.base / "secret")]
+            command += ["--set=secret=secret"]
         return command
 
     def spawn(self, arguments: Sequence[str]) -> subprocess.Popen[bytes]:
@@ -147,7 +148,7 @@ class Node:
         return connect(self.host, self.resp, timeout, self.password)
 
     def info(self) -> dict[str, str] | None:
-        """The fields of ``INFO paxos``, or None if the node does not answer now."""
+        """The fields of ``INFO paxos``, which are those of the group ``redis``, or None if the node does not answer now."""
         try:
             with contextlib.closing(self.client(timeout=5.0)) as client:
                 fields: dict[str, str] = client.execute_command("INFO", "paxos")
@@ -169,7 +170,7 @@ class Cluster:
 
     - ``library``: the nodes run under the power-loss library (``shim.build``).
     - ``lie``, ``direct``, ``trace``: see ``shim``.
-    - ``arguments``: more options for ``paxos serve``.
+    - ``arguments``: more arguments of ``paxos run``.
     - ``hosts``: the address of each node, if it is not the loopback address.
     - ``prefixes``: words before the command of each node (see ``netns``).
     """
@@ -410,10 +411,7 @@ class Load:
             keys = list(self.keys)
             for start in range(0, len(keys), 500):
                 part = keys[start : start + 500]
-                pipe = client.pipeline(transaction=False)  # no MGET, because the keys may be in several groups
-                for key in part:
-                    pipe.get(key)
-                found = [None if value is None else value.decode() for value in pipe.execute()]
+                found = [None if value is None else value.decode() for value in client.mget(part)]
                 lost = [key for key, value in zip(part, found, strict=True) if value != self.keys[key]]
                 assert not lost, f"lost: {len(lost)} acknowledged writes, the first is {lost[0]}"
             present = [token.decode() for token in client.lrange(self.LIST, 0, -1)]

@@ -31,7 +31,7 @@ from proof.linearizability import Action, Operation, Register, check
 # longer than that of the node, so most commands end with an answer of the node.
 PATIENCE = 1.0
 LOYALTY = 0.1
-OPTIONS = ("--timeout", "0.4")
+OPTIONS = ("--set", "redis.timeout=0.4")
 CLIENTS = 9
 ANSWERS = ("acknowledged", "UNKNOWN", "UNAVAILABLE")
 # After this many operations the clients go on to new keys. The checker is fastest on short histories.

@@ -1,4 +1,4 @@
-"""Clusters of ``paxos sql node`` processes."""
+"""Clusters of ``paxos run`` processes for databases."""
 
 from __future__ import annotations
 
@@ -40,9 +40,9 @@ class SqlNodes:
         cluster = ",".join(f"{node}={address}" for node, address in self.cluster.items())
         for node in nodes:
             command = [
-                sys.executable, "-m", "paxos", "sql", "node", "--id", str(node), "--cluster", cluster,
-                "--data", str(self.folder / str(node)), "--serve", self.address(node), *self.arguments,
-                *self.each.get(node, ()),
+                sys.executable, "-m", "paxos", "run", "--node-id", str(node), "--cluster", cluster,
+                "--path", str(self.folder / str(node)), f"--set=serve={self.address(node)}", "--set=databases=",
+                *self.arguments, *self.each.get(node, ()),
             ]  # fmt: skip
             with (self.folder / f"{node}.log").open("wb") as log:
                 self.running[node] = subprocess.Popen(command, stdout=log, stderr=log, env=environment())
@@ -51,7 +51,7 @@ class SqlNodes:
 
     def _ready(self, node: int) -> bool:
         assert self.running[node].poll() is None, self.output(node)
-        return "is ready for SQL" in self.output(node)
+        return "is ready at" in self.output(node)
 
     def kill(self, *nodes: int) -> None:
         for node in nodes:

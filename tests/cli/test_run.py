@@ -17,12 +17,16 @@ from pathlib import Path
 import pytest
 import redis
 
+import paxos
 from commands import DEADLINE, one_line, run
 from marks import proofs
 from nodes import cluster, until
-from paxos.cli import main, serve
+from paxos.cli import main
+from paxos.cli.demo_app import Shop
+from paxos.cli.node_settings import load
 from paxos.cli.processes import free_ports
-from paxos.cli.serve import _set_lease
+from paxos.cli.redis_port import _set_lease
+from paxos.cli.run import serve
 from paxos.kv import KvStateMachine
 
 pytestmark = pytest.mark.processes
@@ -33,8 +37,8 @@ class Served:
 
     def __init__(self, data: Path) -> None:
         peer, self.resp = free_ports(2)
-        self.arguments = ["serve", "--id", "1", "--cluster", f"1=127.0.0.1:{peer}", "--data", str(data)]
-        self.arguments += ["--resp", f"127.0.0.1:{self.resp}"]
+        self.arguments = ["run", "--node-id", "1", "--cluster", f"1=127.0.0.1:{peer}", "--path", str(data)]
+        self.arguments += [f"--set=redis.bind=127.0.0.1:{self.resp}"]
 
     def __enter__(self) -> Served:
         self.process = subprocess.Popen(
@@ -73,8 +77,8 @@ def set_until_ready(client: redis.Redis, key: str, value: str) -> None:
     raise AssertionError("the node never became available")
 
 
-@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_serve_stops_at_a_signal_and_starts_again(tmp_path: Path, number: signal.Signals) -> None:
+@pytest.mark.parametrize("number", [signal.SIGTERM, *proofs(signal.SIGINT)])
+def test_run_stops_at_a_signal_and_starts_again(tmp_path: Path, number: signal.Signals) -> None:
     with Served(tmp_path / "data") as served:
         assert f"127.0.0.1:{served.resp}" in served.ready
         with served.client() as client:
@@ -86,7 +90,7 @@ def test_serve_stops_at_a_signal_and_starts_again(tmp_path: Path, number: signal
         assert client.get("k") == b"v"
 
 
-def test_serve_refuses_a_directory_of_another_node_or_in_use(tmp_path: Path) -> None:
+def test_run_refuses_a_directory_of_another_node_or_in_use(tmp_path: Path) -> None:
     data = tmp_path / "data"
     with Served(data) as served:
         other = Served(data)
@@ -96,15 +100,15 @@ def test_serve_refuses_a_directory_of_another_node_or_in_use(tmp_path: Path) -> 
         served.process.terminate()
         assert served.process.wait(DEADLINE) == 0
     peer, resp = free_ports(2)
-    third = run("serve", "--id", "2", "--cluster", f"2=127.0.0.1:{peer}", "--data", str(data),
-                "--resp", f"127.0.0.1:{resp}")  # fmt: skip
+    third = run("run", "--node-id", "2", "--cluster", f"2=127.0.0.1:{peer}", "--path", str(data),
+                f"--set=redis.bind=127.0.0.1:{resp}")  # fmt: skip
     assert third.returncode == 1
     assert str(data) in one_line(third.stderr)
 
 
-def test_serve_waits_for_the_name_of_its_address_for_clients(tmp_path: Path) -> None:
+def test_run_waits_for_the_name_of_its_address_for_clients(tmp_path: Path) -> None:
     served = Served(tmp_path / "data")
-    arguments = [*served.arguments[:-1], f"not-yet.invalid:{served.resp}"]
+    arguments = [*served.arguments[:-1], f"--set=redis.bind=not-yet.invalid:{served.resp}"]
     with subprocess.Popen([sys.executable, "-m", "paxos", *arguments], stderr=subprocess.PIPE, text=True) as process:
         assert process.stderr is not None
         assert "own name 'not-yet.invalid' does not resolve" in process.stderr.readline()
@@ -112,7 +116,7 @@ def test_serve_waits_for_the_name_of_its_address_for_clients(tmp_path: Path) -> 
         assert process.wait(DEADLINE) == 0
 
 
-def test_serve_names_a_node_port_that_is_in_use(tmp_path: Path) -> None:
+def test_run_names_a_node_port_that_is_in_use(tmp_path: Path) -> None:
     with Served(tmp_path / "1") as served:
         other = Served(tmp_path / "2")
         other.arguments[other.arguments.index("--cluster") + 1] = served.arguments[4]
@@ -121,7 +125,7 @@ def test_serve_names_a_node_port_that_is_in_use(tmp_path: Path) -> None:
         assert served.arguments[4].partition("=")[2] in one_line(second.stderr)
 
 
-def test_serve_ends_without_its_directory_but_not_at_sighup(tmp_path: Path) -> None:
+def test_run_ends_without_its_directory_but_not_at_sighup(tmp_path: Path) -> None:
     with Served(tmp_path / "data") as served, served.client() as client:
         set_until_ready(client, "k", "v")
         served.process.send_signal(signal.SIGHUP)
@@ -141,32 +145,29 @@ class Poisoned(KvStateMachine):
         return super().apply_batch(instance, values)
 
 
-def test_serve_builds_its_state_again_after_a_value_was_skipped(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
-    monkeypatch.setattr(serve, "KvStateMachine", Poisoned)
+def test_run_builds_its_state_again_after_a_value_was_skipped(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     peer, resp = free_ports(2)
-    options = serve.ServeOptions(
-        node_id=1, cluster={1: f"127.0.0.1:{peer}"}, bind=None, data=tmp_path / "1", resp=("127.0.0.1", resp),
-        timeout=5.0, groups=1, reads="linearizable", lease=None, when_removed="exit",
-        options={}, log_level="info", until_stdin_ends=False,
-    )  # fmt: skip
+    flags = {
+        "node_id": "1",
+        "cluster": f"1=127.0.0.1:{peer}",
+        "path": f"{tmp_path}/1",
+        "redis.bind": f"127.0.0.1:{resp}",
+    }
+    settings = load(None, flags)
+    said: list[str] = []
 
     async def body() -> None:
         stop = asyncio.Event()
-        running = asyncio.create_task(serve._run(options, print, stop, 10))
-        await asyncio.sleep(0)  # now the node listens
+        running = asyncio.create_task(serve(settings, {"kinds": {"redis": Poisoned}}, said.append, stop))
+        await until(lambda: bool(said), "the node is ready")
         with redis.Redis(port=resp, socket_timeout=DEADLINE) as client:
             await asyncio.to_thread(set_until_ready, client, "a", "1")
             with pytest.raises(redis.ResponseError):
                 await asyncio.to_thread(client.set, "b", "poison")
-        found = re.search(r"paxos admin skip (\d+) (\d+) (\w+)", caplog.text)
+        found = re.search(r"paxos (admin skip \d+ \d+ \w+ --group redis)", caplog.text)
         assert found is not None
-        assert await asyncio.to_thread(main, ["admin", "skip", *found.groups(), "--at", f"127.0.0.1:{resp}"]) == 0
-        await asyncio.wait_for(running, DEADLINE)
-        assert not stop.is_set()
-        running = asyncio.create_task(serve._run(options, print, stop, 10))
-        await asyncio.sleep(0)  # now the node listens
+        assert await asyncio.to_thread(main, [*found[1].split(), "--at", settings.serve]) == 0
+        await until(lambda: len(said) == 2, "the node is ready again")
         with redis.Redis(port=resp, socket_timeout=DEADLINE) as client:
             await asyncio.to_thread(set_until_ready, client, "c", "2")
             assert await asyncio.to_thread(client.mget, ["a", "b", "c"]) == [b"1", None, b"2"]
@@ -176,26 +177,28 @@ def test_serve_builds_its_state_again_after_a_value_was_skipped(
     asyncio.run(body())
 
 
-def test_demo_proves_that_nothing_is_lost() -> None:
+def test_demo_proves_that_nothing_is_lost(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PAXOS_PATH", "/dev/null/data-of-a-real-node")
     done = run("demo", "--json", "--seconds", "0.5")
     assert done.returncode == 0, done.stdout + done.stderr
     report = json.loads(done.stdout)
     assert report["ok"]
     assert report["acknowledged"] > 0
-    assert report["missing"] == report["wrong"] == 0
+    assert report["missing"] == report["repeated"] == 0
     assert report["killed_node"] != report["new_leader"]
     assert len(set(report["checksums"].values())) == 1
     assert len(report["checksums"]) == 3
 
 
+@pytest.mark.proof
 def test_demo_with_keep_leaves_a_running_cluster(tmp_path: Path) -> None:
     done = run("demo", "--json", "--keep", "--seconds", "0.5", "--data", str(tmp_path))
     assert done.returncode == 0, done.stdout + done.stderr
     nodes = json.loads(done.stdout)["nodes"]
     try:
         for node in nodes.values():
-            with redis.Redis(port=node["port"], socket_timeout=DEADLINE) as client:
-                assert client.set("after", "all")
+            with paxos.connect_sync(node["address"], timeout=DEADLINE) as client:
+                client.execute(Shop.order("after all"), timeout=DEADLINE)
     finally:
         for node in nodes.values():
             os.kill(node["pid"], signal.SIGKILL)

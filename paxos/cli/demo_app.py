@@ -1,0 +1,22 @@
+"""The class that ``paxos demo`` runs and shows."""
+
+import paxos
+
+
+class Shop(paxos.Replicated):
+    """Counts how often each order was placed."""
+
+    orders: dict[str, int]
+
+    def __init__(self) -> None:
+        self.orders = {}
+
+    @paxos.command
+    def order(self, name: str) -> None:
+        """Runs on every node, in the same order."""
+        self.orders[name] = self.orders.get(name, 0) + 1
+
+    @paxos.query
+    def counts(self, names: list[str]) -> list[int]:
+        """Runs on one node, and sees all acknowledged commands."""
+        return [self.orders.get(name, 0) for name in names]

@@ -1,0 +1,123 @@
+"""The port of ``paxos run`` for Redis clients."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import logging
+import resource
+from typing import Final
+
+import paxos
+from paxos.cli.node_settings import REDIS, RedisSettings, Settings
+from paxos.cli.running import WATCH_PERIOD, raise_file_limit
+from paxos.config import DEFAULTS, own_name_known, parse_address, reachable_from
+from paxos.kv import KvServer, offer_memory
+from paxos.kv.access import RedisGate
+from paxos.kv.cluster import offer_address
+from paxos.kv.server import MAX_CLIENTS
+from paxos.server.listener import listen
+
+logger = logging.getLogger("paxos")
+
+#: Number of descriptors that a node needs itself: for its log, its checkpoints and this program, and for each other
+#: node.
+_OWN_FILES: Final = 40
+_FILES_PER_NODE: Final = 2
+#: The length of leases in seconds, unless ``redis.lease`` gives one.
+_LEASE: Final = 0.25
+
+
+def client_limit(nodes: int) -> int:
+    """Returns how many clients may connect to a node of a cluster with ``nodes`` nodes.
+
+    Each client needs a descriptor, and the system limits their number. So this function first raises the limit of this
+    process as far as possible. Raises ConfigError if the limit leaves no descriptor for a client.
+    """
+    own = _OWN_FILES + _FILES_PER_NODE * nodes
+    soft = raise_file_limit()
+    if soft == resource.RLIM_INFINITY or soft >= MAX_CLIENTS + own:
+        return MAX_CLIENTS
+    way_out = "To raise the limit, use LimitNOFILE= of systemd, or ulimit -n"
+    if soft <= own:
+        raise paxos.ConfigError(f"this process may open only {soft} files, but a node needs {own + 1}. {way_out}")
+    logger.warning(
+        "at most %d clients can connect at the same time, because this process may open only %d files. %s",
+        soft - own, soft, way_out,
+    )  # fmt: skip
+    return soft - own
+
+
+class RedisPort:
+    """A socket that listens for Redis clients. Raises ConfigError if the address or its protection is not usable."""
+
+    def __init__(self, settings: Settings, redis: RedisSettings) -> None:
+        self._settings = settings
+        self._redis = redis
+        self._max_clients = client_limit(len(settings.cluster))
+        self.socket = listen(parse_address(redis.bind), "redis.bind")
+        try:
+            RedisGate(redis).protect(self.socket)
+        except paxos.ConfigError:
+            self.socket.close()
+            raise
+
+    async def start(self, node: paxos.Node) -> KvServer:
+        """Begins to serve. Until the group of the keys exists, commands with keys get the error ``UNAVAILABLE``."""
+        server = KvServer(
+            node,
+            group=node.group(REDIS),
+            timeout=self._redis.timeout,
+            max_value=self._settings.options.get("max_value", DEFAULTS.max_value),
+            max_clients=self._max_clients,
+            reads=self._redis.reads,
+            access=self._redis,
+        )
+        await server.start(sock=self.socket)
+        return server
+
+    async def look_after(self, node: paxos.Node) -> None:
+        """Tells the group of the keys the memory and the address of this node, and the length of leases."""
+        group = node.group(REDIS)
+        host, port = parse_address(self._redis.bind)
+        if reachable_from(host) == "nowhere":  # clients use the name that the other nodes use
+            host, _ = parse_address(self._settings.cluster[self._settings.node_id])
+        lease = (self._redis.lease or _LEASE) if self._redis.reads == "lease" else 0.0
+        await offer_memory(group)
+        await offer_address(group, host, port)
+        while True:
+            try:
+                await _set_lease(group, lease)
+            except paxos.PaxosError as error:  # the group may return from other nodes
+                logger.debug("the group of the keys does not run on this node: %s", error)
+            await asyncio.sleep(WATCH_PERIOD)
+
+
+async def open_port(settings: Settings, redis: RedisSettings) -> RedisPort:
+    """Listens as soon as the name in ``redis.bind`` resolves."""
+    for waited in itertools.count():
+        if await asyncio.to_thread(own_name_known, settings.node_id, settings.cluster, redis.bind, waited):
+            break
+        await asyncio.sleep(1)
+    return RedisPort(settings, redis)
+
+
+async def _set_lease(node: paxos.Group, seconds: float) -> None:
+    """Whenever this node becomes the leader, sets the length of leases to ``seconds``, unless it already has this
+    value.
+
+    So the settings of the leader decide, and no lease of earlier settings remains.
+    """
+    own = (await node.status()).node_id
+    async for leader in node.leaders():
+        if leader is None or leader.node_id != own:
+            continue
+        while await node.leader() == leader and (old := (await node.status()).lease) != seconds:
+            try:
+                await node.admin.set_lease(seconds)
+            except paxos.PaxosError as error:
+                logger.warning("the length of leases was not set: %s", error)
+                await asyncio.sleep(WATCH_PERIOD)
+            else:
+                logger.info("leases last %g s now, as the settings of this leader say (before: %g s)", seconds, old)
+                break

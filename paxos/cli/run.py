@@ -1,0 +1,144 @@
+"""``paxos run``: runs a node with the user's classes, SQLite databases and the Redis service, in any mixture."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import functools
+import logging
+import os
+import sys
+from pathlib import Path
+from typing import Any, Final
+
+import click
+
+import paxos.sql
+from paxos.children import open_standard_streams
+from paxos.cli import redis_port
+from paxos.cli.app_option import load_app
+from paxos.cli.node_settings import REDIS, SQL, Settings, settings_options
+from paxos.cli.running import Say, keep_running, opened, raise_file_limit, run, until
+from paxos.kv import KvStateMachine
+from paxos.log._data_dir import make_directories
+from paxos.mounts import check_mount
+
+logger = logging.getLogger("paxos")
+
+#: Seconds until a node tries again to make a group, and seconds between two warnings about it.
+_AGAIN: Final = 0.1
+_TELL_EVERY: Final = 10.0
+
+
+def import_machines(settings: Settings) -> dict[str, Any]:
+    """Imports the user's code, and returns the arguments ``state_machine`` and ``kinds``. Raises ValueError.
+
+    Each node knows the kinds of the databases and of the Redis service, because another node may make such a group.
+    """
+    if settings.folder is not None:
+        sys.path[:0] = [str(settings.folder), os.getcwd()]
+    kinds = {kind: load_app(name) for kind, name in settings.kinds.items()}
+    return {
+        "state_machine": load_app(settings.state_machine) if settings.state_machine else None,
+        "kinds": {SQL: paxos.sql.Database, REDIS: KvStateMachine, **kinds},
+    }
+
+
+async def serve(settings: Settings, machines: dict[str, Any], say: Say, stop: asyncio.Event) -> None:
+    """Runs a node until ``stop`` is set, and opens it again if it needs that. Raises an error if it cannot start."""
+    raise_file_limit()
+    # A group that is dropped later must not return when the node is opened again.
+    missing = dict.fromkeys(settings.databases or (), SQL) | ({REDIS: REDIS} if settings.redis else {})
+    while not stop.is_set():
+        again = asyncio.Event()
+        async with contextlib.AsyncExitStack() as stack:
+            # Listen first. If the port is in use, the error must come before any change in the data directory.
+            port = await until([stop], redis_port.open_port(settings, settings.redis)) if settings.redis else None
+            if port:
+                stack.enter_context(port.socket)
+            if stop.is_set():
+                return
+            _make_room_for_socket(settings)
+            if node := await stack.enter_async_context(opened(settings, say, stop, again, **machines)):
+                if port:
+                    stack.push_async_callback((await port.start(node)).close)
+                await keep_running(node, settings, (stop, again), _get_ready(node, settings, missing, port, say))
+
+
+def _make_room_for_socket(settings: Settings) -> None:
+    """Makes the folder of the default socket. The node listens there before it makes its data directory."""
+    if "serve" in settings.options:
+        return
+    path = settings.need("path")
+    if mount := settings.options.get("require_mount"):
+        check_mount(mount, path)
+    make_directories(folder := os.path.dirname(path))
+    if not os.access(folder, os.W_OK):
+        raise paxos.ConfigError(
+            f"the node cannot make its socket {path}.sock, because it may not write in {folder}. Name another place with "
+            "the setting serve, as in serve=unix:/run/paxos/node.sock"
+        )
+
+
+async def _get_ready(
+    node: paxos.Node, settings: Settings, missing: dict[str, str], port: redis_port.RedisPort | None, say: Say
+) -> None:
+    """Makes the groups in ``missing``, which has their kinds, and empties it. Then says that the node is ready."""
+    loop = asyncio.get_running_loop()
+    tell_at = loop.time() + _TELL_EVERY
+    while missing:
+        name, kind = next(iter(missing.items()))
+        try:
+            # A node that knows the group needs no majority.
+            if (name, kind) not in {(group.name, group.kind) for group in await node.groups()}:
+                await node.create_group(name, kind=kind, timeout=1)
+            del missing[name]
+        except paxos.PaxosError as error:
+            if loop.time() >= tell_at:
+                tell_at = loop.time() + _TELL_EVERY
+                logger.warning("the group %r is not made yet. This node tries again: %s", name, error)
+            await asyncio.sleep(_AGAIN)
+    redis = f", and for Redis clients at {settings.redis.bind}" if settings.redis else ""
+    say(
+        f"paxos: node {settings.node_id} is ready at {settings.serve}{redis}, "
+        f"log writes: {(await node.status()).log_mode}, data: {settings.path}"
+    )
+    if port:
+        await port.look_after(node)
+
+
+@click.command(
+    "run",
+    epilog="""\b
+Examples:
+  paxos run --app shop:Shop --node-id 1 --cluster 1=127.0.0.1:7101 --path data
+  paxos run node.toml --node-id 1        # on each of three machines, with its own id
+
+\b
+node.toml:
+  cluster = { 1 = "10.0.0.1:7101", 2 = "10.0.0.2:7101", 3 = "10.0.0.3:7101" }
+  path = "/var/lib/paxos/data"
+  secret = "/etc/paxos/secret"
+  state_machine = "shop:Shop"            # your class, and/or the next lines
+  kinds = { tenant = "shop:Tenant" }
+  databases = ["orders"]
+  redis.bind = "127.0.0.1:6379"
+""",
+)
+@click.argument("file", required=False, type=click.Path(dir_okay=False, path_type=Path))
+@settings_options("node_id", "cluster", "path", "serve")
+@click.option("--until-stdin-ends", is_flag=True, hidden=True)
+def command(settings: Settings, until_stdin_ends: bool) -> None:
+    """Run one node until SIGTERM or Ctrl-C: with your classes, SQLite databases, or a port for Redis clients.
+
+    FILE has the settings in TOML, under the names that Node.open has. A variable such as PAXOS_NODE_ID replaces a setting of
+    the file, and a flag replaces both. See docs/how-to/run.md.
+    """
+    if not (settings.state_machine or settings.kinds or settings.redis or settings.databases is not None):
+        raise click.UsageError("there is nothing to run: give state_machine (--app), kinds, databases or redis.bind")
+    open_standard_streams()  # before the user's modules open their files
+    try:
+        machines = import_machines(settings)
+    except ValueError as error:
+        raise click.UsageError(str(error)) from None
+    run(functools.partial(serve, settings, machines), settings.log_level, until_stdin_ends)

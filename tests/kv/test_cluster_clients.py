@@ -1,0 +1,136 @@
+"""Clients of Redis Cluster: each node has all slots, and names the other nodes."""
+
+from __future__ import annotations
+
+import io
+from collections.abc import Awaitable, Callable
+from typing import cast
+from unittest.mock import MagicMock
+
+import pytest
+from redis.cluster import RedisCluster
+
+from kv_fakes import FakeNode
+from kv_wire import Wire, with_server
+from paxos.kv import KvServer, KvStateMachine, Map, command_table
+from paxos.kv import values as v
+from paxos.kv.client_state import Session
+from paxos.kv.cluster import slot_of
+from paxos.kv.machine import MALFORMED
+from process_cluster import MakeCluster, wait_until
+
+Connect = Callable[[], Awaitable[Wire]]
+
+
+@pytest.mark.parametrize(
+    ("key", "slot"),
+    [
+        (b"123456789", 12739), (b"somekey", 11058), (b"foo{hash_tag}", 2515), (b"{user1000}.following", 3443),
+        (b"foo{}{bar}", 8363), (b"foo{{bar}}zap", 4015), (b"foo{bar}{zap}", 5061), (b"", 0),
+    ],
+)  # fmt: skip
+def test_the_slot_of_a_key_is_that_of_redis_cluster(key: bytes, slot: int) -> None:
+    assert slot_of(key) == slot
+
+
+def test_a_cluster_client_finds_all_nodes_that_are_up() -> None:
+    """Each node says that it has all slots. Node 3 of the fake is down."""
+
+    async def body(node: FakeNode, kv: KvServer, connect: Connect) -> None:
+        wire = await connect()
+        wire.send("CLUSTER SLOTS", "CLUSTER MYID")
+        own = b"%040d" % 1
+        assert await wire.replies(2) == [[[0, 16383, [b"", kv.address[1], own]]], own]
+        for number in (1, 2, 3):
+            await node.propose(v.encode_address(number, b"[::1]:700%d" % number))
+        wire.send("CLUSTER SLOTS", "CLUSTER NODES", "CLUSTER SHARDS", "CLUSTER INFO", "READONLY", "CLUSTER SLOTS x")
+        slots, nodes, shards, info, *rest = await wire.replies(6)
+        assert slots == [[0, 16383, [b"::1", 7001, own], [b"::1", 7002, b"%040d" % 2]]]
+        assert [line.split()[1:3] for line in cast("bytes", nodes).splitlines()] == [
+            [b"::1:7001@7001", b"myself,master"], [b"::1:7002@7002", b"slave"]
+        ]  # fmt: skip
+        assert [member[3] for member in cast("list[list[list[object]]]", shards)[0][3]] == [7001, 7002]
+        assert b"cluster_state:ok\r\n" in cast("bytes", info)
+        assert rest == [b"OK", ("error", "ERR wrong number of arguments for 'cluster|slots' command")]
+
+    with_server(body)
+
+
+def test_other_clients_may_still_mix_slots() -> None:
+    async def body(node: FakeNode, kv: KvServer, connect: Connect) -> None:
+        wire = await connect()
+        wire.send("MGET a b", "INFO cluster", "INFO server")
+        values, cluster, server = await wire.replies(3)
+        assert (values, cluster) == ([None, None], b"# Cluster\r\ncluster_enabled:1\r\n")
+        assert b"redis_mode:standalone" in cast("bytes", server)
+
+    with_server(body)
+
+
+def test_cluster_clients_learn_the_keys_of_each_command() -> None:
+    """Without an entry, they refuse the command or send it without looking at its key."""
+    session = Session(MagicMock(), 1, "")
+    for name, command in command_table.COMMANDS.items():
+        entry = command.handler(session, [name] + [b"1"] * (command.least - 1))
+        has_keys = name == b"WATCH" or (
+            isinstance(entry, bytes) and entry[1] not in {v.OP_DBSIZE, v.OP_KEYS, v.OP_FLUSHDB, v.OP_SCAN}
+        )
+        described = cast("list[int]", command_table.describe(name))
+        assert described[3:6] == [has_keys, described[4], 2 if name == b"MSET" else has_keys], name
+
+
+def test_keys_lists_the_keys_with_a_prefix() -> None:
+    async def body(node: FakeNode, kv: KvServer, connect: Connect) -> None:
+        wire = await connect()
+        wire.send("SET a1 x", "SET a2 x", "RPUSH b1 x", "SET a*2 x", "KEYS *", "KEYS a*", r"KEYS a\**", "KEYS c*")
+        found = [sorted(reply) if isinstance(reply, list) else reply for reply in await wire.replies(8)]
+        assert found[4:] == [[b"a*2", b"a1", b"a2", b"b1"], [b"a*2", b"a1", b"a2"], [b"a*2"], []]
+        for pattern in ("a", "*a*", "a?*", "[a]*", "a\\"):
+            wire.send(f"KEYS {pattern}")
+            assert "knows only patterns" in str(await wire.reply())
+
+    with_server(body)
+
+
+def snapshot(machine: KvStateMachine) -> bytes:
+    out = io.BytesIO()
+    machine.snapshot(out)
+    return out.getvalue()
+
+
+def restore(data: bytes) -> KvStateMachine:
+    machine = KvStateMachine()
+    machine.restore(io.BytesIO(data))
+    return machine
+
+
+def test_snapshots_keep_the_addresses_of_the_nodes() -> None:
+    machine = KvStateMachine()
+    machine.apply_batch(
+        1, [v.encode_address(2, b"old:1"), v.encode_address(1, b"one:1"), v.encode_address(2, b"two:2")]
+    )
+    assert machine.apply(2, v.encode_address(3, b"")) == MALFORMED
+    restored = restore(snapshot(machine))
+    assert restored.read(v.encode_bare(v.OP_ADDRESS)) == Map([(1, b"one:1"), (2, b"two:2")])
+    assert snapshot(restored) == snapshot(machine)
+
+
+# -- real nodes
+
+
+@pytest.mark.proof
+@pytest.mark.processes
+def test_a_cluster_client_goes_on_at_another_node(make_cluster: MakeCluster) -> None:
+    cluster = make_cluster()
+
+    def known() -> int:
+        with cluster.nodes[3].client() as client:
+            return len(client.execute_command("CLUSTER SLOTS")[0])
+
+    wait_until(lambda: known() == 5, "node 3 knows where the others serve clients")
+    smart = RedisCluster("127.0.0.1", cluster.nodes[3].resp)
+    assert smart.set("smart", 1)
+    cluster.nodes[3].kill()
+    cluster.wait_ready()
+    assert smart.get("smart") == b"1"
+    smart.close()
