@@ -20,6 +20,7 @@ from paxos.system.answers import Answer, Verdict
 from paxos.system.records import SYSTEM, JoinParts, ValuePart
 from paxos.tasks.background import Background
 from paxos.tasks.completion import NOBODY, Completion, Many, Part, complete, fail
+from paxos.tasks.runner import Future, run_call
 
 __all__ = ["Budget", "InOrder", "LargeValues"]
 
@@ -153,25 +154,6 @@ class _Large:
         return now + 3 * took * (len(self.left) // self.at_once + 1) > self.deadline
 
 
-@dataclass(slots=True)
-class _Record:
-    """The completion of a record of a large value. ``index`` is that of the part, or None for the JOIN record."""
-
-    owner: LargeValues
-    large: _Large
-    index: int | None
-    begun: int
-
-    def done(self) -> bool:
-        return False
-
-    def set_result(self, answer: object, /) -> None:
-        self.owner.answered(self, answer)
-
-    def set_exception(self, error: BaseException, /) -> None:
-        self.owner.failed(self, error)
-
-
 class LargeValues:
     """The large values that wait at this node for one group. The node proposes one after the other.
 
@@ -187,7 +169,6 @@ class LargeValues:
         self._queue: list[_Large] = []  # the first one is under way
         # Parts that an earlier process has proposed may still arrive. Their values must have other numbers.
         self._number = int.from_bytes(hashlib.blake2b(start.encode(), digest_size=8).digest(), "little")
-        #: Longer values, in bytes, are cut into parts.
         self._node_id = node_id
         self.budget = budget
         self._background = background
@@ -277,8 +258,14 @@ class LargeValues:
             record = JoinParts(node, large.number, large.parts, large.machine, data).encode()
         else:
             record = ValuePart(node, large.number, index, data).encode()
-        completion = _Record(self, large, index, self._engine.now())
-        self._proposals.hand_over(completion, (record,), large.deadline, SYSTEM)
+        answer: Future[object] = Future()
+        following = self._follow(large, index, answer)
+        run_call(following, NOBODY)  # first, so that the applying thread handles even the quickest answer
+        try:
+            self._proposals.hand_over(answer, (record,), large.deadline, SYSTEM)
+        except PaxosError:
+            following.close()
+            raise
 
     def _again(self, large: _Large, index: int | None) -> bool:
         """Proposes a record again later, because too many proposals wait. Returns False if there is no time left."""
@@ -291,13 +278,18 @@ class LargeValues:
         self._background.later(AGAIN, lambda: self._propose_next(large))
         return True
 
-    def answered(self, record: _Record, answer: object) -> None:
-        """Handles the answer of the system state machine to a record. For a JOIN record, this is the result of the value."""
-        large = record.large
+    async def _follow(self, large: _Large, index: int | None, outcome: Future[object]) -> None:
+        """Handles the outcome of the part ``index``. None: that of the JOIN record, which has the result of the value."""
+        begun = self._engine.now()
+        try:
+            answer = await outcome
+        except Exception as error:
+            self._failed(large, index, error.with_traceback(None))  # the frames would keep the value in memory
+            return
         if isinstance(answer, Answer) and answer.verdict is Verdict.LOST:
             error = NotAvailable("parts of the value were lost, so it was not executed: propose it again")
             self._propose_next(self._end(large, error))
-        elif record.index is None:
+        elif index is None:
             if isinstance(large.entry, Part):
                 large.entry.many.put(large.entry.start, [answer])
             else:
@@ -305,7 +297,7 @@ class LargeValues:
             self._propose_next(self._end(large, None))
         else:
             now = self._engine.now()
-            took = now - record.begun
+            took = now - begun
             with self._lock:
                 large.under_way -= 1
                 if large.may_miss(now, took):
@@ -316,9 +308,8 @@ class LargeValues:
                     large.at_once += 1
             self._propose_next(large)
 
-    def failed(self, record: _Record, error: BaseException) -> None:
+    def _failed(self, large: _Large, index: int | None, error: BaseException) -> None:
         """Handles the error of a record."""
-        large, index = record.large, record.index
         if isinstance(error, Overloaded) and (index is not None or not large.ordered):
             with self._lock:
                 large.under_way -= 1
