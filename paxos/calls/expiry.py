@@ -4,16 +4,17 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from paxos.errors import ConfigError, DiskFull, NotAvailable, OutcomeUnknown, Overloaded
+from paxos.errors import ConfigError, DiskFull, NotAvailable, OutcomeUnknown, Overloaded, PaxosError
 from paxos.group.group import Group
 from paxos.group.numbers import MARGIN
 from paxos.node.runtime import NodeRuntime
 from paxos.system.answers import Answer
 from paxos.system.records import EMPTY, EVENT_LIMITS, EventLimit, KeyLimit, Lifetime, ResetTime
 from paxos.tasks.completion import Completion, complete, complete_with, nanoseconds
-from paxos.tasks.retry import in_doubt
+from paxos.tasks.retry import Retry, in_doubt
+from paxos.tasks.runner import Future
 
-__all__ = ["Expiry", "Timing", "reset_time", "set_event_limit", "set_key_lifetime", "set_key_limit"]
+__all__ = ["Expiry", "Proposing", "Timing", "reset_time", "set_event_limit", "set_key_lifetime", "set_key_limit"]
 
 #: Seconds until the second attempt, and the longest time between later ones.
 FIRST_AGAIN: Final = 0.005
@@ -117,6 +118,80 @@ class Timing:
     def end(self, error: BaseException) -> None:
         """Ends the call with an error."""
         complete_with(self._completion, in_doubt(error) if self._doubt else error)
+
+
+class Proposing:
+    """Makes the attempts of one call of ``execute`` or ``abandon``, on any thread. ``deadline`` is a time of the engine in ns.
+
+    The coroutines raise the error for the caller if the call has failed. ``proposed_at`` is the time of a first attempt that
+    compiled code has made.
+    """
+
+    __slots__ = ("_proposed_at", "group", "node", "retry")
+
+    def __init__(self, node: NodeRuntime, group: Group, deadline: int, proposed_at: int = 0) -> None:
+        self.node, self.group = node, group
+        self.retry = Retry(deadline / 1e9)
+        self._proposed_at = proposed_at
+
+    async def choose_expiry(self, length: int) -> Expiry:
+        """Returns the expiry for a call that may take ``length`` ns.
+
+        The first call of a process in a group proposes an empty record, to learn the steady time of the group. So does a call
+        after the group was quiet for half the lifetime of keys.
+        """
+        group, versions = self.group, self.node.cluster.versions
+        has_time = False  # whether the empty record of this call was applied
+        while True:
+            if (refusal := group.state.refusal(None)) is not None or not versions.formed:
+                await self._failed(refusal or NotAvailable(_NO_MAJORITY), empty=True)
+                continue
+            # In this order: a lifetime that is replaced meanwhile was still in force at the time that was seen.
+            seen, lifetime = group.agreed.times.steady, group.agreed.keys.lifetime
+            now = versions.timestamps.steady_bound(group)
+            if now is not None and (has_time or now <= seen + lifetime // 2):
+                break
+            has_time = await self.answer(self.propose([EMPTY]), empty=True) is not None
+        now = max(now, seen)  # the clock of this node may be slow
+        # A later abandon() outlasts this expiry.
+        return Expiry(max(now, 1), min(now + max(length, 0) + MARGIN, seen + lifetime))
+
+    def propose(self, chunk: list[bytes], machine: int | None = None) -> Future[Answer]:
+        """Begins an attempt. ``chunk`` is one record, or a record and its values. ``machine`` takes the values."""
+        attempt: Future[Answer] = Future()
+        self._proposed_at = self.group.engine.now()
+        left = max(self.retry.until - self._proposed_at / 1e9, 0)
+        try:
+            if len(chunk) == 1:
+                self.group.proposals.submit_record(attempt, chunk[0], left, machine)
+            else:
+                self.group.proposals.submit_batch(attempt, chunk, left, machine)
+        except Exception as error:
+            attempt.set_exception(error)
+        return attempt
+
+    async def answer(self, attempt: Future[Answer], *, empty: bool = False) -> Answer | None:
+        """Returns the answer to an attempt. None: it has failed, and it is time for the next one."""
+        try:
+            answer = await attempt
+        except Exception as error:
+            await self._failed(error, empty)
+            return None
+        self.node.cluster.versions.timestamps.note_answer(self.group, self._proposed_at)
+        return answer
+
+    async def _failed(self, error: Exception, empty: bool) -> None:
+        """Waits until it is time for the next attempt. ``empty``: the call has proposed nothing but the empty record."""
+        if empty and isinstance(error, OutcomeUnknown):
+            error = NotAvailable(_NO_MAJORITY)
+        group, tasks = self.group, self.node.tasks
+        pause = self.retry.after(error, group.engine.now() / 1e9, final=group.state.refusal(None) is not None)
+        over: Future[None] = Future()
+        tasks.start(tasks.sleep(pause), over)
+        try:
+            await over
+        except PaxosError as closing:
+            raise self.retry.for_caller(closing) from None
 
 
 def set_key_lifetime(node: NodeRuntime, group: Group, completion: Completion, seconds: float, timeout: float) -> None:

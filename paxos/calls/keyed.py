@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from paxos.calls.execute import Sender, Sending, checked, limits
-from paxos.calls.expiry import Expiry, Timing
+from paxos.calls.expiry import Expiry, Proposing
 from paxos.errors import (
     Fenced,
     InvalidValue,
@@ -35,8 +35,9 @@ from paxos.system.outcome import Outcome, required_key
 from paxos.system.records import AbandonKey, KeyedCalls
 from paxos.tasks.completion import Completion, complete, complete_with, copied, nanoseconds
 from paxos.tasks.retry import in_doubt
+from paxos.tasks.runner import run_call
 
-__all__ = ["Abandoning", "execute", "execute_keyed"]
+__all__ = ["abandon", "execute", "execute_keyed", "send_abandon"]
 
 #: The bytes that the record adds to a value that travels alone.
 HEAD: Final = KeyedCalls.LAYOUT.size + KeyedCalls.EACH
@@ -254,34 +255,23 @@ def execute_keyed(
     _SendingKeyed(node, group, completion, requests, values, timeout, machine, refused, term=term).attempt()
 
 
-class Abandoning(Timing):
-    """A call of ``abandon``. Its result is an :class:`Outcome`. ``term`` is that of a client."""
+def abandon(node: NodeRuntime, group: Group, completion: Completion, key: bytes, timeout: float) -> None:
+    """Begins a call of ``abandon``."""
+    length = nanoseconds(timeout)
+    call = Proposing(node, group, group.engine.now() + length)
 
-    def __init__(
-        self,
-        node: NodeRuntime,
-        group: Group,
-        completion: Completion,
-        key: bytes,
-        timeout: float,
-        term: Expiry | None = None,
-    ) -> None:
-        super().__init__(node, group, completion, timeout, timeout)
-        self._key, self._term = key, term
+    async def run() -> Outcome:
+        return await send_abandon(call, key, await call.choose_expiry(length))
 
-    def _attempt(self) -> None:
-        if self._term is None:
-            self._term = self._find_expiry()
-        if self._term is not None:
-            record = AbandonKey(*self._term, key_checksum(self._key))
-            self._group.proposals.submit_record(self, record.encode(), self._begin_proposal())
+    run_call(run(), completion)
 
-    def set_result(self, answer: Answer | None, /) -> None:
-        if answer is None or self._term is None:
-            super().set_result(answer)
-        elif answer.verdict in (Verdict.EXPIRED, Verdict.FULL):
-            self.end(_error(answer.verdict, self._key))
-        else:
-            (outcome,) = answer.result
-            applied = outcome is not Verdict.FENCED and outcome is not Verdict.ABANDONED
-            complete(self._completion, Outcome(applied))
+
+async def send_abandon(call: Proposing, key: bytes, expiry: Expiry) -> Outcome:
+    """Proposes to abandon a key until the outcome is known."""
+    record, answer = AbandonKey(*expiry, key_checksum(key)).encode(), None
+    while answer is None:
+        answer = await call.answer(call.propose([record]))
+    if answer.verdict in (Verdict.EXPIRED, Verdict.FULL):
+        raise call.retry.for_caller(_error(answer.verdict, key))
+    (outcome,) = answer.result
+    return Outcome(outcome is not Verdict.FENCED and outcome is not Verdict.ABANDONED)

@@ -13,7 +13,6 @@ from typing import Any, ClassVar, Final, NamedTuple, NoReturn, cast
 from paxos.calls import execute, keyed
 from paxos.calls.backup_stream import BackupStream
 from paxos.calls.expiry import reset_time, set_event_limit, set_key_lifetime, set_key_limit
-from paxos.calls.keyed import Abandoning
 from paxos.cluster.lookups import Absent, Reference
 from paxos.engine._receiver import raw_size
 from paxos.errors import NodeClosed, NotAvailable, PaxosError, UnknownGroup
@@ -185,7 +184,7 @@ class LocalGroup:
         checked = required_key(key)
 
         def begin(group: Group, done: Completion, left: float) -> None:
-            Abandoning(self._runtime, group, done, checked, left).attempt()
+            keyed.abandon(self._runtime, group, done, checked, left)
 
         self._call(done, timeout, begin)
 

@@ -367,7 +367,7 @@ class Proposals(Callers):
         else:
             self.hand_over(completion, (record,), deadline, SYSTEM)
 
-    def submit_batch(self, completion: Completion, batch: list[bytes], timeout: float, machine: int) -> None:
+    def submit_batch(self, completion: Completion, batch: list[bytes], timeout: float, machine: int | None) -> None:
         """Like ``submit_record``, for a ``Calls`` record and its values. The completion needs ``set_results``."""
         if (refusal := self._refusal(machine)) is not None:
             raise self.counted(refusal)

@@ -11,8 +11,8 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from paxos.calls.execute import Sending, checked
-from paxos.calls.expiry import Expiry, Timing
-from paxos.calls.keyed import Abandoning, execute_keyed
+from paxos.calls.expiry import Expiry, Proposing, Timing
+from paxos.calls.keyed import execute_keyed, send_abandon
 from paxos.errors import InvalidValue, NotAvailable, PartialOutcome, PaxosError, ValueTooLarge, VersionRefused
 from paxos.group.group import Group
 from paxos.group.numbers import LONGEST, MOST_BYTES, MOST_VALUES
@@ -21,6 +21,7 @@ from paxos.node.runtime import NodeRuntime
 from paxos.rpc.replies import NAME, Limits, Outcomes
 from paxos.system.records import KeyedCalls
 from paxos.tasks.completion import Completion, Then, complete, complete_with, nanoseconds
+from paxos.tasks.runner import run_call
 
 __all__ = ["Answering"]
 
@@ -94,7 +95,8 @@ class Answering:
     def abandon(self, expiry: int, key: bytes) -> None:
         """Settles a key. The reply has whether its value was applied."""
         known = Then(self, lambda outcome: [outcome.applied])
-        self._start(expiry, lambda term, left: Abandoning(self._node, self._group, known, key, left, term).attempt())
+        call = Proposing(self._node, self._group, self._until)
+        self._start(expiry, lambda term, left: run_call(send_abandon(call, key, term), known))
 
     def _start(self, expiry: int, begin: Callable[[Expiry, float], object]) -> None:
         """Finds the steady time. Then calls ``begin`` with the term of the write, and the seconds that are left."""

@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any
 
 from campaign.workload import Client, Workload
-from paxos.calls.keyed import Abandoning, execute
+from paxos.calls.keyed import abandon, execute
 from paxos.errors import Fenced, KeyReused, PaxosError, ResultNotKept
 from paxos.group.group import Group
 from paxos.system.outcome import Outcome, required_key
@@ -88,7 +88,7 @@ class KeyClient(Client):
         execute(at.runtime, self._side(at), _InLoop(call, at), value, None, key, self.timeout, self.machine)
 
     def _abandon(self, key: bytes, at: Replica, call: Callback) -> None:
-        Abandoning(at.runtime, self._side(at), call, key, self.timeout).attempt()
+        abandon(at.runtime, self._side(at), call, key, self.timeout)
 
     def attempt(self) -> None:
         """Executes the value, for the first time or again."""
