@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final
 
-from paxos.calls.expiry import Expiry, Timing
+from paxos.calls.expiry import Expiry, Proposing
 from paxos.errors import Fenced, NotAvailable, OutcomeUnknown, PartialOutcome, PaxosError, ResultNotKept, ValueTooLarge
 from paxos.group._batches import FastSender, Together
 from paxos.group._caller import deliver
@@ -22,15 +22,15 @@ from paxos.system.answers import Answer, Verdict
 from paxos.system.records import Calls
 from paxos.tasks.completion import (
     Completion,
-    Sequel,
-    complete,
     complete_with,
     copied,
     cuts,
+    in_batches,
     nanoseconds,
 )
+from paxos.tasks.runner import Future, run_call
 
-__all__ = ["Sender", "Sending", "checked", "execute", "execute_many", "limits"]
+__all__ = ["Sender", "checked", "execute", "execute_many", "limits", "outcomes_of", "send_batch"]
 
 #: The bytes that the record adds to a batch.
 HEAD: Final = Calls.LAYOUT.size
@@ -64,106 +64,67 @@ def limits(group: Group) -> tuple[int, int]:
     return min(size - HEAD - 4, MOST_BYTES), max(min(count - 1, MOST_VALUES), 1)
 
 
-class Sending(Timing):
-    """Proposes one batch until its outcome is known. ``attempt`` begins the call, on any thread.
+def outcomes_of(call: Proposing, answer: Answer) -> list[object]:
+    """Returns the result or the verdict of each value of a batch. Raises the caller's error if the answer has none."""
+    if answer.verdict is Verdict.EXPIRED:
+        raise call.retry.for_caller(NotAvailable("the call has expired before its value was chosen"))
+    if answer.result is None:
+        raise OutcomeUnknown(f"the group has answered {answer.verdict.name}, so it has no outcome for the call")
+    outcomes: list[object] = answer.result
+    return outcomes
 
-    ``completion`` gets a list of results, or PartialOutcome if the batch was applied but some values have no result. ``name``
-    has the id, number, watermark and expiry of a client's batch. None: the node is the caller.
+
+async def send_batch(
+    call: Proposing,
+    values: list[bytes],
+    machine: int,
+    name: Callable[[], tuple[bytes, int, int]],
+    expires: int,
+    first: Future[Answer] | None = None,
+) -> list[object]:
+    """Proposes a batch until its outcome is known, and returns its results. Raises PartialOutcome if some values have none.
+
+    ``name`` returns the id of the caller, the number, and the present watermark. ``first`` is an attempt that was made already.
     """
-
-    def __init__(
-        self,
-        node: NodeRuntime,
-        group: Group,
-        completion: Completion,
-        values: list[bytes],
-        timeout: float,
-        machine: int,
-        name: tuple[bytes, int, int, int] | None = None,
-    ) -> None:
-        super().__init__(node, group, completion, timeout, timeout)
-        self._values, self._machine, self._name = values, machine, name
-        self._lasts = min(self._length, LONGEST)
-        self._ticket: Ticket | None = None
-        self._expiry = 0
-
-    def take_over(self, ticket: Ticket | None, term: Expiry, proposed_at: int) -> None:
-        """Takes over a batch whose first attempt was made at ``proposed_at``. The time limit has begun then."""
-        self._until -= self._group.engine.now() - proposed_at
-        self._ticket, self._term, self._expiry, self._proposed_at = ticket, term, term.expiry, proposed_at
-
-    def done(self) -> bool:
-        return False  # a cancelled batch must get its next event, too, so that it closes its ticket
-
-    def _attempt(self) -> None:
-        proposals = self._group.proposals
-        if self._completion.done():
-            self._close()
-            return
-        if (name := self._name) is None:
-            if self._ticket is None:
-                self._term = self._find_expiry()
-                if self._term is None:
-                    return
-                self._expiry = self._term.lifetime_start + self._lasts
-                self._ticket = proposals.numbers.open(self._new_id)
-            name = (*proposals.numbers.name(self._ticket), self._expiry)
-        values = self._values
+    answer = None if first is None else await call.answer(first)
+    while answer is None:
         if len(values) == 1:
-            self._propose([Calls(0, self._machine, 0, *name, values[0]).encode()])
+            chunk = [Calls(0, machine, 0, *name(), expires, values[0]).encode()]
         else:
-            self._propose([Calls(0, self._machine, len(values), *name, b"").encode(), *values])
+            chunk = [Calls(0, machine, len(values), *name(), expires, b"").encode(), *values]
+        answer = await call.answer(call.propose(chunk, machine))
+    results = outcomes_of(call, answer)
+    if answer.verdict is not Verdict.DONE:
+        outcomes = [_MISSING[each][0](_MISSING[each][1]) if type(each) is Verdict else each for each in results]
+        raise PartialOutcome("some values have no result; see .outcomes", outcomes)
+    return results
 
-    def _propose(self, chunk: list[bytes]) -> None:
-        """Proposes a record and its values, or a record that contains its only value."""
-        if len(chunk) == 1:
-            self._group.proposals.submit_record(self, chunk[0], self._begin_proposal(), self._machine)
-        else:
-            self._group.proposals.submit_batch(self, chunk, self._begin_proposal(), self._machine)
 
-    def _new_id(self) -> bytes:
-        unique = f"{self._group.proposals.unique()} {self._expiry}".encode()
-        return hashlib.blake2b(unique + self._node.salt, digest_size=16).digest()
+async def _send_new(node: NodeRuntime, group: Group, deadline: int, machine: int, values: list[bytes]) -> list[object]:
+    """Gives a batch of this node its expiry and its number, and sends it."""
+    call, length = Proposing(node, group, deadline), max(deadline - group.engine.now(), 0)
+    # Without keys, their lifetime is no limit.
+    expires = (await call.choose_expiry(length)).lifetime_start + min(length + MARGIN, LONGEST)
 
-    def _close(self) -> None:
-        if self._ticket is not None:
-            self._group.proposals.numbers.close(self._ticket)
+    def new_id() -> bytes:
+        return hashlib.blake2b(f"{group.proposals.unique()} {expires}".encode() + node.salt, digest_size=16).digest()
 
-    def _is_proposed(self) -> bool:
-        return self._name is not None or self._ticket is not None
+    return await _send_numbered(call, values, machine, group.proposals.numbers.open(new_id), expires)
 
-    def set_results(self, answers: Sequence[Any], /) -> None:
-        """Takes the answers to the record and to the values after it. The first one has all results."""
-        self.set_result(answers[0])
 
-    def set_result(self, answer: Answer | None, /) -> None:
-        if answer is None or not self._is_proposed():
-            super().set_result(answer)
-            return
-        self._timestamps.note_answer(self._group, self._proposed_at)
-        if answer.verdict is Verdict.EXPIRED:
-            self.end(NotAvailable("the call has expired before its value was chosen"))
-        elif answer.result is None:
-            self.end(OutcomeUnknown(f"the group has answered {answer.verdict.name}, so it has no outcome for the call"))
-        else:
-            self._take(answer)
-
-    def _take(self, answer: Answer) -> None:
-        """Takes an answer that has a result or a verdict for each value."""
-        self._close()
-        results = answer.result
-        if answer.verdict is Verdict.DONE:
-            complete(self._completion, results)
-        else:
-            outcomes = [_MISSING[each][0](_MISSING[each][1]) if type(each) is Verdict else each for each in results]
-            complete_with(self._completion, PartialOutcome("some values have no result; see .outcomes", outcomes))
-
-    def _only_asks(self) -> bool:
-        return not self._is_proposed()
-
-    def end(self, error: BaseException) -> None:
-        self._close()
-        super().end(error)
+async def _send_numbered(
+    call: Proposing,
+    values: list[bytes],
+    machine: int,
+    ticket: Ticket,
+    expires: int,
+    first: Future[Answer] | None = None,
+) -> list[object]:
+    numbers = call.group.proposals.numbers
+    try:
+        return await send_batch(call, values, machine, partial(numbers.name, ticket), expires, first)
+    finally:
+        numbers.close(ticket)
 
 
 class Sender(FastSender):
@@ -177,18 +138,25 @@ class Sender(FastSender):
         owners = {id_: each.commands_of for id_, each in proposals.machines.items() if not proposals.validates(id_)}
         super().__init__(group, node.cluster.versions.timestamps.bounds, owners, sizes, MARGIN, LONGEST)
 
-    def _sending(self, batch: Together) -> Sending:
-        return Sending(self._node, self._group, batch, batch.values, batch.timeout, batch.machine)
-
     def send(self, batch: Together) -> None:
-        self._sending(batch).attempt()
+        run_call(self._send(batch, self._group.engine.now() + nanoseconds(batch.timeout)), batch)
 
     def resume(
         self, batch: Together, ticket: Ticket | None, lifetime_start: int, expiry: int, proposed_at: int
-    ) -> Sending:
-        sending = self._sending(batch)
-        sending.take_over(ticket, Expiry(lifetime_start, expiry), proposed_at)
-        return sending
+    ) -> Future[Answer]:
+        call = Proposing(self._node, self._group, proposed_at + nanoseconds(batch.timeout), proposed_at)
+        first: Future[Answer] = Future()
+        run_call(self._resume(call, batch, ticket, Expiry(lifetime_start, expiry), first), batch)
+        return first
+
+    async def _send(self, batch: Together, deadline: int) -> list[object]:
+        return await _send_new(self._node, self._group, deadline, batch.machine, batch.values)
+
+    async def _resume(
+        self, call: Proposing, batch: Together, ticket: Ticket | None, expiry: Expiry, first: Future[Answer]
+    ) -> list[object]:
+        assert ticket is not None
+        return await _send_numbered(call, batch.values, batch.machine, ticket, expiry.expiry, first)
 
     def fail(self, batch: Together, error: BaseException) -> None:
         outcomes = error.outcomes if isinstance(error, PartialOutcome) else None
@@ -225,11 +193,5 @@ def execute_many(
     until = group.engine.now() + nanoseconds(timeout)
     values = checked(group, values, machine)
     size, count = limits(group)
-    send = partial(_send, node, group, until, machine)
-    Sequel(completion, values, cuts(values, size, count, size), send).send_next()
-
-
-def _send(
-    node: NodeRuntime, group: Group, until: int, machine: int, completion: Completion, values: list[bytes]
-) -> None:
-    Sending(node, group, completion, values, max(until - group.engine.now(), 0) / 1e9, machine).attempt()
+    send = partial(_send_new, node, group, until, machine)
+    run_call(in_batches(values, cuts(values, size, count, size), send), completion)

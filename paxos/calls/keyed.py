@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from paxos.calls.execute import Sender, Sending, checked, limits
+from paxos.calls.execute import Sender, checked, limits, outcomes_of
 from paxos.calls.expiry import Expiry, Proposing
 from paxos.errors import (
     Fenced,
@@ -25,6 +25,7 @@ from paxos.errors import (
 )
 from paxos.group._batches import Together
 from paxos.group.group import Group
+from paxos.group.numbers import Ticket
 from paxos.machine._fingerprints import key_bytes, key_checksum
 from paxos.machine.fingerprints import Request, fingerprints
 from paxos.machine.replicated import misfits, why_refused
@@ -33,11 +34,11 @@ from paxos.node.runtime import NodeRuntime
 from paxos.system.answers import Answer, Verdict
 from paxos.system.outcome import Outcome, required_key
 from paxos.system.records import AbandonKey, KeyedCalls
-from paxos.tasks.completion import Completion, complete, complete_with, copied, nanoseconds
+from paxos.tasks.completion import Completion, copied, nanoseconds
 from paxos.tasks.retry import in_doubt
 from paxos.tasks.runner import run_call
 
-__all__ = ["abandon", "execute", "execute_keyed", "send_abandon"]
+__all__ = ["abandon", "execute", "send_abandon", "send_keyed"]
 
 #: The bytes that the record adds to a value that travels alone.
 HEAD: Final = KeyedCalls.LAYOUT.size + KeyedCalls.EACH
@@ -102,93 +103,76 @@ def _chunk(
     return [KeyedCalls(0, machine, len(values), version, lifetime_start, expiry, digests).encode(), *values]
 
 
-class _SendingKeyed(Sending):
-    """Proposes calls with keys until each has an outcome. The keys take the place of the name of the batch.
-
-    ``outcomes`` has the errors of the calls that are not proposed, by their indexes. ``callers`` has the completion of each
-    call, if the calls are those of this node. ``term`` is that of a client.
-    """
+class _KeyedBatch:
+    """Calls with keys, which take the place of the name of a batch. ``callers`` are their completions, if this node has them."""
 
     def __init__(
         self,
-        node: NodeRuntime,
-        group: Group,
-        completion: Completion,
+        call: Proposing,
         requests: list[Request],
         values: list[bytes],
-        timeout: float,
         machine: int,
-        outcomes: dict[int, object],
         callers: Sequence[Completion] = (),
-        term: Expiry | None = None,
     ) -> None:
-        super().__init__(node, group, completion, values, timeout, machine)
-        self._requests, self._outcomes, self._callers, self._term = requests, outcomes, callers, term
-        self._sent: Sequence[int] = range(len(values))  # the indexes of the calls in the last attempt
-        self._most = len(values)  # calls in one attempt
+        self._call, self._machine = call, machine
+        self._requests, self._values, self._callers = requests, values, callers
+        self._outcomes: dict[int, object] = {}  # of the calls that need no more attempts, by their indexes
 
-    def _attempt(self) -> None:
-        if self._completion.done():
-            return
-        if self._term is None:
-            self._term = self._find_expiry()
-            if self._term is None:
-                return
-        # A cancelled call makes no new attempt, because its caller may have abandoned the key long ago.
-        for at, caller in enumerate(self._callers):
-            if caller.done():
-                self._outcomes.setdefault(at, OutcomeUnknown("the call was cancelled"))
-        requests, values = self._requests, self._values
-        if self._outcomes or self._most < len(values):
-            self._sent = [at for at in range(len(values)) if at not in self._outcomes][: self._most]
-            requests, values = [requests[at] for at in self._sent], [values[at] for at in self._sent]
-        if values:
-            self._propose(_chunk(self._group, self._machine, *self._term, requests, values))
-        else:
-            self._finish()
-
-    def _is_proposed(self) -> bool:
-        return self._term is not None
-
-    def _take(self, answer: Answer) -> None:
-        if answer.verdict is Verdict.DONE and len(self._sent) == len(self._values):
-            complete(self._completion, answer.result)
-            return
-        machine = self._group.proposals.machines[self._machine]
-        for at, outcome in zip(self._sent, answer.result, strict=True):
-            if type(outcome) is not Verdict:
-                self._outcomes[at] = outcome
-            elif outcome is not Verdict.OTHER_VERSION:
-                self._fail(at, _error(outcome, self._requests[at][0]))
-            elif (refusal := _refusal(machine, self._group.agreed.in_force, self._values[at])) is not None:
-                self._fail(at, refusal)
-        if len(self._outcomes) < len(self._values):
-            self.attempt()  # some calls had no room, or another version has come into force and takes their commands
-        else:
-            self._finish()
-
-    def _fail(self, at: int, error: BaseException) -> None:
-        self._outcomes[at] = in_doubt(error) if self._doubt else error
-
-    def _finish(self) -> None:
-        outcomes = [self._outcomes[at] for at in range(len(self._values))]
+    async def send(self, expiry: Expiry, attempt: Future[Answer] | None = None) -> list[object]:
+        """Proposes the calls until each has an outcome. Ends like ``send_batch``. ``attempt`` is a first one, with all calls."""
+        count = most = len(self._values)
+        while sent := (range(count) if attempt else self._waiting()[:most]):
+            try:
+                if (answer := await self._call.answer(attempt or self._propose(sent, expiry))) is not None:
+                    results = outcomes_of(self._call, answer)
+                    if answer.verdict is Verdict.DONE and len(sent) == count:
+                        return results
+                    self._take(sent, results)
+            except Exception as error:
+                # A client does not know the limits of this node. After doubt, the refusal is the cause of the error.
+                if isinstance(error.__cause__ or error, ValueTooLarge) and len(sent) > 1:
+                    most = len(sent) // 2
+                elif not self._outcomes:
+                    raise self._call.retry.for_caller(error)  # noqa: B904 (it has its cause)
+                else:
+                    for index in self._waiting():  # an error of another class would look like a result
+                        self.fail(index, copied(error) if isinstance(error, PaxosError) else in_doubt(error))
+            attempt = None
+        outcomes = [self._outcomes[index] for index in range(count)]
         if any([isinstance(each, PaxosError) for each in outcomes]):
-            complete_with(self._completion, PartialOutcome("some values have no result; see .outcomes", outcomes))
-        else:
-            complete(self._completion, outcomes)
+            raise PartialOutcome("some values have no result; see .outcomes", outcomes)
+        return outcomes
 
-    def end(self, error: BaseException) -> None:
-        if isinstance(error, ValueTooLarge) and len(self._sent) > 1:  # a client does not know the limits of this node
-            self._most = len(self._sent) // 2
-            self.attempt()
-        elif not self._outcomes:
-            super().end(error)
-        else:
-            error = error if isinstance(error, PaxosError) else in_doubt(error)  # else it would look like a result
-            for at in range(len(self._values)):
-                if at not in self._outcomes:
-                    self._fail(at, copied(error))
-            self._finish()
+    def _waiting(self) -> Sequence[int]:
+        """Returns the indexes of the calls that need another attempt."""
+        # A cancelled call makes no new attempt, because its caller may have abandoned the key long ago.
+        for index, caller in enumerate(self._callers):
+            if caller.done():
+                self._outcomes.setdefault(index, OutcomeUnknown("the call was cancelled"))
+        indexes = range(len(self._values))
+        return [index for index in indexes if index not in self._outcomes] if self._outcomes else indexes
+
+    def _propose(self, indexes: Sequence[int], expiry: Expiry) -> Future[Answer]:
+        requests, values = self._requests, self._values
+        if len(indexes) < len(values):
+            requests, values = [requests[index] for index in indexes], [values[index] for index in indexes]
+        return self._call.propose(_chunk(self._call.group, self._machine, *expiry, requests, values), self._machine)
+
+    def _take(self, indexes: Sequence[int], outcomes: list[object]) -> None:
+        """Notes the outcomes of an attempt. A call gets none if another version has come into force, and takes its command."""
+        group = self._call.group
+        machine = group.proposals.machines[self._machine]
+        for index, outcome in zip(indexes, outcomes, strict=True):
+            if type(outcome) is not Verdict:
+                self._outcomes[index] = outcome
+            elif outcome is not Verdict.OTHER_VERSION:
+                self.fail(index, _error(outcome, self._requests[index][0]))
+            elif (refusal := _refusal(machine, group.agreed.in_force, self._values[index])) is not None:
+                self.fail(index, refusal)
+
+    def fail(self, index: int, error: BaseException) -> None:
+        """Ends one call."""
+        self._outcomes[index] = self._call.retry.for_caller(error)
 
 
 class _KeyedSender(Sender):
@@ -204,9 +188,16 @@ class _KeyedSender(Sender):
     def keyed_chunk(self, batch: Together, lifetime_start: int, expiry: int) -> list[bytes]:
         return _chunk(self._group, batch.machine, lifetime_start, expiry, batch.requests, batch.values)
 
-    def _sending(self, batch: Together) -> Sending:
-        calls = batch.requests, batch.values, batch.timeout, batch.machine
-        return _SendingKeyed(self._node, self._group, batch, *calls, {}, batch.completions)
+    async def _send(self, batch: Together, deadline: int) -> list[object]:
+        call = Proposing(self._node, self._group, deadline)
+        return await self._resume(call, batch, None, await call.choose_expiry(nanoseconds(batch.timeout)), None)
+
+    async def _resume(
+        self, call: Proposing, batch: Together, ticket: Ticket | None, expiry: Expiry, first: Future[Answer] | None
+    ) -> list[object]:
+        return await _KeyedBatch(call, batch.requests, batch.values, batch.machine, batch.completions).send(
+            expiry, first
+        )
 
 
 def execute(
@@ -229,30 +220,22 @@ def execute(
     collector.add_checked(sender, completion, value, form, request, seconds, machine)
 
 
-def execute_keyed(
-    node: NodeRuntime,
-    group: Group,
-    completion: Completion,
-    keys: Sequence[bytes],
-    values: Sequence[bytes],
-    timeout: float,
-    machine: int,
-    term: Expiry,
-) -> None:
-    """Begins a batch of a client. ``completion`` is served as by :class:`Sending`. A value that is refused fails alone."""
-    requests: list[Request] = list(zip(keys, values, strict=True))
-    refused: dict[int, object] = {}
-    proposals = group.proposals
+async def send_keyed(
+    call: Proposing, keys: Sequence[bytes], values: Sequence[bytes], machine: int, expiry: Expiry
+) -> list[object]:
+    """Is ``send_batch`` for the calls of a client with keys. A value that is refused fails alone."""
+    group, proposals = call.group, call.group.proposals
     if (refusal := group.state.refusal(machine)) is not None:
         raise refusal
     values = list(values)
+    batch = _KeyedBatch(call, list(zip(keys, values, strict=True)), values, machine)
     if proposals.validates(machine) or max(map(len, values)) > proposals.max_value - HEAD:
-        for at, value in enumerate(values):
+        for index, value in enumerate(values):
             try:
-                (values[at],) = checked(group, (value,), machine, HEAD)
+                (values[index],) = checked(group, (value,), machine, HEAD)
             except PaxosError as error:
-                refused[at] = error
-    _SendingKeyed(node, group, completion, requests, values, timeout, machine, refused, term=term).attempt()
+                batch.fail(index, error)
+    return await batch.send(expiry)
 
 
 def abandon(node: NodeRuntime, group: Group, completion: Completion, key: bytes, timeout: float) -> None:

@@ -53,7 +53,7 @@ cdef class FastSender:
         offset = self.bounds.get(self.group_id)
         if offset is None or batch.timeout < 0 or batch.size + <Py_ssize_t>sizeof(CallHead) > proposals.batch_limit:
             return False
-        # The same times as in `Timing._find_expiry`.
+        # The same times as in `Proposing.choose_expiry`.
         cdef int64_t now = self.now(), seen = self.times.steady, length = <int64_t>(batch.timeout * 1e9)
         cdef int64_t steady = now + <int64_t>offset, lifetime = self.agreed.keys.lifetime
         if steady - seen > lifetime // 2:
@@ -70,7 +70,9 @@ cdef class FastSender:
             attempt.expiry = min(attempt.lifetime_start + length + self.margin, seen + lifetime)
         try:
             if not self.hand_over(attempt):
-                attempt.resumed().attempt()
+                if attempt.ticket is not None:
+                    self.numbers.close(attempt.ticket)
+                return False
         except Exception as error:
             attempt.set_exception(proposals.counted(error) if isinstance(error, PaxosError) else error)
         return True

@@ -10,9 +10,9 @@ import math
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from paxos.calls.execute import Sending, checked
+from paxos.calls.execute import checked, send_batch
 from paxos.calls.expiry import Expiry, Proposing, Timing
-from paxos.calls.keyed import execute_keyed, send_abandon
+from paxos.calls.keyed import send_abandon, send_keyed
 from paxos.errors import InvalidValue, NotAvailable, PartialOutcome, PaxosError, ValueTooLarge, VersionRefused
 from paxos.group.group import Group
 from paxos.group.numbers import LONGEST, MOST_BYTES, MOST_VALUES
@@ -56,8 +56,8 @@ class Answering:
                 self._refused = True
                 self._answer(Outcomes(refusals.get(place) for place in range(len(values))))
             else:
-                named = caller, number, watermark, term.expiry
-                Sending(self._node, self._group, self, accepted, left, machine, named).attempt()
+                call = Proposing(self._node, self._group, self._until)
+                run_call(send_batch(call, accepted, machine, lambda: (caller, number, watermark), term.expiry), self)
 
         self._start(expiry, begin)
 
@@ -89,7 +89,10 @@ class Answering:
             raise PaxosError(f"a batch needs 1 to {MOST_VALUES} keys, and as many values")
         keys, values = words[:count], words[count:]
         self._start(
-            expiry, lambda term, left: execute_keyed(self._node, self._group, self, keys, values, left, machine, term)
+            expiry,
+            lambda term, left: run_call(
+                send_keyed(Proposing(self._node, self._group, self._until), keys, values, machine, term), self
+            ),
         )
 
     def abandon(self, expiry: int, key: bytes) -> None:

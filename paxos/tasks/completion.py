@@ -27,7 +27,6 @@ __all__ = [
     "Completion",
     "Many",
     "Part",
-    "Sequel",
     "Then",
     "ThenEach",
     "ThreadFuture",
@@ -263,67 +262,6 @@ class Many:
             complete_with(self.completion, PartialOutcome(message, self.outcomes))
         else:
             complete(self.completion, self.outcomes)
-
-
-class Sequel:
-    """Sends the batches of an ``execute_many`` call, each after the outcome of the one before. It is their completion.
-
-    ``ends`` divides the values; see :func:`cuts`. ``send(completion, values)`` begins a batch.
-    """
-
-    __slots__ = ("_completion", "_ends", "_outcomes", "_partial", "_send", "_values")
-
-    def __init__(
-        self,
-        completion: Completion,
-        values: list[bytes],
-        ends: list[int],
-        send: Callable[[Completion, list[bytes]], object],
-    ) -> None:
-        self._completion, self._values, self._ends, self._send = completion, values, ends[::-1], send
-        self._outcomes: list[object] = []
-        self._partial = False
-
-    def send_next(self) -> None:
-        """Sends the next batch, or ends the call."""
-        if len(self._outcomes) < len(self._values):
-            self._send(self, self._values[len(self._outcomes) : self._ends[-1]])
-        elif self._partial:
-            text = f"some of {len(self._values)} values have no result; .outcomes has each result or error"
-            complete_with(self._completion, PartialOutcome(text, self._outcomes))
-        else:
-            complete(self._completion, self._outcomes)
-
-    def refuse(self, errors: Sequence[BaseException | None]) -> None:
-        """Ends the call, because the present batch was not proposed. ``errors`` has the error of each bad value in it."""
-        if not self._outcomes:
-            complete_with(self._completion, next(filter(None, errors)))
-            return
-        unsent = NotAvailable("another value of the call was refused, so this value was not executed")
-        self._partial = True
-        self._outcomes += [error or unsent for error in errors]
-        self._outcomes += [unsent] * (len(self._values) - len(self._outcomes))
-        self.send_next()
-
-    def done(self) -> bool:
-        return self._completion.done()
-
-    def set_result(self, results: Sequence[object], /) -> None:
-        self._ends.pop()
-        self._outcomes += results
-        self.send_next()
-
-    def set_exception(self, error: BaseException, /) -> None:
-        self._partial = True
-        if isinstance(error, PartialOutcome):
-            self.set_result(error.outcomes)
-        elif not self._outcomes and (len(self._ends) == 1 or isinstance(error, Refused | ConfigError | TypeError)):
-            complete_with(self._completion, error)  # it is the outcome of all values
-        else:
-            unsent = NotAvailable("an earlier value of the call has no outcome, so this value was not executed")
-            self._outcomes += [error] * (self._ends[-1] - len(self._outcomes))
-            self._outcomes += [unsent] * (len(self._values) - len(self._outcomes))
-            self.send_next()
 
 
 class BatchRefused(Exception):

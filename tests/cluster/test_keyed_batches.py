@@ -14,13 +14,14 @@ import pytest
 import paxos
 from banks import Bank, FeeBank
 from nodes import book
-from paxos.calls.expiry import Expiry, Timing
-from paxos.calls.keyed import HEAD, execute_keyed
+from paxos.calls.expiry import Proposing
+from paxos.calls.keyed import HEAD, send_keyed
 from paxos.errors import ValueTooLarge
 from paxos.system.answers import Verdict
 from paxos.system.machines import Machines
 from paxos.system.records import CALLS, KeyedCalls
 from paxos.system.skip_list import SkipList
+from paxos.tasks.runner import run_call
 from paxos.testing import SimCluster, simulate
 
 
@@ -165,12 +166,15 @@ async def test_other_values_keep_their_fast_path_and_let_keys_expire(world: SimC
 
 async def as_a_client(node: paxos.Node, values: list[bytes]) -> list[object]:
     """Returns the result of each value, or the class of its error."""
-    loop = asyncio.get_running_loop()
-    term: asyncio.Future[Expiry] = loop.create_future()
-    Timing(node._runtime, node._calls.group, term, 5, 5).attempt()
-    reply: asyncio.Future[list[object]] = loop.create_future()
+    group = node._calls.group
+    call = Proposing(node._runtime, group, group.engine.now() + 5 * 10**9)
     keys = [b"%d" % number for number in range(len(values))]
-    execute_keyed(node._runtime, node._calls.group, reply, keys, values, 5, 0, await term)
+
+    async def send() -> list[object]:
+        return await send_keyed(call, keys, values, 0, await call.choose_expiry(5 * 10**9))
+
+    reply: asyncio.Future[list[object]] = asyncio.get_running_loop().create_future()
+    run_call(send(), reply)
     with pytest.raises(paxos.PartialOutcome) as raised:
         await reply
     return [type(each) if isinstance(each, Exception) else each for each in raised.value.outcomes]
