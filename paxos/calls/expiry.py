@@ -4,21 +4,18 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from paxos.errors import ConfigError, DiskFull, NotAvailable, OutcomeUnknown, Overloaded, PaxosError
+from paxos.errors import ConfigError, NotAvailable, OutcomeUnknown, PaxosError
 from paxos.group.group import Group
 from paxos.group.numbers import MARGIN
 from paxos.node.runtime import NodeRuntime
 from paxos.system.answers import Answer
 from paxos.system.records import EMPTY, EVENT_LIMITS, EventLimit, KeyLimit, Lifetime, ResetTime
-from paxos.tasks.completion import Completion, complete, complete_with, nanoseconds
-from paxos.tasks.retry import Retry, in_doubt
+from paxos.tasks.completion import Completion
+from paxos.tasks.retry import Retry
 from paxos.tasks.runner import Future
 
-__all__ = ["Expiry", "Proposing", "Timing", "reset_time", "set_event_limit", "set_key_lifetime", "set_key_limit"]
+__all__ = ["Expiry", "Proposing", "reset_time", "set_event_limit", "set_key_lifetime", "set_key_limit"]
 
-#: Seconds until the second attempt, and the longest time between later ones.
-FIRST_AGAIN: Final = 0.005
-AGAIN: Final = 0.25
 YEAR: Final = 365 * 86400
 MOST_KEYS: Final = 10**9
 
@@ -30,94 +27,6 @@ class Expiry(NamedTuple):
 
     lifetime_start: int
     expiry: int
-
-
-class Timing:
-    """A call that gets the :class:`Expiry` for a call of ``length`` seconds.
-
-    The first such call of a process in a group proposes an empty record, to learn the steady time of the group. So does a
-    call after the group was quiet for half the lifetime of keys.
-    ``attempt`` begins the call, on any thread. ``timeout`` is in seconds.
-    """
-
-    def __init__(self, node: NodeRuntime, group: Group, completion: Completion, timeout: float, length: float) -> None:
-        self._node = node
-        self._group = group
-        self._completion = completion
-        self._until = group.engine.now() + nanoseconds(timeout)
-        self._length = max(nanoseconds(length), 0) + MARGIN
-        self._pause = FIRST_AGAIN
-        self._doubt = False
-        self._timestamps = node.cluster.versions.timestamps
-        self._term: Expiry | None = None
-        self._proposed_at = 0
-        self._has_time = False  # whether the empty record of this call was applied
-
-    def attempt(self) -> None:
-        """Makes the next attempt."""
-        try:
-            if not self.done():
-                self._attempt()
-        except Exception as error:  # an attempt may run in a callback, so only the completion reaches the caller
-            self.set_exception(error)
-
-    def _attempt(self) -> None:
-        if (term := self._find_expiry()) is not None:
-            complete(self._completion, term)
-
-    def _find_expiry(self) -> Expiry | None:
-        """Returns the term. None: this call has proposed an empty record, and the next attempt follows its answer."""
-        group = self._group
-        if (refusal := group.state.refusal(None)) is not None:
-            raise refusal
-        if not self._node.cluster.versions.formed:
-            raise NotAvailable(_NO_MAJORITY)
-        # In this order: a lifetime that is replaced meanwhile was still in force at the time that was seen.
-        seen, lifetime = group.agreed.times.steady, group.agreed.keys.lifetime
-        now = self._timestamps.steady_bound(group)
-        if now is None or (now > seen + lifetime // 2 and not self._has_time):
-            group.proposals.submit_record(self, EMPTY, self._begin_proposal())
-            return None
-        now = max(now, seen)  # the clock of this node may be slow
-        return Expiry(max(now, 1), min(now + self._length, seen + lifetime))  # a later abandon() outlasts this expiry
-
-    def _begin_proposal(self) -> float:
-        """Notes the time of a proposal. Returns the seconds that are left for it."""
-        self._proposed_at = self._group.engine.now()
-        return max(self._until - self._proposed_at, 0) / 1e9
-
-    def done(self) -> bool:
-        return self._completion.done()
-
-    def set_result(self, answer: Answer | None, /) -> None:
-        """Takes the result of the pause before the next attempt, which is None, or that of the empty record."""
-        if answer is not None:
-            self._has_time = True
-            self._timestamps.note_answer(self._group, self._proposed_at)
-        self.attempt()
-
-    def set_exception(self, error: BaseException, /) -> None:
-        if self._only_asks() and isinstance(error, OutcomeUnknown):
-            error = NotAvailable(_NO_MAJORITY)  # only the empty record is in doubt
-        self._doubt |= isinstance(error, OutcomeUnknown)
-        passing = isinstance(error, NotAvailable | Overloaded | DiskFull | OutcomeUnknown)
-        if (
-            passing
-            and self._group.state.refusal(None) is None
-            and self._group.engine.now() + self._pause * 1e9 < self._until
-        ):
-            pause, self._pause = self._pause, min(2 * self._pause, AGAIN)
-            self._node.tasks.start(self._node.tasks.sleep(pause), self)
-        else:
-            self.end(error)
-
-    def _only_asks(self) -> bool:
-        """Returns whether this call has proposed nothing but the empty record."""
-        return self._term is None
-
-    def end(self, error: BaseException) -> None:
-        """Ends the call with an error."""
-        complete_with(self._completion, in_doubt(error) if self._doubt else error)
 
 
 class Proposing:

@@ -33,6 +33,7 @@ from typing import Any, Final, NamedTuple, cast
 
 import msgspec
 
+from paxos.calls.expiry import Proposing
 from paxos.calls.local import LocalNode
 from paxos.cluster.lookups import Reference
 from paxos.config import address_text
@@ -55,8 +56,8 @@ from paxos.rpc.replies import LARGEST, VERSION, Outcomes, Raised, encode, final,
 from paxos.rpc.rights import ANY_USER, EVERYBODY, FOR_PROGRAMS, READ, WRITE
 from paxos.rpc.tls_contexts import reason_of
 from paxos.rpc.verbs import VERBS, Scope, Verb
+from paxos.server import answering
 from paxos.server._requests import ProtocolError, RequestReader
-from paxos.server.answering import Answering
 from paxos.server.backups import BackupSender
 from paxos.server.endpoint import Endpoint
 from paxos.server.listener import Listener
@@ -65,7 +66,8 @@ from paxos.server.publishing import Channels
 from paxos.server.strangers import Stranger, takes_too_many_files
 from paxos.server.tls_transport import Handshakes, Tunnel
 from paxos.server.users import DEFAULT, NOBODY, digest_of
-from paxos.tasks.completion import Completion, Then, complete_raised
+from paxos.tasks.completion import Completion, Then, complete_raised, nanoseconds
+from paxos.tasks.runner import run_call
 
 __all__ = ["Server"]
 
@@ -683,8 +685,12 @@ def _propose_many(group: Group, reply: _Reply, timeout: float, machine: bytes, c
     group.proposals.submit_many(Then(reply, Outcomes.of_results), values, timeout, into)
 
 
-def _term(group: Group, reply: _Reply, timeout: float) -> None:
-    Answering(reply.runtime, group, reply, timeout).term()
+def _proposing(node: NodeRuntime, group: Group, timeout: float) -> Proposing:
+    return Proposing(node, group, group.engine.now() + nanoseconds(timeout))
+
+
+def _limits(group: Group, reply: _Reply, timeout: float) -> None:
+    run_call(answering.limits(_proposing(reply.runtime, group, timeout)), reply)
 
 
 def _batch(
@@ -698,18 +704,18 @@ def _batch(
     *values: bytes,
 ) -> None:
     into = _machine(group, machine, classes, values)
-    Answering(reply.runtime, group, reply, timeout).batch(int(expiry), into, name, values)
+    run_call(answering.batch(_proposing(reply.runtime, group, timeout), int(expiry), into, name, values), reply)
 
 
 def _keyed(
     group: Group, reply: _Reply, timeout: float, expiry: bytes, machine: bytes, classes: bytes, *words: bytes
 ) -> None:
     into = _machine(group, machine, classes, words)
-    Answering(reply.runtime, group, reply, timeout).keyed(int(expiry), into, words)
+    run_call(answering.keyed(_proposing(reply.runtime, group, timeout), int(expiry), into, words), reply)
 
 
 def _abandon(group: Group, reply: _Reply, timeout: float, expiry: bytes, key: bytes) -> None:
-    Answering(reply.runtime, group, reply, timeout).abandon(int(expiry), key)
+    run_call(answering.abandon(_proposing(reply.runtime, group, timeout), int(expiry), key), reply)
 
 
 def _read(
@@ -790,7 +796,7 @@ _CALLS: Final[dict[bytes, _Call]] = {
     b"HELLO": _Call(ANY_USER, _hello),
     b"PROPOSE": _Call(WRITE, _propose),
     b"PROPOSEMANY": _Call(WRITE, _propose_many),
-    b"LIMITS": _Call(WRITE, _term),
+    b"LIMITS": _Call(WRITE, _limits),
     b"KEYED": _Call(WRITE, _keyed),
     b"ABANDON": _Call(WRITE, _abandon),
     b"BATCH": _Call(WRITE, _batch),

@@ -13,11 +13,13 @@ import pytest
 import paxos
 from banks import Bank
 from nodes import DEADLINE, Cluster, Journal, book, run, until
-from paxos.calls.expiry import Expiry, Timing
+from paxos.calls.expiry import Expiry, Proposing
 from paxos.system.answers import Verdict
 from paxos.system.machines import Machines
 from paxos.system.records import SYSTEM, KeyedCalls, Stamp
 from paxos.system.skip_list import SkipList
+from paxos.tasks.completion import FOREVER
+from paxos.tasks.runner import run_call
 from paxos.testing import SimCluster, simulate
 
 
@@ -126,9 +128,9 @@ async def test_no_call_expires_later_than_a_lifetime_after_the_present_time(worl
     for quiet in (20, 100):
         await world.sleep(quiet)
         future: asyncio.Future[Expiry] = asyncio.get_running_loop().create_future()
-        Timing(node._runtime, node._calls.group, future, 5, 600).attempt()
-        term = await future
-        assert term.lifetime_start + 30 * 10**9 <= term.expiry <= node._calls.group.agreed.times.steady + 60 * 10**9
+        run_call(Proposing(node._runtime, node._calls.group, FOREVER).choose_expiry(600 * 10**9), future)
+        chosen = await future
+        assert chosen.lifetime_start + 30 * 10**9 <= chosen.expiry <= node._calls.group.agreed.times.steady + 60 * 10**9
 
 
 class Echo(paxos.StateMachine):

@@ -68,8 +68,8 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "any-expiry-of-a-client",
         "39: a client can make the group keep a caller for ever",
-        "server/answering.py:_start",
-        " <= term.lifetime_start + FURTHEST",
+        "server/answering.py:_allowed",
+        " <= latest.lifetime_start + FURTHEST",
         "",
         hunt="test client/test_batches.py::test_a_node_refuses_an_expiry_that_is_far_away",
     ),
@@ -100,9 +100,9 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "node-renews-an-expiry",
         "39: a node counts the expiry of a late request from its arrival",
-        "server/answering.py:_start",
-        "Expiry(term.lifetime_start, expiry)",
-        "Expiry(term.lifetime_start, term.lifetime_start + 10**10)",
+        "server/answering.py:_allowed",
+        "Expiry(latest.lifetime_start, expires)",
+        "Expiry(latest.lifetime_start, latest.lifetime_start + 10**10)",
         hunt="clients",
     ),
     Mutant(
