@@ -35,6 +35,7 @@ class Retry:
         pause, self._pause = self._pause, min(2 * self._pause, LONGEST_PAUSE)
         if final or not isinstance(error, _TRANSIENT) or now + pause >= self.until:
             raise self.for_caller(error)
+        error.__traceback__ = None  # its frames would keep the values of the attempt in memory, in a cycle
         return pause
 
     def for_caller(self, error: BaseException) -> BaseException:
