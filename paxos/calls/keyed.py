@@ -36,7 +36,7 @@ from paxos.system.outcome import Outcome, required_key
 from paxos.system.records import AbandonKey, KeyedCalls
 from paxos.tasks.completion import Completion, copied, nanoseconds
 from paxos.tasks.retry import in_doubt
-from paxos.tasks.runner import run_call
+from paxos.tasks.runner import Future, run_call
 
 __all__ = ["abandon", "execute", "send_abandon", "send_keyed"]
 

@@ -283,8 +283,8 @@ class LargeValues:
         begun = self._engine.now()
         try:
             answer = await outcome
-        except Exception as error:
-            self._failed(large, index, error.with_traceback(None))  # the frames would keep the value in memory
+        except Exception as failure:
+            self._failed(large, index, failure.with_traceback(None))  # the frames would keep the value in memory
             return
         if isinstance(answer, Answer) and answer.verdict is Verdict.LOST:
             error = NotAvailable("parts of the value were lost, so it was not executed: propose it again")
