@@ -1,5 +1,6 @@
-"""The fixture of the tests in this folder."""
+"""The fixtures of the tests in this folder."""
 
+from bare_database import bare, stage
 from sql_site import site
 
-__all__ = ["site"]
+__all__ = ["bare", "site", "stage"]

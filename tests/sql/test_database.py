@@ -12,7 +12,7 @@ import sqlite3
 import struct
 import tempfile
 import tracemalloc
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from itertools import pairwise
 from pathlib import Path
 from typing import Any
@@ -24,6 +24,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule, run_state_machine_as_test
 
 import paxos
+from bare_database import Bare, page
 from nodes import flip
 from paxos.sql import Database, database, page_store
 from paxos.sql.protocol import (
@@ -32,7 +33,6 @@ from paxos.sql.protocol import (
     PAGE,
     ZEROS,
     Outcome,
-    WriteLock,
     checksum,
     following,
     pack,
@@ -41,82 +41,6 @@ from paxos.sql.protocol import (
 from paxos.sql.session import _located
 from paxos.testing import SimCluster
 from process_cluster import wait_until
-
-
-def page(seed: int) -> bytes:
-    return random.Random(seed).randbytes(16) * (PAGE // 16)
-
-
-class Bare:
-    """Calls a state machine as a node does. Each call is an instance."""
-
-    def __init__(self, folder: Path) -> None:
-        folder.mkdir(exist_ok=True)
-        self.folder, self.machine, self.instance = folder, Database(), 0
-        self.machine.open_files(folder)
-
-    def run(self, name: str, *arguments: object) -> Any:
-        result = getattr(self.machine, name)(*arguments)
-        self.commit()
-        return result
-
-    def commit(self) -> None:
-        self.instance += 1
-        self.machine.commit_instance(self.instance, b"mark", self.instance - 1)
-
-    def advance(self, seconds: float) -> None:
-        self.machine.paxos.steady += seconds
-        if (due := self.machine.wake_at()) is not None and due <= self.machine.paxos.steady:
-            self.run("wake")
-
-    @property
-    def write_lock(self) -> WriteLock:
-        return self.machine._write_lock()
-
-    def write(self, pages: dict[int, bytes], size: int, owner: int = 1) -> Outcome:
-        old = dict(enumerate(self.pages()))
-        packed = pack([(number, old.get(number, ZEROS), new) for number, new in pages.items()])
-        return Outcome(self.run("write", owner, self.write_lock.base, packed, size, False)[0])
-
-    @contextlib.contextmanager
-    def connection(self) -> Iterator[sqlite3.Connection]:
-        (path,) = self.folder.glob("*.db")
-        with contextlib.closing(sqlite3.connect(path, isolation_level=None)) as db:
-            yield db
-
-    def sql(self, statement: str) -> list[Any]:
-        with self.connection() as db:
-            return db.execute(statement).fetchall()
-
-    def pages(self) -> list[bytes]:
-        """Returns what a reader sees."""
-        with self.connection() as db:
-            serving, size = db.execute("select serving, size from head").fetchone()
-            tables = ("pages", "parts") if serving == 2 else ("pages",)
-            rows = {row[0]: row for table in tables for row in db.execute(f"select * from {table}")}
-        assert all(checksum(number, rows[number][2]) == rows[number][1] for number in range(size))
-        return [rows[number][2] for number in range(size)]
-
-    def snapshot(self) -> bytes:
-        self.machine.snapshot(written := io.BytesIO())()
-        return written.getvalue()
-
-    def restore(self, snapshot: bytes) -> None:
-        self.machine.restore(io.BytesIO(snapshot))
-        self.commit()
-
-    def reopen(self) -> None:
-        self.machine.close_files()
-        self.machine.open_files(self.folder)
-        self.machine.locate()
-
-
-@pytest.fixture
-def bare(tmp_path: Path) -> Iterator[Bare]:
-    made = Bare(tmp_path)
-    made.write({0: page(0), 1: page(1)}, 2)
-    yield made
-    made.machine.close_files()
 
 
 class Model(RuleBasedStateMachine):
@@ -204,6 +128,40 @@ def test_the_database_is_like_a_list_of_pages(examples: int, monkeypatch: pytest
     for module in (database, page_store):
         monkeypatch.setattr(module, "MOST_PAGES", 2)  # so that tidying takes several instances
     run_state_machine_as_test(Model, settings=settings(max_examples=examples, stateful_step_count=30, derandomize=True))  # type: ignore[no-untyped-call]
+
+
+@pytest.mark.parametrize("size", [1, 9], ids=["shrinks", "grows"])
+@pytest.mark.parametrize("end", ["commits", "leaves", "dies", "begins again"])
+def test_a_large_transaction_ends_in_each_way_with_a_recovery_at_each_step(
+    size: int, end: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Random steps seldom bring parts, their end, and the next large transaction during the tidying in a row."""
+    for module in (database, page_store):
+        monkeypatch.setattr(module, "MOST_PAGES", 2)
+    model = Model()
+    ends: dict[str, Callable[[], None]] = {
+        "commits": lambda: model.send(1, 20, False),
+        "leaves": lambda: model.leave(1),
+        "dies": lambda: model.advance(3),
+        "begins again": lambda: None,
+    }
+    steps: list[Callable[[], object]] = [
+        lambda: (model.begin(1, 7, 0, 7), model.send(1, 1, False), model.begin(1, 9, 1, 1), model.send(1, 6, False)),
+        ends[end],
+        lambda: (model.begin(1, size, 3, 2), model.send(1, 1, False)),
+        lambda: model.send(1, 20, False),
+        lambda: [model.advance(0.01) for _ in range(10)],
+    ]
+    try:
+        for number, step in enumerate(steps):
+            step()
+            model.restore() if (number + size // 9) % 2 else model.restart()
+            model.agree()
+        assert len(model.pages) == size
+        for each in model.copies:
+            assert (each.sql("select count(*) from pages"), each.machine.wake_at()) == ([(size,)], None)
+    finally:
+        model.teardown()
 
 
 # -- rule 54

@@ -219,7 +219,7 @@ def test_one_transaction_covers_an_attached_file(site: Site, tmp_path: Path) -> 
     db.executescript("begin; insert into other.t select v from main.t; delete from main.t where id > 5; commit")
     ours, plain = site.connect(group=name), site.closing(sqlite3.connect(tmp_path / "plain"))
     assert sorted(letters(ours) + letters(plain)) == [("a", 5), ("a", 20)]
-    assert len(ours.serialize()) == 4096 * site.session(group=name)._shared.turns.turn.size
+    assert len(ours.serialize()) == 4096 * site.session(group=name)._shared.write_locks.write_lock.size
     site.fail_commits()
     with pytest.raises(paxos.sql.NotCommitted):
         db.executescript("begin; delete from other.t; delete from main.t; commit")

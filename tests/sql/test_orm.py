@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import sqlite3
 import subprocess
 import sys
 import threading
@@ -22,7 +23,7 @@ from commands import DEADLINE
 from ports import free_port
 from process_cluster import TOP, wait_until
 from sql_nodes import SqlNodes, environment
-from sql_site import LONG, Site
+from sql_site import LONG, Site, in_child
 
 
 def python(*arguments: str, cwd: Path, **variables: str) -> subprocess.CompletedProcess[str]:
@@ -159,7 +160,67 @@ def test_a_password_is_not_shown_but_reaches_the_connection() -> None:
     assert sorted(name.split("&")) == sorted(paxos.sql.uri("localhost:1", "a/b?", **options).split("&"))
 
 
+def test_the_engine_of_the_first_group_has_a_pool_a_cache_and_the_default_timeout() -> None:
+    import sqlalchemy
+
+    url = paxos.sql.sqlalchemy_url("localhost:1", "")
+    assert (url.username, url.query) == (None, {"address": "localhost:1", "timeout": "5.0"})
+    assert "secret" in paxos.sql.sqlalchemy_url("localhost:1", "", password="secret").render_as_string(False)
+    engine = sqlalchemy.create_engine("sqlite+paxos://@?address=localhost:1")
+    dialect, ((name,), arguments) = engine.dialect, engine.dialect.create_connect_args(engine.url)
+    assert (name, arguments["timeout"], arguments["check_same_thread"]) == (paxos.sql.uri("localhost:1", ""), 5, False)
+    assert isinstance(engine.pool, sqlalchemy.QueuePool)
+    assert all(each.supports_statement_cache for each in (dialect, dialect.get_async_dialect_cls(url)))
+    assert dialect.is_disconnect(sqlite3.ProgrammingError("Cannot operate on a closed database."), None, None)
+
+
 # -- Django
+
+
+def backend_of_django(site: Site) -> None:
+    import django
+    from django.conf import settings
+    from django.core.exceptions import ImproperlyConfigured
+    from django.db import ConnectionHandler, OperationalError
+
+    def backend(**more: object) -> Any:
+        return ConnectionHandler({"default": given | more})["default"]
+
+    def shell(db: Any) -> Any:
+        return db.client.settings_to_cmd_args_env(db.settings_dict, [".tables"])
+
+    settings.configure()
+    django.setup()
+    given = paxos.sql.django_settings(site.address, "shop")
+    db, secret, plain = backend(), backend(PASSWORD="a&b"), backend(NAME="plain.db")
+    assert (given["PASSWORD"], given["OPTIONS"]["timeout"]) == ("", 5)
+    assert paxos.sql.django_settings(site.address, "shop", password="a&b")["PASSWORD"] == "a&b"
+    names = [each.get_connection_params()["database"] for each in (db, secret)]
+    assert names == [given["NAME"], given["NAME"] + "&password=a%26b"]
+    assert "factory" not in plain.get_connection_params()
+    assert {f"--at={site.address}", "--reads=linearizable", "shop", ".tables"} <= set(shell(db)[0])
+    assert [shell(db)[1], shell(secret)[1], shell(plain)[0][0]] == [None, {"PAXOS_PASSWORD": "a&b"}, "sqlite3"]
+
+    assert "memory" in db.creation._create_test_db(0, True)
+    assert backend(TEST={"NAME": site.uri("tests")}).creation._create_test_db(0, True, True) == site.uri("tests")
+    for group, *keepdb in (("tests",), ("shop", True)):
+        with pytest.raises(ImproperlyConfigured, match="would delete the rows"):
+            backend(TEST={"NAME": site.uri(group)}).creation._create_test_db(0, True, *keepdb)
+
+    site.fail_commits()
+    for statement, usable in (("select wrong", True), ("create table t (a)", False)):
+        with pytest.raises(OperationalError):
+            db.cursor().execute(statement)
+        assert db.is_usable() == usable
+    db.rollback()
+    assert db.is_usable()
+    db.connection.close()
+    assert not db.is_usable()
+
+
+def test_the_backend_of_django(site: Site) -> None:
+    in_child(lambda: backend_of_django(site))  # the settings of Django are global
+
 
 IN_DJANGO = """
 import django, paxos.sql, pytest, sqlite3

@@ -1,0 +1,270 @@
+"""The state machine of a database without a node, and sessions that reach it in virtual time."""
+
+from __future__ import annotations
+
+import contextlib
+import io
+import math
+import os
+import random
+import sqlite3
+import threading
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+import paxos
+from paxos.sql import Database, file, session
+from paxos.sql.protocol import PAGE, ZEROS, Outcome, WriteLock, checksum, pack
+
+START = float(1 << 30)  # later than the real clock, by which the compiled code ends the trust of a stale reader
+
+
+def page(seed: int) -> bytes:
+    return random.Random(seed).randbytes(16) * (PAGE // 16)
+
+
+class Bare:
+    """Calls a state machine as a node does. Each call is an instance."""
+
+    def __init__(self, folder: Path) -> None:
+        folder.mkdir(exist_ok=True)
+        self.folder, self.machine, self.instance = folder, Database(), 0
+        self.machine.open_files(folder)
+
+    def run(self, name: str, *arguments: object) -> Any:
+        result = getattr(self.machine, name)(*arguments)
+        self.commit()
+        return result
+
+    def commit(self) -> None:
+        self.instance += 1
+        self.machine.commit_instance(self.instance, b"mark", self.instance - 1)
+
+    def advance(self, seconds: float) -> None:
+        self.machine.paxos.steady += seconds
+        if (due := self.machine.wake_at()) is not None and due <= self.machine.paxos.steady:
+            self.run("wake")
+
+    @property
+    def write_lock(self) -> WriteLock:
+        return self.machine._write_lock()
+
+    def write(self, pages: dict[int, bytes], size: int, owner: int = 1) -> Outcome:
+        old = dict(enumerate(self.pages()))
+        packed = pack([(number, old.get(number, ZEROS), new) for number, new in pages.items()])
+        return Outcome(self.run("write", owner, self.write_lock.base, packed, size, False)[0])
+
+    @contextlib.contextmanager
+    def connection(self) -> Iterator[sqlite3.Connection]:
+        (path,) = self.folder.glob("*.db")
+        with contextlib.closing(sqlite3.connect(path, isolation_level=None)) as db:
+            yield db
+
+    def sql(self, statement: str) -> list[Any]:
+        with self.connection() as db:
+            return db.execute(statement).fetchall()
+
+    def pages(self) -> list[bytes]:
+        """Returns what a reader sees."""
+        with self.connection() as db:
+            serving, size = db.execute("select serving, size from head").fetchone()
+            tables = ("pages", "parts") if serving == 2 else ("pages",)
+            rows = {row[0]: row for table in tables for row in db.execute(f"select * from {table}")}
+        assert all(checksum(number, rows[number][2]) == rows[number][1] for number in range(size))
+        return [rows[number][2] for number in range(size)]
+
+    def snapshot(self) -> bytes:
+        self.machine.snapshot(written := io.BytesIO())()
+        return written.getvalue()
+
+    def restore(self, snapshot: bytes) -> None:
+        self.machine.restore(io.BytesIO(snapshot))
+        self.commit()
+
+    def reopen(self) -> None:
+        self.machine.close_files()
+        self.machine.open_files(self.folder)
+        self.machine.locate()
+
+
+@pytest.fixture
+def bare(tmp_path: Path) -> Iterator[Bare]:
+    made = Bare(tmp_path)
+    made.write({0: page(0), 1: page(1)}, 2)
+    yield made
+    made.machine.close_files()
+
+
+class _Calls:
+    """Makes the commands and queries of a database as tuples."""
+
+    def __getattr__(self, name: str) -> Callable[..., tuple[object, ...]]:
+        return lambda *arguments: (name, *arguments)
+
+
+class _Events:
+    """A subscription."""
+
+    def __init__(self, stage: Stage, topic: str) -> None:
+        self.stage, self.topic = stage, topic
+        self.waiting: list[WriteLock] = []
+        self.ready: list[Callable[[], None]] = []
+
+    def get(self, timeout: float) -> object:
+        assert timeout == 0, "the thread has other databases to keep"
+        self.stage.meet_fault("get")
+        return SimpleNamespace(value=self.waiting.pop(0)) if self.waiting else None
+
+    def when_ready(self, call: Callable[[], None]) -> None:
+        self.ready.append(call)
+
+    def close(self) -> None:
+        self.stage.subscriptions.remove(self)
+
+
+class Stage:
+    """Is the client, the clock and the thread of the sessions of this process. The test plays the other processes.
+
+    Time passes only in waits. As in reality, the thread runs only when it is woken, or at the time that it has asked for.
+    """
+
+    def __init__(self, bare: Bare, patch: pytest.MonkeyPatch) -> None:
+        self.bare, self.now = bare, START
+        #: The seconds that a command takes.
+        self.delay = 0.0
+        #: By the name of a call: the errors of its next attempts. None lets an attempt pass.
+        self.faults: dict[str, list[BaseException | None]] = {}
+        #: By the name of a command: its last time limit.
+        self.timeouts: dict[str, float] = {}
+        self.clients: list[tuple[str, dict[str, object]]] = []
+        self.subscriptions: list[_Events] = []
+        self.stack = contextlib.ExitStack()
+        self._sent: list[str] = []
+        self._since, self._due = START, math.inf
+        self._planned: list[tuple[float, Callable[[], object]]] = []
+        sleep = self.sleep
+
+        class Condition:
+            def __init__(self, lock: object) -> None:
+                self.notified = False
+
+            def notify_all(self) -> None:
+                self.notified = True
+
+            def wait(self, seconds: float) -> bool:
+                self.notified = False
+                return sleep(seconds, lambda: self.notified)
+
+            def wait_for(self, holds: Callable[[], bool], seconds: float) -> None:
+                end = session.monotonic() + seconds
+                while not holds() and self.wait(end - session.monotonic()):
+                    continue
+
+        patch.setattr(session, "threading", SimpleNamespace(**vars(threading) | {"Condition": Condition}))
+        patch.setattr(session, "monotonic", lambda: self.now)
+        patch.setattr(file, "time", SimpleNamespace(monotonic=lambda: self.now, sleep=sleep))
+        patch.setattr(session, "Database", _Calls())
+        patch.setattr(session, "_LOCATE", SimpleNamespace(data=("locate",), method=SimpleNamespace(result=bytes)))
+        patch.setattr(session._Process, "start_thread", lambda _: None)
+        patch.setattr(paxos, "connect_sync", lambda at, **options: self.clients.append((at, options)) or self)
+
+    # -- for the test
+
+    def connect(self, **options: Any) -> paxos.sql.Connection:
+        db = paxos.sql.connect("unix:s", "shop", **{"isolation_level": None, **options})
+        self.stack.callback(db.close)
+        return db
+
+    def sent(self) -> str:
+        """Returns the calls since the last look, each with the milliseconds since then."""
+        sent, self._sent, self._since = self._sent, [], self.now
+        return ", ".join(sent)
+
+    def elapsed(self) -> int:
+        """The milliseconds since the last call of ``sent``."""
+        return round(1000 * (self.now - self._since))
+
+    def later(self, seconds: float, call: Callable[..., object], *arguments: object) -> None:
+        self._planned.append((self.now + seconds, lambda: call(*arguments)))
+        self._planned.sort(key=lambda each: each[0])
+
+    def run(self, name: str, *arguments: object) -> Any:
+        """Applies a command, and delivers its events."""
+        context = self.bare.machine.paxos
+        context.steady = self.now
+        result = self.bare.run(name, *arguments)
+        for events in self.subscriptions:
+            events.waiting += [value for topic, value in context.emitted if topic == events.topic]
+            while events.waiting and events.ready:
+                events.ready.pop()()
+        context.emitted.clear()
+        return result
+
+    def sleep(self, seconds: float, done: Callable[[], bool] = lambda: False) -> bool:
+        end, process = self.now + seconds, session._process[os.getpid()]
+        for _ in range(2000):
+            alarm, planned = self.bare.machine.wake_at() or math.inf, self._planned[0][0] if self._planned else math.inf
+            if done():
+                return True
+            if (not process._woken.empty() and process._woken.get()) or self._due <= self.now:
+                live = [each for each in process.databases.values() if not each.gone]
+                self._due = min([each.write_locks.tend() for each in live], default=math.inf)
+            elif planned <= self.now:
+                self._planned.pop(0)[1]()
+            elif alarm <= self.now:
+                self.run("wake")
+            elif self.now >= end:
+                return False
+            else:
+                self.now = min(end, alarm, planned, self._due)
+        pytest.fail("the thread of the process spins")
+
+    # -- for the sessions
+
+    def meet_fault(self, name: str) -> None:
+        if self.faults.get(name) and (error := self.faults[name].pop(0)):
+            raise error
+
+    def _note(self, name: str) -> None:
+        self._sent.append(f"{name} {self.elapsed()}" if self.elapsed() else name)
+        if len(self._sent) > 2000:
+            pytest.fail("a session spins")
+        self.meet_fault(name)
+
+    def group(self, name: str) -> Stage:
+        return self
+
+    def read(self, query: tuple[Any, ...], consistency: str = "linearizable") -> Any:
+        self._note(f"stale {query[0]}" if consistency == "stale" else query[0])
+        return getattr(self.bare.machine, query[0])(*query[1:])
+
+    def execute(self, command: tuple[Any, ...], timeout: float) -> Any:
+        self.timeouts[command[0]] = timeout
+        self._note("busy" if command[0] == "renew" and command[2] else command[0])
+        self.now += self.delay
+        return self.run(*command)
+
+    propose = execute
+
+    def events(self, topic: str, **options: object) -> _Events:
+        self.meet_fault("events")
+        self.subscriptions.append(_Events(self, topic))
+        return self.subscriptions[-1]
+
+    def close(self) -> None:
+        self.clients.pop()
+
+
+@pytest.fixture
+def stage(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> Iterator[Stage]:
+    with pytest.MonkeyPatch.context() as patch:
+        made = Stage(Bare(tmp_path), patch)
+        with made.stack:
+            made.stack.callback(made.bare.machine.close_files)
+            made.stack.callback(session.disconnect)
+            yield made
+    assert not [record for record in caplog.get_records("call") if record.exc_info], "the thread has met an exception"
