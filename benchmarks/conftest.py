@@ -152,7 +152,7 @@ def start_nodes(tmp_path_factory: pytest.TempPathFactory) -> Generator[Callable[
 
 @pytest.fixture(scope=_scope_of_nodes)
 def service(tmp_path_factory: pytest.TempPathFactory) -> Generator[Service]:
-    """Three nodes of ``paxos serve``."""
+    """Three nodes of ``paxos run``."""
     folder = tmp_path_factory.mktemp("service")
     with running_service(folder) as started:
         yield started

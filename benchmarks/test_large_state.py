@@ -1,6 +1,6 @@
 """A database that is larger than the memory of its nodes: a checkpoint, a backup, a start, and the repair of a lost disk.
 
-Three ``paxos sql node`` processes have their default options, but a smaller ``log_budget`` below 4 GB. One writer at node 1
+Three ``paxos run`` processes have their default options, but a smaller ``log_budget`` below 4 GB. One writer at node 1
 commits small transactions meanwhile. ``--benchmark-megabytes`` sets the size. The rows shrink to 30 % in a checkpoint, and the
 run takes up to ten times the size of the database on the disk. The reported time is that of the longest write.
 """

@@ -523,8 +523,8 @@ def unprotected(book: Mapping[int, tuple[str, int]], bind: str | None, options: 
             return (
                 f"{address_text(host, port)} is no loopback address, and this node has no TLS. Anybody who reaches its "
                 "port could read and change all data. Give all nodes a shared secret (`paxos certs --secret FILE`, then "
-                "secret= or --secret), or certificates (`paxos certs`, then tls= or --tls). If you trust the whole network, "
-                "or if other nodes still run without TLS, add insecure=True or --insecure"
+                "secret=), or certificates (`paxos certs`, then tls=). If you trust the whole network, "
+                "or if other nodes still run without TLS, add insecure=True"
             )
     return None
 

@@ -193,7 +193,7 @@ def shim_library(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture
 def make_cluster(tmp_path: Path) -> Iterator[MakeCluster]:
-    """Makes clusters of ``paxos serve`` processes below the directory of the test, and ends them all afterwards."""
+    """Makes clusters of ``paxos run`` processes below the directory of the test, and ends them all afterwards."""
     made: list[Cluster] = []
 
     def make(*, start: bool = True, **options: Any) -> Cluster:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import subprocess
 import sys
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -16,28 +17,33 @@ from sql_nodes import environment
 README = (TOP / "README.md").read_text()
 EXAMPLE, DATABASE = re.findall(r"^```python\n(.*?)^```", README, re.MULTILINE | re.DOTALL)
 
-#: Gives the lines about the database a node and a table.
-AROUND = """
+(SETTINGS,) = re.findall(r"^```toml\n(.*?)^```", README, re.MULTILINE | re.DOTALL)
+
+#: Writes at node 1, also with the lines about the database, and reads at node 3.
+CLIENT = """
 import sqlalchemy
 import paxos
+from seats import Seats
 
-kinds = {{"sql": paxos.sql.Database}}
-with paxos.SyncNode.open("data", node_id=1, cluster={{1: "127.0.0.1:1"}}, kinds=kinds, serve="unix:app.sock") as node:
-    node.create_group("shop", kind="sql")
-    first = paxos.sql.connect("unix:app.sock", "shop")
-    first.execute("create table orders (id, item)")
-    first.close()
-    exec({lines!r})
-    with engine.connect() as connection:
-        print(connection.scalar(sqlalchemy.text("select item from orders")))
-    engine.dispose()
-    db.close()
+for node, name in (1, "Ada"), (3, "Grace"):
+    with paxos.connect_sync(f"unix:data/{{node}}.sock", timeout=60) as client:
+        print(client.execute(Seats.book("12A", name), timeout=60))
+third = paxos.sql.connect("unix:data/3.sock", "shop", timeout=60)
+third.execute("create table orders (id, item)")
+exec({lines!r})
+with engine.connect() as connection:
+    print(connection.scalar(sqlalchemy.text("select item from orders")))
+print(*third.execute("select item from orders").fetchone())
 """
 
 
+def on_free_ports(text: str) -> str:
+    """test_docs.py may use the ports of the README at the same time."""
+    return re.sub(r"127\.0\.0\.1:\d+", lambda _: f"127.0.0.1:{free_port()}", text)
+
+
 def output(code: str, folder: Path) -> list[str]:
-    """Runs a program on free ports, because test_docs.py may run it on its own ports at the same time."""
-    (folder / "example.py").write_text(re.sub(r"127\.0\.0\.1:\d+", lambda _: f"127.0.0.1:{free_port()}", code))
+    (folder / "example.py").write_text(on_free_ports(code))
     command = [sys.executable, "example.py"]
     run = subprocess.run(command, cwd=folder, env=environment(), capture_output=True, text=True, check=False)
     assert run.returncode == 0, run.stderr
@@ -57,8 +63,17 @@ def test_the_example_prints_what_its_comments_say(tmp_path: Path) -> None:
 
 @pytest.mark.proof
 @pytest.mark.processes
-def test_the_lines_about_the_database_work(tmp_path: Path) -> None:
-    assert output(AROUND.format(lines=DATABASE), tmp_path) == ["tea"]
+def test_one_file_runs_the_class_and_a_database_on_three_nodes(tmp_path: Path) -> None:
+    (tmp_path / "seats.py").write_text(EXAMPLE.partition("async def main")[0])
+    (tmp_path / "node.toml").write_text(on_free_ports(SETTINGS))
+    command = [sys.executable, "-P", "-m", *re.findall(r"`(paxos run [^`]*) 1`", README)[0].split()]
+    with ExitStack() as stack:
+        nodes = []
+        for id_ in "123":
+            nodes.append(subprocess.Popen([*command, id_], cwd=tmp_path, env=environment(), stdout=subprocess.PIPE))
+            stack.callback(stack.enter_context(nodes[-1]).kill)
+        assert all(b"is ready" in node.stdout.readline() for node in nodes)
+        assert output(CLIENT.format(lines=DATABASE), tmp_path) == ["Ada", "Ada", "tea", "tea"]
 
 
 def test_the_named_commands_and_files_exist() -> None:

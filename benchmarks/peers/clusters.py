@@ -269,7 +269,7 @@ class RedisPort(Cluster):
 
 
 class Service(RedisPort):
-    """Three nodes of ``paxos serve``."""
+    """Three nodes of ``paxos run``."""
 
     async def start(self) -> None:
         cluster = ",".join(f"{number}={address}" for number, address in addresses().items())

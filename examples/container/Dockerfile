@@ -11,10 +11,12 @@ RUN python -m venv /opt/paxos && /opt/paxos/bin/pip install --no-cache-dir ".[cl
 FROM python:3.11-slim-bookworm
 COPY --from=build /opt/paxos /opt/paxos
 ENV PATH=/opt/paxos/bin:$PATH
-# There is no VOLUME line on purpose. With it, --require-mount would accept an anonymous volume, which is easily lost.
+# There is no VOLUME line on purpose. With it, require_mount would accept an anonymous volume, which is easily lost.
 RUN useradd --no-log-init --uid 10001 paxos && install --directory --owner paxos --mode 700 /var/lib/paxos
 USER 10001
-# Redis clients, other nodes, metrics
-EXPOSE 6379 7101 9464
+# `paxos run` finds your modules here. Mount them, or copy them in an image of your own.
+WORKDIR /app
+# Redis clients, other nodes, clients of your class, metrics
+EXPOSE 6379 7101 7201 9464
 ENTRYPOINT ["paxos"]
-CMD ["--help"]
+CMD ["run"]

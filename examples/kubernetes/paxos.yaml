@@ -1,4 +1,4 @@
-# Three nodes of the key-value service, for Kubernetes 1.31 or later. docs/how-to/deploy.md shows how to make the secrets.
+# Three nodes of `paxos run`, for Kubernetes 1.31 or later. docs/how-to/deploy.md shows how to make the secrets.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -41,23 +41,9 @@ spec:
       containers:
         - name: paxos
           image: paxos:0.1.0  # Name the image that you have built from examples/container/Dockerfile.
-          args:
-            - serve
-            - --id=$(NODE_ID)
-            - --cluster=1=paxos-1.$(DOMAIN):7101,2=paxos-2.$(DOMAIN):7101,3=paxos-3.$(DOMAIN):7101,$(NODE_ID)=paxos-$(NODE_ID).$(DOMAIN):7101
-            - --join=$(JOIN)
-            - --bind=0.0.0.0:7101
-            - --secret=/etc/paxos/secrets/secret
-            - --data=/var/lib/paxos/data
-            - --require-mount=/var/lib/paxos
-            - --resp=0.0.0.0:6379
-            - --resp-password-file=/etc/paxos/secrets/password
-            - --resp-tls=/etc/paxos/tls
-            - --metrics=0.0.0.0:9464
-            - --option=stop_delay=10  # The node serves until the probe has failed three times, and all proxies know it.
-            - --when-removed=idle  # Kubernetes would restart a node that ends.
+          args: [run]
           env:
-            - name: NODE_ID
+            - name: PAXOS_NODE_ID
               valueFrom:
                 fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}
             - name: NAMESPACE
@@ -65,11 +51,32 @@ spec:
                 fieldRef: {fieldPath: metadata.namespace}
             - name: DOMAIN
               value: paxos-nodes.$(NAMESPACE).svc
-            - name: JOIN
+            - name: PAXOS_CLUSTER
+              value: 1=paxos-1.$(DOMAIN):7101,2=paxos-2.$(DOMAIN):7101,3=paxos-3.$(DOMAIN):7101,$(PAXOS_NODE_ID)=paxos-$(PAXOS_NODE_ID).$(DOMAIN):7101
+            - name: PAXOS_JOIN
               value: ""  # After the cluster has formed: paxos-nodes:7101
+            - {name: PAXOS_BIND, value: "0.0.0.0:7101"}
+            - {name: PAXOS_SECRET, value: /etc/paxos/secrets/secret}
+            - {name: PAXOS_PATH, value: /var/lib/paxos/data}
+            - {name: PAXOS_REQUIRE_MOUNT, value: /var/lib/paxos}
+            - {name: PAXOS_METRICS, value: "0.0.0.0:9464"}
+            # The node serves until the probe has failed three times, and all proxies know it.
+            - {name: PAXOS_STOP_DELAY, value: "10"}
+            - {name: PAXOS_WHEN_REMOVED, value: idle}  # Kubernetes would restart a node that ends.
+            # The port for paxos.connect, and for commands such as `paxos status`.
+            - {name: PAXOS_SERVE, value: "0.0.0.0:7201"}
+            - {name: PAXOS_ACCESS_PASSWORD_FILE, value: /etc/paxos/secrets/password}
+            - {name: PAXOS_ACCESS_TLS, value: /etc/paxos/tls}
+            # Enable what the nodes shall run. Programs that use a database must run in this pod, with the volume "data".
+            #- {name: PAXOS_STATE_MACHINE, value: "shop:Shop"}
+            #- {name: PAXOS_DATABASES, value: orders}
+            #- {name: PAXOS_REDIS_BIND, value: "0.0.0.0:6379"}
+            #- {name: PAXOS_REDIS_PASSWORD_FILE, value: /etc/paxos/secrets/password}
+            #- {name: PAXOS_REDIS_TLS, value: /etc/paxos/tls}
           ports:
             - {name: redis, containerPort: 6379}
             - {name: nodes, containerPort: 7101}
+            - {name: clients, containerPort: 7201}
             - {name: metrics, containerPort: 9464}
           readinessProbe:
             httpGet: {path: /readyz, port: metrics}
@@ -128,6 +135,7 @@ metadata:
 spec:
   selector: {app: paxos}
   ports:
+    - {name: clients, port: 7201}
     - {name: redis, port: 6379}
 ---
 # The maintenance of machines must leave a majority.

@@ -3,8 +3,7 @@
     cd examples
     export DJANGO_SETTINGS_MODULE=shop.settings ME=1      in three pairs of terminals: 1, 2 and 3
 
-    paxos sql node --id $ME --cluster 1=127.0.0.1:27601,2=127.0.0.1:27602,3=127.0.0.1:27603 \\
-        --data shop-$ME --serve unix:shop-$ME.sock --database shop
+    paxos run shop/node.toml --node-id $ME
     python -m django migrate                              once, when the nodes are ready
     gunicorn --preload --workers 2 --bind 127.0.0.1:2761$ME 'django.core.wsgi:get_wsgi_application()'
 

@@ -137,8 +137,8 @@ def skip(instance: int, index: int, checksum: str, group: str | None, at: Target
     _, reply = asyncio.run(request(at, "PAXOS.SKIP", *words, timeout=timeout, late=late))
     click.echo(
         f"{group_title(as_dict(reply)['group'])}: the value at index {index} of instance {instance} is skipped\n"
-        "Now restart each node that has raised the alarm value-skipped. `paxos serve` and `paxos sql node` do this by "
-        "themselves. These nodes then build their state again, without the value"
+        "Now restart each node that has raised the alarm value-skipped. `paxos run` does this by itself. "
+        "These nodes then build their state again, without the value"
     )
 
 

@@ -158,7 +158,6 @@ def restore_(files: tuple[str, ...], cluster: dict[int, str], to: Path, accept_l
     addresses = ",".join(f"{node}={address}" for node, address in cluster.items())
     click.echo(
         "Move each directory to its machine. Never copy one twice. Then start your program on it, or:\n"
-        f"  paxos serve --id ID --cluster {addresses} --data DIRECTORY --resp HOST:PORT\n"
-        "For SQLite databases, run `paxos sql node` instead, with --serve in place of --resp.\n"
-        "Add --secret FILE or --tls DIR. A backup has no secret and no certificates: `paxos certs` makes new ones."
+        f"  paxos run node.toml --node-id ID --cluster {addresses} --path DIRECTORY\n"
+        "The nodes need the setting secret or tls. A backup has no secret and no certificates: `paxos certs` makes new ones."
     )

@@ -161,8 +161,8 @@ def _hosts(folder: Path) -> list[x509.GeneralName]:
     "certs",
     epilog="""\b
 Examples:
-  paxos certs --secret paxos.secret      # then on each node: paxos serve --secret paxos.secret ...
-  paxos certs certs --nodes 1,2,3        # then on node 1:    paxos serve --tls certs/node-1 ...
+  paxos certs --secret paxos.secret      # then on each node: secret = "paxos.secret"
+  paxos certs certs --nodes 1,2,3        # then on node 1:    tls = "certs/node-1"
   paxos certs certs --nodes 4 --host db4.example.com     # one more node, or a renewal
 """,
 )
@@ -188,7 +188,7 @@ def command(
     """
     if secret is not None and not (folder or nodes or hosts or name):
         make_secret(secret)
-        click.echo(f"{secret}: a new secret. Copy it to all nodes, and name it with --secret or secret=")
+        click.echo(f"{secret}: a new secret. Copy it to all nodes, and name it with secret=")
         return
     if secret is not None or folder is None or not nodes:
         raise click.UsageError("give either FOLDER and --nodes, or only --secret FILE")
@@ -200,6 +200,4 @@ def command(
         click.echo(f"{folder / AUTHORITY_KEY}: the key of a new authority. Keep it safe; no node needs it")
     for node in ids:
         made = authority.issue(node, days, names)
-        click.echo(
-            f"{made}: valid for {days} day{'s' * (days > 1)}. Copy it to node {node}, and name it with --tls or tls="
-        )
+        click.echo(f"{made}: valid for {days} day{'s' * (days > 1)}. Copy it to node {node}, and name it with tls=")

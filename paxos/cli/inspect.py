@@ -144,7 +144,7 @@ Examples:
   paxos inspect state --app bank:Bank --at 10.0.0.1:7201 --group europe accounts alice   # only accounts["alice"]
   paxos inspect state --app bank:Bank --data /var/lib/paxos --instance 1002 --depth 1
   paxos inspect state --app bank:Bank --backup monday.paxos
-  paxos inspect state --app paxos.kv:KvStateMachine --at 10.0.0.1:6379 keys user:7       # a node of `paxos serve`
+  paxos inspect state --app paxos.kv:KvStateMachine --group redis --at unix:data.sock keys user:7
 """,
 )
 @click.argument("part", nargs=-1)
@@ -249,7 +249,7 @@ Examples:
   paxos inspect history --app bank:Bank --at unix:/run/bank/paxos.sock
   paxos inspect history --app bank:Bank --at 10.0.0.1:7201 --group europe --command transfer --text alice
   paxos inspect history --app bank:Bank --data /var/lib/paxos --from 1003 --to 1003 --json
-  paxos inspect history --app paxos.kv:KvStateMachine --at 10.0.0.1:6379 --command set   # a node of `paxos serve`
+  paxos inspect history --app paxos.kv:KvStateMachine --group redis --at unix:data.sock --command set
 """,
 )
 @app_option(required=False)
@@ -294,7 +294,7 @@ def history_(
         click.echo("found no such command" + (f". These instances have {others}" if others else ""), err=True)
     if app is None and None in seen:
         click.echo(
-            "each value is shown whole. If it is a command of `paxos serve`, give --app paxos.kv:KvStateMachine",
+            "each value is shown whole. If it is a Redis command, give --app paxos.kv:KvStateMachine",
             err=True,
         )
     if app is None and undecoded and text:

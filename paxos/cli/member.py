@@ -95,12 +95,12 @@ def _advice(told: dict[str, Any], words: tuple[str, ...]) -> list[str]:
     named = [f"{member['node_id']}={member['address']}" for member in told["members"] if member["address"]]
     known = len(named) == len(told["members"])
     there = ",".join(named if known else ["LIST", *named])
-    where = "" if known else ". For LIST, give the --cluster of the other nodes"
+    where = "" if known else ". For LIST, give the cluster= of the other nodes"
     return [
-        f"now start node {new}, with an empty directory: paxos serve --id {new} --cluster {there} --data … --resp …{where}",
-        "if the other nodes run `paxos sql node` or your own program, run that instead, with the same id and cluster",
-        f"if the other nodes have --secret or --tls, add the same --secret FILE, or --tls DIR for node {new}",
-        "a node with --join needs no list of the others, and may keep its directory from before a removal",
+        f"now start node {new}, with an empty directory: paxos run node.toml --node-id {new} --cluster {there}{where}",
+        "if the other nodes run your own program, run that instead, with the same id and cluster",
+        f"if the other nodes have secret= or tls=, node {new} needs the same secret, or a certificate of its own",
+        "a node with join= needs no list of the others, and may keep its directory from before a removal",
     ]
 
 

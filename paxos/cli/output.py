@@ -98,4 +98,4 @@ def member_cells(member: dict[str, Any]) -> list[str]:
     """Returns the id, the role, the address and the data directory of a member in the reply of a node."""
     role = member["role"] if member["replaces"] is None else f"{member['role']}, for {member['replaces']}"
     known = member["incarnation"][:8] or "not joined yet"
-    return [str(member["node_id"]), role, member["address"] or "as in --cluster", known]
+    return [str(member["node_id"]), role, member["address"] or "as in cluster=", known]

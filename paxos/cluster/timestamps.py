@@ -109,7 +109,7 @@ class Timestamps:
                 group.alarms.sound(
                     "time-ahead",
                     "the agreed time is %.0f s ahead of the wall clocks of a majority. Leases, timers and the keys of "
-                    "execute are not affected. Dates are, such as the deadlines of keys in paxos serve. Correct the clocks if "
+                    "execute are not affected. Dates are, such as the deadlines of Redis keys. Correct the clocks if "
                     "they are still wrong. Then set the time back: paxos admin reset-time%s --at HOST:PORT, or "
                     "%s.admin.reset_time() in your own service",
                     ahead, option, owner, level=logging.ERROR,

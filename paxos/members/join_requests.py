@@ -40,7 +40,7 @@ def admit_nodes(
         if len(configured) == 1:
             logger.warning(
                 "node %d joins, and cluster= names only this node. Unless this node has join=, it would form a second cluster "
-                "after the loss of its disk. Give it join= or --join with the address of another member", node,
+                "after the loss of its disk. Give it join= with the address of another member", node,
             )  # fmt: skip
         addresses = {m.node_id: at for m in members.members if (at := m.address or configured.get(m.node_id))}
         peers.send(ASKING, JoinAnswer(node, address, b"", True, engine.node.signature(), members.version, addresses))

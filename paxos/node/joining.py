@@ -84,8 +84,8 @@ def refuse_half_moved(path: str | os.PathLike[str]) -> None:
     """Raises StorageError if a move into ``removed/`` is not finished. Its next step would move the data of this start, too."""
     if os.path.exists(Path(path, "removed/moving")):
         raise StorageError(
-            f"{os.fspath(path)}: the node was stopped while it moved its old data to removed/. Start it with join= or "
-            "--join, so that it finishes this"
+            f"{os.fspath(path)}: the node was stopped while it moved its old data to removed/. Start it with join=, "
+            "so that it finishes this"
         )
 
 
@@ -189,7 +189,7 @@ def _ask_all(
             except (ConfigError, ChangeRefused) as error:
                 silent.append(f"{place}: {error}")
                 # A port for clients fails in the handshake, too.
-                port = ". join= needs a port for nodes, not one of serve=, --resp or metrics" * (
+                port = ". join= needs a port for nodes, not one of serve=, redis.bind or metrics" * (
                     "TLS has failed" in str(error)
                 )
                 refusals.append(type(error)(f"node {node} cannot join at {place}: {error}{port}"))

@@ -21,9 +21,7 @@ def parse_endpoint(text: str) -> str | tuple[str, int]:
         raise ConfigError(f'address {text!r} is no text such as "unix:/run/app/paxos.sock" or "127.0.0.1:7201"')
     if not text.startswith(_UNIX):
         if "://" in text:
-            raise ConfigError(
-                f"address {text!r} is a URL: write HOST:PORT or unix:PATH, as in serve= or --resp of the node"
-            )
+            raise ConfigError(f"address {text!r} is a URL: write HOST:PORT or unix:PATH, as in serve= of the node")
         if "/" in text:
             raise ConfigError(
                 f"address {text!r}: write unix: before the path of a socket, as in unix:/run/app/paxos.sock"

@@ -68,7 +68,7 @@ class CallersCluster(SimCluster):
         super()._cut_off(replica)
 
     def _reopen_if_asked(self, alarm: Alarm) -> None:
-        """Opens a node again if its alarm asks for it, as ``paxos serve`` does."""
+        """Opens a node again if its alarm asks for it, as ``paxos run`` does."""
         if alarm.kind == "place-taken":
             self.faults.reopen(self.cluster.replicas[alarm.node_id - 1])
 

@@ -398,7 +398,7 @@ def _run_registers(plan: Plan, outcome: Outcome, inspect: Inspect | None) -> Non
         }
 
     def alarmed(alarm: Alarm) -> None:
-        """Opens a node again if its alarm asks for it, as ``paxos serve`` does."""
+        """Opens a node again if its alarm asks for it, as ``paxos run`` does."""
         if alarm.kind == "place-taken":
             cluster.world.call_at(cluster.now + 10 * MS, lambda: faults.reopen(cluster.replicas[alarm.node_id - 1]))
 

@@ -210,7 +210,7 @@ class ServiceCluster(SimCluster):
         self._kinds[node] |= {KIND: plain, THREAD_KIND: with_thread, WITNESS: Witness}
 
     def _reopen_if_asked(self, alarm: Alarm) -> None:
-        """Opens a node again if its alarm asks for it, as ``paxos serve`` does."""
+        """Opens a node again if its alarm asks for it, as ``paxos run`` does."""
         self.skipping.hear(alarm)
         self.alarms[alarm.kind] += 1
         if alarm.kind == "place-taken":

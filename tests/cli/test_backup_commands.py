@@ -207,4 +207,4 @@ def test_each_request_ends_the_idle_time_of_a_backup() -> None:
 def test_a_restore_reminds_of_secret_and_tls(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (file := tmp_path / "backup").write_bytes(framed(bodies()))
     assert main(["backup", "restore", str(file), "--cluster", "1=10.0.0.1:7101", "--to", str(tmp_path / "new")]) == 0
-    assert "--secret FILE or --tls DIR" in capsys.readouterr().out
+    assert "the setting secret or tls" in capsys.readouterr().out

@@ -71,7 +71,8 @@ def test_members_are_added_and_removed_by_command(make_cluster: MakeCluster) -> 
     assert done.returncode == 0, done.stderr
     assert f"4     learner  {four.address}  not joined yet" in done.stdout
     assert (
-        f"now start node 4, with an empty directory: paxos serve --id 4 --cluster LIST,4={four.address} " in done.stdout
+        f"now start node 4, with an empty directory: paxos run node.toml --node-id 4 --cluster LIST,4={four.address}."
+        in done.stdout
     )
     four.start()
     wait_until(lambda: roles(one) == {1: "voter", 2: "voter", 3: "voter", 4: "voter"}, "node 4 votes")
@@ -282,13 +283,9 @@ def test_the_command_line_prints_the_members_of_the_service(capsys: pytest.Captu
         "waiting: a change is chosen but not in force yet",
         "waiting: node 4 cannot get its vote, because there is no connection to it: start it",
     ]
-    advice = (
-        "now start node 4, with an empty directory: paxos serve --id 4 --cluster 1=10.0.0.1:7101,4=10.0.0.4:7101 "
-        "--data … --resp …"
-    )
-    other = (
-        "if the other nodes run `paxos sql node` or your own program, run that instead, with the same id and cluster"
-    )
-    reminder = "if the other nodes have --secret or --tls, add the same --secret FILE, or --tls DIR for node 4"
-    joins = "a node with --join needs no list of the others, and may keep its directory from before a removal"
+    advice = "now start node 4, with an empty directory: paxos run node.toml --node-id 4 "
+        "--cluster 1=10.0.0.1:7101,4=10.0.0.4:7101"
+    other = "if the other nodes run your own program, run that instead, with the same id and cluster"
+    reminder = "if the other nodes have secret= or tls=, node 4 needs the same secret, or a certificate of its own"
+    joins = "a node with join= needs no list of the others, and may keep its directory from before a removal"
     assert capsys.readouterr().out.splitlines() == [*shown, advice, other, reminder, joins]

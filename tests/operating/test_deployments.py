@@ -22,11 +22,10 @@ def output(*command: str | Path) -> str:
 
 
 @pytest.mark.programs
-@pytest.mark.parametrize("name", ["paxos.service", "shop-node.service"])
-def test_systemd_accepts_the_unit(name: str, tmp_path: Path) -> None:
-    unit = tmp_path / name
+def test_systemd_accepts_the_unit(tmp_path: Path) -> None:
+    unit = tmp_path / "paxos.service"
     text = (EXAMPLES / "systemd" / unit.name).read_text()
-    unit.write_text(re.sub("/opt/paxos/bin|/srv/shop/venv/bin", str(BIN), text).replace("#Assert", "Assert"))
+    unit.write_text(text.replace("/opt/paxos/bin", str(BIN)).replace("#Assert", "Assert"))
     assert unit.name not in output("systemd-analyze", "verify", unit)  # a misspelt setting causes only a warning
     output("systemd-analyze", "security", "--offline=true", "--threshold=20", unit)
 

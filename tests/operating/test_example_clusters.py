@@ -1,4 +1,4 @@
-"""The command lines of the example deployments form a secure cluster, with the files that docs/how-to/deploy.md makes.
+"""The settings of the example deployments form a secure cluster, with the files that docs/how-to/deploy.md makes.
 
 Only the addresses and the folders are replaced.
 """
@@ -13,7 +13,6 @@ import subprocess
 import sys
 from contextlib import ExitStack
 from pathlib import Path
-from string import Template
 
 import pytest
 import yaml
@@ -27,15 +26,26 @@ from sources import TOP
 PAGE = (TOP / "docs/how-to/deploy.md").read_text()
 
 
-def arguments(section: str, id_: int) -> str:
+def settings(section: str, id_: int) -> str:
+    """Returns the file of the example, with all its services enabled."""
     if section == "systemd":
-        values = dict(re.findall(r"^(\w+)=(.*)", (TOP / "examples/systemd/paxos.env").read_text(), re.MULTILINE))
-        unit = (TOP / "examples/systemd/paxos.service").read_text().replace("\\\n", "")
-        return Template(re.findall(r"ExecStart=\S+ (.*)", unit)[0]).substitute(values, NODE_ID=id_)
-    pods = next(yaml.safe_load_all((TOP / "examples/kubernetes/paxos.yaml").read_text()))
-    line = " ".join(pods["spec"]["template"]["spec"]["containers"][0]["args"]).replace("$(NODE_ID)", str(id_))
-    line = line.replace("$(JOIN)", "")
-    return re.sub(r"paxos-(\d)\.\$\(DOMAIN\)", r"10.0.0.\1", line).replace("mount=/var/lib/paxos", "mount=/")
+        text = (TOP / "examples/node.toml").read_text().replace("node_id = 1", f"node_id = {id_}")
+        text = text.replace('"tls"', f'"certs/node-{id_}"')
+    else:
+        text = (TOP / "examples/kubernetes/paxos.yaml").read_text().replace("$(PAXOS_NODE_ID)", str(id_))
+        text = re.sub(r"paxos-(\d)\.\$\(DOMAIN\)", r"10.0.0.\1", text).replace("value: /var/lib/paxos}", "value: /}")
+        text = text.replace("/etc/paxos/tls", "certs/node-1").replace("/etc/paxos/secrets/", "")
+    return re.sub(r"#(?=\S)", "", text).replace("/var/lib/paxos/data", f"data-{id_}")
+
+
+def command(section: str, id_: int, text: str, folder: Path) -> tuple[list[str], dict[str, str]]:
+    """Returns the arguments and the variables of a node."""
+    if section == "systemd":
+        (folder / f"{id_}.toml").write_text(text)
+        line = re.findall(r"ExecStart=\S+ (.*)", (TOP / "examples/systemd/paxos.service").read_text())[0]
+        return line.replace("/etc/paxos/node.toml", f"{id_}.toml").split(), {}
+    container = next(yaml.safe_load_all(text))["spec"]["template"]["spec"]["containers"][0]
+    return container["args"], {each["name"]: each.get("value", str(id_)) for each in container["env"]}
 
 
 @pytest.mark.proof
@@ -45,28 +55,29 @@ def test_the_example_forms_a_cluster_that_needs_the_password(tmp_path: Path, sec
     environment = {**os.environ, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
     prepare = PAGE.partition(f"\n## {section}\n")[2].split("```")[1].removeprefix("sh")
     subprocess.run(["bash", "-euc", prepare], cwd=tmp_path, env=environment, check=True)
-    ports = {(id_, port): free_port() for id_ in (1, 2, 3) for port in (7101, 6379, 9464)}
+    ports = {(id_, port): free_port() for id_ in (1, 2, 3) for port in (7101, 7201, 6379, 9464)}
+    (tmp_path / "shop.py").write_text("from paxos.cli.demo_app import Shop")
     with ExitStack() as stack:
         for id_ in (1, 2, 3):
-            line = arguments(section, id_)
-            assert re.search(" --(tls|secret)", line), "on loopback, the nodes would also start without TLS"
-            for host, port in re.findall(r"([\d.]+):(\d+)", line):
+            text = settings(section, id_)
+            assert re.search("\ntls =|PAXOS_SECRET", text), "on loopback, the nodes would also start without TLS"
+            for host, port in re.findall(r"(\d[\d.]+):(\d+)", text):
                 owner = int(host[-1]) if host.startswith("10.") else id_
-                line = line.replace(f"{host}:{port}", f"127.0.0.1:{ports[owner, int(port)]}")
-            line = line.replace("/etc/paxos/tls", f"certs/node-{id_ if section == 'systemd' else 1}")
-            line = re.sub("/etc/paxos/(secrets/)?", "", line).replace("/var/lib/paxos/data", f"data-{id_}")
-            node = subprocess.Popen(["paxos", *line.split()], cwd=tmp_path, env=environment)
+                text = text.replace(f"{host}:{port}", f"127.0.0.1:{ports[owner, int(port)]}")
+            arguments, variables = command(section, id_, text, tmp_path)
+            node = subprocess.Popen(["paxos", *arguments], cwd=tmp_path, env=environment | variables)
             stack.callback(stack.enter_context(node).kill)
         wait_until(
             lambda: all(get(f"127.0.0.1:{ports[n, 9464]}", "/readyz")[0] == 200 for n in (1, 2, 3)), "all are ready"
         )
 
         trust = ssl.create_default_context(cafile=tmp_path / "certs/ca.crt")
-        plain = socket.create_connection(("127.0.0.1", ports[2, 6379]), DEADLINE)
-        client = stack.enter_context(
-            trust.wrap_socket(plain, server_hostname="10.0.0.2" if section == "systemd" else "paxos")
-        )
-        client.sendall(b"*1\r\n$6\r\nDBSIZE\r\n")
-        assert client.recv(1000).startswith(b"-NOAUTH")
-        client.sendall(b"*2\r\n$4\r\nAUTH\r\n$64\r\n%b\r\n" % (tmp_path / "password").read_bytes().strip())
-        assert client.recv(1000) == b"+OK\r\n"
+        for port in (6379, 7201):
+            plain = socket.create_connection(("127.0.0.1", ports[2, port]), DEADLINE)
+            client = stack.enter_context(
+                trust.wrap_socket(plain, server_hostname="10.0.0.2" if section == "systemd" else "paxos")
+            )
+            client.sendall(b"*1\r\n$4\r\nPING\r\n")
+            assert client.recv(1000).startswith(b"-NOAUTH")
+            client.sendall(b"*2\r\n$4\r\nAUTH\r\n$64\r\n%b\r\n" % (tmp_path / "password").read_bytes().strip())
+            assert client.recv(1000) == b"+OK\r\n"
