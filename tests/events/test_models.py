@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import io
 import struct
+from itertools import product
 from types import SimpleNamespace
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import pytest
 from hypothesis import given, settings
@@ -13,7 +14,10 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
 import paxos
+from emitting import MIB, Board, Said
 from paxos.machine._checksums import Tally
+from paxos.machine.events import Unfit, encoded
+from paxos.machine.rules import rules_of
 from paxos.machine.statemachine import read_exactly
 from paxos.system import event_log
 from paxos.system.event_log import EventLog
@@ -149,6 +153,58 @@ class FeedModel(RuleBasedStateMachine):
 
 TestLog, TestFeed = LogModel.TestCase, FeedModel.TestCase
 TestLog.settings = TestFeed.settings = settings(max_examples=30, stateful_step_count=30)
+
+
+def test_the_log_is_like_a_list_after_any_four_steps() -> None:
+    """Random steps seldom bring a drop, a restore and another drop in a row. Three events fill the small limit exactly."""
+    steps = [
+        lambda model: model.apply_an_instance([0]),
+        lambda model: model.apply_an_instance([201, 0, 0, 0]),
+        lambda model: model.set_limit(1600 - model.limit),
+        LogModel.restore,
+    ]
+    for chosen in product(steps, repeat=4):
+        (model := LogModel()).listen(True)
+        for step in chosen:
+            step(model)
+            model.has_the_newest_events()
+            assert sum(len(entry[4]) for entry in model.log._entries) == sum(len(entry[4]) for entry in model.kept)
+            model.take_news()
+
+
+def test_a_full_log_of_the_largest_events_fits_a_checkpoint() -> None:
+    def event(topic: int, size: int) -> tuple[bytes, bytes]:
+        return encoded(rules_of(Board), "t" * topic, Said(0, "x" * size))
+
+    size = MIB // 4 - (len(event(0, 200_000)[1]) - 200_000)
+    for sizes in ((8193, size), (8192, size + 1)):
+        with pytest.raises(Unfit, match="the limit is"):
+            event(*sizes)
+    log, other, pieces = EventLog(paxos.Context(), Tally(True)), EventLog(paxos.Context(), Tally(True)), []
+    assert saved(log) == struct.pack("<QQqQ", 4 * MIB, 0, -1, 0)
+    log.listen(listener := Mock())
+    for _ in range(16):
+        log.add(0, *event(8192, size))
+    log.snapshot(pieces.append)
+    assert ([4 * len(piece) // MIB for piece in pieces], listener.call_count) == ([0, 4, 4, 4, 3], 1)
+    load(other, b"".join(pieces))
+    assert [*other.after(1)] == [*log.after(1)]
+    for length in (2 * MIB, 2 * MIB + 1):
+        with pytest.raises(ValueError, match="the events") as caught:
+            load(other, pieces[0] + struct.pack("<I", length))
+        assert ("the limit is" in str(caught.value)) == (length > 2 * MIB)
+
+
+def test_a_source_may_go_on_while_the_subscriber_reads_its_cursor() -> None:
+    class Leaving:
+        @property
+        def number(self) -> int:
+            feed._source = None
+            return 9
+
+    feed = Feed(b"", None, cursor_text(ORIGIN, 0), 1.0)
+    feed.follow(Leaving())
+    assert feed.cursor() == cursor_text(ORIGIN, 0)
 
 
 def test_the_last_subscriber_may_leave_while_another_thread_adds_an_event() -> None:

@@ -1,4 +1,4 @@
-"""A client finds the class of an event, although its process has loaded the script twice."""
+"""A client finds the class of an event, although its process has several classes with that name."""
 
 from __future__ import annotations
 
@@ -6,9 +6,12 @@ import os
 import subprocess
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
+import paxos
+from paxos.machine import events
 from sources import TOP
 
 SCRIPT = """
@@ -40,3 +43,37 @@ def test_a_script_that_is_imported_again_gives_the_imported_classes(tmp_path: Pa
         [sys.executable, "service.py"], cwd=tmp_path, env=environment, capture_output=True, text=True, check=True
     )
     assert run.stdout.split() == ["True", "True"], run.stderr
+
+
+@pytest.mark.parametrize(
+    ("modules", "at_node", "found"),
+    [
+        ("a b", "b", 1),
+        ("a", "b", 0),
+        ("a b", "c", "several classes"),
+        ("a b", "__main__", "several classes"),
+        ("a __main__", "a", 0),
+        ("a __main__", "c", 1),
+        ("a __mp_main__", "__main__", "several classes"),
+        ("a __main__", "__main__", 1),
+        ("script __main__", "__main__", 0),
+        ("a a", "a", 1),
+        ("unloaded", "a", 0),
+        ("", "a", "has not loaded the class Sub"),
+    ],
+)
+def test_the_module_decides_between_classes_of_one_name(
+    monkeypatch: pytest.MonkeyPatch, modules: str, at_node: str, found: int | str
+) -> None:
+    classes = [type("Twin", (paxos.Replicated,), {"__module__": module}) for module in modules.split()]
+    file = "script.py" if "script" in modules else None
+    loaded = {kind.__module__: SimpleNamespace(Twin=kind, __file__=file) for kind in classes if modules != "unloaded"}
+    monkeypatch.setattr(events, "sys", SimpleNamespace(modules=loaded))
+    monkeypatch.setattr(events, "subclasses", lambda _: [*classes, type("Sub", (), {})])
+    names = [(at_node, "Sub"), (at_node, "Twin")]
+    if isinstance(found, str):
+        with pytest.raises(TypeError, match=found):
+            events.loaded_class(names)
+    else:
+        assert events.loaded_class(names) is classes[found]
+        assert [name for _, name in events.names_of(classes[found])] == ["Twin", "Replicated"]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import math
 import sqlite3
+from unittest.mock import Mock
 
 import pytest
 
@@ -279,6 +280,21 @@ def test_sqlite_waits_for_its_timeout_and_reads_once_in_a_second(stage: Stage, t
     stage.later(0.28, stage.run, "leave", OTHER)
     db.execute("begin immediate")
     assert stage.elapsed() == 280
+
+
+def test_the_thread_sleeps_until_the_first_of_its_databases_is_due(stage: Stage) -> None:
+    def due_in(*seconds: float, gone: bool = False) -> Mock:
+        return Mock(gone=gone, **{"write_locks.tend.side_effect": [stage.now + each for each in seconds]})
+
+    process = session._Process()
+    process.wake()
+    process.wake()
+    assert process._woken.qsize() == 1
+    process.databases = dict(enumerate([due_in(2, -1, math.inf), due_in(0.5, 3, math.inf), due_in(gone=True)]))
+    process._thread, process._woken = Mock(), Mock(get=Mock(side_effect=[True, True, InterruptedError]))
+    with pytest.raises(InterruptedError):
+        process._run()
+    assert [call.kwargs["timeout"] for call in process._woken.get.mock_calls] == [0.5, 0, None]
 
 
 # -- faults

@@ -1,0 +1,380 @@
+"""Which node a client asks, when it gives up, and what it says then. The test plays the nodes, in virtual time."""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+from concurrent.futures import Future
+from typing import Any
+from unittest.mock import Mock
+
+import msgspec
+import pytest
+
+import paxos
+from paxos.client.fetched_backup import FetchedBackup
+from paxos.client.link import Call, Link, Target
+from paxos.client.link_thread import LinkThread
+from paxos.client.remote import RemoteNode
+from paxos.errors import AccessDenied, Applied, BackupFailed, NodeClosed, NotAvailable, OutcomeUnknown, PaxosError
+from paxos.rpc.cluster_identity import Identity
+from paxos.tasks.subscriptions import ENDED
+from scripted_nodes import DOWN, FIRST, RESTORED, Net, outcome
+
+
+def begin(link: Link, timeout: Any = 9.0, *, changes: bool = False, **more: Any) -> Future[Any]:
+    link.begin(
+        Call(done := Future(), more.pop("group", Target()), "X", timeout, more.pop("words", ()), changes, **more)
+    )
+    return done
+
+
+# -- connecting
+
+
+def test_the_pauses_between_rounds_grow_and_each_call_has_its_own_limit(net: Net) -> None:
+    link = net.connect("abc")
+    net.nodes = {"a": DOWN, "b": OSError("no route"), "c": ssl.SSLError(1, "bad")}
+    net.nodes["c"].reason = "BAD"
+    short, long = begin(link, 0.99), begin(link, 2)
+    net.advance(0.98)
+    assert not short.done()
+    net.advance(0.03)
+    assert "(a:1: Connection refused; b:1: no route; c:1: TLS has failed" in str(short.exception(0))
+    net.nodes["c"] = FIRST
+    sent = net.request(0.11)
+    assert net.dialled == [(node, at) for at in (0, 20, 60, 140, 300, 620, 1120) for node in "abc"]
+    assert (sent.timeout, sent.socket.keep_alive) == (0.88, (10, 5, 3))
+    sent.answer(b"ok")
+    net.advance(0.05)
+    assert (outcome(long), net.idle(), link._all_reasons()[-17:]) == (b"ok", True, "no connection yet")
+
+
+def test_each_step_of_a_login_gets_a_second_at_each_connection(net: Net) -> None:
+    link = net.connect("ab", user="ada", password="secret")
+    begin(link)
+    silent = net.request()
+    for node in "ba":
+        ping = net.request(1 if node == "b" else 0)
+        assert (ping.name, ping.words, ping.socket.node, net.requests(0.9)) == ("PING", [], node, [])
+        ping.answer(None)
+        assert (login := net.request()).words == [b"ada", b"secret"]
+        net.advance(0.9)
+        login.answer(None)
+        assert ("a:1: no answer" in link._all_reasons(), silent.socket.open) == (node == "b", False)
+        net.request().socket.abort()
+    net.request().socket.abort()
+    assert net.request().name == "PING"
+    assert len(link._waiting) == 1  # a greeting goes to no other node
+
+
+def test_a_client_gives_up_early_only_while_all_nodes_deny_it(net: Net) -> None:
+    done, denied = begin(net.connect("ab")), AccessDenied("wrong")
+    for net.nodes in ({"a": denied, "b": NotAvailable("later")}, {"a": DOWN, "b": denied}):
+        net.advance(1)
+        assert not done.done()
+    net.nodes["a"] = denied
+    net.advance(1)
+    assert (outcome(done), net.idle()) == (AccessDenied, True)
+
+
+def test_a_foreign_cluster_is_logged_once_each_time(net: Net, caplog: pytest.LogCaptureFixture) -> None:
+    link = net.connect()
+    for times in range(3):
+        begin(link)
+        net.advance(1)
+        assert len(caplog.messages) == times
+        net.nodes["a"] = FIRST
+        (sent,) = net.requests(1)
+        sent.answer(None)
+        net.nodes["a"] = Identity("foreign")
+        sent.socket.abort()
+        net.advance()
+
+
+def test_a_late_greeting_does_not_undo_the_name_of_the_cluster(net: Net) -> None:
+    begin(net.connect())
+    net.nodes["a"] = None
+    hello = net.request()
+    hello.socket.reply([0, msgspec.json.encode(FIRST)])
+    hello.answer(msgspec.json.encode(Identity("")))
+    assert (net.request().name, net.link.cluster_identity.signature) == ("X", "first")
+
+
+# -- calls
+
+
+@pytest.mark.parametrize(
+    ("nodes", "fault", "changes", "asked", "error"),
+    [
+        ("abc", NotAvailable, True, "abc", NotAvailable),
+        ("a", NotAvailable, True, "a", NotAvailable),
+        ("a", NodeClosed, True, "aaaaa", NodeClosed),
+        ("abc", None, False, "abca", NotAvailable),
+        ("abc", None, True, "a", OutcomeUnknown),
+        ("abc", PaxosError, False, "a", NotAvailable),
+        ("abc", PaxosError, True, "a", OutcomeUnknown),
+        ("abc", Applied, False, "a", TypeError),
+        ("abc", Applied, True, "a", Applied),
+    ],
+)
+def test_the_nodes_that_get_a_call_after_a_fault(
+    net: Net, nodes: str, fault: type | None, changes: bool, asked: str, error: type
+) -> None:
+    done = begin(net.connect(nodes), 4.9, changes=changes)
+    for number, node in enumerate(asked):
+        sent = net.request()
+        assert (sent.socket.node, sent.timeout) == (node, round(4.9 - number, 1))
+        net.advance(1)
+        sent.answer(fault("the reason")) if fault else sent.socket.abort(OSError("the reason"))
+    assert (net.requests(), outcome(done), "the reason" in str(done.exception())) == ([], error, True)
+    assert net.link.connected == sent.socket.open == (fault is not None and asked == "a")
+
+
+def test_calls_with_other_limits_outlive_the_one_that_leaves_a_silent_node(net: Net) -> None:
+    link = net.connect("abc")
+    calls = [begin(link, 0.99), begin(link, 1.99, changes=True), begin(link, 0.99, hold=2), begin(link, 3)]
+    first, _, held, long = net.requests()
+    assert first.socket.writes == 3  # the greeting, the first call, and the others
+    for seconds, ended in ((1.48, 0), (0.03, 1), (0.97, 1), (0.03, 2), (0.9, 2)):
+        net.advance(seconds)
+        assert sum(each.done() for each in calls) == ended
+    begin(link)
+    assert net.request().socket.node == "b"
+    for sent in (first, held, long):
+        assert sent.socket.open
+        sent.answer(b"late")
+    assert [*map(outcome, calls)] == [NotAvailable, OutcomeUnknown, b"late", b"late"]
+    assert link.sockets() == net.sockets[1:]
+    assert link.connected
+
+
+@pytest.mark.parametrize("end", ["silence", "refusal", "break"])
+def test_calls_that_follow_another_stay_on_its_connection_and_speak_for_each_other(net: Net, end: str) -> None:
+    link = net.connect("ab")
+    link.begin(first := Call(Future(), Target(), "X", 1, (), False, watches=True))
+    net.request().answer(b"")
+    quiet, plain = begin(link, 0.99, follows=first, hold=1), begin(link, 2.5)
+    sent, other = net.requests(2)
+    for follows, answer in ((first, b""), (first, paxos.Overloaded("no sign of life")), (None, b"")):
+        begin(link, follows=follows)
+        net.request().answer(answer)
+        net.advance(0.1)
+    if end == "silence":
+        net.advance(0.8)
+        assert plain.done()
+        net.advance(1.38)
+    else:
+        other.answer(None)
+    assert not quiet.done()
+    if end != "silence":
+        sent.socket.abort() if end == "break" else sent.answer(NotAvailable("no leader"))
+    assert (net.requests(0.03), outcome(quiet)) == ([], NotAvailable)
+    assert outcome(begin(link, follows=first)) == NotAvailable
+
+
+@pytest.mark.parametrize(
+    "reply", [[2], [2, b"", 1, 1], b"ab", PaxosError("odd"), AccessDenied("the user is gone")], ids=repr
+)
+def test_nothing_counts_after_a_reply_that_belongs_to_no_call(net: Net, reply: object) -> None:
+    done = begin(net.connect(), changes=True)
+    (sent := net.request()).socket.reply(reply, [sent.number, b"ok"])
+    net.advance()
+    assert f"call: {reply if type(reply) is AccessDenied else 'this is no node'}" in str(done.exception(0))
+
+
+def test_a_call_that_cannot_be_sent_fails_alone(net: Net) -> None:
+    link = net.connect()
+    calls = [begin(link, "1"), begin(link, words=(None,)), Future(), Future()]
+    link.post(Mock(side_effect=TypeError), calls[2])
+    link.collect("bad", calls[3], Mock(side_effect=TypeError))
+    link.collect("good", Future(), lambda: begin(link))
+    net.request()
+    assert [*map(outcome, calls)] == [TypeError] * 4
+
+
+def test_a_handle_keeps_the_first_group_that_has_answered_it(net: Net) -> None:
+    link, group, later = net.connect(), Target("g"), Target("g")
+    for id_, word in ((0, b"g"), (7, b"g"), (8, b"g\x007"), (7, b"g\x007")):
+        begin(link, group=group)
+        assert (sent := net.request()).group == word
+        sent.answer(None, id_)
+    net.nodes["a"] = RESTORED
+    sent.socket.abort()
+    net.advance()
+    calls = [
+        begin(link, group=group),
+        begin(link, moves=0),
+        begin(link, moves=0, changes=True),
+        begin(link, group=later),
+    ]
+    net.request().answer(None, 9)
+    assert [*map(outcome, calls)] == [paxos.UnknownGroup, NotAvailable, OutcomeUnknown, None]
+    for each, expected in ((group, ("g\x007", 0)), (Target("g"), ("g\x009", 1))):
+        each.adopt(later)
+        assert (each.word, each.moves) == expected
+
+
+# -- the end
+
+
+def test_close_ends_all_that_a_link_has_begun(net: Net) -> None:
+    link, woken = net.connect("ab"), Mock()
+    net.nodes["a"] = DOWN
+    calls = [begin(link), begin(link, changes=True)]
+    net.advance()
+    link.apart().end()
+    calls.append(begin(link.apart()))
+    net.advance()
+    assert ([node for node, _ in net.dialled], link.sockets(), len(link._aparts)) == ([*"abb"], net.sockets, 1)
+    net.nodes["b"] = None
+    calls.append(begin(link.apart()))
+    link.later(0, woken)
+    link.later(60, woken)
+    net.advance()
+    calls.append(begin(link))  # it waits for the next write
+
+    async def closed() -> None:
+        before = net.time()
+        await link.close()
+        assert (link.sockets(), len(asyncio.all_tasks()), net.time()) == ([], 1, before)
+
+    link.collect("kind", Future(), woken)
+    link.end()
+    assert (woken.call_count, link.connected, any(each.open for each in net.sockets)) == (3, False, False)
+    net.run_until_complete(closed())
+    assert [*map(outcome, calls)] == [NotAvailable, OutcomeUnknown, NotAvailable, NodeClosed, NotAvailable]
+    net.advance(0.05)
+    assert (outcome(begin(link)), net.idle()) == (NodeClosed, True)
+    with pytest.raises(NodeClosed):
+        link.apart()
+
+
+def test_a_link_is_idle_when_only_watches_and_cancelled_calls_are_left(net: Net) -> None:
+    link, idle = net.connect(), Mock()
+    net.group().on_leader_change(print)
+    link.collect("kind", Future(), lambda: begin(link))
+    link.when_idle(idle)
+    _, sent = net.requests(1)
+    begin(link).cancel()
+    assert not idle.called
+    sent.answer(None)
+    net.advance(0.06)
+    assert idle.call_count == 1
+
+
+def test_threads_wake_the_loop_once_and_again_after_an_interruption(monkeypatch: pytest.MonkeyPatch) -> None:
+    link = Mock(closed=False)
+    monkeypatch.setattr("paxos.client.link_thread.LoopThread", lambda _: Mock(run=lambda _: link))
+    thread, wake = LinkThread(None), link.loop.call_soon_threadsafe
+    wake.side_effect = [KeyboardInterrupt, RuntimeError, None, None, RuntimeError, KeyboardInterrupt]
+    for error in (KeyboardInterrupt, RuntimeError):
+        with pytest.raises(error):
+            begin(thread)
+    for link.closed in (False, True):
+        calls = [begin(thread), begin(thread)]
+        wake.call_args.args[0]()
+        assert link.begin.call_count == 4
+    thread.close()
+    assert [*map(outcome, calls), outcome(begin(thread))] == [NodeClosed] * 3
+    with pytest.raises(KeyboardInterrupt):
+        begin(thread)
+
+
+def test_an_interrupted_connect_leaves_no_task() -> None:
+    async def connecting() -> None:
+        tasks.append(asyncio.create_task(asyncio.Event().wait()))
+        raise InterruptedError
+
+    tasks: list[asyncio.Task[Any]] = []
+    with pytest.raises(InterruptedError):
+        LinkThread(connecting())
+    assert tasks[0].cancelled()
+
+
+# -- watches
+
+
+def leader(version: int) -> bytes:
+    return msgspec.json.encode(paxos.Leader(1, version))
+
+
+def test_a_callback_hears_each_change_once_through_faults_and_a_restore(
+    net: Net, caplog: pytest.LogCaptureFixture
+) -> None:
+    net.connect()
+    stop, pause = net.group().on_leader_change(told := Mock(side_effect=ValueError)), 0.0
+    for answer in (NotAvailable("no"), leader(0), leader(5), leader(5), paxos.Overloaded("no"), leader(4), leader(5)):
+        assert (sent := net.request(pause)).timeout == 1
+        sent.answer(answer)
+        pause = 0.25 * isinstance(answer, Exception)
+        assert pause or net.sent[0].words == [b'{"known":[%b]}' % answer]
+    net.nodes["a"] = RESTORED
+    net.request().socket.abort()
+    net.request(0.25).answer(leader(2))
+    stop()
+    net.request().answer(leader(3))
+    assert [call.args[0] and call.args[0].version for call in told.mock_calls] == [0, 5, None, 5, None, 2]
+    assert (net.requests(9), len(caplog.messages)) == ([], 6)
+    for answer in (paxos.UnknownGroup("dropped"), AccessDenied("no right")):
+        net.group().on_leader_change(told)
+        net.request().answer(leader(2))
+        net.request().answer(answer)
+    assert (net.requests(9), [each[-8:] for each in caplog.messages[6:]]) == ([], ["no right"])
+
+
+@pytest.mark.parametrize(
+    ("answer", "at_first", "later"),
+    [
+        (b"3", 3, 3),
+        (b"7", 7, "waits"),
+        (NotAvailable("not here"), NotAvailable, "waits"),
+        (NodeClosed("it stops"), "waits", "waits"),
+        (paxos.Overloaded("full"), "waits", "waits"),
+        (paxos.UnknownGroup("dropped"), paxos.UnknownGroup, ENDED),
+        (AccessDenied("no right"), AccessDenied, AccessDenied),
+    ],
+    ids=["new", "same", "refused", "closed", "full", "dropped", "denied"],
+)
+def test_an_iteration_bears_more_after_its_first_value(
+    net: Net, answer: object, at_first: object, later: object
+) -> None:
+    node = RemoteNode(net.connect())
+    for known, expected in ((object(), at_first), (7, later)):
+        node.group_changes()(done := Future(), known)
+        net.requests(2)[0].answer(answer)
+        assert (len(net.requests(0.3)), outcome(done)) == (expected == "waits", expected)
+    net.link.end()
+    node.group_changes()(after := Future(), 7)
+    net.advance()
+    assert (outcome(done), outcome(after)) == (ENDED if later == "waits" else later, ENDED)
+
+
+# -- backups
+
+
+@pytest.mark.parametrize("end", [b"", NotAvailable("refused"), "break", "closed before"], ids=str)
+@pytest.mark.parametrize("partial", [False, True])
+def test_only_the_first_call_of_a_backup_goes_to_another_node(net: Net, end: object, partial: bool) -> None:
+    def post(*arguments: Any) -> None:
+        link.post(*arguments)
+        while sent := net.requests():
+            asked.append(b" ".join([sent[0].socket.node.encode(), *sent[0].words[1:]]))
+            sent[0].socket.abort() if (answer := answers.pop(0)) == "break" else sent[0].answer(answer)
+
+    link, asked, answers = net.connect("ab"), [], [NotAvailable("refused"), b"abc", b"defg", end]
+    FetchedBackup(unused := Mock(), Mock(), partial, 5.0).close()
+    backup = FetchedBackup(post, check := Mock(), partial, 5.0)
+    assert [backup.readable(), *map(backup.read, (2, 3, 2)), check.call_count] == [True, b"ab", b"cde", b"fg", 3]
+    if end == "closed before":
+        net.sockets[-1].abort()
+        net.advance()
+    if end == b"":
+        assert backup.read(9) == backup.read(9) == b""
+        backup.close()
+    for text in ("incomplete", "was closed")[end == b"" :]:
+        with pytest.raises(BackupFailed, match=text):
+            backup.read(9)
+    first = b" BEGIN" + b" PARTIAL" * partial
+    assert asked == [b"a" + first, b"b" + first] + [b"b NEXT"] * (1 if end == "closed before" else 2)
+    assert (backup.closed, link.sockets(), unused.called) == (True, [], False)

@@ -1,0 +1,336 @@
+"""The requests that the writes and reads of a client become. The test plays the node, in virtual time."""
+
+from __future__ import annotations
+
+import math
+from concurrent.futures import Future
+from typing import Any
+
+import pytest
+
+import paxos
+from paxos.client import remote, writes
+from paxos.client.link import Target
+from paxos.client.remote import RemoteGroup, RemoteNode
+from paxos.errors import Applied, InvalidValue, NotAvailable, OutcomeUnknown, PaxosError, ValueTooLarge
+from paxos.rpc.replies import NAME, Limits
+from scripted_nodes import RESTORED, Net, Sent, outcome
+
+SECOND = 10**9
+KEYS = pytest.mark.parametrize("keys", [False, True], ids=["no keys", "keys"])
+
+
+class Echo(paxos.Replicated):
+    @paxos.command
+    def put(self, data: bytes) -> None: ...
+
+    @paxos.query
+    def get(self, data: bytes) -> None: ...
+
+
+def limits(size: int = 10_000, values: int = 10, *, refused: bool = False) -> bytes:
+    """The group's time is 1000 s, and keys live for 100 s."""
+    return Limits(1000 * SECOND, 1100 * SECOND, size, values, refused).encode()
+
+
+def execute(group: RemoteGroup, *values: bytes, keys: bool = False, timeout: float = 20.0) -> list[Future[Any]]:
+    calls: list[Future[Any]] = [Future() for _ in values]
+    for done, value in zip(calls, values, strict=True):
+        group.execute(done, value, b"key " + value if keys else None, timeout, None)
+    return calls
+
+
+def tell_limits(net: Net, *given: int) -> None:
+    assert (sent := net.request()).name == "LIMITS"
+    sent.answer([limits(*given)])
+
+
+def values_in(sent: Sent) -> list[bytes]:
+    if sent.name == "BATCH":
+        return sent.words[4:]
+    values = sent.words[(len(sent.words) + 3) // 2 :]
+    assert sent.words[3 : -len(values)] == [b"key " + value for value in values]
+    return values
+
+
+def echo(sent: Sent) -> None:
+    sent.answer([limits(), *values_in(sent)])
+
+
+@pytest.fixture
+def group(net: Net) -> RemoteGroup:
+    net.connect()
+    return net.group()
+
+
+def test_each_difference_keeps_calls_apart(net: Net) -> None:
+    link, usual = net.connect(), {"group": Target("g"), "form": None, "owner": Echo, "timeout": 1.0, "machine": ""}
+    others = [{"group": Target(word)} for word in ("h", "g\x001", "g\x002")]
+    others += [{"owner": paxos.Replicated}, {"timeout": 1.5}, {"machine": 0}]
+    for begin, own, more in (
+        (writes.execute, {"value": b"v", "key": None}, [{"key": b"k"}, {"owner": None}]),
+        (
+            writes.read,
+            {"query": b"v", "consistency": "stale", "staleness": ""},
+            [{"consistency": "lease"}, {"staleness": 1.0}],
+        ),
+    ):
+        for difference in [{}, *others, *more] * 2:
+            begin(link, Future(), **usual | own | difference)
+        for sent in net.requests() if begin is writes.execute else ():
+            sent.answer([limits()])
+        assert [sent.words.count(b"v") for sent in net.requests()] == [2] * 9
+
+
+@pytest.mark.parametrize(
+    ("keys", "size", "count", "lengths"),
+    [
+        (False, 25, 5, [5]),
+        (False, 24, 5, [4, 1]),
+        (False, 25, 2, [2, 2, 1]),
+        (True, 360, 9, [5]),
+        (True, 359, 9, [4, 1]),
+        (True, 360, 3, [3, 2]),
+        (True, 71, 9, [1] * 5),
+    ],
+)
+def test_each_part_of_a_divided_batch_meets_a_broken_connection(
+    net: Net, group: RemoteGroup, keys: bool, size: int, count: int, lengths: list[int]
+) -> None:
+    values = [b"%d" % number for number in range(5)]
+    cancelled, *calls = execute(group, b"x", *values, keys=keys)
+    cancelled.cancel()
+    tell_limits(net, size, count)
+    first = net.requests()
+    assert [len(values_in(sent)) for sent in first] == lengths
+    assert len({sent.words[3] for sent in first}) == len(lengths)
+    first[0].socket.abort()
+    again = net.requests(0.01)
+    assert sorted(sent.words for sent in again) == sorted(sent.words for sent in first)
+    for sent in again[::-1]:
+        echo(sent)
+    assert [*map(outcome, calls)] == values
+
+
+@pytest.mark.parametrize(("size", "requests"), [(280, 1), (279, 2)])
+def test_keys_take_room_in_a_batch(net: Net, group: RemoteGroup, size: int, requests: int) -> None:
+    execute(group, b"a" * 100, b"b" * 100, keys=True)
+    tell_limits(net, size, 2)
+    assert len(net.requests()) == requests
+
+
+@KEYS
+@pytest.mark.parametrize("fault", [NotAvailable, OutcomeUnknown])
+def test_a_patient_call_outlives_a_hasty_one_in_the_same_fault(
+    net: Net, group: RemoteGroup, keys: bool, fault: type
+) -> None:
+    (hasty,), (patient,) = execute(group, b"a", keys=keys, timeout=1), execute(group, b"b", keys=keys, timeout=12)
+    for sent in net.requests():
+        sent.answer([limits()])
+    short, long = net.requests(1.001)
+    assert (short.timeout, long.timeout) == (1, 2)
+    short.answer(fault("late"))
+    long.answer(fault("late"))
+    for pause, timeout, takes in ((0.005, 4, 1.9), (0.01, 4, 2.1), (0.02, 6.964, 0)):
+        sent = net.request(pause)
+        assert (sent.timeout, sent.words[0]) == (timeout, long.words[0])
+        net.advance(takes)
+        sent.answer(OutcomeUnknown("late")) if takes else echo(sent)
+    assert (outcome(hasty), outcome(patient)) == (fault, b"b")
+
+
+@pytest.mark.parametrize(
+    ("call", "age", "timeout", "expiry"),
+    [
+        ("execute", 200, 5, 1215),
+        ("execute", 0, -5, 1010),
+        ("execute", 0, math.inf, 4600),
+        ("many", 200, 5, 1215),
+        ("keyed", 49, 5, 1064),
+        ("keyed", 49, 500, 1100),
+        ("keyed", 51, 5, None),
+        ("abandon", 0, 500, 1100),
+    ],
+)
+def test_the_expiry_counts_on_from_the_last_reply(
+    net: Net, group: RemoteGroup, call: str, age: int, timeout: float, expiry: int | None
+) -> None:
+    execute(group, b"first")
+    tell_limits(net)
+    echo(net.request())
+    net.advance(age)
+    for cancelled in (True, False):
+        done: Future[Any] = Future()
+        assert not cancelled or done.cancel()
+        if call == "many":
+            group.execute_many(done, [b"a"], timeout, None)
+        elif call == "abandon":
+            group.abandon(done, b"k", timeout)
+        else:
+            group.execute(done, b"a", b"k" if call == "keyed" else None, timeout, None)
+    sent = net.request()
+    assert sent.words[:1] == ([] if expiry is None else [b"%d" % (expiry * SECOND)])
+    assert sent.timeout == min(max(timeout, 0), 2)
+
+
+@KEYS
+@pytest.mark.parametrize("refusal", [ValueTooLarge, NotAvailable])
+def test_a_refused_batch_asks_for_new_limits_once(net: Net, group: RemoteGroup, keys: bool, refusal: type) -> None:
+    calls = execute(group, b"a", b"b", keys=keys)
+    tell_limits(net)
+    net.request().answer(refusal("old limits"))
+    tell_limits(net, 1000, 1)
+    one, other = net.requests()
+    one.answer(refusal("again"))
+    echo(other)
+    assert ([*map(outcome, calls)], net.requests(1)) == ([refusal, b"b"], [])
+
+
+@pytest.mark.parametrize(
+    ("answers", "error"),
+    [
+        ([NotAvailable("at once")], NotAvailable),
+        ([PaxosError("a bug")], NotAvailable),
+        ([[b"no limits"]], OutcomeUnknown),
+        ([[limits()], paxos.Overloaded("at once")], paxos.Overloaded),
+        ([[limits()], PaxosError("a bug")], OutcomeUnknown),
+        ([[limits()], OutcomeUnknown("late"), ValueTooLarge("a smaller limit")], OutcomeUnknown),
+        ([[limits()], [limits()]], OutcomeUnknown),
+        ([[limits()], [limits(), b"one", b"too many"]], OutcomeUnknown),
+        ([[limits()], [limits(refused=True), InvalidValue("bad")]], InvalidValue),
+    ],
+)
+@pytest.mark.parametrize("many", [False, True])
+def test_a_write_that_cannot_succeed_ends_and_frees_its_number(
+    net: Net, group: RemoteGroup, answers: list[object], error: type, many: bool
+) -> None:
+    done: Future[Any] = Future()
+    group.execute_many(done, [b"a"], 20, None) if many else group.execute(done, b"a", None, 20, None)
+    for answer in answers:
+        net.requests(0.01)[0].answer(answer)
+    assert (outcome(done), net.requests(1)) == (error, [])
+    execute(net.group(), b"next")
+    tell_limits(net)
+    _, number, watermark = NAME.unpack(net.request().words[3])
+    assert watermark == number
+
+
+@pytest.mark.parametrize("applied", [0, 1, 2])
+def test_any_attempt_of_a_shrinking_batch_may_be_the_applied_one(net: Net, group: RemoteGroup, applied: int) -> None:
+    calls, attempts, bad = execute(group, b"a", b"b", b"c", b"d"), [], InvalidValue("bad")
+    tell_limits(net)
+    net.request().answer(OutcomeUnknown("late"))
+    for errors in ([bad, None, None, None], [None, bad, None], None):
+        attempts += net.requests(0.01)
+        attempts[-1].answer([limits(refused=bool(errors)), *(errors or values_in(attempts[applied]))])
+    assert [*map(outcome, calls)] == [OutcomeUnknown, b"b", OutcomeUnknown, b"d"]
+
+
+def test_only_keys_without_a_final_outcome_and_with_a_caller_are_sent_again(net: Net, group: RemoteGroup) -> None:
+    *calls, cancelled = execute(group, b"a", b"b", b"c", b"d", b"e", keys=True)
+    tell_limits(net)
+    late, refused = OutcomeUnknown("late"), NotAvailable("expired")
+    net.request().answer([limits(), b"a", refused, late, late, late])
+    cancelled.cancel()
+    assert values_in(sent := net.request(0.005)) == [b"c", b"d"]
+    sent.answer([limits(), InvalidValue("bad"), b"d"])
+    assert [*map(outcome, calls)] == [b"a", NotAvailable, OutcomeUnknown, b"d"]
+    (done,) = execute(group, b"f", keys=True)
+    net.request().answer([limits(), refused])
+    tell_limits(net)
+    echo(net.request())
+    assert (outcome(done), net.requests(1)) == (b"f", [])
+
+
+def test_the_later_batches_of_execute_many_do_not_follow_a_move(net: Net, group: RemoteGroup) -> None:
+    group.execute_many(done := Future(), [b"a", b"b", b"c", b"d", b"e"], 20, None)
+    tell_limits(net, 1000, 2)
+    net.request().answer([limits(), b"a", Applied("too large")])
+    net.nodes["a"] = RESTORED
+    net.request().socket.abort()
+    assert net.requests(0.1) == []
+    assert [*map(type, done.exception(0).outcomes)] == [bytes, Applied, OutcomeUnknown, OutcomeUnknown, NotAvailable]
+    execute(group, b"new")
+    tell_limits(net)
+
+
+@pytest.mark.parametrize(
+    ("answer", "alone"),
+    [
+        (ValueTooLarge("large"), True),
+        (TypeError("odd"), True),
+        (NotAvailable("no"), False),
+        ([1], False),
+        (bytes(256), False),
+    ],
+    ids=["too large", "one query", "all queries", "too few", "no list"],
+)
+def test_queries_are_asked_alone_only_if_one_of_them_may_be_the_cause(net: Net, answer: object, alone: bool) -> None:
+    link, target, calls = net.connect(), Target(), [Future() for _ in range(257)]
+    for number, done in enumerate(calls):
+        writes.read(link, done, target, b"%d" % number, None, Echo, "stale", "", 1.0, "")
+    full, rest = net.requests(0.4)
+    for done in calls[2:256]:
+        done.cancel()
+    full.answer(answer)
+    again = net.requests()
+    assert [(sent.timeout, sent.words[5:]) for sent in again] == [(0.6, [b"0"]), (0.6, [b"1"])] * alone
+    rest.socket.abort()
+    for sent in net.requests():
+        sent.answer(sent.words[5:])
+    assert [*map(outcome, calls[:2]), outcome(calls[256])] == [*([b"0", b"1"] if alone else [NotAvailable] * 2), b"256"]
+
+
+CALLS = {
+    "execute": lambda group, done, value: group.execute(done, value, None, 1, None),
+    "execute_many": lambda group, done, value: group.execute_many(done, iter([b"", value]), 1, None),
+    "propose": lambda group, done, value: group.propose(done, value, 1, None),
+    "propose_many": lambda group, done, value: group.propose_many(done, iter([value]), 1, None),
+    "read": lambda group, done, query: group.read(done, [query], True, "stale", 2, 1, None, False),
+    "read_many": lambda group, done, query: group.read(done, iter([query]), False, "stale", 2, 1, None, False),
+    "read with cursor": lambda group, done, query: group.read(done, [query], True, "stale", 2, 1, None, True),
+}
+
+
+@pytest.mark.parametrize("typed", [False, True])
+@pytest.mark.parametrize("call", CALLS)
+def test_each_call_checks_its_size_and_knows_whether_it_may_be_repeated(
+    net: Net, group: RemoteGroup, monkeypatch: pytest.MonkeyPatch, call: str, typed: bool
+) -> None:
+    right, wrong = (Echo.get, Echo.put) if "read" in call else (Echo.put, Echo.get)
+    make = right if typed else bytes
+    monkeypatch.setattr(remote, "LARGEST", len(right(b"a").data) if typed else 1)
+    with pytest.raises(ValueTooLarge):
+        CALLS[call](group, Future(), make(b"ab"))
+    if typed:
+        with pytest.raises(TypeError, match=r"is a (command|query)"):
+            CALLS[call](group, Future(), wrong(b""))
+    CALLS[call](group, done := Future(), make(b"a"))
+    if "execute" in call:
+        tell_limits(net)
+    sent = net.request()
+    assert (b"Echo" in sent.words, b"2.0" in sent.words) == (typed, "read" in call)
+    sent.socket.abort()
+    assert (len(net.requests(0.01)), outcome(done)) == ((0, OutcomeUnknown) if "propose" in call else (1, "waits"))
+
+
+def test_many_values_count_with_their_lengths() -> None:
+    assert remote._sized([b""] * 90_000)
+    assert remote._sized([range(remote.LARGEST - 32), b"", b""])
+    for values in ([b""] * 90_001, [range(remote.LARGEST - 31), b"", b""]):
+        with pytest.raises(ValueTooLarge):
+            remote._sized(values)
+
+
+def test_bad_options_are_refused_before_anything_is_sent(net: Net) -> None:
+    node = RemoteNode(net.connect())
+    for call in (
+        lambda: node.status(Future(), math.nan),
+        lambda: node.open_backup(False, math.nan),
+        lambda: node.read(Future(), [b""], True, "fresh", None, 1, None, False),
+    ):
+        with pytest.raises(paxos.ConfigError):
+            call()
+    for timeout in (None, 3.0):
+        node.wait_ready(Future(), timeout)
+    assert [sent.timeout for sent in net.requests()] == [math.inf, 3]

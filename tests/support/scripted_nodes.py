@@ -1,0 +1,167 @@
+"""A client whose nodes are played by the test, request by request, in virtual time."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future
+from dataclasses import dataclass
+from types import SimpleNamespace
+from typing import Any
+
+import hiredis
+import msgspec
+import pytest
+
+from paxos.client.link import Link, Target
+from paxos.client.remote import RemoteGroup
+from paxos.rpc.cluster_identity import ClusterIdentity, Identity
+from paxos.rpc.login import Login
+from paxos.rpc.replies import encode
+
+START = 100.0
+DOWN = OSError(errno.ECONNREFUSED, "refused")
+FIRST, RESTORED = Identity("first", 1), Identity("restored", 2, ("first",))
+
+
+def outcome(done: Future[Any]) -> object:
+    """The result, or the class of the error, or "waits"."""
+    if not done.done():
+        return "waits"
+    return done.result() if done.exception() is None else type(done.exception())
+
+
+@dataclass
+class Sent:
+    """A request that a node has got."""
+
+    socket: Socket
+    number: int
+    group: bytes
+    name: str
+    timeout: float
+    words: list[bytes]
+
+    def answer(self, *reply: object) -> None:
+        """Sends a result or an error, and perhaps the id of the group."""
+        self.socket.reply([self.number, *reply])
+        self.socket.net.advance()
+
+
+class Socket:
+    """The transport of one connection."""
+
+    def __init__(self, net: Net, node: str, wire: asyncio.BufferedProtocol) -> None:
+        self.net, self.node, self._wire = net, node, wire
+        self.open, self.writes = True, 0
+
+    def write(self, data: bytes) -> None:
+        assert self.open
+        self.writes += 1
+        (reader := hiredis.Reader()).feed(data)
+        for _, number, group, name, timeout, *words in iter(reader.gets, False):
+            greeting = self.net.nodes[self.node]
+            if name != b"HELLO" or greeting is None:
+                self.net.sent.append(Sent(self, int(number), group, name.decode(), round(float(timeout), 3), words))
+            else:
+                self.reply([int(number), msgspec.json.encode(greeting) if type(greeting) is Identity else greeting])
+
+    def reply(self, *replies: object) -> None:
+        self.net.call_soon(self._receive, b"".join(map(encode, replies)))
+
+    def _receive(self, data: bytes) -> None:
+        while data and self.open:
+            buffer = self._wire.get_buffer(-1)
+            piece, data = data[: len(buffer)], data[len(buffer) :]
+            buffer[: len(piece)] = piece
+            self._wire.buffer_updated(len(piece))
+
+    def abort(self, error: Exception | None = None) -> None:
+        if self.open:
+            self.open = False
+            self.net.call_soon(self._wire.connection_lost, error)
+
+    def get_extra_info(self, name: str) -> Socket:
+        return self
+
+
+class Net(asyncio.BaseEventLoop):
+    """The event loop of the client. It runs only inside the methods that the test calls."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._now, self._selector = START, SimpleNamespace(select=self._wait)
+        #: By node: its answer to HELLO, or the error of a connection to it. None: the test answers.
+        self.nodes: dict[str, object] = {}
+        #: The node and the millisecond of each attempt to connect.
+        self.dialled: list[tuple[str, int]] = []
+        self.sockets: list[Socket] = []
+        self.sent: list[Sent] = []
+        self.failures: list[object] = []
+        self.set_exception_handler(lambda _, context: self.failures.append(context))
+
+    def time(self) -> float:
+        return self._now
+
+    def _wait(self, seconds: float) -> None:
+        self._now += seconds
+
+    def _process_events(self, events: None) -> None:
+        """There are no descriptors."""
+
+    async def create_connection(self, factory: Callable[[], Any], node: str, *_: object, **__: object) -> None:
+        self.dialled.append((node, round(1000 * (self._now - START))))
+        if isinstance(error := self.nodes[node], OSError):
+            raise error
+        self.sockets.append(Socket(self, node, wire := factory()))
+        wire.connection_made(self.sockets[-1])
+
+    # -- for the test
+
+    def connect(self, nodes: str = "a", **login: str) -> Link:
+        """Makes ``link``. Each letter names a node."""
+
+        async def make() -> Link:
+            return Link([f"{node}:1" for node in nodes], ClusterIdentity(), Login(**login))
+
+        self.nodes = dict.fromkeys(nodes, FIRST)
+        self.link = self.run_until_complete(make())
+        return self.link
+
+    def group(self, target: Target | None = None) -> RemoteGroup:
+        return RemoteGroup(self.link, target or Target())
+
+    def advance(self, seconds: float = 0) -> None:
+        self.run_until_complete(asyncio.sleep(seconds))
+        while self._ready:
+            self.run_until_complete(asyncio.sleep(0))
+
+    def requests(self, after: float = 0) -> list[Sent]:
+        """Lets time pass, and returns the requests since the last look."""
+        self.advance(after)
+        sent, self.sent = self.sent, []
+        return sent
+
+    def request(self, after: float = 0) -> Sent:
+        """Returns the one request that comes after exactly so many seconds."""
+        assert not after or not self.requests(after - 0.001)
+        (sent,) = self.requests(after and 0.001)
+        return sent
+
+    def idle(self) -> bool:
+        """Whether no timer is left."""
+        return all(timer.cancelled() for timer in self._scheduled)
+
+
+@pytest.fixture
+def net(monkeypatch: pytest.MonkeyPatch) -> Iterator[Net]:
+    monkeypatch.setattr("paxos.client.link.keep_alive", lambda socket, *times: setattr(socket, "keep_alive", times))
+    made = Net()
+    try:
+        yield made
+        made.run_until_complete(made.link.close())
+        assert not any(socket.open for socket in made.sockets)
+        assert not made.failures
+    finally:
+        made.close()
