@@ -57,9 +57,11 @@ def test_more_feeds_than_a_call_takes_all_begin_again_after_a_fault(net: Net) ->
     for _ in range(1001):
         subscribe(net)
     for pause in (0, 0.1):
-        assert (changes(first := net.request(pause)), first.timeout) == ((True, [*range(1000)], []), 1)
+        first = net.request(pause)
+        assert (changes(first), first.timeout) == ((True, [*range(1000)], []), 1)
         first.answer(news())
-        assert changes(second := net.request()) == (False, [1000], [])
+        second = net.request()
+        assert changes(second) == (False, [1000], [])
         second.socket.abort()
 
 
@@ -98,7 +100,8 @@ def test_each_feed_bears_a_fault_for_its_own_time(net: Net) -> None:
     feeds = [subscribe(net, timeout=timeout) for timeout in (0.5, 0.9)]
     assert [refuse(2), refuse(1)] == [[True, True], [False, True]]
     assert "for 0.5 s" in str(feeds[0].error)
-    assert changes(sent := net.request()) == (True, [1], [])
+    sent = net.request()
+    assert changes(sent) == (True, [1], [])
     sent.answer(news(1))
     net.advance(3)
     assert [refuse(4), refuse(1), net.requests(), net.link.channels] == [[False, True], [False, False], [], {}]
@@ -115,13 +118,15 @@ def test_the_node_hears_once_of_each_feed_that_it_must_remove(net: Net) -> None:
     for seconds, answer, removed in ((0, news(0, 1), [0, 1]), (0, news(0), []), (0.9, refusal, []), (0.2, news(), [3])):
         net.advance(seconds)
         sent.answer(answer)
-        assert changes(sent := net.request()) == (False, [], removed)
+        sent = net.request()
+        assert changes(sent) == (False, [], removed)
     assert (type(refused.error), refused.started, sum(feed.attached for feed in feeds)) == (paxos.EventsLost, False, 1)
     last.close()
     for removed in ([], [4]):
         net.advance(0.6)
         sent.answer(news())
-        assert changes(sent := net.request()) == (False, [], removed)
+        sent = net.request()
+        assert changes(sent) == (False, [], removed)
     assert not net.link.channels
     subscribe(net)
     sent.answer(news())

@@ -41,7 +41,8 @@ def execute(group: RemoteGroup, *values: bytes, keys: bool = False, timeout: flo
 
 
 def tell_limits(net: Net, *given: int) -> None:
-    assert (sent := net.request()).name == "LIMITS"
+    sent = net.request()
+    assert sent.name == "LIMITS"
     sent.answer([limits(*given)])
 
 
@@ -232,7 +233,8 @@ def test_only_keys_without_a_final_outcome_and_with_a_caller_are_sent_again(net:
     late, refused = OutcomeUnknown("late"), NotAvailable("expired")
     net.request().answer([limits(), b"a", refused, late, late, late])
     cancelled.cancel()
-    assert values_in(sent := net.request(0.005)) == [b"c", b"d"]
+    sent = net.request(0.005)
+    assert values_in(sent) == [b"c", b"d"]
     sent.answer([limits(), InvalidValue("bad"), b"d"])
     assert [*map(outcome, calls)] == [b"a", NotAvailable, OutcomeUnknown, b"d"]
     (done,) = execute(group, b"f", keys=True)

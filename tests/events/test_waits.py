@@ -160,7 +160,8 @@ def test_a_given_class_decodes_the_events_once(machine: object, shown: str) -> N
     source.start()
     source.feed.class_of = Mock(side_effect=TypeError)
     source.emit()
-    assert repr(event := next(events)) == f"Event(topic='a', value={shown}, cursor={cursor_text(ORIGIN, 1)!r})"
+    event = next(events)
+    assert repr(event) == f"Event(topic='a', value={shown}, cursor={cursor_text(ORIGIN, 1)!r})"
     assert machine == 3 or event.value is event.value
 
 

@@ -34,6 +34,7 @@ AREAS: Final = {
         "events server",
     ),
 }
+_HANGS: Final = 30  # seconds beyond its usual time after which a test hangs, and is not just slow
 _SPARE: Final = 60  # seconds for pytest to start and to end
 
 
@@ -105,9 +106,9 @@ def related(mutation: Mutation, tests: dict[str, Passed]) -> list[str]:
     return sorted(costs, key=costs.__getitem__)
 
 
-def first_failure(project: Path, names: Sequence[str], tests: dict[str, Passed]) -> str | None:
+def first_failure(project: Path, names: Sequence[str], tests: dict[str, Passed], patience: float = 5) -> str | None:
     files = sorted({name.partition("::")[0] for name in names})
-    results = run(project, files, {name: 5 + 5 * tests[name]["seconds"] for name in names})
+    results = run(project, files, {name: patience + 5 * tests[name]["seconds"] for name in names})
     if not results:  # an import has failed
         return names[0]
     return next((name for name, passed in results.items() if not passed), None)
@@ -124,7 +125,7 @@ def judge(project: Path, mutation: Mutation, tests: dict[str, Passed], seconds: 
     with copied(project) as mutant, copied(project) as original:
         (mutant / mutation.file).write_text(mutation.apply((project / mutation.file).read_text()))
         while names and (name := first_failure(mutant, names, tests)):
-            if not first_failure(original, [name], tests) and first_failure(mutant, [name], tests):
+            if not first_failure(original, [name], tests) and first_failure(mutant, [name], tests, _HANGS):
                 return True, name
             names = names[names.index(name) + 1 :]
     return False, summary
