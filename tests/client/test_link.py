@@ -225,12 +225,12 @@ def test_close_ends_all_that_a_link_has_begun(net: Net) -> None:
     net.nodes["a"] = DOWN
     calls = [begin(link), begin(link, changes=True)]
     net.advance()
-    link.apart().end()
-    calls.append(begin(link.apart()))
+    net.inside(link.apart).end()
+    calls.append(begin(net.inside(link.apart)))
     net.advance()
     assert ([node for node, _ in net.dialled], link.sockets(), len(link._aparts)) == ([*"abb"], net.sockets, 1)
     net.nodes["b"] = None
-    calls.append(begin(link.apart()))
+    calls.append(begin(net.inside(link.apart)))
     link.later(0, woken)
     link.later(60, woken)
     net.advance()
@@ -249,7 +249,7 @@ def test_close_ends_all_that_a_link_has_begun(net: Net) -> None:
     net.advance(0.05)
     assert (outcome(begin(link)), net.idle()) == (NodeClosed, True)
     with pytest.raises(NodeClosed):
-        link.apart()
+        net.inside(link.apart)
 
 
 def test_a_link_is_idle_when_only_watches_and_cancelled_calls_are_left(net: Net) -> None:
@@ -306,24 +306,33 @@ def test_a_callback_hears_each_change_once_through_faults_and_a_restore(
 ) -> None:
     net.connect()
     stop, pause = net.group().on_leader_change(told := Mock(side_effect=ValueError)), 0.0
-    for answer in (NotAvailable("no"), leader(0), leader(5), leader(5), paxos.Overloaded("no"), leader(4), leader(5)):
+    for answer in (
+        NotAvailable("no"),
+        leader(0),
+        leader(5),
+        leader(5),
+        *[paxos.Overloaded("no")] * 2,
+        leader(4),
+        leader(5),
+    ):
         sent = net.request(pause)
         assert sent.timeout == 1
         sent.answer(answer)
-        pause = 0.25 * isinstance(answer, Exception)
-        assert pause or net.sent[0].words == [b'{"known":[%b]}' % answer]
+        pause = 0.25 * (isinstance(answer, Exception) and b"null" in sent.words[0])  # a failure without news
+        assert isinstance(answer, Exception) or net.sent[0].words == [b'{"known":[%b]}' % answer]
     net.nodes["a"] = RESTORED
     net.request().socket.abort()
-    net.request(0.25).answer(leader(2))
+    net.request().answer(leader(2))
     stop()
     net.request().answer(leader(3))
     assert [call.args[0] and call.args[0].version for call in told.mock_calls] == [0, 5, None, 5, None, 2]
-    assert (net.requests(9), len(caplog.messages)) == ([], 6)
+    assert (net.requests(9), caplog.text.count("The client continues")) == ([], 6)
+    caplog.clear()
     for answer in (paxos.UnknownGroup("dropped"), AccessDenied("no right")):
         net.group().on_leader_change(told)
         net.request().answer(leader(2))
         net.request().answer(answer)
-    assert (net.requests(9), [each[-8:] for each in caplog.messages[6:]]) == ([], ["no right"])
+    assert (net.requests(9), [each[-8:] for each in caplog.messages]) == ([], ["no right"])
 
 
 @pytest.mark.parametrize(
@@ -360,7 +369,7 @@ def test_an_iteration_bears_more_after_its_first_value(
 @pytest.mark.parametrize("partial", [False, True])
 def test_only_the_first_call_of_a_backup_goes_to_another_node(net: Net, end: object, partial: bool) -> None:
     def post(*arguments: Any) -> None:
-        link.post(*arguments)
+        net.inside(link.post, *arguments)
         while sent := net.requests():
             asked.append(b" ".join([sent[0].socket.node.encode(), *sent[0].words[1:]]))
             sent[0].socket.abort() if (answer := answers.pop(0)) == "break" else sent[0].answer(answer)

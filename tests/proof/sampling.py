@@ -35,6 +35,7 @@ AREAS: Final = {
     ),
 }
 _HANGS: Final = 30  # seconds beyond its usual time after which a test hangs, and is not just slow
+_FIRST: Final = 25  # so many tests run before the files of the others are even loaded
 _SPARE: Final = 60  # seconds for pytest to start and to end
 
 
@@ -46,10 +47,16 @@ class Passed(TypedDict):
 
 
 @contextlib.contextmanager
-def copied(project: Path) -> Iterator[Path]:
-    """Makes a copy with the tests, because they start their processes on the package beside them."""
+def copied(project: Path, changed: dict[str, str]) -> Iterator[Path]:
+    """Makes a copy with some changed files. It has the tests, because they start processes on the package beside them."""
     with tempfile.TemporaryDirectory(prefix="mut") as folder:
-        yield shutil.copytree(project, Path(folder, "p"), ignore=shutil.ignore_patterns(".*", "build", "wheelhouse"))
+        copy, ignore = Path(folder, "p"), shutil.ignore_patterns(".*", "build", "wheelhouse")
+        # Only the first copy is a real one. So you can go on editing, and the others cost little.
+        shutil.copytree(project, copy, ignore=ignore, copy_function=shutil.copy2 if project == TOP else os.link)
+        for name, text in changed.items():
+            (copy / name).unlink()
+            (copy / name).write_text(text)
+        yield copy
 
 
 def run(project: Path, files: Iterable[str], limits: dict[str, float]) -> dict[str, Passed | None]:
@@ -76,7 +83,7 @@ def record(project: Path, sources: dict[str, str], file: str) -> dict[str, Passe
     kept = TOP / "build/reached" / key
     if kept.exists():
         return json.loads(kept.read_text())
-    with copied(project) as copy:
+    with copied(project, sources) as copy:
         for name, source in sources.items():
             probes = copy / PROBES / name
             probes.parent.mkdir(parents=True, exist_ok=True)
@@ -122,12 +129,13 @@ def judge(project: Path, mutation: Mutation, tests: dict[str, Passed], seconds: 
     reaching, spent = related(mutation, tests), 0.0
     names = [name for name in reaching if (spent := spent + tests[name]["seconds"]) <= seconds]
     summary = f"{len(names)} of the {len(reaching)} tests that reach it have run"
-    with copied(project) as mutant, copied(project) as original:
-        (mutant / mutation.file).write_text(mutation.apply((project / mutation.file).read_text()))
-        while names and (name := first_failure(mutant, names, tests)):
-            if not first_failure(original, [name], tests) and first_failure(mutant, [name], tests, _HANGS):
-                return True, name
-            names = names[names.index(name) + 1 :]
+    changed = {mutation.file: mutation.apply((project / mutation.file).read_text())}
+    with copied(project, changed) as mutant, copied(project, {}) as original:
+        for left in (names[:_FIRST], names[_FIRST:]):
+            while left and (name := first_failure(mutant, left, tests)):
+                if not first_failure(original, [name], tests) and first_failure(mutant, [name], tests, _HANGS):
+                    return True, name
+                del left[: left.index(name) + 1]
     return False, summary
 
 
@@ -154,7 +162,7 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=300, help="a mutant survives after tests of this length")
     parser.add_argument("--workers", type=int, default=4)
     options = parser.parse_args()
-    with copied(TOP) as project, ThreadPoolExecutor(options.workers) as pool:
+    with copied(TOP, {}) as project, ThreadPoolExecutor(options.workers) as pool:
         sample: list[Mutation] = []
         for area in options.areas:
             found = [each for source in sources_of(project, [area]).items() for each in mutations(*source)]

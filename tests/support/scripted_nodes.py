@@ -105,7 +105,7 @@ class Net(asyncio.BaseEventLoop):
         return self._now
 
     def _wait(self, seconds: float) -> None:
-        self._now += seconds
+        self._now = round(self._now + seconds, 9)
 
     def _process_events(self, events: None) -> None:
         """There are no descriptors."""
@@ -121,13 +121,17 @@ class Net(asyncio.BaseEventLoop):
 
     def connect(self, nodes: str = "a", **login: str) -> Link:
         """Makes ``link``. Each letter names a node."""
-
-        async def make() -> Link:
-            return Link([f"{node}:1" for node in nodes], ClusterIdentity(), Login(**login))
-
         self.nodes = dict.fromkeys(nodes, FIRST)
-        self.link = self.run_until_complete(make())
+        self.link = self.inside(Link, [f"{node}:1" for node in nodes], ClusterIdentity(), Login(**login))
         return self.link
+
+    def inside(self, function: Callable[..., Any], *arguments: object) -> Any:
+        """Calls a function that needs a running loop."""
+
+        async def call() -> object:
+            return function(*arguments)
+
+        return self.run_until_complete(call())
 
     def group(self, target: Target | None = None) -> RemoteGroup:
         return RemoteGroup(self.link, target or Target())
