@@ -88,15 +88,15 @@ def test_backup_beside_writes(report: Report, service: Service, tmp_path: Path, 
         for number in range(megabytes * 10**6 // VALUE):
             await service.call(leader, "SET", f"data {number}", os.urandom(VALUE))
         if not tiny:
-            for port in [*service.ports.values()] * 2:  # the first call may only wait for a checkpoint of the filling
-                await paxos("admin", "checkpoint", "--at", f"127.0.0.1:{port}")
+            for at in [*service.addresses.values()] * 2:  # the first call may only wait for a checkpoint of the filling
+                await paxos("admin", "checkpoint", "--at", at)
 
     async def one_round(number: int) -> tuple[float, float]:
         """Returns the p99 without and with a backup."""
-        leader, follower = service.ports[await service.leader()], service.ports[await service.follower()]
+        leader, follower = service.ports[await service.leader()], service.addresses[await service.follower()]
         await measure(leader, asyncio.sleep(seconds * 2))  # recovery
         nothing = await measure(leader, asyncio.sleep(seconds))
-        backup = await measure(leader, paxos("backup", "create", "--at", f"127.0.0.1:{follower}", file))
+        backup = await measure(leader, paxos("backup", "create", "--at", follower, file))
         figures["bytes of the backup"] = file.stat().st_size
         file.unlink()
         for phase, found in (("nothing", nothing), ("backup", backup)):

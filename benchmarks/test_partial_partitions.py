@@ -27,10 +27,10 @@ from typing import Any
 
 import pytest
 
+from harness.redis_client import ReplyError, RespClient
 from harness.report import Report
 from netns import Network
 from paxos import Options
-from paxos.cli.resp_client import ReplyError, RespClient
 from process_cluster import Cluster, Node
 
 ELECTION_TIMEOUT = Options().election_timeout

@@ -17,11 +17,11 @@ import pytest
 
 import paxos
 from harness.nodes import STEP, TRIES, Nodes
+from harness.redis_client import ReplyError
 from harness.report import Report
 from harness.service import Service
 from nodes import cluster, leader_of
 from paxos import Options
-from paxos.cli.resp_client import ReplyError
 
 CONNECTIONS = 50
 SIZE = 100

@@ -155,6 +155,8 @@ def test_recipes_service_and_command_line_use_the_public_api(package: str) -> No
     }
     public.add("kernel")  # not for users, but no other module may make these system calls
     public.add("hints")  # not for users; it only hides the differences between Pythons
+    if package == "cli":
+        public.add("client")  # for the calls of VERBS that the public classes do not offer
     modules = {path.stem for path in (TOP / "paxos").glob("*")}
     wrong = [
         f"{path.relative_to(TOP)}:{line}: {module}"

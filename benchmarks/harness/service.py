@@ -9,17 +9,18 @@ from pathlib import Path
 from typing import Any
 
 from paxos.cli.processes import NodeProcess, write_settings
-from paxos.cli.resp_client import ReplyError, RespClient
 from ports import free_ports
 
 from .nodes import NODES, STEP
+from .redis_client import ReplyError, RespClient
 
 
 class Service:
-    """``ports`` has the Redis port of each node."""
+    """``ports`` has the Redis port of each node, and ``addresses`` its address for operators."""
 
     def __init__(self, ports: dict[int, int]) -> None:
         self.ports = ports
+        self.addresses: dict[int, str] = {}
 
     async def call(self, node: int, *words: str | bytes) -> Any:
         with contextlib.closing(await RespClient.connect(self.ports[node])) as client:
@@ -54,6 +55,7 @@ def running_service(directory: Path) -> Iterator[Service]:
     with contextlib.ExitStack() as stack:
         for number, port in service.ports.items():
             node = NodeProcess(file, number, f"--set=redis.bind=127.0.0.1:{port}")
+            service.addresses[number] = node.address
             stack.callback(node.kill)
             node.start(detached=False)
         yield service

@@ -18,12 +18,12 @@ import psutil
 from harness import groups, probes
 from harness.load import fill, run, run_long
 from harness.machines import Length
+from harness.redis_client import RespClient
 from harness.store import Store
 from harness.worker import client_settings, request, settings
 from paxos.cli.bench import STEP, BenchFailed, Worker, find_leader
 from paxos.cli.bench_load import LoadOptions
 from paxos.cli.processes import free_ports
-from paxos.cli.resp_client import RespClient
 
 from .loads import Load
 from .programs import redis_program

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import os
 import threading
@@ -15,14 +14,13 @@ from typing import Self
 from paxos.api.group import FirstGroup, SyncFirstGroup
 from paxos.api.opening import Opening
 from paxos.api.waiting import LoopWaiter
-from paxos.client.link import Call, Link, Target
+from paxos.client.link import Call, Link
 from paxos.client.link_thread import LinkThread
 from paxos.client.remote import RemoteNode
 from paxos.errors import NodeClosed
 from paxos.rpc.addresses import give_up
 from paxos.rpc.cluster_identity import ClusterIdentity
 from paxos.rpc.login import File, Login
-from paxos.rpc.replies import VERSION
 from paxos.tasks.completion import Completion, complete_with
 
 __all__ = ["Client", "SyncClient", "connect", "connect_sync"]
@@ -90,15 +88,7 @@ async def _linked(
     addresses: str | Sequence[str], timeout: float, cluster_identity: ClusterIdentity, login: Login
 ) -> Link:
     """Returns a link that has reached a node."""
-    link = Link(addresses, cluster_identity, login)
-    try:
-        reached: asyncio.Future[object] = asyncio.get_running_loop().create_future()
-        link.begin(Call(reached, Target(), "HELLO", timeout, (VERSION,), False))
-        await reached
-    except BaseException:
-        await link.close()
-        raise
-    return link
+    return await Link(addresses, cluster_identity, login).reached(timeout)
 
 
 def connect(

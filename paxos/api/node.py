@@ -68,7 +68,7 @@ def server_of(node: Node, endpoint: Endpoint) -> Server:
     """Returns a server for the clients of a node."""
     from paxos.server.server import Server  # open_endpoint has loaded it
 
-    return Server(endpoint, node, node._local, here=True)
+    return Server(endpoint, node._local, here=True)
 
 
 class Node(FirstGroup, AnyNode):

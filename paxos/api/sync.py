@@ -12,8 +12,7 @@ from types import TracebackType
 from typing import Self, Unpack
 
 from paxos.api.common import AnyNode, metrics_server, open_endpoint
-from paxos.api.group import FirstGroup, SyncFirstGroup
-from paxos.api.waiting import OtherLoopWaiter
+from paxos.api.group import SyncFirstGroup
 from paxos.calls.local import Applying, LocalNode
 from paxos.cluster.kinds import Kinds
 from paxos.config import NodeOptions, Options
@@ -86,8 +85,7 @@ class SyncNode(SyncFirstGroup, AnyNode):
             if endpoint is not None:
                 from paxos.server.server import Server  # open_endpoint has loaded it
 
-                served = FirstGroup(node._local, OtherLoopWaiter())
-                node._server = Server(endpoint, served, node._local, here=False)
+                node._server = Server(endpoint, node._local, here=False)
                 node._serving = LoopThread(f"paxos-serve-{node_id}")
                 node._serving.run(node._server.start())
             return node._opened(checked, metrics)

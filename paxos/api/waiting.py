@@ -23,12 +23,11 @@ from typing import Any, BinaryIO, Concatenate, Final, ParamSpec, Protocol, TypeV
 from paxos.errors import NotAvailable, OutcomeUnknown, PaxosError
 from paxos.status import BackupInfo
 from paxos.tasks._pending import FutureMaker
-from paxos.tasks.completion import ThreadFuture, complete, nanoseconds
+from paxos.tasks.completion import complete, nanoseconds
 from paxos.tasks.subscriptions import ENDED, NextChange
 
 __all__ = [
     "LoopWaiter",
-    "OtherLoopWaiter",
     "ThreadWaiter",
     "Waiter",
     "blocking",
@@ -101,39 +100,6 @@ class LoopWaiter:
         from paxos.checkpoints.backup_file import save_apart  # most clients need not load the formats of files
 
         return await save_apart(open_(), to)
-
-
-class _FromThread(ThreadFuture[Any]):
-    """A completion that another thread ends, and that a task can await."""
-
-    def __init__(self, timeout: float, late: type[PaxosError]) -> None:
-        super().__init__()
-        self._timeout, self._late = timeout, late
-
-    async def _wait(self) -> Any:
-        ended = asyncio.wrap_future(self)
-        try:
-            await asyncio.wait([ended], timeout=min(max(self._timeout, 0) + GRACE, threading.TIMEOUT_MAX))
-            if not ended.done():
-                raise self._late(STUCK)
-            return ended.result()
-        finally:
-            ended.cancel()
-
-    def __await__(self) -> Generator[Any, None, Any]:
-        return self._wait().__await__()
-
-    __iter__ = __await__
-
-
-class OtherLoopWaiter(LoopWaiter):
-    """Lets tasks wait for a node that applies values on another thread. The server of a ``SyncNode`` needs this."""
-
-    def __init__(self) -> None:
-        self.expect = lambda timeout, late=OutcomeUnknown: _FromThread(timeout, late)
-
-    def expect_fact(self, timeout: float, /) -> Any:
-        return self.expect(timeout, NotAvailable)
 
 
 class _Answer:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import io
 import math
 import threading
 import weakref
@@ -446,6 +445,6 @@ class LocalNode(LocalGroup):
     def transfer_all(self, done: Completion, node_id: int, timeout: float) -> None:
         self._runtime.balancer.transfer_all(done, node_id, timeout)
 
-    def open_backup(self, partial: bool, timeout: float) -> io.RawIOBase:
+    def open_backup(self, partial: bool, timeout: float) -> BackupStream:
         self._runtime.engine.ensure_process()
         return BackupStream(self._runtime.groups, partial, timeout, self._applying.thread)

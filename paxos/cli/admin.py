@@ -4,17 +4,36 @@ from __future__ import annotations
 
 import asyncio
 import json
+import math
+from collections import Counter, defaultdict
+from collections.abc import Iterator
 from typing import Any, Final
 
 import click
 
-from paxos.cli.member import GRACE
+from paxos import (
+    AccessDenied,
+    ConfigError,
+    Group,
+    NodeClosed,
+    NodeStatus,
+    NotAvailable,
+    OutcomeUnknown,
+    PaxosError,
+    UnknownGroup,
+    VersionRefused,
+)
+from paxos.cli.member import protect_keys
 from paxos.cli.params import Commands, json_option
-from paxos.cli.resp_client import as_dict, request
-from paxos.cli.target import Target, at_option
-from paxos.errors import group_title, kind_title
-from paxos.rpc.replies import OPERATOR_TIMEOUT
+from paxos.cli.target import Operator, RequestFailed, Target, at_option
+from paxos.errors import group_title, kind_title, listed
 
+#: The time limit of upgrade, skip and reset-time, in seconds.
+TIMEOUT: Final = 30.0
+#: Number of groups that are asked at the same time. One slow group then delays no other group.
+AT_ONCE: Final = 4
+#: Seconds between two checks whether the state machine of such a group hangs.
+HANG_CHECK: Final = 0.25
 #: Without ``--json``, the command names at most this number of groups.
 SHOWN: Final = 20
 RISK: Final = "nodes of the group that are only cut off may still answer reads, and acknowledge writes that are lost"
@@ -25,11 +44,15 @@ def command() -> None:
     """Make checkpoints, upgrade, repair and drop groups, at a running node."""
 
 
+def _group(client: Operator, name: str) -> Group:
+    return client.group(name) if name else client
+
+
 @command.command(
     "checkpoint",
     epilog="""\b
 Examples:
-  paxos admin checkpoint --at 10.0.0.1:6379
+  paxos admin checkpoint -c node.toml
   paxos admin checkpoint --at unix:/run/app/paxos.sock --group shop --timeout 600 --json
 """,
 )
@@ -47,11 +70,21 @@ def checkpoint(at: Target, group: str | None, timeout: float, as_json: bool) -> 
     that they cover. If a group fails or its state machine hangs, the other groups still get their checkpoints, and the exit
     status is 1. With --group, the command waits for a state machine that hangs.
     """
-    late = ". The node may still be making checkpoints. You may repeat the command"
-    words = () if group is None else ("GROUP", group)
-    fields, reply = asyncio.run(request(at, "PAXOS.CHECKPOINT", *words, timeout=timeout, late=late))
-    node, told = int(fields["paxos_node_id"]), as_dict(reply)
-    groups, elsewhere = [as_dict(row) for row in told["groups"]], [name.decode() for name in told["elsewhere"]]
+
+    async def work(client: Operator) -> tuple[int, list[dict[str, Any]], list[str]]:
+        try:
+            async with asyncio.timeout(timeout):
+                own = (await client.status()).node_id
+                if group is None and (infos := await client.groups()):
+                    held = {info.name: own in info.voters and own not in info.leaving for info in infos}
+                    return own, *await _checkpoint_all(client, {"": True} | held)
+                return own, [await _checkpoint(client, group or "", patient=True)], []
+        except TimeoutError:
+            raise OutcomeUnknown(f"no answer within {timeout:g} s") from None
+
+    node, groups, elsewhere = at.run(
+        work, late=". The node may still be making checkpoints. You may repeat the command"
+    )
     if as_json:
         click.echo(json.dumps({"node": node, "groups": groups, "elsewhere": elsewhere}))
         return
@@ -63,6 +96,62 @@ def checkpoint(at: Target, group: str | None, timeout: float, as_json: bool) -> 
     if elsewhere:
         named = ", ".join(map(repr, elsewhere[:SHOWN])) + (", …" if len(elsewhere) > SHOWN else "")
         click.echo(f"no checkpoint of the groups that do not run on node {node} ({len(elsewhere)}): {named}")
+
+
+async def _checkpoint(client: Operator, name: str, patient: bool) -> dict[str, Any]:
+    """Returns the old and the new checkpoint of a group. Unless ``patient``, fails as soon as its state machine hangs."""
+    group = _group(client, name)
+    status = await group.status(timeout=math.inf)  # a snapshot may block the event loop of the node for any time
+    row = {"name": name, "before": status.checkpoint, "checkpoint": 0}
+    if name and not status.applied and status.state_machine_error is None:
+        return row  # a new group has no state until its first leader has taken over
+    making = asyncio.ensure_future(group.admin.checkpoint())
+    try:
+        while patient or not status.hangs or making.done():
+            if (await asyncio.wait([making], timeout=None if patient else HANG_CHECK))[0]:
+                return row | {"checkpoint": making.result()}
+            status = await group.status(timeout=math.inf)
+    except PaxosError:
+        raise
+    except Exception as error:  # snapshot() of the state machine may raise any exception
+        head = f"no checkpoint of {group_title(name)} could be made: " if patient else ""
+        raise RequestFailed(f"{head}{error!r}") from error
+    finally:
+        making.cancel()
+    raise RequestFailed(
+        "a method of its state machine has not returned within stuck_limit. If the method is only slow, --group waits for it"
+    )
+
+
+async def _checkpoint_all(client: Operator, held: dict[str, bool]) -> tuple[list[dict[str, Any]], list[str]]:
+    """Tries all groups, also after a failure. Returns their checkpoints, and the groups that only other nodes hold."""
+    made: dict[str, dict[str, Any]] = {}
+    failed: dict[str, PaxosError] = {}
+    elsewhere: list[str] = []
+
+    async def work_through(waiting: Iterator[str]) -> None:
+        for name in waiting:
+            try:
+                made[name] = await _checkpoint(client, name, patient=False)
+            except (NodeClosed, AccessDenied, OutcomeUnknown):  # the same would happen to each group
+                raise
+            except UnknownGroup:  # the group was dropped meanwhile
+                continue
+            except PaxosError as error:
+                if isinstance(error, NotAvailable) and not held[name]:
+                    elsewhere.append(name)
+                else:
+                    failed[name] = error
+
+    waiting = iter(held)
+    await asyncio.gather(*(work_through(waiting) for _ in range(AT_ONCE)))
+    if failed:
+        reasons = [f"{group_title(name)}: {failed[name]}" for name in held if name in failed]
+        raise RequestFailed(
+            f"{len(made)} of the {len(made) + len(failed)} groups on this node have a checkpoint of their present state. "
+            f"The others have failed: {listed(reasons, '; ')}"
+        )
+    return [made[name] for name in held if name in made], elsewhere
 
 
 def _outcome(row: dict[str, Any]) -> str:
@@ -78,7 +167,7 @@ def _outcome(row: dict[str, Any]) -> str:
     "upgrade",
     epilog="""\b
 Examples:
-  paxos admin upgrade --at unix:/run/app/paxos.sock
+  paxos admin upgrade -c node.toml
   paxos admin upgrade --group shop --at unix:/run/app/paxos.sock
 """,
 )
@@ -91,20 +180,41 @@ def upgrade(group: str | None, at: Target) -> None:
     All groups of a kind share one version of the rules, and the whole cluster has one format. Afterwards no node can go back
     to the old code. If some members still have it, the command names them. See docs/how-to/change-your-code.md.
     """
-    words = () if group is None else ("GROUP", group)
-    timeout = 2 * OPERATOR_TIMEOUT + 10  # the node first catches up, and then upgrades
-    _, reply = asyncio.run(request(at, "PAXOS.UPGRADE", *words, timeout=timeout, late=". You may repeat the command"))
-    told = as_dict(reply)
-    kinds = [as_dict(row) for row in told["kinds"]]
-    for row in kinds:
-        groups = f" ({row['groups']} group{'' if row['groups'] == 1 else 's'})" if row["kind"] else ""
-        change = _change(row["before"], row["version"])
-        click.echo(f"{kind_title(row['kind'])}{groups}: version {row['version']} of the rules{change}")
-    click.echo(f"the cluster: format {told['format']}{_change(told['format_before'], told['format'])}")
-    if any(row["kind"] and row["groups"] and row["before"] != row["version"] for row in kinds):
+    at.run(lambda client: _upgrade(client, group), late=". You may repeat the command")
+
+
+async def _upgrade(client: Operator, group: str | None) -> None:
+    await client.ask("CATCHUP", TIMEOUT)  # a node that has just started does not know the present groups and versions
+    kinds = {"": ""} | {info.name: info.kind for info in await client.groups()}
+    if group is not None and group not in kinds:
+        raise UnknownGroup(f"there is no group {group!r}: `paxos status --all` lists the groups")
+    only = None if group is None else kinds[group]
+    before = await client.status()
+    old, counts = _versions(before), Counter(kinds.values())
+    try:
+        await client.admin.upgrade(kind=only, timeout=TIMEOUT)
+    except VersionRefused as error:
+        new = _versions(await client.status())
+        if raised := [
+            f"{kind_title(kind)} from version {old[kind]} to {new[kind]}" for kind in new if new[kind] != old[kind]
+        ]:
+            raise VersionRefused(f"{error}. Raised nevertheless: {', '.join(raised)}") from error
+        raise
+    after = await client.status()
+    new = _versions(after)
+    shown = sorted({*counts, *new}) if only is None else [only]
+    for kind in shown:
+        groups = f" ({counts[kind]} group{'' if counts[kind] == 1 else 's'})" if kind else ""
+        click.echo(f"{kind_title(kind)}{groups}: version {new[kind]} of the rules{_change(old[kind], new[kind])}")
+    click.echo(f"the cluster: format {after.format}{_change(before.format, after.format)}")
+    if any(kind and counts[kind] and old[kind] != new[kind] for kind in shown):
         click.echo(
             "All groups of a kind follow its version, each with its next instance. A group needs a leader for this"
         )
+
+
+def _versions(status: NodeStatus) -> dict[str, int]:
+    return defaultdict(lambda: 1, {"": status.version, **status.kind_versions})
 
 
 def _change(before: int, now: int) -> str:
@@ -115,7 +225,7 @@ def _change(before: int, now: int) -> str:
     "skip",
     epilog="""\b
 Examples:
-  paxos admin skip 1003 5 1a2b3c4d --at 10.0.0.1:6379
+  paxos admin skip 1003 5 1a2b3c4d -c node.toml
   paxos admin skip 17 0 9f8e7d6c --group shop --at unix:/run/app/paxos.sock
 """,
 )
@@ -131,22 +241,49 @@ def skip(instance: int, index: int, checksum: str, group: str | None, at: Target
     The alarm apply-failed names INSTANCE, INDEX, CHECKSUM and the group. Ask a node that has raised this alarm. After a
     restart, the failed nodes build their state again, without the value. See docs/how-to/repair.md.
     """
-    late = ". The value may still be skipped: repeat the command"
-    words = str(instance), str(index), checksum, *(() if group is None else ("GROUP", group))
-    timeout = OPERATOR_TIMEOUT + 10  # the node gives up first
-    _, reply = asyncio.run(request(at, "PAXOS.SKIP", *words, timeout=timeout, late=late))
+
+    async def work(client: Operator) -> str:
+        name = group or ""
+        try:
+            await _group(client, name).admin.skip(instance, index, checksum, timeout=TIMEOUT)
+        except ConfigError:  # the group has neither failed at this value nor skipped it
+            if group is not None or not (name := await _failed_group(client)):
+                raise
+            await client.group(name).admin.skip(instance, index, checksum, timeout=TIMEOUT)
+        return name
+
+    name = at.run(work, late=". The value may still be skipped: repeat the command")
     click.echo(
-        f"{group_title(as_dict(reply)['group'])}: the value at index {index} of instance {instance} is skipped\n"
+        f"{group_title(name)}: the value at index {index} of instance {instance} is skipped\n"
         "Now restart each node that has raised the alarm value-skipped. `paxos run` does this by itself. "
         "These nodes then build their state again, without the value"
     )
+
+
+async def _failed_group(client: Operator) -> str:
+    """Returns the name of the group that ``skip`` means without ``--group``.
+
+    The alarm of the first group advises a command without this option, so the first group comes first, also when that
+    command is repeated. Two other groups may fail at values with the same numbers. A skipped value is lost, so this function
+    does not choose between them.
+    """
+    if (await client.status()).state_machine_error is not None:
+        return ""
+    # A group that does not run here has failed at no value.
+    failed = [info.name for info in await client.groups() if info.failed and info.instance is not None]
+    if len(failed) > 1:
+        raise ConfigError(
+            f"several groups have failed on this node: {listed([*map(repr, failed)])}. Nothing was skipped. Name "
+            "the group of the value with --group, as the alarm apply-failed does"
+        )
+    return failed[0] if failed else ""
 
 
 @command.command(
     "drop",
     epilog="""\b
 Examples:
-  paxos admin drop shop --at unix:/run/app/paxos.sock
+  paxos admin drop shop -c node.toml
   paxos admin drop shop --force --at unix:/run/app/paxos.sock    # the nodes of the group are gone for good
 """,
 )
@@ -162,9 +299,14 @@ def drop(group: str, force: bool, at: Target, timeout: float) -> None:
     Ask any node. The drop needs a majority of the cluster, and a majority of the nodes of the group. After a drop has begun,
     the cluster finishes it by itself, even if this command fails. See docs/how-to/groups.md.
     """
-    words = group, *(["FORCE"] if force else []), "TIMEOUT", f"{timeout:g}"
-    late = ". The drop may still happen: check with paxos status"
-    asyncio.run(request(at, "PAXOS.DROP", *words, timeout=timeout + GRACE, late=late))
+
+    async def work(client: Operator) -> None:
+        if not force:
+            way_out = "Only a group that is lost for good needs a drop, by force. Restart all nodes after that"
+            await protect_keys(client, group, way_out)
+        await client.drop_group(group, force=force, timeout=timeout)
+
+    at.run(work, late=". The drop may still happen: check with paxos status")
     click.echo(f"{group_title(group)} is dropped" + (f" by force. The risk: {RISK}" if force else ""))
 
 
@@ -172,7 +314,7 @@ def drop(group: str, force: bool, at: Target, timeout: float) -> None:
     "reset-time",
     epilog="""\b
 Examples:
-  paxos admin reset-time --at 10.0.0.1:6379
+  paxos admin reset-time -c node.toml
   paxos admin reset-time --group shop --at unix:/run/app/paxos.sock
 """,
 )
@@ -185,6 +327,5 @@ def reset_time(group: str, at: Target) -> None:
     The agreed time goes back to the wall clocks of a majority. Leases, timers and keys stay as they are. See
     docs/how-to/time.md.
     """
-    late = ". You may repeat the command"
-    asyncio.run(request(at, "PAXOS.RESETTIME", "GROUP", group, timeout=OPERATOR_TIMEOUT + 10, late=late))
+    at.run(lambda client: _group(client, group).admin.reset_time(timeout=TIMEOUT), late=". You may repeat the command")
     click.echo(f"{group_title(group)}: the agreed time is set to the wall clocks of a majority")

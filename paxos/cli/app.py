@@ -23,17 +23,11 @@ Examples:
   paxos demo
   paxos doctor -c node.toml --node-id 1
   paxos run node.toml --node-id 1
-  paxos sql shop "select count(*) from orders" --at unix:/run/shop/paxos.sock
-  paxos inspect state --app shop:Shop --at unix:/run/shop/paxos.sock
-  paxos inspect history --app shop:Shop --at unix:/run/shop/paxos.sock --text alice
-  paxos bench --clients 1000 --value-size 100 --seconds 5
-  paxos inspect verify /var/lib/paxos        # stop the node first
-  paxos inspect log /var/lib/paxos
-  paxos inspect rehearse copy-of-node1 --app shop:Shop
-  paxos admin checkpoint --at 10.0.0.1:6379
-  paxos backup create --at 10.0.0.1:6379 monday.paxos
-  paxos status --at 10.0.0.1:6379
-  paxos member add 4 10.0.0.4:7101 --at 10.0.0.1:6379
+  paxos status -c node.toml
+  paxos sql shop "select count(*) from orders" -c node.toml
+  paxos inspect state -c node.toml
+  paxos backup create -c node.toml monday.paxos
+  paxos member add 4 10.0.0.4:7101 -c node.toml
   paxos recover /mnt/old2            # after a majority of the nodes was lost for good: shows what is left
 """
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import os
 import pkgutil
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import redirect_stdout
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
@@ -15,11 +15,9 @@ from paxos import StateMachine
 from paxos.cli.params import parsed
 from paxos.offline.replay import raised_at
 
-_Command = TypeVar("_Command", bound=Callable[..., Any])
-
 revision_option = click.option(
-    "--results-revision", type=click.IntRange(0, 2**32 - 1), default=0, show_default=True,
-    help="The option results_revision that nodes have with this code.",
+    "--results-revision", type=click.IntRange(0, 2**32 - 1),
+    help="The option results_revision that nodes have with this code.  [default: from the settings, or 0]",
 )  # fmt: skip
 
 
@@ -49,17 +47,13 @@ def load_app(text: str) -> Any:
     return found
 
 
-def app_option(*, required: bool = True) -> Callable[[_Command], _Command]:
-    """Adds ``--app`` to a command, which gets the factory of the state machines as ``app``.
+def _load(ctx: click.Context, param: click.Parameter, text: str | None) -> object:
+    ctx.meta["app"] = text  # for advice that repeats the option
+    return parsed(load_app)(ctx, param, text)
 
-    The text of the option is in ``meta["app"]`` of the context.
-    """
 
-    def load(ctx: click.Context, param: click.Parameter, text: str | None) -> object:
-        ctx.meta["app"] = text
-        return parsed(load_app)(ctx, param, text)
-
-    return click.option(
-        "--app", metavar="MODULE:CLASS", callback=load, required=required,
-        help="The state machine of the group: a class, a function that makes one, or a dict of them by id.",
-    )  # fmt: skip
+app_option = click.option(
+    "--app", metavar="MODULE:CLASS", callback=_load,
+    help="The state machine of the group: a class, a function that makes one, or a dict of them by id.  [default: from the "
+    "settings]",
+)  # fmt: skip

@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-import asyncio
-import io
 import json
 import sys
 import time
-from contextlib import closing
 from dataclasses import asdict
 from datetime import UTC, datetime
 from pathlib import Path
@@ -16,9 +13,9 @@ from typing import Final
 import click
 
 from paxos import BackupInfo, PaxosError
+from paxos.cli.config_option import config_options, setting
 from paxos.cli.files import exit_on_sigterm, refusing, showing_progress
 from paxos.cli.params import Commands, json_option, parse_cluster, parsed
-from paxos.cli.resp_client import ask, connect_node
 from paxos.cli.target import Target, at_option
 from paxos.offline import restore, save_backup
 
@@ -58,7 +55,7 @@ def print_backup(name: str, info: BackupInfo, as_json: bool, err: bool = False) 
     "create",
     epilog="""\b
 Examples:
-  paxos backup create --at 10.0.0.2:6379 /backup/monday.paxos
+  paxos backup create -c node.toml /backup/monday.paxos
   paxos backup create --at unix:/run/app/paxos.sock - | gpg --encrypt --recipient ops > monday.paxos.gpg
 """,
 )
@@ -80,35 +77,28 @@ def create(file: str, at: Target, partial: bool, rate: float | None, timeout: fl
     if file == "-" and sys.stdout.isatty():
         raise click.UsageError("stdout is a terminal: name a file, or use a pipe")
     to = sys.stdout.buffer if file == "-" else file
-    words = ["BEGIN", "PARTIAL", "PROGRESS"] if partial else ["BEGIN", "PROGRESS"]
-    part, asked = io.BytesIO(), 0.0
+    words = ["BEGIN", "PARTIAL"] if partial else ["BEGIN"]
 
-    async def fetch() -> io.BytesIO:
-        reply = await ask(client, at, "BACKUP", *words, timeout=timeout)
-        while isinstance(reply, list):
-            progress("the node makes a checkpoint", *reply)
-            reply = await ask(client, at, "BACKUP", "NEXT", timeout=timeout)
-        return io.BytesIO(reply)
+    def checkpoint(done: int, of: int) -> None:
+        progress("the node makes a checkpoint", done, of)
 
     def read(size: int) -> bytes:
-        nonlocal part, asked, words
-        if data := part.read(size):
-            return data
+        asked, data = time.monotonic(), stream.read(size)
+        checkpoint(1, 1)
         if rate is not None:
-            time.sleep(max(asked + part.tell() / (rate * 1e6) - time.monotonic(), 0))
-            asked = time.monotonic()
-        part, words = runner.run(fetch()), ["NEXT"]
-        progress("the node makes a checkpoint", 1, 1)
-        return part.read(size)
+            time.sleep(max(asked + len(data) / (rate * 1e6) - time.monotonic(), 0))
+        return data
 
-    with exit_on_sigterm(), asyncio.Runner() as runner, showing_progress() as progress:
-        client, _ = runner.run(connect_node(at))
-        with closing(client):
-            progress("the node makes a checkpoint", 0, 1)
-            try:
-                info = save_backup(read, to, progress)
-            except OSError as error:
-                raise PaxosError(f"stdout: {error.strerror}. The backup is incomplete") from error
+    with (
+        exit_on_sigterm(),
+        showing_progress() as progress,
+        at.fetch(*words, stall=timeout, progress=checkpoint) as stream,
+    ):
+        checkpoint(0, 1)
+        try:
+            info = save_backup(read, to, progress)
+        except OSError as error:
+            raise PaxosError(f"stdout: {error.strerror}. The backup is incomplete") from error
     print_backup("stdout" if file == "-" else file, info, as_json, err=file == "-")
 
 
@@ -122,15 +112,18 @@ Examples:
 )
 @click.argument("files", metavar="FILE...", nargs=-1, required=True,
                 type=click.Path(exists=True, dir_okay=False, allow_dash=True))  # fmt: skip
-@click.option("--cluster", metavar="1=HOST:PORT,2=…", callback=parsed(parse_cluster), required=True,
-              help="Ids and addresses of the new nodes. Only the ids are stored.")  # fmt: skip
+@click.option("--cluster", metavar="1=HOST:PORT,2=…", callback=parsed(parse_cluster),
+              help="Ids and addresses of the new nodes. Only the ids are stored.  [default: from the settings]")  # fmt: skip
+@config_options
 @click.option("--to", metavar="DIR", type=click.Path(path_type=Path), required=True,
               help="A new directory. DIR/ID becomes the data directory of the new node ID.")  # fmt: skip
 @click.option(
     "--accept-loss", is_flag=True, help="Make the new cluster even if some groups are in none of the backups."
 )
 @json_option
-def restore_(files: tuple[str, ...], cluster: dict[int, str], to: Path, accept_loss: bool, as_json: bool) -> None:
+def restore_(
+    files: tuple[str, ...], cluster: dict[int, str] | None, to: Path, accept_loss: bool, as_json: bool
+) -> None:
     """Make a new cluster from a backup. With - the backup comes from stdin.
 
     Run the command once, and move each new data directory to its machine. Old nodes cannot join the new cluster. Existing
@@ -144,6 +137,7 @@ def restore_(files: tuple[str, ...], cluster: dict[int, str], to: Path, accept_l
     """
     if "-" in files and (sys.stdin.isatty() or files.count("-") > 1):
         raise click.UsageError("- stands for one backup in a pipe: use a pipe, or name a file")
+    cluster = cluster or setting("cluster", "--cluster")
     backups = [sys.stdin.buffer if file == "-" else file for file in files]
     with exit_on_sigterm(), refusing(), showing_progress() as progress:
         made = restore(*backups, to=to, nodes=list(cluster), accept_loss=accept_loss, progress=progress)

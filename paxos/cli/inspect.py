@@ -2,29 +2,27 @@
 
 from __future__ import annotations
 
-import asyncio
 import io
 import json
 import re
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, closing, contextmanager, nullcontext, redirect_stdout
+from contextlib import ExitStack, contextmanager, nullcontext, redirect_stdout
 from dataclasses import asdict
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final
 
 import click
-from typing_extensions import Buffer
 
 from paxos import ConfigError, SchemaDiffers, StateMachine, StateMachineFailed
 from paxos.cli import log_listing, rehearse
 from paxos.cli.app_option import app_option, revision_option
 from paxos.cli.backup import print_backup
+from paxos.cli.config_option import app_of, config_options, data_directory, revision_of, settings
 from paxos.cli.files import exit_on_sigterm, refusing, showing_progress
-from paxos.cli.params import Commands, json_option, parsed
-from paxos.cli.resp_client import ask, connect_node
-from paxos.cli.target import Target, login_options
+from paxos.cli.params import Commands, json_option
+from paxos.cli.target import NotRunning, at_option
 from paxos.errors import DamagedCheckpoint, DirectoryInUse, group_title, listed
 from paxos.kv import KvStateMachine
 from paxos.kv.values import MalformedValue, described
@@ -47,7 +45,6 @@ from paxos.offline import (
     verify_backup,
 )
 from paxos.offline.rehearsal import OtherResults, Rehearsal, replayed
-from paxos.rpc.addresses import parse_endpoint
 
 #: No instance has this number.
 NO_END: Final = 1 << 62
@@ -66,36 +63,11 @@ def command() -> None:
 
 
 def _source_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Adds the options ``group``, ``at`` and ``data``, and those to log in."""
-    command = login_options("at")(command)
-    for option in (
-        click.option("--data", metavar="DIR", type=click.Path(exists=True, file_okay=False, path_type=Path),
-                     help="The data directory of a stopped node."),
-        click.option("--at", metavar="ADDRESS", callback=parsed(parse_endpoint),
-                     help="A running node: the address of its --resp or serve=."),
-        click.option("--group", metavar="NAME", default="", help="A named group.  [default: the first group]"),
-    ):  # fmt: skip
-        command = option(command)
-    return command
-
-
-class _Excerpt(io.RawIOBase):
-    """The answers of a node to ``BACKUP`` with these words, and to each ``BACKUP NEXT``."""
-
-    def __init__(self, at: Target, words: list[str], stack: ExitStack) -> None:
-        self._at, self._words, self._part = at, words, io.BytesIO()
-        self._runner = stack.enter_context(asyncio.Runner())
-        self._client = stack.enter_context(closing(self._runner.run(connect_node(at))[0]))
-
-    def readable(self) -> bool:
-        return True
-
-    def readinto(self, buffer: Buffer, /) -> int:
-        if size := self._part.readinto(buffer):
-            return size
-        words, self._words = self._words, ["NEXT"]
-        self._part = io.BytesIO(self._runner.run(ask(self._client, self._at, "BACKUP", *words, timeout=_PATIENCE)))
-        return self._part.readinto(buffer)
+    """Adds the options ``group``, ``at`` and ``path``."""
+    click.option("--path", metavar="DIR", type=click.Path(exists=True, file_okay=False, path_type=Path),
+                 help="The data directory of a stopped node.")(command)  # fmt: skip
+    click.option("--group", metavar="NAME", default="", help="A named group.  [default: the first group]")(command)
+    return at_option(command)
 
 
 @contextmanager
@@ -108,18 +80,26 @@ def _opened(
     """
     if sum(place is not None for place in places.values()) != 1:
         raise click.UsageError(f"give exactly one of {', '.join(f'--{name}' for name in places)}")
+    path = places["path"]
     try:
         with exit_on_sigterm(), ExitStack() as stack:
             if places["at"] is not None:
                 words = ["STATE", group, str(end)] if first is None else ["LOG", group, str(first), str(end)]
-                stream = io.BufferedReader(_Excerpt(places["at"], words, stack))
-                yield stack.enter_context(fetched_group(stream, group, progress))
-            elif places["data"] is not None:
-                yield StoredGroup(stack.enter_context(StoppedNode(places["data"])), group, progress)
+                try:
+                    stream = stack.enter_context(places["at"].fetch(*words, stall=_PATIENCE))
+                except NotRunning:
+                    if click.get_current_context().params["at"] or not settings().path:
+                        raise
+                    path = data_directory(None)
+                    click.echo(f"no node runs at {places['at'].address}, so this is from {path}", err=True)
+            if path is not None:
+                yield StoredGroup(stack.enter_context(StoppedNode(path)), group, progress)
+            elif places["at"] is not None:
+                yield stack.enter_context(fetched_group(io.BufferedReader(stream), group, progress))
             else:
                 yield stack.enter_context(group_in_backup(places["backup"], group, progress))
     except DirectoryInUse as error:
-        raise ConfigError(f"a node is running on {places['data']}: ask that node, with --at ADDRESS") from error
+        raise ConfigError(f"a node is running on {path}: ask that node, with --at ADDRESS") from error
     except DamagedCheckpoint as error:
         raise ConfigError(f"a checkpoint is damaged, so use another node or a backup: {error}") from error
     except SchemaDiffers as error:  # the advice after the first sentence is for a node that does not start
@@ -140,15 +120,15 @@ def _json_text(data: object, indent: int | None = None) -> str:
     "state",
     epilog="""\b
 Examples:
-  paxos inspect state --app bank:Bank --at unix:/run/bank/paxos.sock
+  paxos inspect state -c node.toml
   paxos inspect state --app bank:Bank --at 10.0.0.1:7201 --group europe accounts alice   # only accounts["alice"]
-  paxos inspect state --app bank:Bank --data /var/lib/paxos --instance 1002 --depth 1
+  paxos inspect state --app bank:Bank --path /var/lib/paxos --instance 1002 --depth 1
   paxos inspect state --app bank:Bank --backup monday.paxos
-  paxos inspect state --app paxos.kv:KvStateMachine --group redis --at unix:data.sock keys user:7
+  paxos inspect state -c node.toml --group redis keys user:7
 """,
 )
 @click.argument("part", nargs=-1)
-@app_option()
+@app_option
 @click.option("--instance", type=click.IntRange(0, NO_END - 1),
               help="Print the state after this instance.  [default: the last one]")  # fmt: skip
 @click.option("--depth", type=click.IntRange(0, DEEPEST), default=DEEPEST, show_default=True,
@@ -157,14 +137,20 @@ Examples:
 @revision_option
 @_source_options
 def state(
-    part: tuple[str, ...], app: Any, instance: int | None, depth: int, results_revision: int, group: str, **places: Any
+    part: tuple[str, ...],
+    app: Any,
+    instance: int | None,
+    depth: int,
+    results_revision: int | None,
+    group: str,
+    **places: Any,
 ) -> None:
     """Print the state of a group as JSON, or a PART of it: attributes, keys and indexes, one after the other.
 
     This command builds its own copy of the state, from a checkpoint and the log. It changes nothing. At a running node, the
-    user needs the commands BACKUP and INFO. See docs/how-to/inspect.md.
+    user needs the right +backup. See docs/how-to/inspect.md.
     """
-    report = Rehearsal(group)
+    report, results_revision = Rehearsal(group), revision_of(results_revision)
     try:
         with redirect_stdout(sys.stderr):  # the user's code may print
             shown, next_ = _read(app, results_revision, report, places, instance, part, depth)
@@ -182,6 +168,15 @@ def state(
     click.echo(_json_text(shown, indent=2))
 
 
+def _refuse_files(app: Any) -> None:
+    for machine in machines_of(app).values():
+        if type(machine).open_files is not StateMachine.open_files:
+            raise ConfigError(
+                f"{type(machine).__name__} keeps its state in files, so its attributes are not its state. For a SQL database, "
+                "use `paxos sql`. For a class of your own, call one of its queries with paxos.connect()"
+            )
+
+
 def _read(
     app: Any,
     revision: int,
@@ -192,14 +187,12 @@ def _read(
     depth: int,
 ) -> tuple[object, int]:
     """Returns the part of the state, and the number of the instances that made it."""
-    for machine in machines_of(app).values():
-        if type(machine).open_files is not StateMachine.open_files:
-            raise ConfigError(
-                f"{type(machine).__name__} keeps its state in files, so its attributes are not its state. For a SQL database, "
-                "use `paxos sql`. For a class of your own, call one of its queries with paxos.connect()"
-            )
+    if app is not None:
+        _refuse_files(app)  # before a large state is fetched
     group, end = report.group, None if instance is None else instance + 1
     with showing_progress() as progress, _opened(places, group, None, end or NO_END, progress) as source:
+        if app is None:
+            _refuse_files(app := app_of(source.kind))
         if end is not None and end > (known := max([source.end, *(each.instance for each in source.checkpoints)])):
             raise ConfigError(f"--instance {instance}: the last instance of {group_title(group)} here is {known - 1}")
         with replayed(source, app, revision, end, report) as copy:
@@ -246,13 +239,13 @@ def _gap(first: int, last: int) -> None:
     "history",
     epilog="""\b
 Examples:
-  paxos inspect history --app bank:Bank --at unix:/run/bank/paxos.sock
+  paxos inspect history -c node.toml
   paxos inspect history --app bank:Bank --at 10.0.0.1:7201 --group europe --command transfer --text alice
-  paxos inspect history --app bank:Bank --data /var/lib/paxos --from 1003 --to 1003 --json
-  paxos inspect history --app paxos.kv:KvStateMachine --group redis --at unix:data.sock --command set
+  paxos inspect history --app bank:Bank --path /var/lib/paxos --from 1003 --to 1003 --json
+  paxos inspect history -c node.toml --group redis --command set
 """,
 )
-@app_option(required=False)
+@app_option
 @click.option("--command", "names", metavar="NAME", multiple=True,
               help="Only commands with this name, such as pay or Shop.pay, in any case. You may repeat this.")  # fmt: skip
 @click.option("--text", default="", help="Only commands that contain this text, as they are printed.")
@@ -269,7 +262,7 @@ def history_(
 
     Each line has the instance and the place in it, the time, and the command. Without --app, only arguments of built-in types
     are decoded. A command may have raised an exception, or may have been refused: the log does not say so. This command changes
-    nothing. At a running node, the user needs the commands BACKUP and INFO. See docs/how-to/inspect.md.
+    nothing. At a running node, the user needs the right +backup. See docs/how-to/inspect.md.
     """
     if last is not None and first > last:
         raise click.UsageError(f"--from {first} is above --to {last}")
@@ -280,6 +273,7 @@ def history_(
     bar = nullcontext(lambda what, done, of: None) if sys.stdout.isatty() else showing_progress()
     out, undecoded = sys.stdout, False  # the user's code may print, and the bar replaces sys.stdout
     with redirect_stdout(sys.stderr), bar as progress, _opened(places, group, first, end, progress) as source:
+        app = app or app_of(source.kind, required=False)
         for entry in history(source, first, end, app, _describe, _gap):
             seen.add(entry.command)
             if wanted and (entry.command or "").lower() not in wanted:
@@ -333,14 +327,15 @@ def _tell(finding: Finding) -> None:
     "verify",
     epilog="""\b
 Examples:
-  paxos inspect verify /var/lib/paxos
+  paxos inspect verify -c node.toml
   paxos inspect verify /var/lib/paxos --json | jq '.findings[]'
   paxos inspect verify /backup/monday.paxos
 """,
 )
-@click.argument("path", metavar="DIR|FILE", type=click.Path(exists=True, path_type=Path))
+@click.argument("path", metavar="[DIR|FILE]", required=False, type=click.Path(exists=True, path_type=Path))
+@config_options
 @json_option
-def verify_(path: Path, as_json: bool) -> None:
+def verify_(path: Path | None, as_json: bool) -> None:
     """Check every byte of a stopped node's data directory, or of a backup. The command changes nothing.
 
     For each problem the command prints the place, the effect at the next start, and what to do.
@@ -351,6 +346,7 @@ def verify_(path: Path, as_json: bool) -> None:
       1  something is damaged
       2  DIR cannot be checked, for example because a node runs on it
     """
+    path = data_directory(path)
     if not path.is_dir():
         with refusing(), showing_progress() as progress:
             info = verify_backup(path, progress)

@@ -12,6 +12,7 @@ from typing import Any, Final
 
 import click
 
+from paxos.cli.config_option import config_options, data_directory
 from paxos.cli.files import refusing, showing_progress
 from paxos.errors import DamagedLog
 from paxos.offline import (
@@ -315,14 +316,17 @@ def _change(value: Value) -> dict[str, Any]:
     "log",
     epilog="""\b
 Examples:
-  paxos inspect log /var/lib/paxos                                    # the node, its cluster, its segments
+  paxos inspect log -c node.toml                                      # the node, its cluster, its segments
   paxos inspect log /var/lib/paxos --records --limit 20
   paxos inspect log /var/lib/paxos --records --from 1000 --to 1010
   paxos inspect log /var/lib/paxos --records --type promise --type base --json
   paxos inspect log /var/lib/paxos --instance 1003 --hex              # the bytes of one instance, and where they lie
 """,
 )
-@click.argument("directory", metavar="DIR", type=click.Path(exists=True, file_okay=False, path_type=Path))
+@click.argument(
+    "directory", metavar="[DIR]", required=False, type=click.Path(exists=True, file_okay=False, path_type=Path)
+)
+@config_options
 @click.option("--records", is_flag=True, help="Print the records, in the order of the log.")
 @click.option(
     "--from",
@@ -349,7 +353,7 @@ Examples:
 )  # fmt: skip
 @click.option("--hex", "as_hex", is_flag=True, help="With --instance: print the whole value in hexadecimal.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object in each line.")
-def command(**given: Any) -> None:
+def command(directory: Path | None, **given: Any) -> None:
     """Show the content of a stopped node's log.
 
     Without options it prints the state of the node, its cluster, and the segments of the log. To see the commands in
@@ -361,7 +365,7 @@ def command(**given: Any) -> None:
       1  the log is damaged, or does not have the instance
       2  DIR cannot be read, for example because a node runs on it
     """
-    options = LogOptions(**given)
+    options = LogOptions(data_directory(directory), **given)
     first, last, types, instance = options.first, options.last, options.types, options.instance
     if not options.records and (first is not None or last is not None or types or options.limit is not None):
         raise click.UsageError("--from, --to, --type and --limit go with --records")

@@ -5,33 +5,32 @@ from __future__ import annotations
 import asyncio
 import functools
 import json
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from dataclasses import asdict
 from typing import Any, Final
 
 import click
 
+from paxos import ConfigError, Members, PaxosError
+from paxos.cli.node_settings import REDIS
 from paxos.cli.output import columns, member_cells
-from paxos.cli.params import check_address, json_option, node_id, parsed
-from paxos.cli.resp_client import RequestFailed, as_dict, request
-from paxos.cli.target import Target, at_option
+from paxos.cli.params import check_address, json_option, node_id, parse_nodes, parsed
+from paxos.cli.target import Operator, Target, at_option
 
-#: The node ends a request after a time limit. The command waits this number of seconds longer for the answer.
-GRACE: Final = 5.0
 #: Seconds between two questions what a change waits for.
 ASK_EVERY: Final = 3.0
-_MAYBE: Final = "The change may still happen"
 
 EXAMPLES: Final = """\
-paxos member add 4 10.0.0.4:7101 --at 10.0.0.1:6379
-paxos member add 6 10.0.0.6:7101 --observer --at 10.0.0.1:6379
-paxos member replace 2 5 10.0.0.5:7101 --at 10.0.0.1:6379      # the machine of node 2 is lost
-paxos member remove 1 --at 10.0.0.3:6379
-paxos member remove 1 --force --at 10.0.0.3:6379               # even if no majority of the others is up
-paxos member remove 1 --give-up shop --at 10.0.0.3:6379        # even if the group shop loses its data
-paxos member promote 6 --at 10.0.0.1:6379
-paxos member move 4 10.0.1.4:7101 --at 10.0.0.1:6379
-paxos member voters shop 1,2,5 --at 10.0.0.1:6379
-paxos member voters shop all --at 10.0.0.1:6379
+paxos member add 4 10.0.0.4:7101 -c node.toml
+paxos member add 6 10.0.0.6:7101 --observer -c node.toml
+paxos member replace 2 5 10.0.0.5:7101 -c node.toml      # the machine of node 2 is lost
+paxos member remove 1 -c node.toml
+paxos member remove 1 --force -c node.toml               # even if no majority of the others is up
+paxos member remove 1 --give-up shop -c node.toml        # even if the group shop loses its data
+paxos member promote 6 -c node.toml
+paxos member move 4 10.0.1.4:7101 -c node.toml
+paxos member voters shop 1,2,5 -c node.toml
+paxos member voters shop all -c node.toml
 """
 
 
@@ -41,24 +40,22 @@ def _examples(command: str) -> str:
     return "\n".join(["\b", "Examples:", *lines])
 
 
-async def _run(at: Target, words: tuple[str, ...], timeout: float, as_json: bool) -> None:
-    """Makes a change, and prints the members. ``words`` are the arguments of ``PAXOS.MEMBER``."""
-    change = ("PAXOS.MEMBER", *words, "TIMEOUT", f"{timeout:g}")
-    progress = asyncio.create_task(_show_waiting(at))
+async def _run(client: Operator, change: Callable[[], Awaitable[Members]]) -> tuple[int, dict[str, Any]]:
+    """Makes a change. Returns the id of the node, and the members with what they wait for."""
+    own = (await client.status()).node_id
+    progress = asyncio.create_task(_show_waiting(client))
     try:
-        fields, reply = await request(at, *change, timeout=timeout + GRACE, late=f". {_MAYBE}: check with paxos status")
+        members = await change()
     except asyncio.CancelledError:
-        click.echo(f"interrupted. {_MAYBE}", err=True)
+        click.echo("interrupted. The change may still happen", err=True)
         raise
     finally:
         progress.cancel()
-    told = as_dict(reply)
-    told["pending"], told["members"] = bool(told["pending"]), [as_dict(row) for row in told["members"]]
-    told["waiting"] = [sentence.decode() for sentence in told.get("waiting", ())]
-    click.echo(json.dumps(told) if as_json else "\n".join(_lines(told, fields["paxos_node_id"]) + _advice(told, words)))
+    waiting = await _waiting(client) if own in members.ids else None  # a removed node may have ended
+    return own, asdict(members) | {"waiting": waiting or []}
 
 
-def _lines(told: dict[str, Any], node: str) -> list[str]:
+def _lines(told: dict[str, Any], node: int) -> list[str]:
     pending = "; a change of the voters is not in force yet" if told["pending"] else ""
     return [
         f"members, version {told['version']}, as node {node} knows them{pending}",
@@ -67,29 +64,40 @@ def _lines(told: dict[str, Any], node: str) -> list[str]:
     ]
 
 
-async def _show_waiting(at: Target) -> None:
+async def _waiting(client: Operator) -> list[str] | None:
+    """Returns what the changes of the members wait for. A failure of this question must not look like one of the change."""
+    try:
+        return list(await client.ask("WAITING"))
+    except PaxosError as error:
+        click.echo(f"cannot ask what the change waits for: {error}", err=True)
+        return None
+
+
+async def _show_waiting(client: Operator) -> None:
     """Prints what the changes of the members wait for, each sentence once."""
-    shown: set[bytes] = set()
-    while True:
-        await asyncio.sleep(ASK_EVERY)
-        try:
-            _, reply = await request(at, "PAXOS.MEMBERS")
-        except RequestFailed as error:
-            click.echo(f"cannot ask what the change waits for: {error}", err=True)
-            return
-        for sentence in as_dict(reply).get("waiting", ()):
+    shown: set[str] = set()
+    await asyncio.sleep(ASK_EVERY)
+    while (sentences := await _waiting(client)) is not None:
+        for sentence in sentences:
             if sentence not in shown:
                 shown.add(sentence)
-                click.echo(f"waiting: {sentence.decode()}", err=True)
+                click.echo(f"waiting: {sentence}", err=True)
+        await asyncio.sleep(ASK_EVERY)
 
 
-def _advice(told: dict[str, Any], words: tuple[str, ...]) -> list[str]:
+async def protect_keys(client: Operator, group: str, way_out: str) -> None:
+    """Refuses to take the group of the Redis service from a node, which could then serve no keys."""
+    if group == REDIS and any(info.name == info.kind == REDIS for info in await client.groups()):
+        raise ConfigError(
+            f"group {group!r} has the keys of the Redis service, and each node serves all keys. {way_out}"
+        )
+
+
+def _advice(told: dict[str, Any], given: dict[str, Any]) -> list[str]:
     """Returns the command that starts the new node, if it has not joined yet, or the result of ``voters``."""
-    if words[0] == "VOTERS":
-        return [f"group {words[1]!r} has its new voters: paxos status --all shows them"]
-    if words[0] not in ("ADD", "REPLACE"):
-        return []
-    new = int(words[2] if words[0] == "REPLACE" else words[1])
+    if "group" in given:
+        return [f"group {given['group']!r} has its new voters: paxos status --all shows them"]
+    new = given.get("new")
     if not any(member["node_id"] == new and not member["incarnation"] for member in told["members"]):
         return []
     named = [f"{member['node_id']}={member['address']}" for member in told["members"] if member["address"]]
@@ -104,18 +112,20 @@ def _advice(told: dict[str, Any], words: tuple[str, ...]) -> list[str]:
     ]
 
 
-def _change(words: Callable[..., tuple[object, ...]]) -> click.Command:
-    """Makes a subcommand of ``paxos member`` from a function that returns the arguments of ``PAXOS.MEMBER``."""
+def _change(change: Callable[..., Awaitable[Members]]) -> click.Command:
+    """Makes a subcommand of ``paxos member`` from a function that makes a change with a client."""
 
     @at_option
     @click.option("--timeout", type=click.FloatRange(0.001, 86400), default=30.0, show_default=True,
                   help="Seconds after which the command gives up. The change may still happen.")  # fmt: skip
     @json_option
-    @functools.wraps(words)
+    @functools.wraps(change)
     def run(at: Target, timeout: float, as_json: bool, **given: Any) -> None:
-        asyncio.run(_run(at, tuple(map(str, words(**given))), timeout, as_json))
+        late = ". Check with paxos status whether the change has happened"
+        node, told = at.run(lambda client: _run(client, lambda: change(client, timeout, **given)), late)
+        click.echo(json.dumps(told) if as_json else "\n".join(_lines(told, node) + _advice(told, given)))
 
-    return command.command(epilog=_examples(f"paxos member {words.__name__}"))(run)
+    return command.command(epilog=_examples(f"paxos member {change.__name__}"))(run)
 
 
 @click.group("member", epilog=_examples("paxos member"))
@@ -127,15 +137,15 @@ def command() -> None:
 
 
 @_change
-@click.argument("id_", metavar="ID", type=node_id)
+@click.argument("new", metavar="ID", type=node_id)
 @click.argument("address", metavar="HOST:PORT", callback=parsed(check_address))
 @click.option("--observer", is_flag=True, help="The node learns, but never votes.")
-def add(id_: int, address: str, observer: bool) -> tuple[object, ...]:
+async def add(client: Operator, timeout: float, new: int, address: str, observer: bool) -> Members:
     """Add a node to the cluster. HOST:PORT is where the other nodes find it.
 
     Start the node before or after this command, with an empty directory. It votes as soon as it has caught up.
     """
-    return "ADD", id_, address, *(["OBSERVER"] if observer else [])
+    return await client.admin.add(new, address, observer=observer, timeout=timeout)
 
 
 @_change
@@ -145,48 +155,53 @@ def add(id_: int, address: str, observer: bool) -> tuple[object, ...]:
               "returns, the cluster stops for good.")  # fmt: skip
 @click.option("--give-up", "groups", metavar="GROUP", multiple=True,
               help="Do not wait for this group. It may lose its majority, or all its data. May be repeated.")  # fmt: skip
-def remove(id_: int, force: bool, groups: tuple[str, ...]) -> tuple[object, ...]:
+async def remove(client: Operator, timeout: float, id_: int, force: bool, groups: tuple[str, ...]) -> Members:
     """Remove a member, and wait until the removal is in force. If the member is the leader, it hands over first.
 
     The removal waits until each group does without the member, also with --force.
     """
-    return "REMOVE", id_, *(["FORCE"] if force else []), *(word for name in groups for word in ("GIVEUP", name))
+    return await client.admin.remove(id_, force=force, give_up=groups, timeout=timeout)
 
 
 @_change
 @click.argument("old", metavar="OLD", type=node_id)
 @click.argument("new", metavar="NEW", type=node_id)
 @click.argument("address", metavar="HOST:PORT", callback=parsed(check_address))
-def replace(old: int, new: int, address: str) -> tuple[object, ...]:
+async def replace(client: Operator, timeout: float, old: int, new: int, address: str) -> Members:
     """Replace the voter OLD, which may be dead, by the new node NEW.
 
     The command ends when NEW is a member. Start NEW with an empty directory. As soon as it has caught up, it gets the
     vote, and OLD is removed. Keep the data of OLD as long as `paxos status` lists it.
     """
-    return "REPLACE", old, new, address
+    return await client.admin.replace(old, new, address, timeout=timeout)
 
 
 @_change
 @click.argument("id_", metavar="ID", type=node_id)
-def promote(id_: int) -> tuple[object, ...]:
+async def promote(client: Operator, timeout: float, id_: int) -> Members:
     """Make an observer a voter, as soon as it has caught up."""
-    return "PROMOTE", id_
+    return await client.admin.promote(id_, timeout=timeout)
 
 
 @_change
 @click.argument("id_", metavar="ID", type=node_id)
 @click.argument("address", metavar="HOST:PORT", callback=parsed(check_address))
-def move(id_: int, address: str) -> tuple[object, ...]:
+async def move(client: Operator, timeout: float, id_: int, address: str) -> Members:
     """Change the address at which the other nodes find a member. The member must listen at the new address."""
-    return "MOVE", id_, address
+    return await client.admin.move(id_, address, timeout=timeout)
 
 
 @_change
 @click.argument("group", metavar="GROUP")
-@click.argument("ids", metavar="ID,ID,...")
-def voters(group: str, ids: str) -> tuple[object, ...]:
+@click.argument(
+    "ids", metavar="ID,ID,...", callback=parsed(lambda text: None if text.lower() == "all" else parse_nodes(text))
+)
+async def voters(client: Operator, timeout: float, group: str, ids: tuple[int, ...] | None) -> Members:
     """Give a group other voters, and wait until it has them. The word all means all voters of the cluster.
 
     From now on the cluster keeps this number of voters for the group, as far as it has nodes.
     """
-    return "VOTERS", group, ids
+    if ids is not None:
+        await protect_keys(client, group, "So the group must stay on all nodes: add or remove nodes instead")
+    await client.admin.set_voters(group, ids, timeout=timeout)
+    return await client.members()

@@ -180,7 +180,7 @@ def _typed(kind: Any, value: Any) -> Any:
     if origin is dict:
         items = [f"{name}={item}" for name, item in value.items()] if isinstance(value, dict) else value
         pairs = _typed(Sequence[str], items)
-        return parse_cluster(",".join(pairs)) if inner[0] is int else dict(map(_split, pairs))
+        return parse_cluster(",".join(pairs)) if inner[0] is int else dict(map(split_pair, pairs))
     wrong = ValueError(f"{value!r} is not {_WANTED[kind]}")
     if kind is str and not isinstance(value, str):
         raise wrong
@@ -193,7 +193,8 @@ def _typed(kind: Any, value: Any) -> Any:
         raise wrong from None
 
 
-def _split(text: str) -> tuple[str, str]:
+def split_pair(text: str) -> tuple[str, str]:
+    """Splits ``NAME=VALUE``. Raises ConfigError."""
     name, equals, value = text.partition("=")
     if not equals:
         raise ConfigError(f"{text!r} is not NAME=VALUE")
@@ -296,7 +297,7 @@ def settings_options(*needed: str) -> Callable[[Callable[..., Any]], Callable[..
         def run(file: Path | None, pairs: Sequence[str], **given: Any) -> Any:
             flags = {key: text for key in _FLAGS if (text := given.pop(key)) is not None}
             try:
-                settings = load(file, flags | dict(map(_split, pairs)))
+                settings = load(file, flags | dict(map(split_pair, pairs)))
                 for key in needed:
                     settings.need(key)
             except ConfigError as error:

@@ -16,6 +16,7 @@ import click
 
 from paxos import StorageError, UnknownGroup
 from paxos.cli.app_option import app_option, revision_option
+from paxos.cli.config_option import app_of, config_options, data_directory, given_again, revision_of
 from paxos.cli.files import exit_on_sigterm, refusing, showing_progress
 from paxos.cli.output import printable
 from paxos.cli.params import json_option
@@ -49,12 +50,12 @@ def _rehearse(
         progress("groups", done, len(names) or 1)
         # One bar for all groups, because there may be thousands.
         stored = StoredGroup(node, name, lambda _, at, of: progress("this group", at, of), cluster) if name else first
-        reports.append(rehearse(stored, app, revision))
+        reports.append(rehearse(stored, app or app_of(stored.kind), revision))
         del kinds[name]
     return reports, Counter(kinds.values())
 
 
-def _findings(reports: list[Rehearsal], directory: Path, app: str) -> Iterator[str]:
+def _findings(reports: list[Rehearsal], directory: Path) -> Iterator[str]:
     problems: dict[str, list[Rehearsal]] = {}
     for report in reports:
         if report.problem is not None:
@@ -72,7 +73,7 @@ def _findings(reports: list[Rehearsal], directory: Path, app: str) -> Iterator[s
             )
         else:
             yield "A sample of the state has differed. The cause may lie in earlier instances, or in the restore."
-        words = ["--app", app, "--data", str(directory), *(["--group", group] if group else [])]
+        words = [*given_again(), "--path", str(directory), *(["--group", group] if group else [])]
         yield f"`paxos inspect history {shlex.join(words)} --from {found.first} --to {found.last}` shows the commands."
         yield "Give new rules a new version: see docs/how-to/change-your-code.md."
 
@@ -107,18 +108,23 @@ def _summary(reports: list[Rehearsal], others: dict[str, int]) -> Iterator[str]:
     "rehearse",
     epilog="""\b
 Examples:
-  paxos inspect rehearse copy-of-node1 --app venue:Venue
+  paxos inspect rehearse copy-of-node1 -c node.toml
   paxos inspect rehearse copy-of-node1 --app shop:Shop --kind shop
   paxos inspect rehearse copy-of-node1 --app shop:Shop --group berlin --json | jq '.groups[].upgrade.seconds'
 """,
 )
-@click.argument("directory", metavar="DIR", type=click.Path(exists=True, file_okay=False, path_type=Path))
-@app_option()
+@click.argument(
+    "directory", metavar="[DIR]", required=False, type=click.Path(exists=True, file_okay=False, path_type=Path)
+)
+@config_options
+@app_option
 @click.option("--kind", default="", metavar="KIND", help="Rehearse all groups of this kind that the node holds.")
 @click.option("--group", "names", multiple=True, metavar="NAME", help="Rehearse this group. May be repeated.")
 @revision_option
 @json_option
-def command(directory: Path, app: Any, kind: str, names: tuple[str, ...], results_revision: int, as_json: bool) -> None:
+def command(
+    directory: Path | None, app: Any, kind: str, names: tuple[str, ...], results_revision: int | None, as_json: bool
+) -> None:
     """Try new code on the data directory of a stopped node, or on a copy of it. The command changes nothing.
 
     It checks the schema, replays the log, and compares the results with the checksums of the old code. Then it converts the
@@ -134,6 +140,7 @@ def command(directory: Path, app: Any, kind: str, names: tuple[str, ...], result
     """
     if kind and names:
         raise click.UsageError("give either --kind or --group")
+    directory = data_directory(directory)
     try:
         # The user's code may print, and stdout belongs to the report.
         with (
@@ -144,7 +151,7 @@ def command(directory: Path, app: Any, kind: str, names: tuple[str, ...], result
             StoppedNode(directory) as node,
         ):
             node.read(progress)
-            reports, others = _rehearse(node, app, results_revision, kind, names, progress)
+            reports, others = _rehearse(node, app, revision_of(results_revision), kind, names, progress)
     except DamagedCheckpoint as error:
         raise click.UsageError(
             f"a checkpoint in {directory} is damaged, so use the directory of another node: {error}"
@@ -166,7 +173,7 @@ def command(directory: Path, app: Any, kind: str, names: tuple[str, ...], result
         )
         if verdict == "failed" and others and not (kind or names or reports[0].replayed):
             click.echo("Only the first group was rehearsed. If --app is the class of named groups, add --kind KIND.")
-        findings = _findings(reports, directory, click.get_current_context().meta["app"])
+        findings = _findings(reports, directory)
         for line in (*findings, *_summary(reports, others), last):
             click.echo(printable(line))
     raise SystemExit(_STATUS[verdict])

@@ -6,7 +6,6 @@ import json
 
 import click
 
-import paxos
 from paxos.cli import sql_files, sql_shell
 from paxos.cli.node_settings import SQL
 from paxos.cli.params import json_option
@@ -29,12 +28,12 @@ class _WithShell(click.Group):
     epilog="""\b
 Examples:
   paxos run --node-id 1 --cluster 1=127.0.0.1:7101 --path app --set databases=shop
-  paxos sql import shop db.sqlite3 --at unix:app.sock
-  paxos sql shop --at unix:app.sock                        # the same as: paxos sql shell shop ...
-  paxos sql shop "select count(*) from orders" --at unix:app.sock
-  paxos sql export shop copy.sqlite3 --at unix:app.sock
-  paxos sql list --at unix:app.sock
-  paxos admin drop shop --at unix:app.sock                       # deletes the database
+  paxos sql import shop db.sqlite3 -c node.toml
+  paxos sql shop -c node.toml                        # the same as: paxos sql shell shop ...
+  paxos sql shop "select count(*) from orders" -c node.toml
+  paxos sql export shop copy.sqlite3 -c node.toml
+  paxos sql list -c node.toml
+  paxos admin drop shop -c node.toml                       # deletes the database
 """,
 )
 def command() -> None:
@@ -45,17 +44,16 @@ def command() -> None:
     """
 
 
-@command.command(epilog="\b\nExample:\n  paxos sql create shop --at unix:app.sock")
+@command.command(epilog="\b\nExample:\n  paxos sql create shop -c node.toml")
 @click.argument("database")
 @at_option
 def create(database: str, at: Target) -> None:
     """Make an empty database on all nodes. If the database exists already, the command changes nothing."""
-    with paxos.connect_sync(str(at), **at.login()) as client:
-        client.create_group(database, kind=SQL)
+    at.run(lambda client: client.create_group(database, kind=SQL), late=". You may repeat the command")
     click.echo(f"the database {database!r} is ready")
 
 
-@command.command("list", epilog="\b\nExample:\n  paxos sql list --at unix:app.sock")
+@command.command("list", epilog="\b\nExample:\n  paxos sql list -c node.toml")
 @at_option
 @json_option
 def list_(at: Target, as_json: bool) -> None:
@@ -63,7 +61,6 @@ def list_(at: Target, as_json: bool) -> None:
 
     `paxos status --all` shows their leaders and voters.
     """
-    with paxos.connect_sync(str(at), **at.login()) as client:
-        names = sorted(group.name for group in client.groups() if group.kind == SQL)
+    names = sorted(group.name for group in at.run(lambda client: client.groups()) if group.kind == SQL)
     for line in [json.dumps({"databases": names})] if as_json else names:
         click.echo(line)

@@ -15,9 +15,8 @@ import click
 
 import paxos.sql
 from paxos.cli.files import exit_on_sigterm, showing_progress
-from paxos.cli.resp_client import RequestFailed
 from paxos.cli.sql_shell import connected, interruptible, reads_option, timeout_option
-from paxos.cli.target import Target, at_option
+from paxos.cli.target import RequestFailed, Target, at_option
 from paxos.kernel import sync_data
 from paxos.offline import new_file
 from paxos.sql.file import last_writer
@@ -98,8 +97,8 @@ def _converted(source: sqlite3.Connection, copy: Path, progress: _Progress) -> s
     "import",
     epilog="""\b
 Examples:
-  paxos sql import shop db.sqlite3 --at unix:app.sock
-  paxos sql import shop monday.sqlite3 --replace --at unix:app.sock
+  paxos sql import shop db.sqlite3 -c node.toml
+  paxos sql import shop monday.sqlite3 --replace -c node.toml
 """,
 )
 @click.argument("database")
@@ -155,7 +154,7 @@ def import_(database: str, file: Path, at: Target, replace: bool, timeout: float
     click.echo(f"{file} is imported into the database {database!r}: {pages * PAGE:,} bytes")
 
 
-@click.command("export", epilog="\b\nExample:\n  paxos sql export shop monday.sqlite3 --at unix:app.sock")
+@click.command("export", epilog="\b\nExample:\n  paxos sql export shop monday.sqlite3 -c node.toml")
 @click.argument("database")
 @click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
 @at_option

@@ -22,8 +22,7 @@ from rich.table import Column, Table
 from rich.text import Text
 
 import paxos.sql
-from paxos.cli.resp_client import RequestFailed
-from paxos.cli.target import Target, at_option
+from paxos.cli.target import RequestFailed, Target, at_option
 
 #: A table is printed in parts of this many rows, so that a large result needs little memory.
 _TABLE_ROWS: Final = 1000
@@ -51,7 +50,7 @@ def connected(at: Target, database: str, **options: Any) -> Iterator[sqlite3.Con
     """Yields a connection that begins no transaction by itself. Errors of SQLite leave the block as RequestFailed."""
     try:
         with contextlib.closing(
-            paxos.sql.connect(str(at), database, isolation_level=None, **at.login(), **options)
+            paxos.sql.connect(at.address, database, isolation_level=None, **at.keywords(), **options)
         ) as db:
             yield db
     except sqlite3.Error as error:
@@ -234,10 +233,10 @@ def _history() -> Iterator[None]:
     "shell",
     epilog="""\b
 Examples:
-  paxos sql shop --at unix:app.sock
-  paxos sql shop "select * from orders" --format csv --at unix:app.sock > orders.csv
-  paxos sql shop .tables ".schema orders" --at unix:app.sock
-  paxos sql shop --at unix:app.sock < changes.sql
+  paxos sql shop -c node.toml
+  paxos sql shop "select * from orders" --format csv -c node.toml > orders.csv
+  paxos sql shop .tables ".schema orders" -c node.toml
+  paxos sql shop -c node.toml < changes.sql
 """,
 )
 @click.argument("database")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import textwrap
 import time
@@ -13,8 +12,7 @@ import click
 
 from paxos.cli.output import columns, member_cells
 from paxos.cli.params import json_option
-from paxos.cli.resp_client import RequestFailed, request
-from paxos.cli.target import Target, at_option
+from paxos.cli.target import RequestFailed, Target, at_option
 
 #: The exit statuses. 1 and 2 have the same meaning as in all commands.
 EXIT: Final = {"healthy": 0, "degraded": 3, "down": 4}
@@ -146,7 +144,7 @@ def _alarms(alarms: list[dict[str, Any]], most: int | None) -> Iterator[str]:
 
 
 def _ask(at: Target, every: bool) -> dict[str, Any]:
-    told: dict[str, Any] = json.loads(asyncio.run(request(at, "PAXOS.STATUS", *["ALL"] * every))[1])
+    told: dict[str, Any] = at.run(lambda client: client.ask("OVERVIEW", every_group=every))
     return told
 
 
@@ -154,10 +152,10 @@ def _ask(at: Target, every: bool) -> dict[str, Any]:
     "status",
     epilog="""\b
 Examples:
-  paxos status --at 10.0.0.1:6379
+  paxos status -c node.toml
   paxos status --at unix:/run/app/paxos.sock --watch
-  paxos status --at 10.0.0.1:6379 --json | jq '.members[] | {node_id, lag}'
-  paxos status --at 10.0.0.1:6379 --json --all | jq '.groups[] | select(.leader == 2) | .name'
+  paxos status -c node.toml --json | jq '.members[] | {node_id, lag}'
+  paxos status -c node.toml --json --all | jq '.groups[] | select(.leader == 2) | .name'
 """,
 )
 @at_option

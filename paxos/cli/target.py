@@ -1,110 +1,185 @@
-"""The options with which all commands reach a running node: its address, a user, a password, and TLS.
+"""How a command finds a running node, logs in there, and explains a failure to do so.
 
 No option takes a password itself, because all users of a machine can see the arguments of a process.
 """
 
 from __future__ import annotations
 
+import asyncio
+import errno
 import functools
+import io
 import os
-import ssl
-from collections.abc import Callable
-from dataclasses import dataclass, field
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import closing, contextmanager
+from dataclasses import asdict, dataclass
 from pathlib import Path
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, TypeVar
 
 import click
 
+from paxos import AccessDenied, Client, NotAvailable, OutcomeUnknown, PaxosError
+from paxos.cli.config_option import config_options, has_config, setting, settings
 from paxos.cli.params import parsed
-from paxos.config import address_text
+from paxos.client import link
+from paxos.client.admin_calls import ask
+from paxos.client.fetched_backup import FetchedBackup
+from paxos.client.link_thread import LinkThread
+from paxos.config import AUTHORITIES, CATCH_UP, CERTIFICATE, address_text, parse_address, reachable_from
 from paxos.rpc.addresses import parse_endpoint
-from paxos.rpc.tls_contexts import client_context
+from paxos.rpc.cluster_identity import ClusterIdentity
+from paxos.rpc.login import Login
+from paxos.rpc.verbs import VERBS
 from paxos.server.acl_file import read_password
 
-_Command: TypeAlias = Callable[..., Any]
+_T = TypeVar("_T")
 
+#: Seconds for each step of the connection, and for an answer after the time limit of its call. The node may be in trouble.
+PATIENCE: Final = 10.0
+_WHICH_ADDRESS: Final = "Name the address that a running node has as serve, not one of cluster, redis or metrics"
+#: The advice for a connection that has failed, by words of the reason. The first match counts.
+_ADVICE: Final = {
+    "needs TLS": "Give --tls-ca FILE",
+    "password": "Give the password with --password-file FILE or in PAXOS_PASSWORD, and its user with --user",
+    "Permission denied": "Run this command as the user of the node",
+}
+_TLS_ADVICE: Final = (
+    "The node must have access.tls, with a certificate that names this host and comes from an authority in --tls-ca. If it "
+    "has access.client_ca, give --tls-cert and --tls-key from that authority"
+)
 _OPTIONS: Final = {
     "user": "User to log in as.",
-    "password-file": "File with the password. Without it, the password is that in ${password}.",
-    "tls-ca": "Use TLS, and trust the authorities in this file.",
-    "tls-cert": "Client certificate, if the node requires one.",
-    "tls-key": "Key of the client certificate, if it has a file of its own.",
+    "password_file": "File with the password. Without it, the password is that in $PAXOS_PASSWORD.",
+    "tls_ca": "Use TLS, and trust the authorities in this file.",
+    "tls_cert": "Client certificate, if the node requires one.",
+    "tls_key": "Key of the client certificate, if it has a file of its own.",
 }
+
+
+class RequestFailed(PaxosError):
+    """A node cannot be reached, or has not done what it was asked for. The message says why."""
+
+
+class NotRunning(RequestFailed):
+    """No process listens at the address."""
+
+
+class Operator(Client):
+    """A client that can also make the calls of ``VERBS`` that only the command line needs."""
+
+    async def ask(self, name: str, timeout: float = PATIENCE, **arguments: object) -> Any:
+        done = self._link.loop.create_future()
+        ask(self._link, done, link.Target(), name, timeout, VERBS[name].encode(arguments))
+        return await done
 
 
 @dataclass(frozen=True)
 class Target:
-    """A running node, and the means to log in there. ``resp_client.connect`` makes a connection to it."""
+    """A node, and the means to log in there."""
 
-    address: str | tuple[str, int]
-    """The path of a socket, or host and port."""
-    user: str | None = None
-    password: bytes | None = field(default=None, repr=False)
-    tls: ssl.SSLContext | None = None
-    prefix: str = ""
-    """The start of the names of its options, for error messages."""
-    tls_files: dict[str, Path | None] = field(default_factory=dict, compare=False)
-    """The files from which ``tls`` was made, by the names of the arguments of :func:`paxos.connect`."""
+    address: str
+    login: Login
 
-    def login(self) -> dict[str, Any]:
+    def keywords(self) -> dict[str, Any]:
         """Returns the keyword arguments for :func:`paxos.connect`."""
-        return {"user": self.user, "password": self.password, **self.tls_files}
+        return asdict(self.login)
 
-    def __str__(self) -> str:
-        return f"unix:{self.address}" if isinstance(self.address, str) else address_text(*self.address)
+    def run(self, work: Callable[[Operator], Awaitable[_T]], late: str = "") -> _T:
+        """Connects, and returns the result of ``work``. Raises RequestFailed, with ``late`` if the outcome is unknown."""
+
+        async def connected() -> _T:
+            async with Operator(await self._connect()) as client:
+                try:
+                    return await work(client)
+                except AccessDenied as error:
+                    raise self._denied(error) from error
+                except PaxosError as error:
+                    more = late if isinstance(error, OutcomeUnknown) else ""
+                    raise RequestFailed(f"{self.address}: {error}{more}") from error
+
+        return asyncio.run(connected())
+
+    @contextmanager
+    def fetch(
+        self, *words: str, stall: float, progress: Callable[[int, int], object] | None = None
+    ) -> Iterator[io.RawIOBase]:
+        """Yields the stream that the call BACKUP begins with ``words``; see :class:`FetchedBackup`."""
+        with (
+            closing(LinkThread(self._connect())) as thread,
+            FetchedBackup(thread.post, lambda: None, words, CATCH_UP, stall, progress) as stream,
+        ):
+            try:
+                yield stream
+            except AccessDenied as error:
+                raise self._denied(error) from error
+
+    def _denied(self, error: AccessDenied) -> RequestFailed:
+        return RequestFailed(f"{self.address}: {error}. Give another --user, or add the right")
+
+    async def _connect(self) -> link.Link:
+        made = link.Link(self.address, ClusterIdentity(), self.login, PATIENCE)
+        try:
+            return await made.reached(5 * PATIENCE)
+        except (NotAvailable, AccessDenied) as error:
+            if made.all_reasons().endswith((os.strerror(errno.ECONNREFUSED), os.strerror(errno.ENOENT))):
+                text = f"{self.address}: nothing listens there. If that node is down, ask another one. {_WHICH_ADDRESS}"
+                raise NotRunning(text) from error
+            # The advice of the link names the arguments of connect().
+            why = made.all_reasons().partition(": give connect()")[0].partition(". Check tls_ca=")[0].rstrip(".")
+            usual = _TLS_ADVICE if self.login.tls_ca else _WHICH_ADDRESS
+            advice = next((text for words, text in _ADVICE.items() if words in why.removeprefix(self.address)), usual)
+            raise RequestFailed(f"{why}. {advice}") from error
 
 
-def variable(option: str) -> str:
-    """Returns the name of the environment variable for an option."""
-    return "PAXOS_" + option.upper().replace("-", "_")
+def at_option(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Adds ``-c``, ``--at`` and the options to log in. The command gets a :class:`Target` as ``at``.
 
+    If the command also has ``--path`` or ``--backup``, and the user gives one of them instead, ``at`` is None.
+    """
 
-def login_options(parameter: str, prefix: str = "") -> Callable[[_Command], _Command]:
-    """Adds the options to a command. The command gets a :class:`Target` instead of the address in ``parameter``."""
+    @functools.wraps(command)
+    def run(at: str | None, **given: Any) -> Any:
+        login = {name: given.pop(name) for name in _OPTIONS}
+        offline = at is None and (given.get("path") or given.get("backup"))
+        return command(at=None if offline else _target(at, **login), **given)
 
-    def decorate(command: _Command) -> _Command:
-        @functools.wraps(command)
-        def run(**given: Any) -> Any:
-            values = [given.pop((prefix + name).replace("-", "_")) for name in _OPTIONS]
-            given[parameter] = None if given[parameter] is None else _target(given[parameter], prefix, *values)
-            return command(**given)
-
-        for name, text in reversed(_OPTIONS.items()):
-            click.option(
-                f"--{prefix}{name}",
-                type=str if name == "user" else click.Path(dir_okay=False, path_type=Path),
-                envvar=variable(prefix + name),
-                show_envvar=True,
-                help=text.format(password=variable(prefix + "password")),
-            )(run)
-        return run
-
-    return decorate
-
-
-def at_option(command: _Command) -> _Command:
-    """Adds ``--at`` and the options to log in. The command gets a :class:`Target` as ``at``."""
-    option = click.option("--at", metavar="ADDRESS", callback=parsed(parse_endpoint), required=True,
-                          help="A running node: the address of its --resp or serve=.")  # fmt: skip
-    return option(login_options("at")(command))
+    for name, text in reversed(_OPTIONS.items()):
+        click.option(
+            f"--{name.replace('_', '-')}",
+            type=str if name == "user" else click.Path(dir_okay=False, path_type=Path),
+            envvar=f"PAXOS_{name.upper()}",
+            show_envvar=True,
+            help=text,
+        )(run)
+    click.option("--at", metavar="ADDRESS", callback=parsed(lambda text: parse_endpoint(text) and text),
+                 help="The address that a running node has as serve.  [default: from the settings]")(run)  # fmt: skip
+    return config_options(run)
 
 
 def _target(
-    address: str | tuple[str, int],
-    prefix: str,
+    at: str | None,
     user: str | None,
     password_file: Path | None,
-    authority: Path | None,
-    certificate: Path | None,
-    key: Path | None,
+    tls_ca: Path | None,
+    tls_cert: Path | None,
+    tls_key: Path | None,
 ) -> Target:
-    if isinstance(address, str):  # the permissions of the socket decide who may connect
-        return Target(address)
-    if key and not certificate:
-        raise click.UsageError(f"--{prefix}tls-key needs --{prefix}tls-cert")
-    if certificate and not authority:
-        raise click.UsageError(f"--{prefix}tls-cert needs --{prefix}tls-ca, to check the certificate of the node")
-    context = client_context(authority, certificate, key) if authority else None
-    inherited = os.environb.get(variable(prefix + "password").encode()) or None
-    files = {"tls_ca": authority, "tls_cert": certificate, "tls_key": key}
-    return Target(address, user, read_password(password_file) if password_file else inherited, context, prefix, files)
+    address = at or setting("serve", "--at ADDRESS")
+    if isinstance(place := parse_endpoint(address), str):  # the permissions of the socket decide who may connect
+        return Target(address, Login())
+    password = read_password(password_file) if password_file else os.environb.get(b"PAXOS_PASSWORD") or None
+    # With only --at, the user may mean another cluster, which must not get the password of this machine's node.
+    if (at is None or has_config()) and (access := settings().options.get("access")):
+        if access.password_file and not password:
+            password = read_password(Path(access.password_file))
+        if access.tls and not tls_ca:
+            authority = Path(access.tls, AUTHORITIES)
+            tls_ca = authority if authority.exists() else Path(access.tls, CERTIFICATE)
+    if at is None and reachable_from(place[0]) == "nowhere":  # such as 0.0.0.0, which no certificate names
+        own, loopback = settings().cluster.get(settings().node_id), "::1" if ":" in place[0] else "127.0.0.1"
+        address = address_text(parse_address(own)[0] if own and tls_ca else loopback, place[1])
+    if tls_key and not tls_cert:
+        raise click.UsageError("--tls-key needs --tls-cert")
+    if tls_cert and not tls_ca:
+        raise click.UsageError("--tls-cert needs --tls-ca, to check the certificate of the node")
+    return Target(address, Login(user, password, tls_ca, tls_cert, tls_key))

@@ -23,13 +23,22 @@ class FetchedBackup(io.RawIOBase):
 
     The backup has a connection of its own. So it delays no calls, and stays at its node when the client goes on at another
     one. ``post`` is :meth:`Link.post` for any thread. ``close`` may be called on any thread, and ends a read that is waiting.
+
+    ``words`` begin the backup. A read fails after ``stall`` seconds without a reply. ``progress`` hears of each checkpoint.
     """
 
     def __init__(
-        self, post: Callable[..., None], refuse_own_thread: Callable[[], None], partial: bool, timeout: float
+        self,
+        post: Callable[..., None],
+        refuse_own_thread: Callable[[], None],
+        words: tuple[str, ...],
+        timeout: float,
+        stall: float | None = None,
+        progress: Callable[[int, int], object] | None = None,
     ) -> None:
         self._post, self._refuse_own_thread, self._timeout = post, refuse_own_thread, timeout
-        self._words = ("BEGIN", "PARTIAL") if partial else ("BEGIN",)
+        self._words, self._stall, self._progress = words, stall, progress
+        self._is_excerpt = words[0] != "BEGIN"
         self._own: list[Link] = []  # the link of this backup, after the first read
         self._stop: futures.Future[None] = futures.Future()
         self._rest: memoryview | None = memoryview(b"")  # None after the last part
@@ -61,15 +70,24 @@ class FetchedBackup(io.RawIOBase):
             raise PaxosError("this backup was closed, or has failed: begin another one")
 
     def _fetch(self) -> bytes:
-        part: ThreadFuture[bytes] = ThreadFuture()
+        while isinstance(reply := self._reply(), list):
+            if self._progress is not None:
+                self._progress(*reply)
+        return reply
+
+    def _reply(self) -> bytes | list[int]:
+        part: ThreadFuture[bytes | list[int]] = ThreadFuture()
         words, self._words = self._words, ("NEXT",)
         self._post(self._ask, part, words)
         waiting: list[futures.Future[Any]] = [part, self._stop]
-        futures.wait(waiting, return_when=futures.FIRST_COMPLETED)
+        if not futures.wait(waiting, self._stall, futures.FIRST_COMPLETED).done:
+            raise PaxosError(f"the node has made no progress within {self._stall:g} s")
         self._check_open()
         try:
             return part.result()
         except (NotAvailable, OutcomeUnknown) as error:
+            if self._is_excerpt:
+                raise
             raise PaxosError(f"the backup is incomplete, so begin another one: {error}") from error
 
     def _ask(self, link: Link, part: Completion, words: tuple[str, ...]) -> None:

@@ -144,10 +144,15 @@ class Link:
     """Sends calls to one of the nodes at ``addresses``. Raises ConfigError if an address is not valid.
 
     The link uses only nodes that ``cluster_identity`` allows, and keeps ``cluster_identity`` up to date.
+
+    ``patience`` is for the command line, where a person waits. The link then tries each address only once, but gives a node
+    these seconds for each step of a connection, and for an answer after its time limit.
     """
 
-    def __init__(self, addresses: str | Sequence[str], cluster_identity: ClusterIdentity, login: Login) -> None:
-        self._login = login
+    def __init__(
+        self, addresses: str | Sequence[str], cluster_identity: ClusterIdentity, login: Login, patience: float = 0.0
+    ) -> None:
+        self._login, self._patience = login, patience
         self.cluster_identity = cluster_identity
         if isinstance(addresses, str) or not isinstance(addresses, Sequence):
             addresses = [addresses]
@@ -264,7 +269,10 @@ class Link:
             raise NodeClosed("this client was closed")
         # If the new link moves to a restored cluster, this one must still make its own move.
         link = Link(
-            self.addresses[self._next :] + self.addresses[: self._next], replace(self.cluster_identity), self._login
+            self.addresses[self._next :] + self.addresses[: self._next],
+            replace(self.cluster_identity),
+            self._login,
+            self._patience,
         )
         self._aparts = [*(each for each in self._aparts if not each.closed), link]
         return link
@@ -293,7 +301,8 @@ class Link:
         now = self.loop.time()
         for call in [call for call in self._waiting if now >= call.until]:
             del self._waiting[call]
-            call.end(NotAvailable(f"no node could be reached in time ({self._all_reasons()})"))
+            call.end(NotAvailable(f"no node could be reached in time ({self.all_reasons()})"))
+        now -= self._patience
         for wire in list(self._wires):
             late = [number for number, call in wire.calls.items() if now >= call.until + call.hold + GRACE]
             for number in late:
@@ -309,7 +318,8 @@ class Link:
         if self._checking:
             self.loop.call_later(_CHECK_PERIOD, self._end_late_calls)
 
-    def _all_reasons(self) -> str:
+    def all_reasons(self) -> str:
+        """Says for each address why there is no connection."""
         reasons = [f"{address}: {self._reasons.get(address, 'no connection yet')}" for address in self.addresses]
         return "; ".join(reasons)
 
@@ -381,6 +391,17 @@ class Link:
 
     # -- connecting
 
+    async def reached(self, timeout: float) -> Link:
+        """Returns this link after it has reached a node. Otherwise closes it, and raises the error."""
+        try:
+            hello: asyncio.Future[object] = self.loop.create_future()
+            self.begin(Call(hello, Target(), "HELLO", timeout, (VERSION,), False))
+            await hello
+        except BaseException:
+            await self.close()
+            raise
+        return self
+
     async def _dial(self) -> None:
         pause, longest = _PAUSE
         try:
@@ -397,10 +418,12 @@ class Link:
                                 wire.send(call, max(call.until - self.loop.time(), 0))
                         return
                     self._next = (self._next + 1) % len(self._places)
-                if self._denied.issuperset(self.addresses):  # waiting does not help
+                denied = self._denied.issuperset(self.addresses)  # waiting does not help
+                if denied or self._patience:
                     waiting, self._waiting = self._waiting, {}
                     for call in waiting:
-                        call.end(AccessDenied(f"no node lets this client in ({self._all_reasons()})"))
+                        kind = AccessDenied if denied else NotAvailable
+                        call.end(kind(f"no node lets this client in ({self.all_reasons()})"))
                     return
                 await asyncio.sleep(pause)
                 pause = min(2 * pause, longest)
@@ -413,7 +436,7 @@ class Link:
         wire = _Wire(self, address)
         self._denied.discard(address)
         try:
-            async with asyncio.timeout(_DIAL):
+            async with asyncio.timeout(self._patience or _DIAL):
                 if isinstance(place, str):
                     await self.loop.create_unix_connection(lambda: wire, place)
                 else:
@@ -449,7 +472,7 @@ class Link:
         reply: asyncio.Future[object] = self.loop.create_future()
         # Without `until`, the call goes to no other node. With `hold`, the check for late calls leaves it alone.
         wire.send(Call(reply, Target(), name, _DIAL, words, True, hold=math.inf), _DIAL)
-        async with asyncio.timeout(_DIAL):
+        async with asyncio.timeout(self._patience or _DIAL):
             return await reply
 
     def sockets(self) -> list[object]:

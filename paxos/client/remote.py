@@ -313,4 +313,5 @@ class RemoteNode(RemoteGroup):
 
     def open_backup(self, partial: bool, timeout: float) -> io.RawIOBase:
         nanoseconds(timeout)
-        return FetchedBackup(self._connection.post_from_threads(), self.refuse_own_thread, partial, timeout)
+        words = ("BEGIN", "PARTIAL") if partial else ("BEGIN",)
+        return FetchedBackup(self._connection.post_from_threads(), self.refuse_own_thread, words, timeout)

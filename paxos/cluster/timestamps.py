@@ -110,7 +110,7 @@ class Timestamps:
                     "time-ahead",
                     "the agreed time is %.0f s ahead of the wall clocks of a majority. Leases, timers and the keys of "
                     "execute are not affected. Dates are, such as the deadlines of Redis keys. Correct the clocks if "
-                    "they are still wrong. Then set the time back: paxos admin reset-time%s --at HOST:PORT, or "
+                    "they are still wrong. Then set the time back: paxos admin reset-time%s --at ADDRESS, or "
                     "%s.admin.reset_time() in your own service",
                     ahead, option, owner, level=logging.ERROR,
                 )  # fmt: skip

@@ -8,9 +8,8 @@ from typing import TYPE_CHECKING, Protocol
 
 from paxos.kv.batcher import Batcher
 from paxos.kv.info import Usage
-from paxos.kv.resp import ErrorReply, Local, Map, Reply
+from paxos.kv.resp import ErrorReply, Local, Reply
 from paxos.kv.values import OP_SCAN
-from paxos.server.operators import Operator
 from paxos.server.users import User, digest_of
 
 if TYPE_CHECKING:  # a process that only makes snapshots of the state machine needs no nodes
@@ -48,7 +47,7 @@ class Service(Protocol):
 
 @dataclass(slots=True)
 class Work:
-    """An action of this node, such as a checkpoint. The action starts after the earlier commands of the connection have
+    """An action of this node, such as ``ACL LOAD``. The action starts after the earlier commands of the connection have
     ended. Its result is the reply."""
 
     start: Callable[[], Awaitable[Reply]]
@@ -81,7 +80,6 @@ class Session:
         self.server = server
         self.client_id = client_id
         self.address = address
-        self.operator = Operator(server.node, Map)
         self.reset()
 
     def reset(self) -> None:

@@ -30,7 +30,6 @@ from paxos.kv.machine import NOT_AN_INTEGER, parse_int64
 from paxos.kv.patterns import MAX_PATTERN
 from paxos.kv.resp import OK, PONG, ErrorReply, Local, Map, Reply, Status
 from paxos.kv.transactions import NEVER, Transaction
-from paxos.server import operators
 from paxos.server.users import CATEGORIES, DEFAULT, NOBODY
 
 Words: TypeAlias = list[bytes]
@@ -450,11 +449,6 @@ def _info(session: Session, words: Words) -> Local | Work:
     return Work(work)
 
 
-def _for_operators(session: Session, words: Words) -> Entry:
-    user = session.user  # a later AUTH of the pipeline may come before the work starts
-    return Work(lambda: session.operator.run(words, user, session.address))
-
-
 def _ok(session: Session, words: Words) -> Local:
     return LOCAL_OK
 
@@ -714,11 +708,7 @@ COMMANDS: Final[dict[bytes, Command]] = {
         b"GET": Command(3, 100, "admin slow dangerous", _config_get),
         b"SET": Command(4, 4, "admin slow dangerous", _config_set),
     }),
-    # the commands for operators. INFO has more sections at this port, so it gets another handler
-    **{
-        name: Command(row.least, row.most, row.categories, _info if name == b"INFO" else _for_operators)
-        for name, row in operators.COMMANDS.items()
-    },
+    b"INFO": Command(1, _ANY, "slow dangerous", _info),
 }
 # fmt: on
 

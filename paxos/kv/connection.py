@@ -103,7 +103,7 @@ class Clients:
             reply = await work.start()
         except PaxosError as error:
             reply = ErrorReply(f"ERR {error}")
-        except Exception as error:  # for example, snapshot() of the state machine may raise any exception
+        except Exception as error:  # the client must get a reply in any case
             logger.exception("an action that a client asked this node for has failed")
             reply = ErrorReply(f"ERR {type(error).__name__}: {error}")
         connection.complete([reply])
@@ -165,7 +165,6 @@ class Connection(asyncio.Protocol):
         self._ready.clear()
         self._hold(0)
         self._clients.release(self)
-        self.session.operator.close()
         self._limit_stranger(0)
 
     def eof_received(self) -> bool:

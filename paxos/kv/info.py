@@ -6,8 +6,6 @@ import os
 from collections.abc import Collection
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from paxos.server.operators import status_fields
-
 if TYPE_CHECKING:
     from paxos import NodeStatus
 
@@ -37,6 +35,28 @@ class Usage(NamedTuple):
 def wanted_sections(words: Collection[str]) -> Collection[str]:
     """Returns the sections that a client wants. ``words``: the arguments of its ``INFO`` in lower case."""
     return words if words and not {"all", "everything", "default"} & set(words) else SECTIONS
+
+
+#: The fields of :class:`paxos.NodeStatus` that ``INFO`` shows as they are, with the prefix ``paxos_``.
+_SHOWN: Final = (
+    "node_id", "role", "leader_id", "members_version", "member_role", "formed", "chosen", "applied", "commits",
+    "log_writes", "log_bytes", "log_records", "log_mode", "log_segments", "first_instance", "checkpoint",
+    "votes", "disk_full", "checksum", "elections", "reads", "read_rounds", "pending", "version", "format",
+)  # fmt: skip
+
+
+def _status_fields(status: NodeStatus) -> dict[str, object]:
+    """Returns the fields of the section ``paxos`` of ``INFO``, by name."""
+    shown = {f"paxos_{name}": getattr(status, name) for name in _SHOWN}
+    return {
+        **{name: int(value) if isinstance(value, bool) else value for name, value in shown.items()},
+        **({"paxos_groups": status.groups} if status.groups else {}),
+        "paxos_held_back_by": ",".join(map(str, status.held_back_by)),
+        "paxos_peers": ",".join(f"{peer}={'up' if up else 'down'}" for peer, up in sorted(status.peers.items())),
+        "paxos_state_machine_error": " ".join((status.state_machine_error or "").split()),
+        "paxos_checkpoint_error": " ".join((status.checkpoint_error or "").split()),
+        "paxos_alarms": ",".join(f"{kind}={count}" for kind, count in sorted(status.alarms.items())),
+    }
 
 
 def info_text(
@@ -69,7 +89,7 @@ def info_text(
         "replication": {"role": "master", "connected_slaves": 0},
         "cluster": {"cluster_enabled": 1},  # clients of Redis Cluster look at this
         "keyspace": {"db0": f"keys={usage.keys},expires={usage.deadlines},avg_ttl=0"} if usage and usage.keys else {},
-        "paxos": status_fields(status),
+        "paxos": _status_fields(status),
     }
     parts = []
     for title, fields in everything.items():

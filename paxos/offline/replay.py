@@ -226,6 +226,11 @@ class GroupSource(ABC):
     """The checksums that a closing node has stored for its last instances."""
     progress: Progress
 
+    @property
+    def kind(self) -> str:
+        """Empty for the first group."""
+        return "" if self.row is None else self.row.kind
+
     @abstractmethod
     def _chosen(self, first: int) -> Iterator[tuple[int, Runs]]: ...
 

@@ -152,7 +152,7 @@ class StoppedNode:
             except NotADirectoryError:
                 raise ConfigError(
                     f"{self.path} is not a data directory of a node: there is no log/ in it. Name the directory that "
-                    "the node was given (--data, or the path of Node.open)"
+                    "the node was given (the setting path, or the path of Node.open)"
                 ) from None
         return self
 

@@ -21,7 +21,6 @@ from paxos.machine import outcomes
 __all__ = [
     "LARGEST",
     "NAME",
-    "OPERATOR_TIMEOUT",
     "VERSION",
     "Limits",
     "Outcomes",
@@ -34,11 +33,9 @@ __all__ = [
 ]
 
 #: Version of the calls in :mod:`paxos.server.server`. A client sends it first.
-VERSION: Final = 5
+VERSION: Final = 6
 #: Largest total size of the values in one call, in bytes. It is the largest ``max_value`` that a node may have.
 LARGEST: Final = int(BOUNDS["max_value"].most)
-#: Time limit for ``PAXOS.SKIP``, ``PAXOS.UPGRADE`` and ``PAXOS.RESETTIME``, in seconds.
-OPERATOR_TIMEOUT: Final = 30.0
 #: The name of a batch in the call BATCH: the id of the caller, the number, and the watermark.
 NAME: Final = struct.Struct("<16sQQ")
 

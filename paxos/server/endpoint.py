@@ -14,22 +14,23 @@ from typing import Final
 
 from paxos.errors import ConfigError
 from paxos.rpc.addresses import parse_endpoint
-from paxos.rpc.rights import CREATE, EVENT_LIMIT, KEYS, LEASE, READ, TRANSFER, WRITE
+from paxos.rpc.rights import CREATE, FOR_PROGRAMS, READ, STATUS, WRITE
+from paxos.rpc.verbs import VERBS
 from paxos.server.access import Gate
 from paxos.server.listener import Listener
-from paxos.server.operators import COMMANDS
 from paxos.server.users import Port, Right
 
 __all__ = ["Endpoint", "ServeGate"]
 
+_FOR_ADMINS: Final = sorted({b"ACL|LOAD", b"BACKUP", *(verb.right for verb in VERBS.values())} - FOR_PROGRAMS)
 _PORT: Final = Port(
     rights={
         READ: Right("read", keys=True),
         WRITE: Right("write", keys=True),
         CREATE: Right("write slow", keys=True),
         b"PING": Right("fast connection"),
-        **dict.fromkeys((b"ACL|LOAD", EVENT_LIMIT, KEYS, LEASE, TRANSFER), Right("admin slow dangerous")),
-        **{name: Right(row.categories) for name, row in COMMANDS.items()},
+        **dict.fromkeys(_FOR_ADMINS, Right("admin slow dangerous")),
+        STATUS: Right("slow dangerous"),
     },
     clients="clients of serve=",
     password_file="access.password_file",

@@ -19,8 +19,7 @@ with the number 0. That reply comes before all results from the cluster.
 :mod:`paxos.rpc.verbs` describes the calls that carry no values, :mod:`paxos.server.backups` the call BACKUP, and
 :mod:`paxos.rpc.channels` the call EVENTS.
 
-People and the command line send the commands of :mod:`paxos.server.operators`, and ``AUTH``, ``PING`` and
-``ACL LOAD``. Each call and each command needs a right of :mod:`paxos.rpc.rights`.
+People may also send ``AUTH``, ``PING`` and ``ACL LOAD``. Each call and each command needs a right of :mod:`paxos.rpc.rights`.
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, Final, NamedTuple, cast
 
 import msgspec
@@ -61,11 +60,11 @@ from paxos.server._requests import ProtocolError, RequestReader
 from paxos.server.backups import BackupSender
 from paxos.server.endpoint import Endpoint
 from paxos.server.listener import Listener
-from paxos.server.operators import COMMANDS, Operator, PublicNode, log_command
 from paxos.server.publishing import Channels
 from paxos.server.strangers import Stranger, takes_too_many_files
 from paxos.server.tls_transport import Handshakes, Tunnel
 from paxos.server.users import DEFAULT, NOBODY, digest_of
+from paxos.server.verb_handlers import serve_verb
 from paxos.tasks.completion import Completion, Then, complete_raised, nanoseconds
 from paxos.tasks.runner import run_call
 
@@ -91,13 +90,12 @@ class Server:
     The clients of ``endpoint`` wait until ``start`` is called, in the event loop that will serve them.
     """
 
-    def __init__(self, endpoint: Endpoint, node: PublicNode, calls: LocalNode, here: bool) -> None:
-        self.node = node
+    def __init__(self, endpoint: Endpoint, calls: LocalNode, here: bool) -> None:
         self.calls = calls
         self.runtime = calls.runtime
         self.here = here
         self.connections: set[_Connection] = set()
-        self.commands: set[asyncio.Task[None]] = set()  # the commands of operators that are under way
+        self._tasks: set[asyncio.Task[None]] = set()
         # All connections receive into one buffer. A new buffer for each call would take longer than the call itself.
         self.buffer = memoryview(bytearray(_RECEIVED))
         self.gate = endpoint.gate
@@ -115,6 +113,12 @@ class Server:
         self._listener = self._endpoint.listen(
             lambda: _Connection(self), lambda starting: len(self.connections) + starting >= _MOST_CLIENTS, self.warn
         )
+
+    def spawn(self, work: Coroutine[Any, Any, None]) -> None:
+        """Runs a coroutine until the server closes."""
+        task = self.loop.create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
 
     def crowded(self) -> bool:
         """Whether a new stranger displaces the oldest one. Strangers must not take the descriptors that the node needs."""
@@ -137,10 +141,10 @@ class Server:
 
     async def close(self) -> None:
         """Sends the last replies, and ends all connections. Call this after the node has ended all calls."""
-        if self.commands:
-            _, hanging = await asyncio.wait(self.commands, timeout=1)
-            for command in hanging:
-                command.cancel()
+        if self._tasks:
+            _, hanging = await asyncio.wait(self._tasks, timeout=1)
+            for task in hanging:
+                task.cancel()
         for connection in list(self.connections):
             connection.end()
         self.handshakes.close()
@@ -169,9 +173,9 @@ class _Connection(asyncio.BufferedProtocol):
         self.gone = False  # whether the connection has ended
         self._taking = False  # whether `_take` will be called soon
         self._reading = True
-        self.operator = Operator(server.node, _flat, server.runtime)
+        self.backup = BackupSender(server.calls.open_backup)
         self.channels = Channels(server.runtime.tasks.background, server.here)
-        self._operating = False  # whether the command of an operator is under way
+        self._loading_users = False  # whether ACL LOAD is under way
         self.user = server.gate.first_user()
         self._digest = b""  # the hash of the password with which the client has logged in
         self._tunnel: Tunnel | None = None
@@ -195,7 +199,7 @@ class _Connection(asyncio.BufferedProtocol):
     def connection_lost(self, exc: Exception | None) -> None:
         self.gone = True
         self.server.connections.discard(self)
-        self.operator.close()
+        self.backup.close()
         self.channels.close()
         self._todo.clear()
         self.server.handshakes.discard(self)
@@ -284,9 +288,14 @@ class _Connection(asyncio.BufferedProtocol):
         self.server.warn(f"{self.address} was refused: {why}")
         return why
 
+    def _log(self, *words: bytes) -> None:
+        """Logs who has asked for the call of an operator. ``repr`` keeps a client from forging further lines."""
+        text = b" ".join(word[:1000] for word in words[:16]).decode("utf-8", "backslashreplace")
+        logger.info("the user %s at %s asks for %r", self.user.name.decode(), self.address, text)
+
     async def _load_users(self) -> None:
         """Runs ``ACL LOAD``. A connection ends if it has lost its password or a right."""
-        log_command([b"ACL", b"LOAD"], self.user, self.address)
+        self._log(b"ACL", b"LOAD")
         await self.server.gate.reload()
         for one in list(self.server.connections):
             one.user = self.server.gate.renewed(one.user, one._digest) or NOBODY
@@ -298,7 +307,7 @@ class _Connection(asyncio.BufferedProtocol):
     # -- calls and commands
 
     def _has_room(self) -> bool:
-        return self.held < _REPLY_BYTES and self._asked < _CALL_BYTES and not self._operating
+        return self.held < _REPLY_BYTES and self._asked < _CALL_BYTES and not self._loading_users
 
     def _take(self) -> None:
         """Starts calls while the budgets allow it, and decides whether to read from the client."""
@@ -368,7 +377,7 @@ class _Connection(asyncio.BufferedProtocol):
                 raise AccessDenied(why + (": give connect() user= and password=" if self.user is NOBODY else ""))
             if call.right not in FOR_PROGRAMS and (words[3], words[6:]) != (b"BACKUP", [b"NEXT"]):
                 group = [b"GROUP", words[2].partition(b"\0")[0]] if words[2] else []
-                log_command([words[3], *group, *words[5:]], self.user, self.address)
+                self._log(words[3], *group, *words[5:])
             if words[2] and call.right != EVERYBODY:  # a stranger must not learn which groups exist
                 self._call_named(reply, words)
             else:
@@ -395,8 +404,8 @@ class _Connection(asyncio.BufferedProtocol):
             runtime.lookups.call(reply.tell(Reference(name, id_)), reply, timeout, begin)
 
     def _start_command(self, words: list[bytes]) -> None:
-        """Starts a command of an operator. The next command or call of the connection starts after its reply."""
-        name, command = words[0].upper(), COMMANDS.get(words[0].upper())
+        """Starts a command that is no call. The next command or call of the connection starts after its reply."""
+        name = words[0].upper()
         if name == b"AUTH" and 2 <= len(words) <= 3:
             known = self.log_in(words[1] if len(words) == 3 else DEFAULT, words[-1])
             self.answer(
@@ -405,7 +414,7 @@ class _Connection(asyncio.BufferedProtocol):
             return
         if name == b"ACL" and len(words) == 2 and words[1].upper() == b"LOAD":
             name = b"ACL|LOAD"
-        elif not (command.least <= len(words) <= command.most if command else name == b"PING"):
+        elif name != b"PING":
             # The connection ends, because this may be a web page that sends commands in the body of a request.
             self._refuse("this is a node for paxos.connect(), and it knows no such command")
             return
@@ -415,21 +424,16 @@ class _Connection(asyncio.BufferedProtocol):
         if name == b"PING":
             self.answer(b"+PONG\r\n", 0)
             return
-        self._operating = True
-        task = self.server.loop.create_task(self._run_command(words))
-        self.server.commands.add(task)
-        task.add_done_callback(self.server.commands.discard)
+        self._loading_users = True
+        self.server.spawn(self._answer_load())
 
-    async def _run_command(self, words: list[bytes]) -> None:
+    async def _answer_load(self) -> None:
         try:
-            if words[0].upper() == b"ACL":
-                await self._load_users()
-                data = b"+OK\r\n"
-            else:
-                data = encode(await self.operator.run(words, self.user, self.address))
-        except Exception as error:  # snapshot() of the state machine may raise any exception
+            await self._load_users()
+            data = b"+OK\r\n"
+        except Exception as error:
             data = b"-ERR " + encode(error).partition(b" ")[2]  # a person does not need the name of the class
-        self._operating = False
+        self._loading_users = False
         self.answer(data, 0)
 
     def answer(self, data: bytes, cost: int) -> None:
@@ -501,10 +505,16 @@ class _Reply:
         """The calls of that node."""
         return self._connection.server.calls
 
-    @property
-    def backup(self) -> BackupSender:
-        """The backup of the connection."""
-        return self._connection.operator.backup
+    def send_backup(self, words: Sequence[bytes], catch_up: float) -> None:
+        """Answers with the next part of the connection's backup."""
+
+        async def send() -> None:
+            try:
+                self.set_result(await self._connection.backup.run(words, catch_up))
+            except Exception as error:
+                self.set_exception(error)
+
+        self._connection.server.spawn(send())
 
     @property
     def channels(self) -> Channels:
@@ -660,11 +670,6 @@ def _identity(first: Group) -> Identity:
     return Identity(node.signature(), first.agreed.epoch, first.agreed.ancestors) if node.formed() else Identity("")
 
 
-def _flat(pairs: list[tuple[object, object]]) -> list[object]:
-    """Returns names and values in turn, which is how Redis clients expect a map."""
-    return [each for pair in pairs for each in pair]
-
-
 # ---- the calls ----
 
 
@@ -748,21 +753,15 @@ def _verb(verb: Verb) -> _Call:
     """Returns the call for a row of :mod:`paxos.rpc.verbs`."""
 
     def run(group: Group, reply: _Reply, timeout: float, arguments: bytes) -> None:
-        verb.serve(reply.calls.of(group), reply, timeout, arguments)
+        serve_verb(verb, reply.calls.of(group), reply, timeout, arguments)
 
     return _Call(verb.right, run)
 
 
 def _backup(group: Group, reply: _Reply, timeout: float, catch_up: bytes, *words: bytes) -> None:
-    def send(part: asyncio.Future[bytes]) -> None:
-        if (error := part.exception()) is None:
-            reply.set_result(part.result())
-        else:
-            reply.set_exception(error)
-
     if group is not reply.runtime.first:
         raise ConfigError("a backup has all groups, so the call must name none")
-    reply.backup.run(words, float(catch_up)).add_done_callback(send)
+    reply.send_backup(words, float(catch_up))
 
 
 def _hello(group: Group, reply: _Reply, timeout: float, version: bytes) -> None:

@@ -64,7 +64,7 @@ def advice(value: ValueId | None, group: str) -> tuple[str, str]:
     return (
         f": it could not apply the value at index {value.index} (checksum {value.checksum})",
         f". If no node can apply this value, you can skip it: paxos admin skip {' '.join(map(str, value))}{option} "
-        f"--at HOST:PORT, or {owner}.admin.skip{tuple(value)!r} in your own service",
+        f"--at ADDRESS, or {owner}.admin.skip{tuple(value)!r} in your own service",
     )
 
 

@@ -1,9 +1,8 @@
-"""``paxos backup create``, ``paxos backup restore``, and the command ``BACKUP`` of both kinds of servers."""
+"""``paxos backup create``, ``paxos backup restore``, and the call ``BACKUP``."""
 
 from __future__ import annotations
 
 import asyncio
-import io
 import json
 import os
 import signal
@@ -13,20 +12,17 @@ import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing
 from pathlib import Path
-from typing import Any
+from unittest.mock import MagicMock
 
 import pytest
+import redis.asyncio
 
 import paxos
 from backups import SMALL, bodies, framed
-from commands import run
-from kv_certificates import certificate
 from mirror_machines import Bare, Journal
 from nodes import DEADLINE, book, until
-from paxos import Access
 from paxos.cli import main
-from paxos.cli.resp_client import ReplyError, RespClient
-from paxos.config import parse_address
+from paxos.client.link import Call, Link, Target
 from paxos.kv import KvServer, KvStateMachine
 from paxos.server.backups import BackupSender
 
@@ -35,18 +31,34 @@ DATA = {f"key {number}": os.urandom(50_000) for number in range(30)}
 
 
 @asynccontextmanager
-async def service(
-    path: Path, access: Access | None = None, **options: Any
-) -> AsyncIterator[tuple[KvServer, RespClient]]:
-    options |= SMALL | {"state_machine": KvStateMachine, "kinds": {"redis": KvStateMachine}}
-    async with paxos.Node.open(path, node_id=1, cluster=book(1), **options) as node:
-        server = KvServer(node, group=await node.create_group("redis", kind="redis"), timeout=DEADLINE, access=access)
+async def service(path: Path) -> AsyncIterator[tuple[str, redis.asyncio.Redis]]:
+    """Yields the address for operators, and a Redis client."""
+    at, kinds = book(1)[1], {"redis": KvStateMachine}
+    async with paxos.Node.open(path, node_id=1, cluster=book(1), kinds=kinds, serve=at, **SMALL) as node:
+        server = KvServer(
+            node, group=await node.create_group("redis", kind="redis", timeout=DEADLINE), timeout=DEADLINE
+        )
         await server.start("127.0.0.1", 0)
         try:
-            with closing(await RespClient.connect(server.address[1])) as client:
-                yield server, client
+            async with redis.asyncio.Redis(host="127.0.0.1", port=server.address[1]) as client:
+                yield at, client
         finally:
             await server.close()
+
+
+@asynccontextmanager
+async def large_node(path: Path) -> AsyncIterator[tuple[paxos.Node, Link]]:
+    """Yields a node whose backup has several parts, and a link to it."""
+    at = book(1)[1]
+    async with paxos.Node.open(path, node_id=1, cluster=book(1), state_machine=Journal, serve=at, **SMALL) as node:
+        await node.execute_many(list(DATA.values()), timeout=DEADLINE)
+        async with paxos.connect(at) as client:
+            yield node, client._link
+
+
+async def backup(link: Link, words: str) -> bytes:
+    link.begin(Call(part := asyncio.Future(), Target(), "BACKUP", DEADLINE, (DEADLINE, *words.split()), True))
+    return await backup(link, "NEXT") if isinstance(await part, list) else part.result()
 
 
 def piped(*arguments: str, data: bytes = b"") -> bytes:
@@ -56,34 +68,21 @@ def piped(*arguments: str, data: bytes = b"") -> bytes:
 @pytest.mark.processes
 def test_the_service_is_saved_and_restored_through_pipes(tmp_path: Path) -> None:
     async def body() -> None:
-        async with service(tmp_path / "old") as (server, client):
+        async with service(tmp_path / "old") as (at, client):
             for key, value in DATA.items():
-                await client.call("SET", key, value)
-            await client.call("EXPIREAT", "key 0", "4000000000")
-            await client.call("SET", "expires", "v", "PX", "1500")
+                await client.execute_command("SET", key, value)
+            await client.execute_command("EXPIREAT", "key 0", "4000000000")
+            await client.execute_command("SET", "expires", "v", "PX", "1500")
             due = time.monotonic() + 1.5
-            data = await asyncio.to_thread(piped, "backup", "create", "--at", f"127.0.0.1:{server.address[1]}", "-")
+            data = await asyncio.to_thread(piped, "backup", "create", "--at", at, "-")
         piped("backup", "restore", "-", "--cluster", "1=127.0.0.1:7101", "--to", str(tmp_path / "new"), data=data)
-        async with service(tmp_path / "new/1") as (server, client):
-            assert {key: await client.call("GET", key) for key in DATA} == DATA
+        async with service(tmp_path / "new/1") as (at, client):
+            assert {key: await client.execute_command("GET", key) for key in DATA} == DATA
             await asyncio.sleep(due + 0.01 - time.monotonic())
-            assert (await client.call("EXPIRETIME", "key 0"), await client.call("GET", "expires")) == (4000000000, None)
-
-    asyncio.run(body())
-
-
-@pytest.mark.processes
-def test_only_an_admin_gets_a_backup_over_tls(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.chdir(tmp_path)
-    monkeypatch.setenv("PAXOS_PASSWORD", "hunter2")
-    certificate(Path("tls"))
-    Path("acl").write_text("user saver on >hunter2 ~* +backup +info\nuser app on >hunter2 ~* +@all -@admin")
-
-    async def body() -> None:
-        async with service(tmp_path / "1", Access(acl_file="acl", tls="tls")) as (server, _):
-            command = f"backup create file --at 127.0.0.1:{server.address[1]} --tls-ca tls/tls.crt --user".split()
-            assert "NOPERM" in (await asyncio.to_thread(run, *command, "app")).stderr
-            assert "a verified backup" in (await asyncio.to_thread(run, *command, "saver")).stdout
+            assert (
+                await client.execute_command("EXPIRETIME", "key 0"),
+                await client.execute_command("GET", "expires"),
+            ) == (4000000000, None)
 
     asyncio.run(body())
 
@@ -132,26 +131,28 @@ def test_a_damaged_file_is_refused_with_the_place(tmp_path: Path, capsys: pytest
 
 def test_a_backup_ends_with_its_connection(tmp_path: Path) -> None:
     async def body() -> None:
-        at = book(1)[1]
-        async with service(tmp_path, serve=at) as (server, client):
-            for key, value in DATA.items():
-                await client.call("SET", key, value)
-            pins = server.node._calls.group.checkpoints.store._pins
-            for each in (client, await RespClient.connect(parse_address(at)[1])):
-                with closing(each):
-                    with pytest.raises(ReplyError, match="send BACKUP BEGIN"):
-                        await each.call("BACKUP", "NEXT")
-                    for _ in range(2):
-                        assert (await each.call("backup", "begin", timeout=DEADLINE)).startswith(b"PXBACKUP")
-                    assert len(pins) == 1
-                    alive = [
-                        *server.clients.connections,
-                        *server.node._server.connections,
-                    ]  # the collector must not help
-                await until(lambda: not pins, "the node may remove the checkpoint")
-                del alive
+        async with large_node(tmp_path) as (node, link):
+            pins = node._calls.group.checkpoints.store._pins
+            for words in "NEXT", "LOG a 1", "STATE a -1", "":
+                with pytest.raises(paxos.ConfigError, match="BEGIN"):
+                    await backup(link, words)
+            for _ in range(2):
+                assert (await backup(link, "BEGIN")).startswith(b"PXBACKUP")
+            assert len(pins) == 1
+            alive = [*node._server.connections]  # the collector must not help
+            link.end()
+            await until(lambda: not pins, "the node may remove the checkpoint")
+            del alive
 
     asyncio.run(body())
+
+
+def test_a_backup_without_progress_is_given_up(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    at = book(1)[1]
+    with paxos.SyncNode.open(tmp_path / "1", node_id=1, cluster=book(2), state_machine=Journal, serve=at, **SMALL):
+        assert main(["backup", "create", "--at", at, str(tmp_path / "backup"), "--timeout", "0.1"]) == 1
+    assert "no progress within 0.1 s" in capsys.readouterr().err
+    assert os.listdir(tmp_path) == ["1"]
 
 
 @pytest.mark.processes
@@ -174,30 +175,26 @@ def test_an_interrupted_backup_leaves_no_file(tmp_path: Path, number: signal.Sig
 
 def test_a_stalled_client_loses_its_backup(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("paxos.server.backups.IDLE", 0.0)
+    monkeypatch.setattr("paxos.server.backups.TELL_EVERY", DEADLINE)
 
     async def body() -> None:
-        async with service(tmp_path) as (server, client):
-            for key, value in DATA.items():
-                await client.call("SET", key, value)
+        async with large_node(tmp_path) as (node, link):
             for _ in range(2):
                 # The time that the node needs for a reply does not count.
-                assert (await client.call("BACKUP", "BEGIN", timeout=DEADLINE)).startswith(b"PXBACKUP")
-                await until(
-                    lambda: not server.node._calls.group.checkpoints.store._pins, "the node may remove the checkpoint"
-                )
-                with pytest.raises(ReplyError, match="asked for no data for 0 s"):
-                    await client.call("BACKUP", "NEXT")
+                assert (await backup(link, "BEGIN")).startswith(b"PXBACKUP")
+                await until(lambda: not node._calls.group.checkpoints.store._pins, "the node may remove the checkpoint")
+                with pytest.raises(paxos.PaxosError, match="asked for no data for 0 s"):
+                    await backup(link, "NEXT")
 
     asyncio.run(body())
 
 
 def test_each_request_ends_the_idle_time_of_a_backup() -> None:
     async def body() -> None:
-        with closing(BackupSender(lambda partial, timeout: io.BytesIO())) as sender:
-            await sender.run([b"BEGIN"])
-            await asyncio.sleep(0)  # a future that is done at once has not run its callbacks yet
+        with closing(BackupSender(lambda partial, timeout: MagicMock())) as sender:
+            await sender.run([b"BEGIN"], DEADLINE)
             first = sender._idle
-            await sender.run([b"NEXT"])
+            await sender.run([b"NEXT"], DEADLINE)
             assert first.cancelled()
         assert sender._idle.cancelled()
 

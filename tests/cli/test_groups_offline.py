@@ -12,28 +12,25 @@ import pytest
 
 from commands import one_line
 from mirror_machines import Journal
-from nodes import DEADLINE, cluster, until
+from nodes import DEADLINE, book, cluster, until
 from paxos.cli import main
-from paxos.kv import KvServer, KvStateMachine
+from paxos.kv import KvStateMachine
 
 
 async def _live(path: Path) -> None:
     """Runs a node with the groups 1 and 3. Group 2 was dropped. No record of the checks follows a checkpoint."""
     kinds: Any = {"journal": Journal}
-    async with cluster(path, 1, machine=KvStateMachine, mirror=False, kinds=kinds, check_results=False) as nodes:
+    async with cluster(
+        path, 1, machine=KvStateMachine, mirror=False, kinds=kinds, check_results=False, serve=(at := book(1)[1])
+    ) as nodes:
         for name in ("one", "gone", "three"):
             group = await nodes[1].create_group(name, kind="journal", timeout=DEADLINE)
             await group.propose(name.encode())
             await group.admin.checkpoint()
         await nodes[1].drop_group("gone")
         await until(lambda: not list(path.glob("1/checkpoints/g2-*")), "the files of the dropped group are gone")
-        server = KvServer(nodes[1])
-        await server.start("127.0.0.1", 0)
-        try:
-            status = await asyncio.to_thread(main, ["status", "--all", "--at", f"127.0.0.1:{server.address[1]}"])
-            assert status in (0, 3), "a busy machine may have a slow disk"
-        finally:
-            await server.close()
+        status = await asyncio.to_thread(main, ["status", "--all", "--at", at])
+        assert status in (0, 3), "a busy machine may have a slow disk"
 
 
 def test_the_tools_know_all_groups(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -22,6 +22,7 @@ from typing import Any, ClassVar, NamedTuple
 
 import pydantic
 import pytest
+import redis.asyncio
 
 import paxos
 from nodes import DEADLINE, book, cluster, until
@@ -29,8 +30,6 @@ from paxos.calls import excerpt
 from paxos.checkpoints.chosen import ChosenLog
 from paxos.cli import main
 from paxos.cli.files import exit_on_sigterm
-from paxos.cli.resp_client import ReplyError, RespClient
-from paxos.config import parse_address
 from paxos.kv import KvServer, KvStateMachine
 from paxos.offline import StoppedNode, StoredGroup, to_json
 from paxos.offline.history import _Values
@@ -203,36 +202,36 @@ def test_each_place_shows_the_same(tmp_path: Path, tool: Tool, name: str, caplog
             await group.execute(ShopV1.offer(Item("hat", decimal.Decimal("1.50"))))
             with caplog.at_level(logging.INFO, "paxos"):
                 await look("--at", at)
-            assert "asks for 'BACKUP STATE" in caplog.text
-            assert "asks for 'BACKUP LOG" in caplog.text
+            assert "asks for 'BACKUP 30.0 STATE" in caplog.text
+            assert "asks for 'BACKUP 30.0 LOG" in caplog.text
             assert (await group.status()).checkpoint == checkpoint, "a new checkpoint would shorten the history"
-            assert "with --at" in await tool("state", *shop, "--data", data, status=1)
+            assert "with --at" in await tool("state", *shop, "--path", data, status=1)
             await nodes[1].admin.backup(tmp_path / "backup")
         before = files(data)
-        await look("--data", data)
+        await look("--path", data)
         assert files(data) == before
         assert await tool.state(*shop, "--backup", tmp_path / "backup", "items", 0, "price") == "1.50"
-        assert await tool.state(*shop, "--data", data, "--depth", 1) == {"stock": "<3 items>", "items": "<1 item>"}
-        assert "stock has no 'c'. It has 'a'" in await tool("state", *shop, "--data", data, "stock", "c", status=1)
-        assert "the last instance" in await tool("state", *shop, "--data", data, "--instance", 999, status=1)
+        assert await tool.state(*shop, "--path", data, "--depth", 1) == {"stock": "<3 items>", "items": "<1 item>"}
+        assert "stock has no 'c'. It has 'a'" in await tool("state", *shop, "--path", data, "stock", "c", status=1)
+        assert "the last instance" in await tool("state", *shop, "--path", data, "--instance", 999, status=1)
         assert "are gone" in await tool("state", *shop, "--backup", tmp_path / "backup", "--instance", 0, status=1)
 
         segment = min(shutil.copytree(data, tmp_path / "damaged").glob("log/*.seg"))
         with segment.open("r+b") as file:
             file.seek(3 * 4096 + 20)
             file.write(b"damage")
-        assert "paxos inspect verify" in await tool("history", "--data", tmp_path / "damaged", status=1)
-        assert "paxos inspect verify" in await tool("state", *shop, "--data", tmp_path / "damaged", status=1)
+        assert "paxos inspect verify" in await tool("history", "--path", tmp_path / "damaged", status=1)
+        assert "paxos inspect verify" in await tool("state", *shop, "--path", tmp_path / "damaged", status=1)
         for piece in data.glob("checkpoints/*.data"):
             piece.write_bytes(bytes(piece.stat().st_size))
-        assert "use another node" in await tool("state", *shop, "--data", data, status=1)
+        assert "use another node" in await tool("state", *shop, "--path", data, status=1)
 
     asyncio.run(story())
 
 
 @pytest.mark.proof
 def test_commands_and_states_of_an_older_version(tmp_path: Path, tool: Tool) -> None:
-    addresses, shop = book(1), [*app("Shop"), "--data", tmp_path / "1"]
+    addresses, shop = book(1), [*app("Shop"), "--path", tmp_path / "1"]
 
     async def story() -> None:
         async with cluster(tmp_path, 1, machine=ShopV1, addresses=addresses) as nodes:
@@ -288,17 +287,18 @@ def test_recipes_bytes_large_values_and_a_failed_group(tmp_path: Path, tool: Too
 
 @pytest.mark.proof
 def test_the_key_value_service_and_its_rights(tmp_path: Path, tool: Tool, monkeypatch: pytest.MonkeyPatch) -> None:
-    (acl := tmp_path / "acl").write_text("user admin on >pw +backup +info\nuser app on >pw ~* +@all -@admin")
+    (acl := tmp_path / "acl").write_text("user admin on >pw +backup\nuser app on >pw ~* +@all -@admin")
     monkeypatch.setenv("PAXOS_PASSWORD", "pw")
 
     async def story() -> None:
-        async with cluster(tmp_path, 1, machine=KvStateMachine) as nodes:
-            server = KvServer(nodes[1], access=paxos.Access(acl_file=acl))
-            await server.start(*parse_address(at := book(1)[1]))
-            client = await RespClient.connect(parse_address(at)[1])
+        async with cluster(
+            tmp_path, 1, machine=KvStateMachine, serve=(at := book(1)[1]), access=paxos.Access(acl_file=acl)
+        ) as nodes:
+            server = KvServer(nodes[1])
+            await server.start()
+            client = redis.asyncio.Redis(host="127.0.0.1", port=server.address[1], single_connection_client=True)
             try:
                 for line in [
-                    "AUTH app pw",
                     "SET a 1 NX EX 9999",
                     "MULTI",
                     "INCR a",
@@ -306,7 +306,7 @@ def test_the_key_value_service_and_its_rights(tmp_path: Path, tool: Tool, monkey
                     "EXEC",
                     "SET b 1 PXAT 1",
                 ]:
-                    await client.call(*line.split())
+                    await client.execute_command(*line.split())
                 kv = ["--app", "paxos.kv:KvStateMachine", "--at", at, "--user"]
                 assert await tool.state(*kv, "admin", "keys") == {"a": "2", "l": ["x", "y"]}
                 assert (await tool.calls(*kv, "admin", "--text", '"a"')) == [
@@ -325,12 +325,8 @@ def test_the_key_value_service_and_its_rights(tmp_path: Path, tool: Tool, monkey
                 assert "give --app paxos.kv:KvStateMachine" in tool.err
                 for command in "state", "history":
                     assert "Give another --user" in await tool(command, *kv, "app", status=1)
-                await client.call("AUTH", "admin", "pw")
-                for line in "BACKUP LOG a 1", "BACKUP STATE a -1", "BACKUP STATE":
-                    with pytest.raises(ReplyError, match="wrong number of arguments"):
-                        await client.call(*line.split())
             finally:
-                client.close()
+                await client.aclose()
                 await server.close()
 
     asyncio.run(story())
@@ -373,7 +369,7 @@ def test_a_log_whose_beginning_is_gone(tmp_path: Path, tool: Tool, monkeypatch: 
             monkeypatch.setattr(ChosenLog, "since", late)
             assert all(each["instance"] > kept for each in await tool.history("--at", at))
             assert "the log no longer has" in tool.err
-        assert (await tool.calls("--data", tmp_path / "1"))[-1] == ("add", {"name": "last", "count": count})
+        assert (await tool.calls("--path", tmp_path / "1"))[-1] == ("add", {"name": "last", "count": count})
         # A reader without a checkpoint has no chain checksum to begin with.
         with StoppedNode(tmp_path / "1") as stopped:
             group = StoredGroup(stopped)
@@ -420,13 +416,14 @@ def test_a_second_attempt_of_a_batch_is_marked() -> None:
         (["--app", "shop.py:Shop"], 2, "is not MODULE:CLASS"),
         (app("Missing"), 2, "has no attribute 'Missing'\") (see"),
         (app("Item"), 2, "is no state machine"),
-        (app("Shop"), 2, "exactly one of"),
+        (app("Shop"), 2, "give --at ADDRESS, or -c FILE"),
+        ([*app("Shop"), "--at", "h:1", "--backup", "b"], 2, "exactly one of"),
         ([*app("Shop"), "--at", "unix:/no/such/socket"], 1, "a running node"),
         ([*app("Shop"), "--backup", __file__], 1, "this is no backup"),
-        ([*app("Shop"), "--data", Path(__file__).parent], 1, "not a data directory"),
-        (app("app"), 1, "cannot be made"),
-        (app("Storing"), 1, "stores its state itself"),
-        (["--app", "paxos.sql:Database"], 1, "`paxos sql`"),
+        ([*app("Shop"), "--path", Path(__file__).parent], 1, "not a data directory"),
+        ([*app("app"), "--at", "h:1"], 1, "cannot be made"),
+        ([*app("Storing"), "--at", "h:1"], 1, "stores its state itself"),
+        (["--app", "paxos.sql:Database", "--at", "h:1"], 1, "`paxos sql`"),
     ],
 )
 def test_bad_input_gives_one_line(tool: Tool, words: list[object], status: int, told: str) -> None:
@@ -501,7 +498,7 @@ def test_late_attempts_and_abandoned_keys_are_marked() -> None:
 
 @pytest.mark.proof
 def test_other_code_prints_no_state(tmp_path: Path, tool: Tool) -> None:
-    at, data = book(1)[1], ["--data", tmp_path / "1"]
+    at, data = book(1)[1], ["--path", tmp_path / "1"]
 
     async def story() -> None:
         async with cluster(tmp_path, 1, machine=Words, serve=at, mirror=False) as nodes:

@@ -11,12 +11,13 @@ import pytest
 from kv_certificates import certificate
 from kv_fakes import FakeNode
 from kv_wire import with_server
-from paxos import Access
+from nodes import DEADLINE, book
+from paxos import Access, SyncNode
 from paxos.cli import main
 from paxos.cli.app import cli
 from paxos.cli.processes import free_ports
-from paxos.kv import KvServer, command_table
-from paxos.kv import values as v
+from paxos.kv import KvServer
+from paxos.recipes import Dict
 from paxos.server import tls_transport
 
 TLS = "--tls-ca node/tls.crt --tls-cert client/tls.crt --tls-key client/tls.key"
@@ -30,7 +31,7 @@ def files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     certificate(Path("client"))
     certificate(Path("other"), "192.0.2.1")
     Path("password").write_text("hunter2\n")
-    Path("acl").write_text("user admin on >hunter2 ~* +@all\nuser app on >hunter2 +info")
+    Path("acl").write_text("user admin on >hunter2 ~* +@all\nuser app on >hunter2 +ping")
 
 
 def strict() -> Access:
@@ -38,13 +39,10 @@ def strict() -> Access:
 
 
 def checkpoint(access: Access, options: str, status: int) -> None:
-    async def body(node: FakeNode, kv: KvServer, connect: object) -> None:
-        assert (
-            await asyncio.to_thread(main, f"admin checkpoint --at 127.0.0.1:{kv.address[1]} {options}".split())
-            == status
-        )
-
-    with_server(body, access=access)
+    at, more = book(1)[1], {"state_machine": Dict, "access": access, "mirror": False}
+    with SyncNode.open("data", node_id=1, cluster=book(1), serve=at, **more) as node:
+        node.wait_ready(DEADLINE)
+        assert main(f"admin checkpoint --at {at} {options}".split()) == status
 
 
 @pytest.mark.parametrize(
@@ -53,8 +51,8 @@ def checkpoint(access: Access, options: str, status: int) -> None:
         (f"{TLS} {ADMIN}", 0, "node 1: "),
         ("", 1, "needs TLS. Give --tls-ca"),
         (TLS, 1, "--password-file FILE or in PAXOS_PASSWORD"),
-        (f"{TLS} --password-file password", 1, "WRONGPASS"),
-        (f"{TLS} {ADMIN} --user app", 1, "'paxos.checkpoint' command. Give another --user"),
+        (f"{TLS} --password-file password", 1, "the password is wrong"),
+        (f"{TLS} {ADMIN} --user app", 1, "+paxos.checkpoint in the ACL file of the node. Give another --user"),
         (f"{ADMIN} --tls-ca node/tls.crt", 1, "give --tls-cert"),
         (f"{ADMIN} {TLS.replace('client', 'other')}", 1, "give --tls-cert"),
         (f"{ADMIN} {TLS.replace('node', 'other')}", 1, "an authority in --tls-ca"),
@@ -80,24 +78,12 @@ def test_mistakes_do_not_reveal_the_password(
     monkeypatch.setattr(tls_transport.Tunnel, "receive", lambda tunnel, data: sent.extend(data) or real(tunnel, data))
     checkpoint(strict(), ADMIN, 1)
     assert b"hunter2" not in sent
-    monkeypatch.delitem(command_table.COMMANDS, b"AUTH")
-    checkpoint(Access(), ADMIN, 1)
+
+    async def at_the_redis_port(node: FakeNode, kv: KvServer, connect: object) -> None:
+        assert await asyncio.to_thread(main, f"status --at 127.0.0.1:{kv.address[1]} {ADMIN}".split()) == 1
+
+    with_server(at_the_redis_port)  # its error for an unknown command quotes the arguments
     assert "hunter2" not in capsys.readouterr().err
-
-
-def test_copy_logs_in_at_both_services(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("PAXOS_OLD_PASSWORD", "hunter2")
-
-    async def body(node: FakeNode, old: KvServer, connect: object) -> None:
-        await node.propose(v.encode_set(b"k", b"v", 0))
-        new = KvServer(copied := FakeNode(), access=strict())
-        await new.start()
-        line = f"copy 127.0.0.1:{old.address[1]} 127.0.0.1:{new.address[1]} {TLS} {ADMIN}".replace("--", "--new-")
-        status = await asyncio.to_thread(main, line.split())
-        await new.close()
-        assert (status, copied.machine._data) == (0, {b"k": b"v"})
-
-    with_server(body, access=Access(password_file="password"))
 
 
 def test_each_command_with_at_can_log_in() -> None:
@@ -105,7 +91,7 @@ def test_each_command_with_at_can_log_in() -> None:
     for top in [cli.get_command(context, name) for name in cli.list_commands(context)]:
         for command in top.commands.values() if isinstance(top, click.Group) else [top]:
             names = {parameter.name for parameter in command.params}
-            assert "at" not in names or {"user", "password_file", "tls_ca"} <= names, command.name
+            assert "at" not in names or {"config", "user", "password_file", "tls_ca"} <= names, command.name
 
 
 def test_serve_refuses_a_public_address_before_it_writes_data(capsys: pytest.CaptureFixture[str]) -> None:

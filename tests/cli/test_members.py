@@ -1,27 +1,22 @@
-"""``paxos status`` and ``paxos member`` against served clusters, and the commands of the service that they use."""
+"""``paxos status`` and ``paxos member`` against served clusters."""
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import io
 import json
 import signal
-import socket
 import subprocess
 import sys
-import threading
-from collections.abc import Awaitable, Callable
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 import paxos
 from commands import DEADLINE, one_line
-from kv_fakes import FakeNode
-from kv_wire import Wire, with_server
 from paxos.cli import main
-from paxos.kv import KvServer
+from paxos.recipes import Dict
 from ports import free_port
 from process_cluster import Cluster, MakeCluster, Node, wait_until
 
@@ -35,7 +30,7 @@ def run(*arguments: str) -> subprocess.CompletedProcess[str]:
 
 
 def at(node: Node) -> str:
-    return f"127.0.0.1:{node.resp}"
+    return node.serve
 
 
 def show(node: Node) -> dict[str, Any]:
@@ -93,15 +88,15 @@ def test_members_are_added_and_removed_by_command(make_cluster: MakeCluster) -> 
     assert run("member", "add", "5", five.address, "--observer", "--at", at(one)).returncode == 0
     five.start()
     wait_until(lambda: show(one)["members"][3]["incarnation"], "node 5 has joined")
-    wait_until(five.info, "node 5 answers")
-    info = five.info()
-    assert info is not None
-    assert (info["paxos_member_role"], int(info["paxos_members_version"])) == ("observer", show(five)["version"])
+    wait_until(lambda: (five.info() or {}).get("paxos_member_role") == "observer", "node 5 observes the keys")
+    with paxos.connect_sync(at(five)) as client:
+        keys = client.group("redis")  # INFO describes this group
+        wait_until(lambda: int(five.info()["paxos_members_version"]) == keys.status().members_version, "one version")
     assert run("member", "promote", "5", "--at", at(five)).returncode == 0
     wait_until(lambda: roles(one)[5] == "voter", "node 5 votes")
     six = newcomer(cluster, 6)
     done = run("member", "replace", "5", "6", six.address, "--at", at(one))
-    assert "learner, for 5" in done.stdout
+    assert f"6     learner  {six.address}" in done.stdout  # with named groups, the members do not name the old node
     cluster.arguments = ["--set=when_removed=idle"]
     six.start()
     wait_until(lambda: roles(one) == {1: "voter", 2: "voter", 3: "voter", 6: "voter"}, "node 6 has taken its place")
@@ -123,7 +118,6 @@ def test_refusals_take_one_line_and_ctrl_c_interrupts(make_cluster: MakeCluster)
     for arguments, words in (
         (["remove", "9"], "node 9 is no member; there are nodes 1, 2"),
         (["add", "9", cluster.nodes[2].address], "node 2 is at"),
-        (["replace", "1", "2", cluster.nodes[2].address], "node 2 is a voter already"),
     ):
         done = run("member", *arguments, "--at", at(one))
         assert done.returncode == 1
@@ -133,17 +127,16 @@ def test_refusals_take_one_line_and_ctrl_c_interrupts(make_cluster: MakeCluster)
     assert done.returncode == 1
     assert f"{at(one)}: adding node 9 was not finished within 0.5 s, but may still happen" in one_line(done.stderr)
 
-    def connected() -> int:
-        with one.client() as client:
-            return len(client.client_list()) - 1
+    def asked() -> int:
+        return one.output.read_text().count("asks for 'CHANGEMEMBERS")
 
-    wait_until(lambda: connected() == 0, "the server has seen that the last command is gone")
+    before = asked()
     with subprocess.Popen(
         [sys.executable, "-m", "paxos", "member", "add", "9", "127.0.0.1:9", "--timeout", "600", "--at", at(one)],
         stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True,
         preexec_fn=lambda: signal.signal(signal.SIGINT, signal.default_int_handler),
     ) as process:  # fmt: skip
-        wait_until(connected, "the command is connected")
+        wait_until(lambda: asked() > before, "the node has the call")
         process.send_signal(signal.SIGINT)
         assert process.wait(DEADLINE) == 130
         assert process.stderr is not None
@@ -160,30 +153,13 @@ def test_an_address_without_a_node_gives_a_clear_error(capsys: pytest.CaptureFix
         assert f"127.0.0.1:{port}: nothing listens there. If that node is down, ask another" in (
             err := capsys.readouterr().err
         )
-        assert "Name the address that a running node was given with --resp" in err
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        other = listener.getsockname()[1]
-
-        def answer() -> None:
-            for _ in range(2):
-                connection = listener.accept()[0]
-                with connection:
-                    connection.recv(100)
-                    connection.sendall(b"HTTP/1.1 400 Bad Request\r\n\r\n")
-
-        thread = threading.Thread(target=answer)
-        thread.start()
-        for command in (["status"], ["member", "promote", "1"]):
-            assert main([*command, "--at", f"127.0.0.1:{other}"]) == 1
-            assert "no port of a node for clients" in (err := capsys.readouterr().err)
-            assert "Name the address that a running node was given with --resp" in err
-        thread.join(DEADLINE)
+        assert "Name the address that a running node has as serve" in err
 
 
 @pytest.mark.parametrize(
     ("arguments", "words"),
     [
-        (["status"], "Missing option '--at'"),
+        (["status"], "give --at ADDRESS, or -c FILE"),
         (["status", "--at", "nowhere"], "is not HOST:PORT"),
         (["member", "add", "4"], "Missing argument"),
         (["member", "add", "x", "h:1", "--at", "h:1"], "'x' is not a valid integer"),
@@ -202,90 +178,19 @@ def test_wrong_usage_of_member_commands_is_refused(
     assert words in err
 
 
-@pytest.mark.parametrize("command", [[], ["add"], ["remove"], ["replace"], ["promote"], ["move"]])
-def test_each_member_command_has_an_example_in_its_help(command: list[str], capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["member", *command, "--help"]) == 0
-    assert "paxos member " + "".join(command) in capsys.readouterr().out
-
-
-MEMBERS = [
-    b"version", 3, b"pending", 1, b"members",
-    [
-        [b"node_id", 1, b"role", b"voter", b"address", b"10.0.0.1:7101", b"incarnation", b"ab" * 16, b"replaces", None],
-        [b"node_id", 4, b"role", b"learner", b"address", b"10.0.0.4:7101", b"incarnation", b"", b"replaces", 1],
-    ],
-    b"waiting",
-    [b"a change is chosen but not in force yet", b"node 4 cannot get its vote, because there is no connection to it: start it"],
-]  # fmt: skip
-
-
-def test_the_service_checks_and_runs_member_commands() -> None:
-    async def body(node: FakeNode, kv: KvServer, connect: Callable[[], Awaitable[Wire]]) -> None:
-        wire = await connect()
-        good = {
-            "paxos.members": None,
-            "PAXOS.MEMBER ADD 4 h:1": ("add", 4, "h:1", False, 10.0),
-            "paxos.member add 4 h:1 observer timeout 2.5": ("add", 4, "h:1", True, 2.5),
-            "PAXOS.MEMBER REMOVE 4": ("remove", 4, False, 10.0),
-            "PAXOS.MEMBER REMOVE 4 FORCE": ("remove", 4, True, 10.0),
-            "PAXOS.MEMBER REPLACE 4 5 h:1": ("replace", 4, 5, "h:1", 10.0),
-            "PAXOS.MEMBER PROMOTE 4 TIMEOUT 1": ("promote", 4, 1.0),
-            "PAXOS.MEMBER MOVE 4 h:1": ("move", 4, "h:1", 10.0),
-        }
-        wire.send(*good)
-        assert await wire.replies(len(good)) == [MEMBERS] * len(good)
-        assert node.changes == [call for call in good.values() if call is not None]
-        bad = {
-            "PAXOS.MEMBER": "wrong number of arguments for 'paxos.member' command",
-            "PAXOS.MEMBERS 1": "wrong number of arguments for 'paxos.members' command",
-            "PAXOS.MEMBER ADD": "wrong number of arguments for 'paxos.member|add' command",
-            "PAXOS.MEMBER ADD 4 h:1 LEARNER": "wrong number of arguments for 'paxos.member|add' command",
-            "PAXOS.MEMBER REMOVE 4 FORCE FORCE": "wrong number of arguments for 'paxos.member|remove' command",
-            "PAXOS.MEMBER ADD -4 h:1": "'-4' is not a node id: node ids are numbers from 1 on",
-            "PAXOS.MEMBER REMOVE \xb2": "'\xb2' is not a node id: node ids are numbers from 1 on",
-            "PAXOS.MEMBER MOVE 4 h:1 TIMEOUT soon": "TIMEOUT 'soon': give seconds, up to 86400",
-            "PAXOS.MEMBER MOVE 4 h:1 TIMEOUT nan": "TIMEOUT 'nan': give seconds, up to 86400",
-            "PAXOS.MEMBER RENAME 4": "unknown subcommand 'RENAME'. "
-            "Known subcommands: ADD, REMOVE, REPLACE, PROMOTE, MOVE, VOTERS",
-        }
-        wire.send(*bad)
-        assert await wire.replies(len(bad)) == [("error", f"ERR {words}") for words in bad.values()]
-        node.error = paxos.ChangeRefused("it is the only voter")
-        wire.send("PAXOS.MEMBER REMOVE 1", "PING")
-        assert await wire.replies(2) == [("error", "ERR it is the only voter"), b"PONG"]
-        assert len(node.changes) == len(good)
-
-    with_server(body)
-
-
-def statuses(node: FakeNode, *commands: list[str]) -> list[int]:
-    """Runs commands against a served node, and returns their exit statuses."""
-
-    async def serve() -> list[int]:
-        kv = KvServer(node)
-        await kv.start("127.0.0.1", 0)
-        try:
-            where = f"127.0.0.1:{kv.address[1]}"
-            return [await asyncio.to_thread(main, [*command, "--at", where]) for command in commands]
-        finally:
-            await kv.close()
-
-    return asyncio.run(serve())
-
-
-def test_the_command_line_prints_the_members_of_the_service(capsys: pytest.CaptureFixture[str]) -> None:
-    assert statuses(FakeNode(), ["member", "replace", "1", "4", "10.0.0.4:7101"]) == [0]
-    shown = [
-        "members, version 3, as node 1 knows them; a change of the voters is not in force yet",
-        "node  role            address        data directory",
-        "1     voter           10.0.0.1:7101  abababab",
-        "4     learner, for 1  10.0.0.4:7101  not joined yet",
-        "waiting: a change is chosen but not in force yet",
-        "waiting: node 4 cannot get its vote, because there is no connection to it: start it",
-    ]
-    advice = "now start node 4, with an empty directory: paxos run node.toml --node-id 4 "
-        "--cluster 1=10.0.0.1:7101,4=10.0.0.4:7101"
-    other = "if the other nodes run your own program, run that instead, with the same id and cluster"
-    reminder = "if the other nodes have secret= or tls=, node 4 needs the same secret, or a certificate of its own"
-    joins = "a node with join= needs no list of the others, and may keep its directory from before a removal"
-    assert capsys.readouterr().out.splitlines() == [*shown, advice, other, reminder, joins]
+def test_a_change_prints_the_members_and_what_to_do_next(tmp_path: Path) -> None:
+    one, four, serve = (f"127.0.0.1:{free_port()}" for _ in range(3))
+    with paxos.SyncNode.open(
+        tmp_path, node_id=1, cluster={1: one}, state_machine=Dict, serve=serve, mirror=False
+    ) as node:
+        node.admin.move(1, one, timeout=DEADLINE)
+        head, _, old, new, waiting, start, *_ = run(
+            "member", "replace", "1", "4", four, "--at", serve
+        ).stdout.splitlines()
+        members = node.members()
+    assert head == f"members, version {members.version}, as node 1 knows them"
+    assert old.split() == ["1", "voter", one, members.members[0].incarnation[:8]]
+    assert new == f"4     learner, for 1  {four}  not joined yet"
+    assert waiting == "waiting: node 4 cannot get its vote, because there is no connection to it: start it"
+    assert start.startswith("now start node 4")
+    assert f"--cluster 1={one},4={four}" in start

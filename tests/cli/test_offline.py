@@ -21,9 +21,9 @@ import paxos
 from frames import CHANGE, LEARNER, LEAVING, OBSERVER, membership, row, table
 from handles import leads
 from leftovers import ALPHA, Leftovers
-from nodes import cluster
+from nodes import book, cluster
 from paxos.cli import main
-from paxos.kv import KvServer, KvStateMachine
+from paxos.kv import KvStateMachine
 from paxos.kv import values as v
 from paxos.log._segments import LogStore
 from paxos.offline import Record, StoppedNode
@@ -444,34 +444,27 @@ def test_wrong_options_of_log_are_refused(
 # -- checkpoint
 
 
-async def _called(port: int, *options: str) -> int:
-    return await asyncio.to_thread(main, ["admin", "checkpoint", "--at", f"127.0.0.1:{port}", *options])
+async def _called(at: str, *options: str) -> int:
+    return await asyncio.to_thread(main, ["admin", "checkpoint", "--at", at, *options])
 
 
 def test_checkpoint_asks_a_running_node_for_a_checkpoint(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     async def body() -> None:
-        async with cluster(tmp_path, 1, machine=KvStateMachine, mirror=False) as nodes:
-            server = KvServer(nodes[1])
-            await server.start("127.0.0.1", 0)
-            port = server.address[1]
+        async with cluster(tmp_path, 1, machine=KvStateMachine, mirror=False, serve=(at := book(1)[1])) as nodes:
             await nodes[1].propose(v.encode_set(b"k", b"v", 0))
-            assert await _called(port, "--json") == 0
+            assert await _called(at, "--json") == 0
             (first,) = json.loads(capsys.readouterr().out)["groups"]
             assert first["checkpoint"] == (await nodes[1].status()).checkpoint == 2
-            assert await _called(port) == 0
+            assert await _called(at) == 0
             assert "already holds all 2 instances" in capsys.readouterr().out
-            await server.close()
 
     asyncio.run(body())
 
 
 def test_checkpoint_prints_why_a_node_cannot_make_one(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     async def body() -> None:
-        async with cluster(tmp_path, 1) as nodes:  # the state machine has no snapshot()
-            server = KvServer(nodes[1])
-            await server.start("127.0.0.1", 0)
-            assert await _called(server.address[1]) == 1
-            await server.close()
+        async with cluster(tmp_path, 1, serve=(at := book(1)[1])):  # the state machine has no snapshot()
+            assert await _called(at) == 1
 
     asyncio.run(body())
     assert "no checkpoint is possible" in capsys.readouterr().err
@@ -480,18 +473,17 @@ def test_checkpoint_prints_why_a_node_cannot_make_one(tmp_path: Path, capsys: py
 def test_skip_skips_a_value_that_the_service_cannot_apply(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     async def body() -> None:
         alarms: list[paxos.Alarm] = []
-        async with cluster(tmp_path, 1, machine=KvStateMachine, on_alarm=alarms.append) as nodes:
-            server = KvServer(nodes[1])
-            await server.start("127.0.0.1", 0)
+        async with cluster(
+            tmp_path, 1, machine=KvStateMachine, on_alarm=alarms.append, serve=(at := book(1)[1])
+        ) as nodes:
 
             async def skip(*words: object) -> int:
-                at = f"127.0.0.1:{server.address[1]}"
                 return await asyncio.to_thread(main, ["admin", "skip", *map(str, words), "--at", at])
 
             with pytest.raises(paxos.StateMachineFailed):
                 await nodes[1].propose(bytes([v.VERSION + 1, 1]))  # a later release wrote it
             (alarm,) = alarms
-            command = f"paxos admin skip {alarm.instance} {alarm.index} {alarm.checksum} --at HOST:PORT"
+            command = f"paxos admin skip {alarm.instance} {alarm.index} {alarm.checksum} --at ADDRESS"
             assert command in alarm.text
             assert await skip(alarm.instance, alarm.index, "0" * 8) == 1
             assert f"has not failed at the value {alarm.instance} {alarm.index} 00000000" in capsys.readouterr().err
@@ -500,7 +492,6 @@ def test_skip_skips_a_value_that_the_service_cannot_apply(tmp_path: Path, capsys
             assert await skip(alarm.instance, alarm.index, alarm.checksum) == 0
             assert "build their state again" in capsys.readouterr().out
             assert [alarm.kind for alarm in alarms] == ["apply-failed", "value-skipped"]
-            await server.close()
         async with cluster(tmp_path, 1, machine=KvStateMachine) as nodes:
             await nodes[1].propose(v.encode_set(b"k", b"v", 0))
 
@@ -535,14 +526,5 @@ def test_checkpoint_refuses_an_address_that_is_no_node(
     says.append(answer)
     assert main(["admin", "checkpoint", "--at", f"127.0.0.1:{port}"]) == 1
     err = capsys.readouterr().err
-    assert "no port of a node for clients" in err
+    assert "Name the address that a running node has as serve" in err
     assert err.count("\n") == 1
-
-
-def test_checkpoint_says_which_address_to_give_if_nothing_listens(capsys: pytest.CaptureFixture[str]) -> None:
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        port = server.getsockname()[1]
-    assert main(["admin", "checkpoint", "--at", f"127.0.0.1:{port}"]) == 1
-    assert "Name the address that a running node was given with --resp" in capsys.readouterr().err
-    assert main(["admin", "checkpoint", "--at", "nowhere"]) == 2
-    assert "is not HOST:PORT" in capsys.readouterr().err

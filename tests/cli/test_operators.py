@@ -1,4 +1,4 @@
-"""The commands for operators reach every group, at both ports, and print what they have done."""
+"""The commands for operators reach every group, and print what they have done."""
 
 from __future__ import annotations
 
@@ -20,10 +20,7 @@ from banks import Bank, FeeBank
 from marks import nightly
 from nodes import DEADLINE, Cluster, book, until
 from paxos.cli import main
-from paxos.cli.resp_client import ReplyError, RespClient
-from paxos.config import parse_address
 from paxos.errors import group_title
-from paxos.kv import KvServer
 
 
 class Words(paxos.StateMachine):
@@ -57,14 +54,13 @@ class Now(paxos.StateMachine):
 
 
 class Site:
-    """A cluster whose node 1 takes commands at ``port``."""
+    """A cluster whose node 1 takes commands at ``at``."""
 
-    def __init__(self, path: Path, port: str, capsys: pytest.CaptureFixture[str]) -> None:
+    def __init__(self, path: Path, capsys: pytest.CaptureFixture[str]) -> None:
         self.alarms: list[paxos.Alarm] = []
         self.options: dict[str, Any] = {}  # for node 1
         self._path, self._capsys = path, capsys
         self._addresses = book(3)
-        self.serves_clients = port == "serve"
         self.at = book(1)[1]
 
     @contextlib.asynccontextmanager
@@ -77,16 +73,11 @@ class Site:
         )
         async with contextlib.AsyncExitStack() as stack:
             stack.push_async_callback(self.cluster.stop)
-            serve = self.at if self.serves_clients else None
-            await self.cluster.start(1, serve=serve, on_alarm=self.alarms.append, **self.options)
+            await self.cluster.start(1, serve=self.at, on_alarm=self.alarms.append, **self.options)
             for id_ in range(2, count + 1):
                 await self.cluster.start(id_)
             await self.cluster.ready()
             self.node = self.cluster.nodes[1]
-            if serve is None:
-                server = KvServer(self.node)
-                await server.start(*parse_address(self.at))
-                stack.push_async_callback(server.close)
             yield self.node
 
     async def group(self, name: str, kind: str = "words") -> paxos.Group:
@@ -116,9 +107,9 @@ class Site:
         return [alarm.group for alarm in self.alarms if alarm.kind == "value-skipped"]
 
 
-@pytest.fixture(params=["serve", "redis"])
-def site(request: pytest.FixtureRequest, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Site:
-    return Site(tmp_path, request.param, capsys)
+@pytest.fixture
+def site(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Site:
+    return Site(tmp_path, capsys)
 
 
 def story(test: Callable[[Site], Awaitable[None]]) -> Callable[[Site], None]:
@@ -246,17 +237,10 @@ async def test_commands_name_the_nodes_of_a_group_that_is_elsewhere(site: Site) 
 
 
 @story
-async def test_commands_refuse_an_unknown_group_and_wrong_words(site: Site) -> None:
+async def test_commands_refuse_an_unknown_group(site: Site) -> None:
     async with site.running() as node:
         for words in (["checkpoint"], ["skip", 1, 0, "00000000"], ["upgrade"], ["reset-time"]):
             assert "there is no group 'shop'" in await site.paxos("admin", *words, "--group", "shop", status=1)
-        with contextlib.closing(await RespClient.connect(parse_address(site.at)[1])) as client:
-            for line in ("PAXOS.CHECKPOINT GROUP", "PAXOS.UPGRADE KIND a", "PAXOS.SKIP 1 0 00000000 shop",
-                         "PAXOS.RESETTIME shop", "PAXOS.DROP shop FORCED", "PAXOS.DROP shop TIMEOUT"):  # fmt: skip
-                with pytest.raises(ReplyError, match="ERR wrong number of arguments"):
-                    await client.call(*line.split())
-            with pytest.raises(ReplyError, match="ERR value is not an integer"):
-                await client.call("PAXOS.SKIP", "9" * 5000, "0", "00000000")
         with pytest.raises(paxos.ConfigError, match="kind='shop': this node knows only the kinds"):
             await node.admin.upgrade(kind="shop")
         assert not (await node.status()).checkpoint
@@ -269,7 +253,7 @@ def test_the_advice_of_the_alarm_skips_the_value_in_its_group_only(site: Site, n
             group = await site.group(name) if name else node
             await site.poison(await site.group("other"))
             await group.execute(b"one")
-            advice = re.search(r"paxos (admin skip .*) --at HOST:PORT", (await site.poison(group)).text)
+            advice = re.search(r"paxos (admin skip .*) --at ADDRESS", (await site.poison(group)).text)
             assert advice is not None
             said = await site.paxos(*shlex.split(advice[1]))
             assert said.startswith(f"group {name!r}: the value" if name else "the first group: the value")
@@ -385,17 +369,16 @@ def test_the_advice_of_the_alarm_and_clients_reset_the_time_of_one_group(
                         await asyncio.sleep(0.01)
             texts = {alarm.group or "": alarm.text for alarm in site.alarms if alarm.kind == "time-ahead"}
             for name, left in (("Bob's", ["", "a", "b"]), ("", ["a", "b"])):
-                advice = re.search(r"paxos (admin reset-time.*) --at HOST:PORT", texts[name])
+                advice = re.search(r"paxos (admin reset-time.*) --at ADDRESS", texts[name])
                 assert advice is not None
                 assert (await site.paxos(*shlex.split(advice[1]))).startswith(f"{group_title(name)}: the agreed time")
                 assert await ahead(groups) == left
-            if site.serves_clients:
-                async with paxos.connect(site.at) as client:
-                    await client.group("a").admin.reset_time(timeout=DEADLINE)
-                assert await ahead(groups) == ["b"]
-                with await asyncio.to_thread(paxos.connect_sync, site.at) as threads:
-                    await asyncio.to_thread(threads.group("b").admin.reset_time, timeout=DEADLINE)
-                assert await ahead(groups) == []
+            async with paxos.connect(site.at) as client:
+                await client.group("a").admin.reset_time(timeout=DEADLINE)
+            assert await ahead(groups) == ["b"]
+            with await asyncio.to_thread(paxos.connect_sync, site.at) as threads:
+                await asyncio.to_thread(threads.group("b").admin.reset_time, timeout=DEADLINE)
+            assert await ahead(groups) == []
 
     asyncio.run(body())
 
@@ -414,6 +397,33 @@ async def test_drop_needs_the_nodes_of_the_group_unless_it_is_forced(site: Site)
         assert not await node.groups()
         assert "there is no group 'far'" in await site.paxos("admin", "drop", "far", status=1)
         assert "group '': use a text" in await site.paxos("admin", "drop", "", status=1)
+
+
+@story
+async def test_the_group_of_the_redis_service_stays_on_all_nodes(site: Site) -> None:
+    async with site.running(redis=Words):
+        await site.group("redis", "redis")
+        assert "must stay on all nodes" in await site.paxos("member", "voters", "redis", 1, status=1)
+        assert "by force" in await site.paxos("admin", "drop", "redis", status=1)
+        await site.paxos("member", "voters", "redis", "all")
+        await site.paxos("admin", "drop", "redis", "--force")
+
+
+@story
+async def test_a_voter_cannot_replace_another_one(site: Site) -> None:
+    async with site.running(2):
+        assert "node 2 is a voter already" in await site.paxos("member", "replace", 1, 2, site._addresses[2], status=1)
+
+
+@story
+async def test_a_node_without_a_majority_answers_and_makes_checkpoints(site: Site) -> None:
+    async with site.running(2):
+        await (group := await site.group("a")).execute(b"one", timeout=DEADLINE)
+        await site.cluster.stop(2)
+        await site.paxos("status", status=4, repeat_on=3)
+        await site.paxos("admin", "checkpoint")
+        assert (await group.status()).checkpoint
+        assert "one" in await site.paxos("inspect", "history", "--group", "a")
 
 
 @pytest.mark.parametrize("count", [25, *nightly(3000)])
@@ -435,7 +445,9 @@ def test_the_output_stays_short_for_many_groups(site: Site, count: int) -> None:
     asyncio.run(body())
 
 
-def test_commands_that_hang_at_a_sync_node_delay_neither_other_commands_nor_close(tmp_path: Path) -> None:
+def test_commands_that_hang_at_a_sync_node_delay_neither_other_commands_nor_close(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     release = threading.Event()
 
     class Hanging(Words):
@@ -444,34 +456,29 @@ def test_commands_that_hang_at_a_sync_node_delay_neither_other_commands_nor_clos
         def snapshot(self, writer: paxos.SnapshotWriter) -> None:
             release.wait(2 * DEADLINE)
 
-    async def body(node: paxos.SyncNode, port: int) -> None:
-        clients = [await RespClient.connect(port) for _ in range(40)]  # more than a pool of asyncio has threads
-        hanging = [
-            asyncio.create_task(client.call("PAXOS.CHECKPOINT", "GROUP", "slow", timeout=2 * DEADLINE))
-            for client in clients
-        ]
-        await until(lambda: len(node._server.commands) == len(clients), "the node has all commands")
+    async def body(node: paxos.SyncNode) -> None:
+        caplog.set_level("INFO", "paxos")
+        client = await paxos.connect(at)
+        # These are more than a pool of asyncio has threads.
+        hanging = [asyncio.ensure_future(client.group("slow").admin.checkpoint()) for _ in range(40)]
+        await until(lambda: caplog.text.count("asks for 'CHECKPOINT") == len(hanging), "the node has all calls")
         assert (
-            await asyncio.to_thread(
-                main, ["admin", "checkpoint", "--at", f"127.0.0.1:{port}", "--group", "a", "--timeout", "30"]
-            )
-            == 0
+            await asyncio.to_thread(main, ["admin", "checkpoint", "--at", at, "--group", "a", "--timeout", "30"]) == 0
         )
         assert node.group("a").status().checkpoint
-        assert await asyncio.to_thread(main, ["admin", "upgrade", "--at", f"127.0.0.1:{port}", "--group", "a"]) == 0
+        assert await asyncio.to_thread(main, ["admin", "upgrade", "--at", at, "--group", "a"]) == 0
         for words in (["reset-time", "--group", "a"], ["drop", "a"]):
-            assert await asyncio.to_thread(main, ["admin", *words, "--at", f"127.0.0.1:{port}"]) == 0
+            assert await asyncio.to_thread(main, ["admin", *words, "--at", at]) == 0
         await asyncio.to_thread(node.close, 0)
         for error in await asyncio.gather(*hanging, return_exceptions=True):
-            assert isinstance(error, ReplyError), error
-        for client in clients:
-            client.close()
+            assert isinstance(error, paxos.PaxosError), error
+        await client.close()
 
     at, kinds = book(1)[1], {"words": Words, "hanging": Hanging}
     try:
         with paxos.SyncNode.open(tmp_path, node_id=1, cluster=book(1), kinds=kinds, serve=at, mirror=False) as node:
             for name, kind in (("a", "words"), ("slow", "hanging")):
                 node.create_group(name, kind=kind, timeout=DEADLINE).execute(b"one")
-            asyncio.run(body(node, parse_address(at)[1]))
+            asyncio.run(body(node))
     finally:
         release.set()

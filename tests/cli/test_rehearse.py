@@ -299,7 +299,7 @@ def test_bad_input_is_no_verdict_on_the_code(
 
 @pytest.mark.parametrize(
     ("command", "option"),
-    [("rehearse", "--kind KIND"), ("state --data", "--group NAME"), ("history --data", "--group NAME")],
+    [("rehearse", "--kind KIND"), ("state --path", "--group NAME"), ("history --path", "--group NAME")],
 )
 def test_the_class_of_a_kind_at_the_first_group_gets_the_missing_option(
     original: Path, command: str, option: str, capsys: pytest.CaptureFixture[str]

@@ -19,8 +19,7 @@ import paxos
 from nodes import DEADLINE, book
 from paxos.cli import main, status
 from paxos.node import overview
-from paxos.server import operators
-from paxos.server.operators import COMMANDS, Operator
+from paxos.server import verb_handlers
 from process_cluster import wait_until
 
 AT = "status", "--at", "unix:socket"
@@ -56,17 +55,21 @@ def test_a_cluster_that_has_not_formed_is_down(capsys: pytest.CaptureFixture[str
 def test_callers_share_one_thread_of_the_application(monkeypatch: pytest.MonkeyPatch) -> None:
     all_ask = threading.Event()
     monkeypatch.setattr(
-        operators, "take_overview", take := Mock(side_effect=lambda *_, **__: all_ask.wait(DEADLINE) and 7)
+        verb_handlers, "take_overview", take := Mock(side_effect=lambda *_, **__: all_ask.wait(DEADLINE) and 7)
     )
-    operator, run = Operator(Mock(), dict, Mock()), COMMANDS[b"PAXOS.STATUS"].run
+    node = Mock()
+
+    def ask() -> asyncio.Future[Any]:
+        verb_handlers._overview(node, done := asyncio.Future(), False, DEADLINE)
+        return done
 
     async def story() -> None:
-        calls = [asyncio.ensure_future(run(operator, [])) for _ in range(50)]
+        calls = [ask() for _ in range(50)]
         await asyncio.sleep(0)
         all_ask.set()
         calls[0].cancel()
-        assert (await asyncio.gather(*calls[1:]), take.call_count) == ([b"7"] * 49, 1)
-        assert (await run(operator, []), take.call_count) == (b"7", 2)
+        assert (await asyncio.gather(*calls[1:]), take.call_count) == ([7] * 49, 1)
+        assert (await ask(), take.call_count) == (7, 2)
 
     asyncio.run(story())
 

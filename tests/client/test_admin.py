@@ -247,7 +247,7 @@ def test_a_watch_outlasts_its_node_and_its_errors_but_not_its_client(
 def test_a_node_answers_a_watch_without_news_and_refuses_forged_arguments(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(verbs, "HOLD", 0.01)
+    monkeypatch.setattr("paxos.server.verb_handlers.HOLD", 0.01)
     with opened(tmp_path) as node, socket.socket(socket.AF_UNIX) as sock:
         node.create_group("a", kind="counter", timeout=DEADLINE)
         sock.settimeout(DEADLINE)

@@ -369,7 +369,7 @@ def test_values_that_no_node_can_apply_outlive_the_log(tmp_path: Path, capsys: p
         await c.stop()
         assert main(["inspect", "verify", str(tmp_path / "1")]) == 0
         assert "values that no checkpoint has" in capsys.readouterr().out
-        assert main(["inspect", "history", "--data", str(tmp_path / "1"), "--group", "a", "--json"]) == 0
+        assert main(["inspect", "history", "--path", str(tmp_path / "1"), "--group", "a", "--json"]) == 0
         assert f'"checksum": "{value_checksum(b"100")}"' in capsys.readouterr().out
         with (
             pytest.raises(RecoveryRefused, match=r"unapplied.*Correct the state machine"),

@@ -76,18 +76,10 @@ def test_each_command_needs_a_user_and_a_right(acl: Path) -> None:
         assert codes(acl, f"{line}, AUTH u p, {line}") == expected, line
 
 
-def test_commands_that_change_or_copy_the_cluster_are_for_admins() -> None:
-    own = {name for name in RIGHTS if name.startswith(b"PAXOS.") or b"BACKUP" in name} - {
-        b"PAXOS.MEMBERS",
-        b"PAXOS.STATUS",
-    }
-    assert {tuple(RIGHTS[name].categories.split()) for name in own} == {("admin", "slow", "dangerous")}
-
-
 @pytest.mark.parametrize(
     ("rules", "lines", "expected"),
     [
-        ("~* +@all -@dangerous", "SET k v, FLUSHALL, FLUSHDB, PAXOS.MEMBER REMOVE 1", "ok NOPERM NOPERM NOPERM"),
+        ("~* +@all -@dangerous", "SET k v, FLUSHALL, FLUSHDB, ACL LOAD", "ok NOPERM NOPERM NOPERM"),
         ("~* +@all -@dangerous", "MULTI, SET k v, flushall, EXEC", "ok ok NOPERM EXECABORT"),
         ("~* +@all", "MULTI, AUTH u p, EXEC", "ok ERR EXECABORT"),
         ("~* -get +@READ -strlen", "GET k, STRLEN k, SET k v", "ok NOPERM NOPERM"),

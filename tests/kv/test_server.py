@@ -334,19 +334,19 @@ def test_close_waits_for_pending_writes() -> None:
     with_server(body)
 
 
-def test_a_checkpoint_command_keeps_the_order_of_commands() -> None:
+def test_an_action_of_the_node_keeps_the_order_of_commands() -> None:
     async def body(node: FakeNode, kv: KvServer, connect: Callable[[], Awaitable[Wire]]) -> None:
         wire = await connect()
         node.hold = True
-        wire.send("SET k v", "PAXOS.CHECKPOINT", "APPEND k w", "PING", "paxos.checkpoint", "ECHO end")
+        kv.load_users = node.work
+        wire.send("SET k v", "ACL LOAD", "APPEND k w", "PING", "acl load", "ECHO end")
         await until(lambda: bool(node.held))
         assert len(node.calls) == 1
         node.held.pop().set_result(None)
-        await until(lambda: bool(node.held))  # the checkpoint is being made
+        await until(lambda: bool(node.held))  # the action is under way
         assert len(node.calls) == 1, "later commands wait"
         node.release()
-        one, two = ([b"groups", [[b"name", b"", b"before", 50, b"checkpoint", n]], b"elsewhere", []] for n in (1, 2))
-        assert await wire.replies(6) == [b"OK", one, 2, b"PONG", two, b"end"]
+        assert await wire.replies(6) == [b"OK", 1, 2, b"PONG", 2, b"end"]
 
     with_server(body)
 
@@ -356,28 +356,30 @@ def test_a_checkpoint_command_keeps_the_order_of_commands() -> None:
     [
         (paxos.StorageError("the disk is full"), "ERR the disk is full"),
         (paxos.NodeClosed("closed"), "ERR closed"),
-        (ZeroDivisionError("x"), "ERR no checkpoint of the first group could be made: ZeroDivisionError('x')"),
+        (ZeroDivisionError("x"), "ERR ZeroDivisionError: x"),
     ],
 )
-def test_a_failed_checkpoint_command_gives_the_reason(error: Exception, words: str) -> None:
+def test_a_failed_action_gives_the_reason(error: Exception, words: str) -> None:
     async def body(node: FakeNode, kv: KvServer, connect: Callable[[], Awaitable[Wire]]) -> None:
         wire = await connect()
         node.error = error
-        wire.send("PAXOS.CHECKPOINT", "PAXOS.CHECKPOINT x", "PING")
+        kv.load_users = node.work
+        wire.send("ACL LOAD", "ACL LOAD x", "PING")
         assert await wire.replies(3) == [
             ("error", words),
-            ("error", "ERR wrong number of arguments for 'paxos.checkpoint' command"),
+            ("error", "ERR wrong number of arguments for 'acl|load' command"),
             b"PONG",
         ]
 
     with_server(body)
 
 
-def test_close_waits_for_a_checkpoint_only_for_a_limited_time() -> None:
+def test_close_waits_for_an_action_only_for_a_limited_time() -> None:
     async def body(node: FakeNode, kv: KvServer, connect: Callable[[], Awaitable[Wire]]) -> None:
         wire = await connect()
         node.hold = True
-        wire.send("PAXOS.CHECKPOINT")
+        kv.load_users = node.work
+        wire.send("ACL LOAD")
         await until(lambda: bool(node.held))
         await kv.close(grace=0.01)
         assert not kv.clients.working

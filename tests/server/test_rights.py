@@ -22,7 +22,7 @@ from nodes import DEADLINE, book
 from paxos.cli import main
 from paxos.recipes import Dict
 from paxos.rpc import rights
-from paxos.server import endpoint, operators, server, strangers, tls_transport
+from paxos.server import endpoint, server, strangers, tls_transport
 from ports import free_port
 
 USERS = """
@@ -30,7 +30,7 @@ user admin on >hunter2-admin ~* +@all
 user app on >hunter2-app ~* +@all -@dangerous
 user reader on >hunter2-reader ~* +@read
 user writer on >hunter2-writer ~* +@write
-user operator on >hunter2-operator +@admin +info
+user operator on >hunter2-operator +@admin +paxos.status
 user keyless on >hunter2-keyless +@read +@write
 user gone off >hunter2-gone ~* +@all
 """
@@ -96,10 +96,12 @@ def test_each_call_and_command_needs_its_right() -> None:
         b"NEXTLEADER",
         b"NEXTMEMBERS",
         b"NEXTGROUPS",
+        b"WAITING",
+        b"CATCHUP",
     }
     admin = set(
         b"BACKUP CHANGEMEMBERS CHECKPOINT DROPGROUP RESETTIME SETEVENTLIMIT SETKEYLIFETIME SETKEYLIMIT SETLEASE "
-        b"SETVOTERS SKIP TRANSFER TRANSFERALL UPGRADE".split()
+        b"SETVOTERS SKIP TRANSFER TRANSFERALL UPGRADE OVERVIEW".split()
     )
     calls = set(server._CALLS) - {b"PING", b"AUTH"}
     writes = calls - harmless - admin - {b"READ", b"EVENTS"}
@@ -119,9 +121,7 @@ def test_each_call_and_command_needs_its_right() -> None:
             if user != "operator":
                 with socket.create_connection(("127.0.0.1", port), DEADLINE) as sock:
                     assert not user or ask(sock, "AUTH", user, f"hunter2-{user}") == b"OK"
-                    lines = [[name.lower(), *["1"] * (row.least - 1)] for name, row in operators.COMMANDS.items()]
-                    for words in [*lines, ["acl", "load"]]:
-                        assert str(ask(sock, *words)).startswith("NOPERM" if user else "NOAUTH")
+                    assert str(ask(sock, "acl", "load")).startswith("NOPERM" if user else "NOAUTH")
 
 
 def test_clients_log_in_and_get_typed_errors() -> None:
@@ -168,7 +168,7 @@ def test_a_public_address_needs_protection_or_raises_the_alarm(threads: bool) ->
             return dict(node.status().alarms)
 
     authority, _ = certificate(Path("tls"))
-    Path("free").write_text("user guest on nopass +info")
+    Path("free").write_text("user guest on nopass +ping")
     for options in (
         {"secret": bytes(32)},
         {"access": paxos.Access(tls="tls")},
@@ -253,13 +253,17 @@ def test_operators_log_in_and_leave_a_line(caplog: pytest.LogCaptureFixture, mon
         with connect(port, "admin", tls_ca=authority) as client:
             client.execute(Dict.set("k", 1))
             assert backup("operator") == 0
+            login = ["--at", f"127.0.0.1:{port}", "--tls-ca", authority, "--user", "operator"]
+            assert main(["status", *login]) in (0, 3)
+            assert main(["admin", "upgrade", *login]) == 0, "an operator needs no right to read"
             client.admin.reset_time(timeout=DEADLINE)
             client.admin.backup(io.BytesIO(), timeout=DEADLINE)
             with pytest.raises(paxos.UnknownGroup):
                 client.group("a").admin.set_key_limit(5, timeout=DEADLINE)
     lines = [line.partition("the user ")[2].split() for line in caplog.messages if " asks for " in line]
     assert [" ".join([words[0], *words[5:]]) for words in lines] == [
-        "operator 'BACKUP BEGIN PROGRESS'",
+        "operator 'BACKUP 30.0 BEGIN'",
+        """operator 'UPGRADE {"kind":null}'""",
         "admin 'RESETTIME {}'",
         "admin 'BACKUP 30.0 BEGIN'",
         """admin 'SETKEYLIMIT GROUP a {"keys":5}'""",
@@ -275,11 +279,11 @@ def test_new_users_end_the_connections_that_have_lost_a_right() -> None:
         connect(port, "reader") as reader,
     ):
         assert ask(admin, "AUTH", "admin", "hunter2-admin") == b"OK"
-        Path("acl").write_text(USERS + "user guest on nopass +info")
+        Path("acl").write_text(USERS + "user guest on nopass +ping")
         assert "the user guest needs no password" in str(ask(admin, "ACL", "LOAD"))
         Path("acl").write_text(USERS.replace("hunter2-writer", "new").replace("hunter2-admin", "new"))
         assert ask(admin, "ACL", "LOAD") == b"OK"
-        assert str(ask(admin, "INFO")).startswith("NOAUTH")
+        assert str(ask(admin, "PING")).startswith("NOAUTH")
         with pytest.raises(paxos.AccessDenied):
             writer.execute(Dict.set("k", 1))
         assert reader.read(Dict.get("k")) is None

@@ -6,9 +6,8 @@ import asyncio
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import TypeVar
 
-import paxos
 from paxos.kv import KvStateMachine
 from paxos.kv.clock import Clock
 
@@ -62,7 +61,6 @@ class FakeNode:
     ``release``."""
 
     def __init__(self) -> None:
-        self.admin = self
         #: Seconds by which a test has moved all clocks forward.
         self.ahead = 0.0
         self.machine = KvStateMachine(Clock(self.now, self.now))
@@ -71,20 +69,12 @@ class FakeNode:
         self.reads: list[tuple[str, list[bytes]]] = []
         self.held: list[asyncio.Future[None]] = []
         self.hold = False
-        self.changes: list[tuple[object, ...]] = []
-        self.table = paxos.Members(
-            3,
-            (
-                paxos.Member(1, "voter", "10.0.0.1:7101", "ab" * 16, None),
-                paxos.Member(4, "learner", "10.0.0.4:7101", "", 1),
-            ),
-            True,
-        )
 
     def now(self) -> float:
         return time.time() + self.ahead
 
-    async def checkpoint(self) -> int:
+    async def work(self, *_: object) -> int:
+        """Stands for an action of the node that takes time."""
         if self.hold:
             gate = asyncio.get_running_loop().create_future()
             self.held.append(gate)
@@ -102,33 +92,6 @@ class FakeNode:
 
     async def read(self, query: bytes, *, consistency: str = "linearizable", timeout: float = 5.0) -> object:
         return (await self.read_many([query], consistency=consistency))[0]
-
-    def groups(self) -> asyncio.Future[list[Any]]:
-        return known([])
-
-    def members(self) -> asyncio.Future[paxos.Members]:
-        return known(self.table)
-
-    async def _changed(self, *call: object) -> paxos.Members:
-        self.changes.append(call)
-        if self.error is not None:
-            raise self.error
-        return self.table
-
-    async def add(self, node_id: int, address: str, *, observer: bool = False, timeout: float = 10.0) -> paxos.Members:
-        return await self._changed("add", node_id, address, observer, timeout)
-
-    async def remove(self, node_id: int, *, force: bool = False, timeout: float = 10.0) -> paxos.Members:
-        return await self._changed("remove", node_id, force, timeout)
-
-    async def replace(self, old: int, new: int, address: str, *, timeout: float = 10.0) -> paxos.Members:
-        return await self._changed("replace", old, new, address, timeout)
-
-    async def promote(self, node_id: int, *, timeout: float = 10.0) -> paxos.Members:
-        return await self._changed("promote", node_id, timeout)
-
-    async def move(self, node_id: int, address: str, *, timeout: float = 10.0) -> paxos.Members:
-        return await self._changed("move", node_id, address, timeout)
 
     def status(self) -> asyncio.Future[FakeStatus]:
         return known(FakeStatus(chosen=len(self.calls), applied=len(self.calls), commits=sum(map(len, self.calls))))

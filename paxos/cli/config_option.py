@@ -1,0 +1,98 @@
+"""The option ``-c``, with which a command takes what it needs from the settings of ``paxos run``.
+
+A command reads the settings only if its own arguments leave something open.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import click
+
+from paxos import ConfigError
+from paxos.cli import node_settings
+
+
+def config_options(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Adds ``-c``, ``--node-id`` and ``--set``. The command may then call the other functions of this module."""
+
+    def note(ctx: click.Context, param: click.Parameter, value: object) -> None:
+        ctx.meta[str(param.name)] = value
+
+    def add(*names: str, **more: Any) -> None:
+        click.option(*names, callback=note, expose_value=False, **more)(command)
+
+    add("--set", metavar="KEY=VALUE", multiple=True, help="A setting, as for `paxos run`. You may repeat this.")
+    add("--node-id", metavar="ID", help="Id of the node, if the settings need it.")
+    add("-c", "--config", type=click.Path(exists=True, dir_okay=False, path_type=Path),
+        help="The file of `paxos run`. Its variables, such as PAXOS_PATH, count here too.")  # fmt: skip
+    return command
+
+
+def has_config() -> bool:
+    """Whether the command line names settings."""
+    meta = click.get_current_context().meta
+    return bool(meta["config"] or meta["set"])
+
+
+def given_again() -> list[str]:
+    """Returns these options and ``--app`` as the user gave them, for advice that names another command."""
+    meta = click.get_current_context().meta
+    pairs = [("--app", meta["app"]), ("-c", meta["config"]), ("--node-id", meta["node_id"])]
+    pairs += [("--set", each) for each in meta["set"]]
+    return [word for flag, value in pairs if value for word in (flag, str(value))]
+
+
+def settings() -> node_settings.Settings:
+    """Returns the settings from the file, the environment and the flags. Raises UsageError."""
+    meta = click.get_current_context().meta
+    if "settings" not in meta:
+        flags = {} if meta["node_id"] is None else {"node_id": meta["node_id"]}
+        try:
+            meta["settings"] = node_settings.load(
+                meta["config"], flags | dict(map(node_settings.split_pair, meta["set"]))
+            )
+        except ConfigError as error:
+            raise click.UsageError(str(error)) from None
+    found: node_settings.Settings = meta["settings"]
+    return found
+
+
+def setting(key: str, instead: str) -> Any:
+    """Returns a setting that the command needs. ``instead`` is the argument that the user could have given in its place."""
+    found = settings()
+    if not (found.options.get(key) or getattr(found, "path" if key == "serve" else key)):
+        raise click.UsageError(
+            f"give {instead}, or -c FILE with the settings of the node: the setting {key} is not known"
+        )
+    return getattr(found, key)
+
+
+def data_directory(given: Path | None) -> Path:
+    """Returns the argument DIR, or else the data directory in the settings."""
+    if not (path := given or Path(setting("path", "DIR"))).exists():
+        raise click.UsageError(f"the data directory {path} of the settings does not exist")
+    return path
+
+
+def app_of(kind: str, required: bool = True) -> Any:
+    """Returns the class that ``paxos run`` has for a kind of groups, or None. The kind of the first group is empty."""
+    from paxos.cli.run import import_machines  # most commands need not load SQLite and the Redis service
+
+    meta = click.get_current_context().meta
+    try:
+        machines = meta["machines"] = meta.get("machines") or import_machines(settings())
+    except ValueError as error:
+        raise click.UsageError(str(error)) from None
+    app = machines["kinds"].get(kind) if kind else machines["state_machine"]
+    if app is None and required:
+        key = f"kinds.{kind}" if kind else "state_machine. For a named group, add --group NAME"
+        raise click.UsageError(f"give --app MODULE:CLASS, or -c FILE with the setting {key}")
+    return app
+
+
+def revision_of(given: int | None) -> int:
+    """Returns ``--results-revision``, or else the option in the settings."""
+    return settings().options.get("results_revision", 0) if given is None else given

@@ -1,0 +1,96 @@
+"""The commands find a node, its login, its data and its classes in the settings of ``paxos run``."""
+
+from __future__ import annotations
+
+import json
+import sys
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+import paxos
+from banks import Bank
+from kv_certificates import certificate
+from nodes import DEADLINE
+from paxos.cli import main
+from paxos.cli.node_settings import load
+from paxos.cli.run import import_machines
+from paxos.recipes import Dict
+from ports import free_port
+
+FILE = Path("etc/node.toml")
+CONFIG = f"-c {FILE} --node-id 1"
+Run = Callable[..., str]
+
+
+@pytest.fixture
+def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Run:
+    """Runs a command, and returns its output, or its error."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(sys, "path", [*sys.path])
+    FILE.parent.mkdir()
+
+    def run(line: str, status: int = 0) -> str:
+        found, (out, err) = main(line.split()), capsys.readouterr()
+        assert found == status, out + err
+        return err if status else out
+
+    return run
+
+
+def opened(more: str) -> paxos.SyncNode:
+    FILE.write_text(f"""
+        cluster.1 = "127.0.0.1:{free_port()}"
+        path = "{{node_id}}"
+        state_machine = "paxos.recipes:Dict"
+        kinds.bank = "banks:Bank"
+        mirror = false
+        {more}
+    """)
+    settings = load(FILE, {"node_id": "1"})
+    options = settings.options | import_machines(settings) | {"serve": settings.serve}
+    return paxos.SyncNode.open(settings.path, node_id=1, cluster=settings.cluster, **options)
+
+
+def test_one_file_serves_all_commands(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    def look() -> None:
+        assert "green" in run(f"inspect state {CONFIG}")
+        assert "77" in run(f"inspect state {CONFIG} --group eu")
+        assert "deposit(" in run(f"inspect history {CONFIG} --group eu")
+        assert "`paxos sql`" in run(f"inspect state {CONFIG} --group shop", 1)
+        run(f"inspect history {CONFIG} --group shop")
+
+    with opened("results_revision = 3") as node:
+        node.execute(Dict.set("tea", "green"), timeout=DEADLINE)
+        node.create_group("eu", kind="bank", timeout=DEADLINE).execute(Bank.deposit(77), timeout=DEADLINE)
+        run(f"sql create shop {CONFIG}")
+        run(f"sql shop .tables {CONFIG}")
+        look()
+        run(f"backup create saved {CONFIG}")
+        node.group("eu").execute(Bank.deposit(0), timeout=DEADLINE)
+        assert "node_id is missing" in run(f"status -c {FILE}", 2)
+        assert "2.sock: nothing listens" in run(f"status -c {FILE} --set path=2", 1)
+        monkeypatch.setenv("PAXOS_PATH", "etc/1")
+        assert run("sql list") == "shop\n"
+        assert "kinds.bank" in run("inspect state --group eu", 2)
+        monkeypatch.delenv("PAXOS_PATH")
+    look()
+    assert "nothing listens" in run(f"inspect state {CONFIG} --at unix:other", 1), (
+        "this machine's data is another node's"
+    )
+    assert "77" in run(f"inspect state {CONFIG} --group eu --backup saved")
+    assert "good" in run(f"inspect verify {CONFIG}")
+    assert "watermark" in run(f"inspect log {CONFIG}")
+    assert "PASSED" in run(f"inspect rehearse {CONFIG} --kind bank")
+    assert list(json.loads(run(f"backup restore saved {CONFIG} --to new --json"))["directories"]) == ["1"]
+
+
+def test_the_login_comes_from_the_settings_only_for_their_node(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    certificate(Path("etc/tls"))
+    Path("etc/password").write_text("hunter2")
+    with opened(f'serve = "0.0.0.0:{(port := free_port())}"\naccess = {{ tls = "tls", password_file = "password" }}'):
+        run(f"sql list {CONFIG}")
+        run(f"sql list {CONFIG} --at 127.0.0.1:{port}")
+        monkeypatch.setenv("PAXOS_ACCESS_PASSWORD_FILE", "etc/password")
+        assert "Give the password" in run(f"sql list --at 127.0.0.1:{port} --tls-ca etc/tls/tls.crt", 1)
