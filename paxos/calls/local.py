@@ -4,24 +4,24 @@ from __future__ import annotations
 
 import math
 import threading
-import weakref
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from functools import partial
-from typing import Any, ClassVar, Final, NamedTuple, NoReturn, cast
+from typing import Any, ClassVar, Final, NoReturn, cast
 
 from paxos.calls import execute, keyed
 from paxos.calls.backup_stream import BackupStream
 from paxos.calls.expiry import reset_time, set_event_limit, set_key_lifetime, set_key_limit
 from paxos.cluster.lookups import Absent, Reference
 from paxos.engine._receiver import raw_size
-from paxos.errors import NodeClosed, NotAvailable, PaxosError, UnknownGroup
+from paxos.errors import NodeClosed, PaxosError, UnknownGroup
 from paxos.group.group import Group
 from paxos.group.leader_calls import hand_over, set_lease
 from paxos.machine.commands import Command, Query, method_for, value_bytes
 from paxos.members.known_leader import Leader, lease_not_chosen, no_leader, not_taken_over
 from paxos.members.member_table import Members, MembershipChange
 from paxos.node.runtime import NodeRuntime
-from paxos.system.group_names import FIND_GROUP, checked_name
+from paxos.system.group_names import FIND_GROUP
 from paxos.system.outcome import required_key
 from paxos.system.skip_list import value_id
 from paxos.tasks.completion import Completion, Then, ThenEach, complete, complete_with, nanoseconds
@@ -35,43 +35,50 @@ _CALLS: Final = (Command, Query)
 _Value = bytes | Command[Any]
 
 
+_FORKED: Final = (
+    "this process is a forked child, but the node runs in the parent process, which opened it. Open a node after the fork, "
+    "with its own id and data directory, for example in the post_fork hook of gunicorn"
+)
+
+
 class _Elsewhere:
     """Takes the place of the group and the engine of a node in a forked child process. Each use raises NodeClosed."""
 
     def __getattr__(self, name: str) -> NoReturn:
-        raise NodeClosed(
-            "this process is a forked child, but the node runs in the parent process, which opened it. Open a node "
-            "after the fork, with its own id and data directory, for example in the post_fork hook of gunicorn"
-        )
+        raise NodeClosed(_FORKED)
 
 
 ELSEWHERE: Final[Any] = _Elsewhere()
 
 
-class Applying(NamedTuple):
-    """Where a node applies values."""
+@dataclass(slots=True)
+class Applying:
+    """Where a node applies values. All its handles share this object."""
 
     thread: threading.Thread
     has_callers: bool
     """Whether the calls begin on that thread, as with asyncio."""
+    forked: bool = False
+    """Whether that thread is in the parent of this process. A handle must then use no part of the node."""
 
 
 class LocalGroup:
     """The calls of one group. ``reference`` is set as long as they must find it by its name; see :mod:`paxos.cluster.lookups`."""
 
+    __slots__ = ("_applying", "_last", "_reference", "_runtime")
     in_process: ClassVar[bool] = True
 
     def __init__(self, runtime: NodeRuntime, applying: Applying, group: Group, reference: Reference | None) -> None:
         self._runtime = runtime
         self._applying = applying
-        #: The group of the last call. Only the fast paths use it directly: a closed group refuses them.
+        #: Only the fast paths use this group directly: a closed group refuses them. `reference` may have a newer one.
         self._last = group
         self._reference = reference
 
     @property
     def group(self) -> Group:
         """The group. Raises NotAvailable while it is on other nodes, and finds it after its return."""
-        group = self._last
+        group = self._found() or self._last
         if type(group) is Group and group.state.moved_away:
             self._last = group = self._runtime.groups.get(group.name, group.id)
         return group
@@ -86,73 +93,65 @@ class LocalGroup:
         """The id of the group, also if other nodes hold it. 0: the first group, or one that was not found yet."""
         return self._last.id if self._reference is None else self._reference.id
 
-    @property
-    def _has_group(self) -> bool:
-        """Whether the group was found."""
-        group: object = self._last
-        return not isinstance(group, Absent)
+    def _found(self) -> Group | None:
+        """Returns the group that was found last. Raises NodeClosed in a forked child."""
+        if self._applying.forked:
+            raise NodeClosed(_FORKED)
+        reference = self._reference
+        return self._last if reference is None else reference.group
 
     def _call(self, done: Completion, timeout: float, begin: Callable[[Group, Completion, float], object]) -> None:
         """Begins a call that must see all earlier creates and drops. ``begin`` gets a completion and the seconds left."""
         reference = self._reference
-        if reference is not None and self._has_group:
-            group = self.group
-            if group.id == reference.seen and (group.state.tombstoned or group.closed):
+        if reference is not None and (group := reference.group) is not None:
+            if group.id == reference.seen and (group.state.tombstoned or group.state.closed):
                 reference.bind(group.id)  # the handle was made for this group, so it must not work in a later one
             if group.id == reference.id:
+                self._last = group
                 self._reference = reference = None
-        if reference is None:
+        if reference is None or self._applying.forked:
             begin(self.group, done, timeout)
-            return
-
-        def found(group: Group, completion: Completion, left: float) -> None:
-            self._last = group
-            begin(group, completion, left)
-
-        self._runtime.lookups.call(reference, done, timeout, found)
+        else:
+            self._runtime.lookups.call(reference, done, timeout, begin)
 
     def _end_after(self, done: Completion, timeout: float, late: Callable[[], PaxosError]) -> None:
         """Ends a call that has no time limit of its own."""
 
         def end() -> None:
             if not done.done():
-                complete_with(done, self._last.state.explain(late()) if self._has_group else late())
+                complete_with(done, group.state.explain(late()) if (group := self._found()) else late())
 
         if timeout < math.inf and not done.done():
             self._runtime.tasks.background.later(max(nanoseconds(timeout), 0) / 1e9, end)
 
     def refuse_own_thread(self) -> None:
-        own = self._last.applier.thread if self._has_group else None
+        own = group.applier.thread if (group := self._found()) else None
         if threading.current_thread() in (self._applying.thread, own):
             raise RuntimeError(
                 "a call in apply() or in a callback would wait for its own thread for ever. Make it on another thread"
             )
-
-    def leave_to_parent(self) -> object:
-        """Makes each later call raise NodeClosed, because this process is a forked child. Returns what must stay alive."""
-        inherited = self._runtime, self._last
-        self._runtime = self._last = ELSEWHERE
-        self._reference = None
-        return inherited
 
     # -- writes
 
     def execute(
         self, done: Completion, value: _Value, key: str | bytes | None, timeout: float, machine: int | None
     ) -> None:
-        if self._reference is not None:
-            self._call(done, timeout, partial(self._execute, value, key, machine))
-            return
-        proposals = self._last.proposals
-        into = proposals.choice.only if machine is None else machine
-        if into is None:
-            into = self.group.proposals.choice.of((value,), None)
-        if not (
-            proposals.collector.add(done, value, timeout, into)
-            if key is None
-            else proposals.keyed.add_keyed(done, value, key, timeout, into)
-        ):
-            self._execute(value, key, into, self.group, done, timeout)
+        attempt: Completion | None = done
+        if (reference := self._reference) is not None:
+            again = LocalGroup._execute, self, value, key, machine
+            attempt = self._runtime.lookups.first_attempt(reference, self._last, done, timeout, again)
+        if attempt is not None and not self._applying.forked:
+            proposals = self._last.proposals
+            into = proposals.choice.only if machine is None else machine
+            if into is None:
+                into = proposals.choice.of((value,), None)
+            if (
+                proposals.collector.add(attempt, value, timeout, into)
+                if key is None
+                else proposals.keyed.add_keyed(attempt, value, key, timeout, into)
+            ):
+                return
+        self._call(done, timeout, partial(self._execute, value, key, machine))
 
     def _execute(
         self,
@@ -188,7 +187,7 @@ class LocalGroup:
         self._call(done, timeout, begin)
 
     def propose(self, done: Completion, value: _Value, timeout: float, machine: int | None) -> None:
-        if self._reference is not None:
+        if self._reference is not None or self._applying.forked:
             self._call(done, timeout, partial(_propose, value, machine))
             return
         proposals = self._last.proposals
@@ -218,16 +217,24 @@ class LocalGroup:
         machine: int | None,
         with_cursor: bool,
     ) -> None:
-        group, queries = self._last, tuple(queries)  # the choice would use up an iterator
-        if self._reference is None and group.state.serves and not with_cursor:
+        reference, group, queries = self._reference, self._last, tuple(queries)  # the choice would use up an iterator
+        attempt: Completion | None = done
+        if reference is not None:
+            again = LocalGroup._read, self, queries, single, consistency, max_staleness, machine, with_cursor
+            lookups = self._runtime.lookups
+            attempt = None if consistency == "stale" else lookups.first_attempt(reference, group, done, timeout, again)
+        if attempt is not None and group.state.serves and not (with_cursor or self._applying.forked):
             into = group.proposals.choice.only if machine is None else machine
             if type(into) is int:
                 at_once = self._applying.has_callers and not group.applier.applying
-                group.reads.submit(done, queries, single, into, consistency, max_staleness, timeout, at_once)
+                try:
+                    group.reads.submit(attempt, queries, single, into, consistency, max_staleness, timeout, at_once)
+                except UnknownGroup as error:  # the applying thread has just ended the group
+                    attempt.set_exception(error)
                 return
         begin = partial(self._read, queries, single, consistency, max_staleness, machine, with_cursor)
-        if self._reference is not None and consistency == "stale" and max_staleness is None:  # it needs no other node
-            self._reference.bind(self.group.id)
+        if reference is not None and consistency == "stale" and max_staleness is None:  # it needs no other node
+            reference.bind(self.group.id)
             begin(self.group, done, timeout)
         else:
             self._call(done, timeout, begin)
@@ -286,7 +293,7 @@ class LocalGroup:
         known: object,
     ) -> Callable[[], None]:
         def look(*_: object) -> None:
-            if self._last.closed or group.closed:  # in a forked child, the first test raises
+            if (self._found() or self._last).closed or group.closed:  # in a forked child, the first test raises
                 complete(done, ENDED)
             elif (newest := now()) != known:
                 complete(done, newest)
@@ -365,35 +372,22 @@ class LocalNode(LocalGroup):
 
     def __init__(self, runtime: NodeRuntime, applying: Applying) -> None:
         super().__init__(runtime, applying, runtime.first, None)
-        self._named: weakref.WeakSet[LocalGroup] = weakref.WeakSet()
 
     def leave_to_parent(self) -> object:
-        return super().leave_to_parent(), [each.leave_to_parent() for each in self._named]
+        """Makes each later call raise NodeClosed, because this process is a forked child. Returns what must stay alive."""
+        inherited, self._applying.forked = self._runtime, True
+        self._runtime = self._last = ELSEWHERE
+        return inherited
 
     def named(self, name: str, id_: int = 0) -> LocalGroup:
         """Returns the calls of a group. With ``id_``, they never reach another group with this name."""
-        reference = Reference(checked_name("group", name), id_)
-        calls = LocalGroup(self._runtime, self._applying, self._group_for(reference), reference)
-        self._named.add(calls)
-        return calls
+        reference = self._runtime.lookups.reference(name, id_)
+        group = reference.group or cast("Group", Absent(self._runtime.groups, reference))
+        return LocalGroup(self._runtime, self._applying, group, reference)
 
     def of(self, group: Group) -> LocalGroup:
         """Returns the calls of a group that the caller has found."""
         return self if group is self._last else LocalGroup(self._runtime, self._applying, group, None)
-
-    def _group_for(self, reference: Reference) -> Group:
-        """Returns the group for a new handle. If this node cannot tell the group yet, returns an object that takes its place."""
-        groups = self._runtime.groups
-        try:
-            group = groups.find(reference.name, reference.id)
-        except (NotAvailable, UnknownGroup):
-            group = None  # only the calls of the handle fail, as at a client
-        if group is None:
-            return cast("Group", Absent(groups, reference))
-        # If chosen instances wait to be applied, one of them may drop the group. The caller then means the next group.
-        if not reference.id and not groups.first.closed and groups.first.engine.chosen() <= groups.first.applied + 1:
-            reference.see(group.id)
-        return group
 
     def create_group(
         self, done: Completion, name: str, kind: str, voters: Sequence[int] | None, timeout: float

@@ -83,8 +83,9 @@ class Groups:
         self._restores = 0  # the restores of the first group that this object has followed
         # The groups in a checkpoint that are not started yet. Meanwhile, the engine votes in them.
         self._unstarted: dict[int, GroupRow] = {}
-        self._failed: dict[int, BaseException] = {}  # why a group could not be made, by id
-        self._lock = threading.Lock()  # protects `running` and `_failed`, which other threads use
+        #: Why the state machine of a group could not be made, by id.
+        self.failed: dict[int, BaseException] = {}
+        self._lock = threading.Lock()  # protects `running` and `failed`, which other threads use
         self._thread = threading.get_ident()  # the applying thread
         self._logged = set(engine.group_ids())  # the log may still need a checkpoint of these groups
         self._moved: dict[int, None] = {}  # groups that have moved away, or never were here
@@ -175,10 +176,10 @@ class Groups:
         try:
             self._run(self._builder.named(row))
         except SchemaDiffers as error:  # the kind has raised one alarm for all its groups
-            self._failed[row.id] = error
+            self.failed[row.id] = error
             self._run_stand_in(row, error)
         except BaseException as error:
-            self._failed[row.id] = error
+            self.failed[row.id] = error
             self.first.alarms.sound(
                 "group-failed",
                 "group %r cannot run on this node: its kind %r raised %r. This node votes in the group, but cannot read it "
@@ -231,7 +232,7 @@ class Groups:
             if (marked := group.applier.marked) is not None:
                 self._files.wait_for(id_, marked)
         with self._lock:
-            self._failed.pop(id_, None)
+            self.failed.pop(id_, None)
         self._engine.drop_group(id_)
         self._files.erase()
 
@@ -247,7 +248,7 @@ class Groups:
         If such a group returns, this node continues with the checkpoint.
         """
         oldest = self.table.rows.get(self._engine.oldest_log_user() or 0)
-        if oldest is not None and oldest.id not in self.running and oldest.id not in self._failed:
+        if oldest is not None and oldest.id not in self.running and oldest.id not in self.failed:
             self._start(oldest)  # the engine has learned values of the group after the group was freed
         for id_ in list(self._moved):
             row, group = self.table.rows.get(id_), self.running.get(id_)
@@ -283,14 +284,10 @@ class Groups:
         with self._lock:
             return self.running.copy()
 
-    def not_made(self) -> list[int]:
-        """Returns the ids of the groups whose state machines could not be made."""
-        return list(self._failed.copy())
-
     def find(self, name: str, id_: int = 0) -> Group | None:
         """Like :meth:`get`, but returns None if the answer may change when this node has caught up with the first group."""
         row = self.table.find(name)
-        usual = row is not None and row.id == id_ and row.everywhere and id_ not in self._failed
+        usual = row is not None and row.id == id_ and row.everywhere and id_ not in self.failed
         if usual and (group := self.running.get(id_)) is not None:
             return group
         if not self.table.was_dropped(id_):
@@ -312,7 +309,7 @@ class Groups:
         if row is None or row.id in self.running or not self._lives_here(row):
             return True
         self._start_now(row)
-        return row.id in self.running or row.id in self._failed
+        return row.id in self.running or row.id in self.failed
 
     def _start_now(self, row: GroupRow) -> None:
         """Starts a group before its turn, if this thread may do so."""
@@ -343,7 +340,7 @@ class Groups:
             )
         self._start_now(row)
         with self._lock:
-            group, failed = self.running.get(row.id), self._failed.get(row.id)
+            group, failed = self.running.get(row.id), self.failed.get(row.id)
         if not self._lives_here(row):
             raise NotAvailable(f"group {name!r} is not on this node, but on the nodes {list(row.hosts)}: call them")
         if failed is not None:
@@ -371,7 +368,7 @@ class Groups:
 
     def _info(self, row: GroupRow, staying: Iterable[int], count: int) -> GroupInfo:
         leader = instance = size = None
-        failed, hangs = row.id in self._failed, False
+        failed, hangs = row.id in self.failed, False
         if (group := self.running.get(row.id)) is not None:
             leader, instance, size = group.leadership.now, group.applied + 1, group.checkpoints.size
             failed, hangs = group.error is not None, group.state.hangs

@@ -120,7 +120,7 @@ class Survey:
     def own_facts(self, asked: int) -> Facts:
         """Returns the present facts of this node. Raises NodeClosed."""
         engine, own = self._engine, self._engine.node_id
-        troubles = dict.fromkeys(self._groups.not_made(), FAILED)
+        troubles = dict.fromkeys(self._groups.failed.copy(), FAILED)
         most_lag = leads = 0
         for id_, group in self._groups.snapshot().items():  # this loop must be fast enough for 10,000 groups
             state, leadership = group.state, group.leadership

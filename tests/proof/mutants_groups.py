@@ -164,7 +164,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "dropped-group-is-the-answer",
         "42: a node that lags says that a group is dropped, although a new one has its name",
-        "cluster/lookups.py:set_exception",
+        "cluster/_lookups.pyx:set_exception",
         "not self.confirmed and ",
         "False and ",
         hunt="test cluster/test_names.py::test_a_node_that_lags_sees_each_create_and_drop",
