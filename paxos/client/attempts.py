@@ -1,7 +1,7 @@
 """The attempts of a write at a client. The node repeats the proposal, and the client repeats the call if the node is gone.
 
 All attempts that may have an effect have the same expiry (rule 39). The expiry is a steady time of the group. Each reply tells
-that time, and the client counts on from there with its own clock. So only the first write of a handle needs the call LIMITS.
+that time, and the client counts on from there with its own clock. So only the first write in a group needs the call LIMITS.
 
 A wrong clock is harmless. The group applies nothing after the expiry, and a node refuses an expiry that is too far away. After
 such a refusal, the client asks for the time.
@@ -37,7 +37,7 @@ class Attempts:
     """
 
     def __init__(self, link: Link, group: Target, until: float, keyed: bool, moves: int | None = None) -> None:
-        self._link, self._group, self._keyed, self.moves = link, group, keyed, moves
+        self.link, self.group, self._keyed, self.moves = link, group, keyed, moves
         self.retry = Retry(until)
         #: None: no attempt can have an effect, and the next one needs ``choose_expiry``.
         self.expiry: int | None = None
@@ -48,13 +48,17 @@ class Attempts:
 
     def for_part(self) -> Attempts:
         """Returns the attempts for a part of a write that has just got its expiry."""
-        part = Attempts(self._link, self._group, self.retry.until, self._keyed, self.moves)
+        part = Attempts(self.link, self.group, self.retry.until, self._keyed, self.moves)
         part.expiry, part._renewed = self.expiry, self._renewed
         return part
 
+    def anew(self, group: Target) -> Attempts:
+        """Returns the attempts in another group, for a write that was certainly not executed."""
+        return Attempts(self.link, group, self.retry.until, self._keyed)
+
     async def choose_expiry(self) -> Limits:
         """Sets ``expiry``, and returns the limits of the group. Asks a node for them if necessary."""
-        heard = self._group.heard
+        heard = self.group.heard
         if heard is not None and (self._renewed or not self._is_current(heard)):
             heard = None
         while heard is None:
@@ -64,7 +68,7 @@ class Attempts:
                 await self.failed(error)
             else:
                 heard = self._hear(reply)
-        limits, now = heard.limits, self._link.loop.time()
+        limits, now = heard.limits, self.link.loop.time()
         lasts = min(int(max(self.retry.until - now, 0) * 1e9) + MARGIN, LONGEST)
         expiry = limits.now + int((now - heard.at) * 1e9) + lasts
         self.expiry = min(expiry, limits.key_expiry) if self._keyed else expiry  # a later abandon() outlasts it
@@ -72,7 +76,7 @@ class Attempts:
         return limits
 
     def _is_current(self, heard: Heard) -> bool:
-        link, limits = self._link, heard.limits
+        link, limits = self.link, heard.limits
         # The next connection may lead to a restored cluster. A write that was never sent can still be executed there.
         if not link.connected or heard.moves != link.cluster_identity.moves or self.moves not in (None, heard.moves):
             return False
@@ -102,9 +106,9 @@ class Attempts:
 
     def _request(self, name: str, words: tuple[Word, ...], changes: bool) -> Future[list[Any]]:
         reply: Future[list[Any]] = Future()
-        self._begun = self._link.loop.time()
+        self._begun = self.link.loop.time()
         timeout = min(max(self.retry.until - self._begun, 0), self._length)
-        self._link.begin(Call(reply, self._group, name, timeout, words, changes, moves=self.moves))
+        self.link.begin(Call(reply, self.group, name, timeout, words, changes, moves=self.moves))
         return reply
 
     def _hear(self, reply: list[Any]) -> Heard:
@@ -112,16 +116,16 @@ class Attempts:
             limits = Limits.of(reply[0])
         except Exception as error:
             raise OutcomeUnknown(f"{_BAD_REPLY}: {error_repr(error)}") from None
-        heard = Heard(limits, self._begun, self._link.cluster_identity.moves if self.moves is None else self.moves)
-        self._group.hear(heard)
+        heard = Heard(limits, self._begun, self.link.cluster_identity.moves if self.moves is None else self.moves)
+        self.group.hear(heard)
         return heard
 
     async def failed(self, error: BaseException) -> None:
         """Takes the error of an attempt, and waits until it is time for the next one."""
-        now = self._link.loop.time()
+        now = self.link.loop.time()
         late = now >= self._begun + self._length / 2
         self._length *= 2 if late else 1
-        moved = self.moves not in (None, self._link.cluster_identity.moves)
+        moved = self.moves not in (None, self.link.cluster_identity.moves)
         unexpected = type(error.__cause__) is PaxosError  # the next attempt would meet the same fault
         broken = isinstance(error.__cause__, ConnectionError)  # no node has refused the call
         # The node has its own Retry. So if it refuses early, it knows that waiting does not help.
@@ -131,7 +135,7 @@ class Attempts:
             self.close()
             self._renewed, self.expiry = True, None
         else:
-            await self._link.pause(self.retry.after(error, now, final=moved or unexpected or early))
+            await self.link.pause(self.retry.after(error, now, final=moved or unexpected or early))
 
     def _may_renew(self, now: float) -> bool:
         """Returns whether the write may begin again with new limits. The old ones may have caused a refusal."""
@@ -139,7 +143,7 @@ class Attempts:
 
     def name(self) -> bytes:
         """Returns the name of a batch without keys, with the present watermark. The batch then needs ``close``."""
-        link = self._link
+        link = self.link
         if self._ticket is None:
             self._ticket = link.numbers.open(lambda: link.random_bytes(16))
         return NAME.pack(*link.numbers.name(self._ticket))
@@ -147,5 +151,5 @@ class Attempts:
     def close(self) -> None:
         """Call this when no more attempts follow. The group may then drop the results."""
         if self._ticket is not None:
-            self._link.numbers.close(self._ticket)
+            self.link.numbers.close(self._ticket)
             self._ticket = None

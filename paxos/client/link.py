@@ -13,6 +13,7 @@ import os
 import socket
 import ssl
 from asyncio import _get_running_loop  # asyncio exports it; it returns None outside a loop
+from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, NamedTuple
@@ -51,6 +52,7 @@ _DIAL: Final = 1.0  # seconds for each step of a connection to one node
 _PAUSE: Final = 0.02, 0.5  # shortest and longest time between two attempts to reach any node
 #: A call may have no time limit, so TCP must notice a machine that has died. This takes 10 + 3 * 5 seconds.
 _KEEPALIVE: Final = 10, 5, 3
+_MOST_KNOWN: Final = 10_000  # names whose groups a link remembers
 _NO_TLS: Final = "this port needs TLS: give connect() tls_ca="
 
 #: An argument of a call.
@@ -81,10 +83,15 @@ class Target:
         """Whether the calls name the id of the group."""
         return "\0" in self.word
 
-    def adopt(self, other: Target) -> None:
-        """Notes the group that has answered another handle with this name."""
-        if other.bound and not self.bound:
-            self.word, self.moves = other.word, other.moves
+    def pass_on(self, handles: Sequence[Target]) -> None:
+        """Binds the new handles for which this group has answered."""
+        for handle in handles if self.bound else ():
+            if "\0" not in handle.word:
+                handle.word, handle.moves, handle.heard = self.word, self.moves, self.heard
+
+    def fits(self, handles: Sequence[Target]) -> bool:
+        """Returns whether none of the handles is bound to another group."""
+        return all([(each.word, each.moves) == (self.word, self.moves) for each in handles if "\0" in each.word])
 
     def bind(self, id_: int) -> None:
         """Notes the group that has answered. 0: no group has."""
@@ -104,6 +111,35 @@ class Target:
                 return UnknownGroup(f"{text}. Call group({name!r}) for a new handle")
             self.moves = moves
         return None
+
+
+class KnownGroups:
+    """The targets of the last writes. New handles share them, so they need not ask for the id and the limits of their group.
+
+    The group of a name may have been dropped since. That is safe, because a write names its id (rule 41).
+    """
+
+    def __init__(self) -> None:
+        self._targets: OrderedDict[str, Target] = OrderedDict()
+
+    def of_name(self, name: str) -> Target:
+        """Returns the target for the writes of new handles. The first reply binds it."""
+        target = self._targets[name] = self._targets.pop(name, None) or Target(name)
+        if len(self._targets) > _MOST_KNOWN:
+            self._targets.popitem(last=False)
+        return target
+
+    def of_handle(self, handle: Target) -> Target:
+        """Returns a target with the group of a bound handle, if possible one that has the limits."""
+        name = handle.word.partition("\0")[0]
+        if name not in self._targets or not self._targets[name].fits([handle]):
+            self._targets[name] = handle
+        return self.of_name(name)
+
+    def forget(self, name: str, target: Target) -> None:
+        """Call this if the group of a target is unknown."""
+        if self._targets.get(name) is target:
+            del self._targets[name]
 
 
 @dataclass(slots=True, eq=False)
@@ -163,6 +199,7 @@ class Link:
         self.loop = asyncio.get_running_loop()
         #: The numbers of the batches of ``execute``; see :mod:`paxos.client.writes`.
         self.numbers = Numbers()
+        self.known = KnownGroups()
         #: Returns this many random bytes. In a simulated loop, they follow from the seed.
         self.random_bytes: Callable[[int], bytes] = getattr(self.loop, "random_bytes", os.urandom)
         #: The calls that will share a request, by what they have in common; see :meth:`collect`.

@@ -182,7 +182,7 @@ class _Channel:
         if news.origin:
             if member.since is not None:
                 member.since = None
-                member.group.adopt(self._group)
+                self._group.pass_on([member.group])
                 feed.start(news.origin, news.before, self._class_of)
             feed.put(entries, size_of(entries), news.reached)
         if news.follows:

@@ -3,12 +3,14 @@
 Calls that begin in the same iteration of the event loop share a request, if they have the same group, class and options. The
 client is the caller of :mod:`paxos.system.callers`. So a batch keeps its name when the client continues at another node.
 
+Handles share requests, too. A new handle has only a name. It is bound to a group when its call gets a result (rule 41).
+
 The public functions are for ``post`` of a link, which runs them in its event loop.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from itertools import pairwise
 from operator import methodcaller
@@ -17,7 +19,7 @@ from typing import Any, Final
 from paxos.client.attempts import Attempts
 from paxos.client.link import Call, Link, Target, Word
 from paxos.codec.classes import type_name
-from paxos.errors import NotAvailable, OutcomeUnknown, PartialOutcome, Refused, ValueTooLarge
+from paxos.errors import NotAvailable, OutcomeUnknown, PartialOutcome, Refused, UnknownGroup, ValueTooLarge
 from paxos.group._caller import deliver
 from paxos.group.numbers import MOST_BYTES
 from paxos.system.outcome import Outcome
@@ -55,14 +57,18 @@ def _has_errors(outcomes: list[Any]) -> bool:
 
 
 class _Callers:
-    """The calls that share a request. ``keys`` is empty without keys.
+    """The calls that share a request. It goes to ``group``. ``keys`` is empty without keys.
+
+    If the calls are those of new handles, ``name`` is their name, and ``handles`` has their targets. Otherwise both are empty.
 
     As a completion, it stands for the calls that it still has. So a coroutine returns only the results of those.
     """
 
-    __slots__ = ("completions", "forms", "keys", "values")
+    __slots__ = ("completions", "forms", "group", "handles", "keys", "name", "values")
 
-    def __init__(self) -> None:
+    def __init__(self, group: Target, name: str) -> None:
+        self.group, self.name = group, name
+        self.handles: list[Target] = []
         self.completions: list[Completion] = []
         self.forms: list[_Form] = []
         self.values: list[bytes] = []
@@ -74,6 +80,7 @@ class _Callers:
         self.forms = [self.forms[index] for index in indexes]
         self.values = [self.values[index] for index in indexes]
         self.keys = self.keys and [self.keys[index] for index in indexes]
+        self.handles = self.handles and [self.handles[index] for index in indexes]
 
     def forget_cancelled(self) -> None:
         if any(map(_IS_DONE, self.completions)):
@@ -92,8 +99,17 @@ class _Callers:
         self.keep(())
         return [part for part in parts if not part.done()]
 
+    def each_alone(self) -> list[_Callers]:
+        """Moves each call into a part of its own. The part of a handle that is bound by now goes to the group of that handle."""
+        parts = self.split(range(1, len(self.values) + 1))
+        for part in parts:
+            if part.handles and part.handles[0].bound:
+                part.group, part.name = part.handles.pop(), ""
+        return parts
+
     def part(self, start: int, end: int) -> _Callers:
-        part = _Callers()
+        part = _Callers(self.group, self.name)
+        part.handles = self.handles[start:end]
         part.completions, part.forms = self.completions[start:end], self.forms[start:end]
         part.values, part.keys = self.values[start:end], self.keys[start:end]
         return part
@@ -113,6 +129,8 @@ class _Callers:
         return all(map(_IS_DONE, self.completions))
 
     def set_result(self, results: list[object], /) -> None:
+        if self.handles:
+            self.group.pass_on(self.handles)
         deliver(self.completions, self.forms, results, None)
 
     def set_exception(self, error: BaseException, /) -> None:
@@ -121,6 +139,7 @@ class _Callers:
 
     def set_raised(self, error: BaseException, /) -> None:
         (completion,) = self.completions  # only a query that was asked alone has such an outcome
+        self.group.pass_on(self.handles)
         complete_raised(completion, error)
 
 
@@ -132,12 +151,18 @@ def execute(
     timeout: float, machine: Word,
 ) -> None:  # fmt: skip
     """Begins a call of ``execute``. ``owner`` is the class of the command, or None for bytes."""
-    kind = group, owner, timeout, machine, key is None
+    kind = group.word, group.moves, owner, timeout, machine, key is None
     callers: _Callers | None = link.collected.get(kind)
     if callers is None:
-        callers, words = _Callers(), (machine, type_name(owner) if owner else "")
-        attempts = Attempts(link, group, _until(link, timeout), keyed=key is not None)
+        if group.word and not group.bound:
+            callers = _Callers(link.known.of_name(group.word), group.word)
+        else:
+            callers = _Callers(group if group.heard else link.known.of_handle(group), "")
+        words = machine, type_name(owner) if owner else ""
+        attempts = Attempts(link, callers.group, _until(link, timeout), keyed=key is not None)
         link.collect(kind, callers, partial(_send_batch, attempts, callers, words))
+    if callers.name:
+        callers.handles.append(group)
     callers.completions.append(completion)
     callers.forms.append(form)
     callers.values.append(value)
@@ -147,12 +172,35 @@ def execute(
 
 def _send_batch(attempts: Attempts, callers: _Callers, words: tuple[Word, ...]) -> None:
     """Begins calls of ``execute``. ``words`` name the state machine and the class."""
-    run_call((_execute_keyed if callers.keys else _execute)(attempts, callers, words), callers)
+    call = (_execute_keyed if callers.keys else _execute)(attempts, callers, words)
+    run_call(_follow_name(call, attempts, callers, words) if callers.name else call, callers)
+
+
+async def _follow_name(
+    call: Awaitable[list[object]], attempts: Attempts, callers: _Callers, words: tuple[Word, ...]
+) -> list[object]:
+    """Awaits the batch of new handles. If their group turns out to be dropped, a new one may have its name (rule 42)."""
+    link = attempts.link
+    try:
+        return await call
+    except UnknownGroup:  # a refusal, so no attempt was executed (rule 18)
+        link.known.forget(callers.name, callers.group)
+        if not callers.group.bound:
+            raise  # the node has asked the first group for the name
+    if link.loop.time() >= attempts.retry.until:
+        raise NotAvailable(f"the client has not found the present group {callers.name!r} in time: try again")
+    callers.group = link.known.of_name(callers.name)
+    for part in callers.split([len(callers.values)]):
+        _send_batch(attempts.anew(part.group), part, words)
+    return []
 
 
 async def _prepare(attempts: Attempts, callers: _Callers, words: tuple[Word, ...]) -> None:
-    """Chooses the expiry of a batch. If the batch is too large for the group, new batches take over all its calls."""
+    """Chooses the expiry of a batch. If the batch does not fit the group, new batches take over all its calls."""
     limits = await attempts.choose_expiry()
+    if callers.handles and not callers.group.fits(callers.handles):
+        for part in callers.each_alone():
+            _send_batch(attempts.anew(part.group), part, words)
     size, count = limits.size, limits.values
     if callers.keys:
         count = max(min(count, size // 2 // _EACH_KEY), 1)
@@ -212,7 +260,8 @@ async def _execute_keyed(attempts: Attempts, callers: _Callers, words: tuple[Wor
 
 def _settle(callers: _Callers, outcomes: list[Any], retry: Retry) -> BaseException | None:
     """Ends the calls with keys whose outcome is final, and forgets them. Returns the error of the others, if any remain."""
-    transient = OutcomeUnknown if any(isinstance(each, OutcomeUnknown) for each in outcomes) else NotAvailable
+    doubt = any(isinstance(each, OutcomeUnknown) for each in outcomes)
+    transient = OutcomeUnknown if doubt else (NotAvailable, UnknownGroup)
     again = []
     for index, outcome in enumerate(outcomes):
         if isinstance(outcome, transient):
@@ -286,37 +335,44 @@ def read(
     staleness: Word, timeout: float, machine: Word,
 ) -> None:  # fmt: skip
     """Begins the read of a query of the class ``owner``."""
-    kind = group, owner, timeout, machine, consistency, staleness
+    kind = group.word, group.moves, owner, timeout, machine, consistency, staleness
     callers: _Callers | None = link.collected.get(kind)
     if callers is None:
-        callers, words = _Callers(), (machine, type_name(owner), consistency, staleness)
-        link.collect(kind, callers, partial(_send_reads, link, group, callers, _until(link, timeout), words))
+        callers = _Callers(group, "" if group.bound else group.word)
+        words = machine, type_name(owner), consistency, staleness
+        link.collect(kind, callers, partial(_send_reads, link, callers, _until(link, timeout), words))
+    if callers.name:
+        callers.handles.append(group)
     callers.completions.append(completion)
     callers.forms.append(form)
     callers.values.append(query)
 
 
-def _send_reads(link: Link, group: Target, callers: _Callers, until: float, words: tuple[Word, ...]) -> None:
+def _send_reads(link: Link, callers: _Callers, until: float, words: tuple[Word, ...]) -> None:
     for part in callers.parts(MOST_BYTES, _MOST_QUERIES):
-        run_call(_read(link, group, part, until, words), part)
+        run_call(_read(link, part, until, words), part)
 
 
 async def _read(
-    link: Link, group: Target, callers: _Callers, until: float, words: tuple[Word, ...], moves: int | None = None
+    link: Link, callers: _Callers, until: float, words: tuple[Word, ...], moves: int | None = None
 ) -> list[object]:
-    """Sends queries in one request. If one of them may have made it fail, each is asked alone."""
+    """Sends queries in one request. If one of them may have made it fail, or is for another group by now, each is asked alone."""
     reply: Future[object] = Future()
     left = max(until - link.loop.time(), 0)
-    link.begin(Call(reply, group, "READ", left, (*words, 2, *callers.values), False, moves=moves))
+    if callers.name:
+        callers.group = Target(callers.name)  # a read needs no limits, so the node finds the group
+    link.begin(Call(reply, callers.group, "READ", left, (*words, 2, *callers.values), False, moves=moves))
     try:
         answers = await reply
     except Exception as error:
         common = isinstance(error, Refused) and not isinstance(error, ValueTooLarge)
-        if common or len(callers.values) == 1:
+        if common or (len(callers.values) == 1 and callers.group.fits(callers.handles)):
             raise
-        for part in callers.split(range(1, len(callers.values) + 1)):
-            run_call(_read(link, group, part, until, words, link.cluster_identity.moves), part)
-        return []
-    if type(answers) is not list or len(answers) != len(callers.values):
-        raise NotAvailable(f"the client cannot use the reply of the node: {answers!r:.80}")
-    return answers
+    else:
+        if type(answers) is not list or len(answers) != len(callers.values):
+            raise NotAvailable(f"the client cannot use the reply of the node: {answers!r:.80}")
+        if not callers.handles or callers.group.fits(callers.handles):
+            return answers
+    for part in callers.each_alone():
+        run_call(_read(link, part, until, words, link.cluster_identity.moves), part)
+    return []
