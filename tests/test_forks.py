@@ -46,12 +46,16 @@ def ended(call):
     if asyncio.iscoroutine(result):
         result.send(None)
 
-def child(node, leaders):
+def child(node, leaders, handles=()):
     made = calls(node)
     public = {name for name in dir(node) + dir(node.admin) if name[0] != "_"} - {"open", "close", "admin", "in_process"}
     assert public == set(made), public ^ set(made)
     if leaders is not None:
         made["next"] = lambda: next(leaders)
+    for handle in handles:
+        for call in (handle.execute, handle.propose, handle.read, handle.abandon):
+            made[call] = lambda call=call: call(b"x")
+        made[handle.status] = handle.status
     for name, call in made.items():
         try:
             ended(call)
@@ -93,10 +97,13 @@ def threads():
         assert node.leader().node_id == 1
 
 async def loop():
-    async with await paxos.Node.open(sys.argv[1], node_id=1, cluster={1: sys.argv[2]}, state_machine=Machine) as node:
+    async with await paxos.Node.open(sys.argv[1], node_id=1, cluster={1: sys.argv[2]}, state_machine=Machine,
+                                     kinds={"b": Machine}) as node:
         await node.propose(b"a", timeout=30)
+        handles = [node.group("a"), await node.create_group("a", kind="b", timeout=30), node.group("a")]
+        await handles[1].execute(b"a")
         def run():
-            child(node, None)
+            child(node, None, handles)
             asyncio.events._set_running_loop(None)
             asyncio.run(node.close())
         forked(run)

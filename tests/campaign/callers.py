@@ -148,12 +148,12 @@ class Callers:
         self.groups.append(name)
 
     def handle(self, caller: Caller, group: str) -> Group:
-        """Returns the handle for the next call. Raises NotAvailable."""
+        """Returns the handle for the next call, often a new one. Raises NotAvailable."""
         if not caller.is_client:
             return self.any_node() if group == FIRST else self.any_node().group(group)
         if caller.client is None:
             raise NotAvailable("the client is down")
-        if group not in caller.handles:
+        if group != FIRST and (group not in caller.handles or self._dice.random() < 0.5):
             caller.handles[group] = caller.client.group(group)
         return caller.handles[group]
 

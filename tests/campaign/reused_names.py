@@ -14,6 +14,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
+from paxos.api.client import Client
 from paxos.api.group import Group
 from paxos.api.node import Node
 from paxos.errors import PaxosError, UnknownGroup
@@ -57,10 +58,10 @@ class _Name:
 
 @dataclass(slots=True)
 class _Handle:
-    """A handle at a node, and the epoch of its first answer."""
+    """A handle at a node or at a client, and the epoch of its first answer."""
 
     name: _Name
-    node: int
+    at: str
     group: Group
     epoch: int = 0
 
@@ -146,25 +147,35 @@ class ReusedNames:
     # -- the clients
 
     async def _use(self) -> None:
+        client: Client | None = None
         while await self._pause(0.1):
             if self._handles and self._dice.random() < 0.5:
                 await self._call(self._dice.choice(self._handles), is_new=False)
                 continue
             node = self._dice.choice(self._running())
             try:
-                handle = _Handle(self._name, node, self._sim.node(node).group(self._name.name))
+                if self._dice.random() < 0.3:
+                    client = client or await self._sim.connect(timeout=0.5)
+                    handle = _Handle(self._name, "a client", client.group(self._name.name))
+                else:
+                    handle = _Handle(self._name, f"node {node}", self._sim.node(node).group(self._name.name))
             except PaxosError:
                 continue
             await self._call(handle, is_new=True)
             if handle.epoch:
                 self._handles = [*self._handles[-7:], handle]
+        if client is not None:
+            await client.close()
 
     async def _call(self, handle: _Handle, *, is_new: bool) -> None:
         name = handle.name
-        life, dropped, where = name.life, name.dropped, f"group {name.name!r} at node {handle.node}"
+        life, dropped, where = name.life, name.dropped, f"group {name.name!r} at {handle.at}"
         try:
-            if self._dice.random() < 0.3:
+            if (choice := self._dice.random()) < 0.2:
                 epoch = await handle.group.propose(Witness.write(), timeout=0.5)
+            elif choice < 0.5:
+                key = self._dice.choice([None, self._dice.randbytes(8)])
+                epoch = await handle.group.execute(Witness.write(), key=key, timeout=0.5)
             else:
                 epoch = await handle.group.read(
                     Witness.epoch(), consistency="lease" if self._leased else "linearizable", timeout=0.5
