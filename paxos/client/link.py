@@ -124,7 +124,8 @@ class KnownGroups:
 
     def of_name(self, name: str) -> Target:
         """Returns the target for the writes of new handles. The first reply binds it."""
-        target = self._targets[name] = self._targets.pop(name, None) or Target(name)
+        target = self._targets.setdefault(name, Target(name))
+        self._targets.move_to_end(name)
         if len(self._targets) > _MOST_KNOWN:
             self._targets.popitem(last=False)
         return target

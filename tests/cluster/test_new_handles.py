@@ -50,7 +50,7 @@ def sent(monkeypatch: pytest.MonkeyPatch) -> list[str]:
 
 
 def simulate(story: Callable[[SimCluster], Coroutine[Any, Any, None]], nodes: int = 1) -> None:
-    with SimCluster(Witness, kinds=KINDS, nodes=nodes) as sim:
+    with SimCluster(Witness, kinds=KINDS, nodes=nodes, tuning=paxos.Tuning(batch_bytes=1 << 16)) as sim:
         sim.run(story(sim))
 
 
@@ -140,12 +140,33 @@ def test_new_handles_reach_the_new_group_and_used_ones_do_not(where: str, call: 
 
 
 @each_call
+def test_a_call_leaves_the_fast_path_if_its_group_ends_before_it_is_sent(call: str) -> None:
+    async def story(sim: SimCluster) -> None:
+        await create(sim)
+        old: Any = sim.node(3).group("a")
+        await asyncio.gather(*[CALLS[call](old) for _ in range(5)])
+        sim.partition([1, 2], [3])
+        await sim.sleep(3)
+        new, group = await create(sim), old._calls.group
+        group.proposals.collector.alone = group.proposals.keyed.alone = False
+        handle = sim.node(3).group("a")
+        result = asyncio.ensure_future(CALLS[call](handle))
+        await asyncio.sleep(0)
+        group.state.tombstone()
+        sim.heal()
+        assert await result == (await handle.status()).epoch == await CALLS[call](handle) == new
+
+    simulate(story, 3)
+
+
+@each_call
 def test_a_client_gives_up_the_group_that_it_knows_after_a_drop(call: str) -> None:
     async def story(sim: SimCluster) -> None:
         client, earlier = await sim.connect(), []
         for _ in range(3):
             epoch, handles = await create(sim), [client.group("a") for _ in range(3)]
             assert await asyncio.gather(*map(CALLS[call], handles)) == [epoch] * 3
+            await client.group("a").execute(Witness.write())
             for handle in earlier:
                 with pytest.raises(paxos.UnknownGroup):
                     await handle.execute(Witness.write())
