@@ -140,18 +140,22 @@ class LocalGroup:
         if (reference := self._reference) is not None:
             again = LocalGroup._execute, self, value, key, machine
             attempt = self._runtime.lookups.first_attempt(reference, self._last, done, timeout, again)
-        if attempt is not None and not self._applying.forked:
-            proposals = self._last.proposals
-            into = proposals.choice.only if machine is None else machine
-            if into is None:
-                into = proposals.choice.of((value,), None)
-            if (
-                proposals.collector.add(attempt, value, timeout, into)
-                if key is None
-                else proposals.keyed.add_keyed(attempt, value, key, timeout, into)
-            ):
-                return
-        self._call(done, timeout, partial(self._execute, value, key, machine))
+        if attempt is None or self._applying.forked:
+            self._call(done, timeout, partial(self._execute, value, key, machine))
+            return
+        proposals = self._last.proposals
+        into = proposals.choice.only if machine is None else machine
+        if into is None:
+            into = proposals.choice.of((value,), None)
+        if not (
+            proposals.collector.add(attempt, value, timeout, into)
+            if key is None
+            else proposals.keyed.add_keyed(attempt, value, key, timeout, into)
+        ):
+            try:
+                self._execute(value, key, into, self.group, attempt, timeout)
+            except UnknownGroup as error:
+                attempt.set_exception(error)  # a new handle goes on to the next group with its name
 
     def _execute(
         self,

@@ -39,6 +39,12 @@ each_call = pytest.mark.parametrize("call", CALLS)
 everywhere = pytest.mark.parametrize("where", ["node", "client"])
 
 
+@pytest.fixture(autouse=True)
+def fast_path(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The simulator gives each state machine a method ``validate``, which would close the fast path."""
+    monkeypatch.setattr("paxos.group.proposals.validates", lambda machine: False)
+
+
 @pytest.fixture
 def sent(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """The names of the requests that clients have begun."""
