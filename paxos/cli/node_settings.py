@@ -24,7 +24,6 @@ from paxos import Access, ConfigError, Consistency, config
 from paxos.cli.params import parse_cluster
 from paxos.config import Bounds, Options, parse_address, reachable_from
 from paxos.rpc.addresses import parse_endpoint
-from paxos.system.group_names import checked_name
 
 #: The kind of the groups that are databases.
 SQL: Final = "sql"
@@ -73,9 +72,8 @@ class Settings:
 
     def __post_init__(self) -> None:
         Options(**self.options)
-        for name in self.databases or ():
-            if checked_name("databases: name", name) == REDIS:
-                raise ConfigError(f"databases: {REDIS!r} is the group of the Redis service: choose another name")
+        if REDIS in (self.databases or ()):
+            raise ConfigError(f"databases: {REDIS!r} is the group of the Redis service: choose another name")
         if self.node_id and self.cluster:
             config.parse_cluster(self.node_id, self.cluster)
             if self.redis and _same_port(self.redis.bind, self.bind or self.cluster[self.node_id]):

@@ -20,8 +20,7 @@ from paxos.cli.app_option import load_app
 from paxos.cli.node_settings import REDIS, SQL, Settings, settings_options
 from paxos.cli.running import Say, keep_running, opened, raise_file_limit, run, until
 from paxos.kv import KvStateMachine
-from paxos.log._data_dir import make_directories
-from paxos.mounts import check_mount
+from paxos.server.endpoint import make_folder_above
 
 logger = logging.getLogger("paxos")
 
@@ -58,26 +57,14 @@ async def serve(settings: Settings, machines: dict[str, Any], say: Say, stop: as
                 stack.enter_context(port.socket)
             if stop.is_set():
                 return
-            _make_room_for_socket(settings)
+            if "serve" not in settings.options:
+                make_folder_above(settings.need("path"), settings.options.get("require_mount"))
             if node := await stack.enter_async_context(opened(settings, say, stop, again, **machines)):
+                for name in missing:
+                    node.group(name)  # raises ConfigError if the name is not valid
                 if port:
                     stack.push_async_callback((await port.start(node)).close)
                 await keep_running(node, settings, (stop, again), _get_ready(node, settings, missing, port, say))
-
-
-def _make_room_for_socket(settings: Settings) -> None:
-    """Makes the folder of the default socket. The node listens there before it makes its data directory."""
-    if "serve" in settings.options:
-        return
-    path = settings.need("path")
-    if mount := settings.options.get("require_mount"):
-        check_mount(mount, path)
-    make_directories(folder := os.path.dirname(path))
-    if not os.access(folder, os.W_OK):
-        raise paxos.ConfigError(
-            f"the node cannot make its socket {path}.sock, because it may not write in {folder}. Name another place with "
-            "the setting serve, as in serve=unix:/run/paxos/node.sock"
-        )
 
 
 async def _get_ready(

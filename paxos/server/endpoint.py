@@ -13,6 +13,8 @@ from contextlib import suppress
 from typing import Final
 
 from paxos.errors import ConfigError
+from paxos.log._data_dir import make_directories
+from paxos.mounts import check_mount
 from paxos.rpc.addresses import parse_endpoint
 from paxos.rpc.rights import CREATE, FOR_PROGRAMS, READ, STATUS, WRITE
 from paxos.rpc.verbs import VERBS
@@ -20,7 +22,7 @@ from paxos.server.access import Gate
 from paxos.server.listener import Listener
 from paxos.server.users import Port, Right
 
-__all__ = ["Endpoint", "ServeGate"]
+__all__ = ["Endpoint", "ServeGate", "make_folder_above"]
 
 _FOR_ADMINS: Final = sorted({b"ACL|LOAD", b"BACKUP", *(verb.right for verb in VERBS.values())} - FOR_PROGRAMS)
 _PORT: Final = Port(
@@ -125,6 +127,13 @@ class Endpoint:
             self._file = None
 
 
+def make_folder_above(data: str, mount: str | None) -> None:
+    """Makes the folder for a socket beside a data directory. A node listens before it makes that directory."""
+    if mount is not None:
+        check_mount(mount, data)
+    make_directories(os.path.dirname(data))
+
+
 def _answers(path: str) -> bool:
     """Whether a process listens on a socket in the file system."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
@@ -142,6 +151,8 @@ def _advice(error: OSError, path: str) -> str:
     reason = error.strerror or str(error)
     if path and error.errno == errno.ENOENT:
         return f"{reason}: create the folder {os.path.dirname(path)} first"
+    if path and error.errno in (errno.EACCES, errno.EROFS):
+        return f"{reason}: set serve to a path in a folder in which this user may write"
     if error.errno == errno.EADDRINUSE:
         return f"{reason}: another process listens there"
     return reason

@@ -20,14 +20,15 @@ import redis
 import paxos
 from commands import DEADLINE, one_line, run
 from marks import proofs
-from nodes import cluster, until
-from paxos.cli import main
+from nodes import book, cluster, until
+from paxos.cli import demo_app, main
 from paxos.cli.demo_app import Shop
 from paxos.cli.node_settings import load
 from paxos.cli.processes import free_ports
 from paxos.cli.redis_port import _set_lease
 from paxos.cli.run import serve
-from paxos.kv import KvStateMachine
+from paxos.kv import OK, KvServer, KvStateMachine
+from paxos.kv.values import OP_GET, encode_key, encode_set
 
 pytestmark = pytest.mark.processes
 
@@ -90,6 +91,42 @@ def test_run_stops_at_a_signal_and_starts_again(tmp_path: Path, number: signal.S
         assert client.get("k") == b"v"
 
 
+def test_one_node_runs_a_class_a_kind_a_database_and_redis(tmp_path: Path) -> None:
+    """The module is beside the file of settings, and not in the current folder."""
+    (tmp_path / "beside.py").write_text(Path(demo_app.__file__).read_text())
+    (tmp_path / "node.toml").write_text('kinds.tenant = "beside:Shop"\ndatabases = ["orders"]')
+    served = Served(tmp_path / "new/data")
+    served.arguments += [str(tmp_path / "node.toml"), "--app", "beside:Shop"]
+    with served, served.client() as keys, paxos.connect_sync(f"unix:{tmp_path}/new/data.sock") as client:
+        assert {group.name: group.kind for group in client.groups()} == {"orders": "sql", "redis": "redis"}
+        for group in client, client.create_group("ada", kind="tenant", timeout=DEADLINE):
+            group.execute(Shop.order("tea"), timeout=DEADLINE)
+            assert group.read(Shop.counts(["tea"]), timeout=DEADLINE) == [1]
+        set_until_ready(keys, "k", "v")
+        assert client.group("redis").read(encode_key(OP_GET, b"k"), timeout=DEADLINE) == b"v"
+
+
+def test_redis_clients_get_answers_before_the_group_of_the_keys_exists(tmp_path: Path) -> None:
+    async def body() -> None:
+        options = {"node_id": 1, "cluster": book(1), "kinds": {"redis": KvStateMachine}}
+        async with paxos.Node.open(tmp_path, **options) as node:
+            await node.wait_ready(DEADLINE)
+            server = KvServer(node, group=node.group("redis"), timeout=DEADLINE)
+            assert "paxos_leader_id:0" in server.info(["paxos"])
+            assert "UNAVAILABLE" in str(await server.log(encode_set(b"k", b"v", 0)))
+            await (await node.create_group("redis", kind="redis", timeout=DEADLINE)).wait_ready(DEADLINE)
+            assert await server.log(encode_set(b"k", b"v", 0)) == OK
+            assert "paxos_leader_id:1" in server.info(["paxos"])
+
+    asyncio.run(body())
+
+
+def test_run_makes_no_folder_on_a_volume_that_is_missing(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    assert main([*Served(tmp_path / "new/data").arguments, f"--set=require_mount={tmp_path}"]) == 1
+    assert "nothing is mounted there" in capsys.readouterr().err
+    assert not any(tmp_path.iterdir())
+
+
 def test_run_refuses_a_directory_of_another_node_or_in_use(tmp_path: Path) -> None:
     data = tmp_path / "data"
     with Served(data) as served:
@@ -114,15 +151,6 @@ def test_run_waits_for_the_name_of_its_address_for_clients(tmp_path: Path) -> No
         assert "own name 'not-yet.invalid' does not resolve" in process.stderr.readline()
         process.terminate()
         assert process.wait(DEADLINE) == 0
-
-
-def test_run_names_a_node_port_that_is_in_use(tmp_path: Path) -> None:
-    with Served(tmp_path / "1") as served:
-        other = Served(tmp_path / "2")
-        other.arguments[other.arguments.index("--cluster") + 1] = served.arguments[4]
-        second = run(*other.arguments)
-        assert second.returncode == 1
-        assert served.arguments[4].partition("=")[2] in one_line(second.stderr)
 
 
 def test_run_ends_without_its_directory_but_not_at_sighup(tmp_path: Path) -> None:

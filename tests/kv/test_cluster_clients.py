@@ -122,6 +122,7 @@ def test_snapshots_keep_the_addresses_of_the_nodes() -> None:
 @pytest.mark.processes
 def test_a_cluster_client_goes_on_at_another_node(make_cluster: MakeCluster) -> None:
     cluster = make_cluster()
+    cluster.wait_ready()
 
     def known() -> int:
         with cluster.nodes[3].client() as client:

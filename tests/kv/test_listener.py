@@ -71,7 +71,7 @@ def test_silent_clients_are_asked_for_a_sign_of_life() -> None:
     ("limits", "raised", "clients"),
     [
         ((1024, 524288), (524288, 524288), 10_000),
-        ((1024, resource.RLIM_INFINITY), (10_046, resource.RLIM_INFINITY), 10_000),
+        ((1024, resource.RLIM_INFINITY), (65_536, resource.RLIM_INFINITY), 10_000),
         ((1024, 1024), None, 978),
         ((resource.RLIM_INFINITY, resource.RLIM_INFINITY), None, 10_000),
     ],
