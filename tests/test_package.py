@@ -216,6 +216,7 @@ def test_commands_start_processes_of_their_own_package(broken: Path, command: st
     assert json.loads(run.stdout)
 
 
+@pytest.mark.proof
 @pytest.mark.processes
 @pytest.mark.parametrize(("code", "said"), [(DETERMINISM, "same"), (MIRROR, "made 2")])
 def test_calls_start_processes_of_their_own_package(broken: Path, code: str, said: str) -> None:

@@ -593,6 +593,7 @@ def serve(tmp_path: Path, guard: str, factory: str) -> str:
 GUARD = 'if __name__ == "__main__": '
 
 
+@pytest.mark.proof
 def test_a_state_machine_defined_in_a_script_can_be_mirrored(tmp_path: Path) -> None:
     assert serve(tmp_path, GUARD, "Mine").startswith("made ")
     assert (tmp_path / "data" / "checkpoints").exists()
@@ -609,6 +610,7 @@ def test_a_script_without_a_main_guard_gets_a_clear_error(tmp_path: Path) -> Non
     assert serve(tmp_path, "", "machines.Journal").startswith("made ")
 
 
+@pytest.mark.proof
 def test_a_script_that_ends_or_hangs_on_import_fails_the_checkpoint(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -38,6 +38,7 @@ def elections(all_of: list[Worker]) -> int:
     return sum(worker.call("status")["elections"] for worker in all_of)
 
 
+@pytest.mark.proof
 def test_a_follower_with_a_blocked_gil_still_votes(tmp_path: Path) -> None:
     with workers(tmp_path) as (leader, others):
         hogged, stopped = others
@@ -56,6 +57,7 @@ def test_a_follower_with_a_blocked_gil_still_votes(tmp_path: Path) -> None:
         assert elections([leader, hogged]) == before
 
 
+@pytest.mark.proof
 def test_a_leader_with_a_blocked_gil_stays_leader_below_stuck_limit(tmp_path: Path) -> None:
     with workers(tmp_path) as (leader, others):
         before = elections([leader, *others])

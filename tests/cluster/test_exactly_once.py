@@ -83,6 +83,7 @@ def test_a_key_stays_valid_after_a_change_of_leader(tmp_path: Path, machine: typ
     assert sorted(made.values for made in machine.made)[-1] == [b"a", b"b"]
 
 
+@pytest.mark.proof
 @pytest.mark.usefixtures("large_states")
 @pytest.mark.parametrize("how", ["log", "inline", "mirror"])
 def test_a_key_stays_valid_after_a_restart_of_all_nodes(tmp_path: Path, how: str) -> None:

@@ -149,6 +149,7 @@ def test_a_node_recovers_when_its_full_disk_has_room_again(tmp_path: Path, shim_
         check_full_disk(nodes, full, mood.touch, mood.unlink, restart)
 
 
+@pytest.mark.proof
 @pytest.mark.mounts
 def test_a_node_recovers_from_a_full_file_system(tmp_path: Path) -> None:
     """Works without the shim: each node has a file system of 8 MiB in a mount namespace of its own, and another file

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 import itertools
 import shutil
 from pathlib import Path
@@ -36,6 +38,7 @@ class CorrectedStamps(Timestamps):
         return self.paxos.instance
 
 
+@pytest.mark.proof
 def test_a_new_cluster_from_all_directories_agrees_again(tmp_path: Path) -> None:
     async def restart(c: Cluster) -> None:
         for node in (1, 2, 3):

@@ -107,6 +107,7 @@ def test_a_node_with_an_empty_disk_recovers_while_clients_write(tmp_path: Path, 
     run(tmp_path, story)
 
 
+@pytest.mark.proof
 def test_all_disks_can_be_replaced_one_by_one(tmp_path: Path) -> None:
     async def story(c: Cluster) -> None:
         await c.write(250)

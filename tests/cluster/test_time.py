@@ -260,6 +260,7 @@ async def test_a_restarted_node_does_not_guess_the_expiry_of_a_call(world: SimCl
     await (await world.start(2)).execute(Timer.note(), timeout=3)
 
 
+@pytest.mark.proof
 @pytest.mark.usefixtures("large_states")
 def test_real_nodes_keep_the_times_in_groups_and_in_checkpoints_of_a_mirror(tmp_path: Path) -> None:
     async def story(c: Cluster) -> None:

@@ -284,6 +284,7 @@ def test_under_one_version_a_change_is_refused_or_harmless(examples: int) -> Non
     for_each_change(examples, test)
 
 
+@pytest.mark.proof
 @rounds(30, 150)
 def test_with_a_new_version_all_nodes_stay_equal(examples: int) -> None:
     def test(old_plan: Plan, new_plan: Plan, _: str, dice: Random) -> None:

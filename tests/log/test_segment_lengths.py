@@ -162,6 +162,7 @@ def crashes(number: int, case: End) -> int:
     raise AssertionError("unreachable")
 
 
+@pytest.mark.proof
 def test_crashes_at_the_end_of_a_segment_lose_no_record() -> None:
     """Each case in ``ENDS`` is tested. None of them depends on chance."""
     found = [crashes(number, case) for number, case in enumerate(ENDS[::9] if CHECKED else ENDS)]

@@ -180,6 +180,7 @@ def test_a_running_cluster_changes_to_tls(c: Engines) -> None:
             still_works(c)
 
 
+@pytest.mark.proof
 def test_many_large_values_pass_a_slow_link_encrypted(c: Engines) -> None:
     """The socket is often full, and the key of the connection is replaced on the way."""
     del c.addresses[3]
@@ -279,6 +280,7 @@ def test_costly_certificates_are_not_decoded(c: Engines, authority: Authority, t
     assert "more than 4 certificates, or a curve without a name" in c.logs(1)
 
 
+@pytest.mark.proof
 def test_a_lonely_node_believes_only_certificates_that_its_configuration_names(
     c: Engines, authority: Authority
 ) -> None:

@@ -277,6 +277,7 @@ def recovered(path: Path) -> None:
     asyncio.run(story())
 
 
+@pytest.mark.proof
 @pytest.mark.processes
 def test_a_recovery_onto_a_full_disk_leaves_no_files(left: Path, tmp_path: Path, shim_library: Path) -> None:
     full, place = tmp_path / "full", tmp_path / "place"
@@ -294,6 +295,7 @@ def test_a_recovery_onto_a_full_disk_leaves_no_files(left: Path, tmp_path: Path,
     recovered(place / "new")
 
 
+@pytest.mark.proof
 @pytest.mark.mounts
 @pytest.mark.processes
 @pytest.mark.parametrize("room", ["256k", "640k"])

@@ -118,6 +118,7 @@ SMALL = (
 )
 
 
+@pytest.mark.proof
 @pytest.mark.parametrize("scope", SMALL, ids=lambda scope: scope.name)
 def test_what_is_left_out_makes_no_difference(scope: Scope) -> None:
     short, plain = explore(scope), explore(replace(scope, plain=True))

@@ -104,6 +104,7 @@ def histories(draw: st.DrawFn, most: int = 6) -> list[Operation]:
     return operations
 
 
+@pytest.mark.proof
 @settings(max_examples=400)
 @given(histories())
 def test_the_checker_agrees_with_the_definition(history: list[Operation]) -> None:

@@ -476,6 +476,7 @@ def memberships(draw: st.DrawFn) -> bytes:
     return mangled(draw, membership(rows, **head, before=draw(st.one_of(st.integers(0, 31), numbers))))
 
 
+@pytest.mark.proof
 @given(st.lists(change_values(), min_size=1, max_size=3))
 def test_a_core_survives_any_chosen_member_table(values: list[bytes]) -> None:
     core = Core(1, frames.members(3))
@@ -507,6 +508,7 @@ def test_a_core_survives_any_chosen_member_table(values: list[bytes]) -> None:
             assert again.state()["members"] == state["members"]
 
 
+@pytest.mark.proof
 @given(memberships(), st.sampled_from([WELCOME, MEMBERS]))
 def test_a_joining_node_survives_any_membership_it_receives(data: bytes, kind: int) -> None:
     core = FormationCore(2, [1, 2], (7, 7), (3, 4))

@@ -61,6 +61,7 @@ def test_a_checkpoint_that_hangs_holds_up_no_writes(seed: int) -> None:
     assert outcome.faults["checkpoint-hangs"]
 
 
+@pytest.mark.proof
 @pytest.mark.parametrize("kind", GROUPS["configuration"])
 def test_a_wrong_configuration_of_some_nodes_violates_no_guarantee(kind: str) -> None:
     outcome = run(Plan(nodes=0, seconds=10, kinds=(kind,)), 3)

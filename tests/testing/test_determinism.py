@@ -102,6 +102,7 @@ def test_a_deterministic_state_machine_passes() -> None:
     check_determinism(Names, NAMES)
 
 
+@pytest.mark.proof
 @pytest.mark.processes
 @pytest.mark.parametrize("factory", [Outer.Inner, made])
 def test_another_process_can_import_the_factory(factory: Callable[[], Names]) -> None:

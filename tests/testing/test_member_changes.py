@@ -50,6 +50,7 @@ def test_many_changes_complete_without_faults() -> None:
     assert not total.faults
 
 
+@pytest.mark.proof
 @pytest.mark.parametrize("count", FEW)
 def test_membership_changes_survive_partitions(count: int) -> None:
     lives(Plan(nodes=0, spares=3, kinds=GROUPS["partition"] + GROUPS["election"], seconds=15), 300, count)

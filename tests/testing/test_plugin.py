@@ -117,6 +117,7 @@ def test_the_reported_command_repeats_the_failure(tmp_path: Path) -> None:
     assert calm.returncode == 0, calm.stdout
 
 
+@pytest.mark.proof
 @pytest.mark.processes
 def test_the_plugin_checks_and_applies_its_options(tmp_path: Path) -> None:
     run = run_pytest(tmp_path, "-v", "-k", "once", "--paxos-seeds", "2")

@@ -87,6 +87,7 @@ def test_the_operator_follows_a_procedure_slowly(seed: int, feature: str) -> Non
     assert outcome.operations[feature]
 
 
+@pytest.mark.proof
 def test_a_seed_of_the_service_gives_the_same_run_twice() -> None:
     plan = Plan(seconds=2, groups=2, workload="service")
     assert run(plan, 1).hash == run(plan, 1).hash != run(plan, 2).hash

@@ -43,6 +43,7 @@ print([simulation.run(seed).hashes[seed] for seed in range(5)])
 """
 
 
+@pytest.mark.proof
 @pytest.mark.processes
 def test_a_seed_gives_the_same_run_in_every_process() -> None:
     simulation = simulate(Counter, seeds=5, seconds=5)(clients)
