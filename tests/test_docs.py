@@ -36,14 +36,8 @@ SHORTER = {
     "seeds=50,": "seeds=2,",
     "--paxos-seeds 5 ": "--paxos-seeds 1 ",
 }
-# The examples of these pages start many processes, so `make proofs` runs them.
-SLOW = {
-    "docs/how-to/inspect.md",
-    "docs/how-to/testing.md",
-    "docs/how-to/run.md",
-    "docs/how-to/sqlite.md",
-    "docs/explanation/benchmarks.md",
-}
+# Each example starts processes. So `make test` runs only those of these pages, and `make proofs` all others.
+FIRST_PAGES = {"README.md", "docs/tutorial.md"}
 
 
 @dataclass(frozen=True)
@@ -147,7 +141,9 @@ def test_the_readme_has_python_examples() -> None:
 
 
 @pytest.mark.processes
-@pytest.mark.parametrize("block", [proofs(block)[0] if block.file in SLOW else block for block in examples()], ids=str)
+@pytest.mark.parametrize(
+    "block", [block if block.file in FIRST_PAGES else proofs(block)[0] for block in examples()], ids=str
+)
 def test_each_documented_example_works(block: Block, tmp_path: Path) -> None:
     run = execute(shorter(block), tmp_path)
     assert run.returncode == 0, f"{block}\n{run.stdout}\n{run.stderr}"

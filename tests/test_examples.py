@@ -24,6 +24,7 @@ from typing import Any, Self
 import pytest
 
 import paxos
+from marks import proofs
 from nodes import until
 from paxos.machine.statemachine import has_snapshot
 
@@ -39,7 +40,7 @@ def test_the_example_programs_exist() -> None:
 
 
 @pytest.mark.processes
-@pytest.mark.parametrize("path", DEMOS, ids=lambda path: path.name)
+@pytest.mark.parametrize("path", [DEMOS[0], *proofs(*DEMOS[1:])], ids=lambda path: path.name)
 def test_each_example_program_works(path: Path, tmp_path: Path) -> None:
     environment = dict(os.environ, PYTHONWARNINGS="error")
     environment["PYTHONPATH"] = os.pathsep.join(filter(None, [str(TOP), os.environ.get("PYTHONPATH", "")]))

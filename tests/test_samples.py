@@ -18,6 +18,7 @@ import pytest
 
 import paxos
 from large_states import SHAPES, Box, Color, Holder, Key, Model, Name, Numbered, Ticket, chain, graph, holding, numbers
+from marks import proofs
 from other_pythons import OTHERS, output_of
 from paxos.machine.replicated import states_of
 from paxos.machine.samples import LARGEST, choose, take
@@ -156,7 +157,7 @@ WRONG: dict[str, Callable[[int], object]] = {
 }
 
 
-@pytest.mark.parametrize("shape", WRONG)
+@pytest.mark.parametrize("shape", [*list(WRONG)[:3], *proofs(*list(WRONG)[3:])])
 def test_each_part_of_a_large_state_gets_its_turn(shape: str) -> None:
     one, other = holding(WRONG[shape](0)), holding(WRONG[shape](1))
     assert choose(one, 0)

@@ -12,7 +12,7 @@ from functools import cache
 
 import pytest
 
-from sources import TOP
+from sources import TOP, parsed, statements
 
 #: The largest number of attributes of a class. A class with more of them has more than one subject.
 MOST_ATTRIBUTES = 25
@@ -41,7 +41,7 @@ Modules = Mapping[str, ast.Module]
 def package() -> Modules:
     """All Python modules of the package, by their dotted names."""
     return {
-        ".".join(path.relative_to(TOP).with_suffix("").parts).removesuffix(".__init__"): ast.parse(path.read_text())
+        ".".join(path.relative_to(TOP).with_suffix("").parts).removesuffix(".__init__"): parsed(path.read_text())
         for path in sorted((TOP / "paxos").rglob("*.py"))
     }
 
@@ -83,7 +83,7 @@ def attributes(cls: ast.ClassDef) -> set[str]:
 
 @cache
 def classes(tree: ast.Module) -> list[ast.ClassDef]:
-    return [node for node in nodes(tree) if isinstance(node, ast.ClassDef)]
+    return [node for node in statements(tree) if isinstance(node, ast.ClassDef)]
 
 
 def names_of(tree: ast.Module, modules: Modules) -> set[str]:
@@ -91,7 +91,7 @@ def names_of(tree: ast.Module, modules: Modules) -> set[str]:
     bases = {ast.unparse(base) for cls in classes(tree) for base in cls.bases}
     inherited = [cls for other in modules.values() for cls in classes(other) if cls.name in bases]
     found = {name for cls in (*classes(tree), *inherited) for name in attributes(cls)}
-    for node in (each for root in (tree, *inherited) for each in nodes(root)):
+    for node in (each for root in (tree, *inherited) for each in statements(root)):
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
             found.add(node.name)
         elif isinstance(node, ast.AnnAssign) and isinstance(node.target, ast.Name):
@@ -106,7 +106,7 @@ def cycle_in(modules: Modules) -> list[str]:
     """Returns a cycle of imports, or []. Imports in functions and under TYPE_CHECKING count, too."""
     graph: dict[str, set[str]] = {name: set() for name in modules}
     for name, tree in modules.items():
-        for node in nodes(tree):
+        for node in statements(tree):
             if isinstance(node, ast.Import):
                 graph[name] |= {alias.name for alias in node.names}
             elif isinstance(node, ast.ImportFrom):

@@ -14,9 +14,8 @@ from pathlib import Path
 
 import pytest
 
-from sources import imports
+from sources import TOP, imports, parsed, statements
 
-TOP = Path(__file__).resolve().parent.parent
 FOLDERS = ("paxos", "tests", "benchmarks", "wheels", ".ci", "docs")
 SUFFIXES = {".py", ".pyx", ".pxd", ".pyi", ".c", ".h", ".sh", ".md", ""}
 MADE = {"build", "__pycache__", ".venv", "dist", "wheelhouse"}
@@ -52,7 +51,7 @@ def test_the_checks_see_all_kinds_of_files() -> None:
 
 def swallowing(tree: ast.AST) -> Iterator[int]:
     """The lines of handlers that catch everything, or that ignore an error silently."""
-    for node in ast.walk(tree):
+    for node in statements(tree):
         if isinstance(node, ast.ExceptHandler):
             silent = all(
                 isinstance(part, ast.Pass) or (isinstance(part, ast.Expr) and isinstance(part.value, ast.Constant))
@@ -69,7 +68,7 @@ def test_no_error_is_swallowed() -> None:
     found = []
     for path in files(".py"):
         if re.search(r"except\W*(:|(Base)?Exception)", text := path.read_text()):  # parsing all files takes seconds
-            found += [f"{name_of(path)}:{line}" for line in swallowing(ast.parse(text))]
+            found += [f"{name_of(path)}:{line}" for line in swallowing(parsed(text))]
     for path in files(".pyx", ".pxd"):
         lines = path.read_text().splitlines()
         for number, line in enumerate(lines, 1):

@@ -17,6 +17,7 @@ import paxos
 from failing import Failing, Sum
 from handles import leads
 from leftovers import Leftovers, value
+from marks import proofs
 from mirror_machines import Rounding
 from nodes import DEADLINE, Cluster, book
 from paxos.checkpoints import maker
@@ -112,7 +113,7 @@ groups = pytest.mark.parametrize("group", ["", "a"])
 
 
 @groups
-@pytest.mark.parametrize("busy", [False, True])
+@pytest.mark.parametrize("busy", [True, *proofs(False)])
 @pytest.mark.parametrize("leads", [False, True])
 @pytest.mark.parametrize("what", ["results", "state", "state on its own thread"])
 def test_a_node_that_differs_stops_alone(group: str, busy: bool, leads: bool, what: str) -> None:
@@ -235,7 +236,7 @@ def test_a_replay_with_other_rules_serves_nothing(group: str, nodes: int, end: s
 
 
 @groups
-@pytest.mark.parametrize("what", ["results", "state", "results on their own thread"])
+@pytest.mark.parametrize("what", ["results", *proofs("state", "results on their own thread")])
 @pytest.mark.parametrize("end", ["behind", "crash", "two behind"])
 @pytest.mark.parametrize("changed", [False, True])
 def test_a_node_without_a_tail_is_compared_with_those_of_a_stopped_majority(

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import pytest
-
 import itertools
 import shutil
 from pathlib import Path
+
+import pytest
 
 import paxos
 from nodes import DEADLINE, Cluster, run, until

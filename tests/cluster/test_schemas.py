@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 import paxos
+from marks import proofs
 from nodes import DEADLINE, Cluster, book, run, until
 from paxos.calls import backup_stream
 from paxos.checkpoints import maker
@@ -564,7 +565,7 @@ def test_a_node_that_has_missed_the_first_group_of_a_kind_stops_only_this_kind()
     play(story, kinds={"shop": Shop, "raw": Raw})
 
 
-@pytest.mark.parametrize("own_thread", [False, True])
+@pytest.mark.parametrize("own_thread", [False, *proofs(True)])
 @pytest.mark.parametrize("through", ["log", "checkpoint", "restart"])
 @pytest.mark.parametrize("code", [Second, OtherSecond])
 def test_a_group_that_is_ahead_of_the_first_group_waits_for_the_schema(

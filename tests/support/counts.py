@@ -12,7 +12,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable
 from pathlib import Path
 
-from sources import TOP
+from sources import TOP, parsed, statements
 
 #: Words that once had a meaning of their own here. The glossary has the usual ones.
 PRIVATE_WORDS = re.compile(
@@ -58,8 +58,8 @@ def counts() -> dict[str, Counter[str]]:
     lines = {file: text.count("\n") for file, text in texts.items()}
     code = {file: NO_CODE.sub("", text) for file, text in texts.items() if Path(file).suffix.startswith(".p")}
     words = [word.lower() for text in code.values() for word in WORD.findall(text)]
-    trees = {file: ast.parse(texts[file]) for file in texts if file.endswith(".py") and not file.startswith("testing/")}
-    classes = [node for tree in trees.values() for node in ast.walk(tree) if isinstance(node, ast.ClassDef)]
+    trees = {file: parsed(texts[file]) for file in texts if file.endswith(".py") and not file.startswith("testing/")}
+    classes = [node for tree in trees.values() for node in statements(tree) if isinstance(node, ast.ClassDef)]
     pages = {str(p.relative_to(TOP)): len(p.read_text().split()) for p in sorted((TOP / "docs").rglob("*.md"))}
     public = listed("__all__", trees["__init__.py"])
 

@@ -5,9 +5,24 @@ from __future__ import annotations
 import ast
 import re
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 
 TOP = Path(__file__).resolve().parent.parent.parent
+
+
+@cache
+def parsed(text: str) -> ast.Module:
+    """Parses a text once for all tests. Do not change the result."""
+    return ast.parse(text)
+
+
+def statements(root: ast.AST) -> Iterator[ast.AST]:
+    """Like ``ast.walk``, but leaves out expressions, which are nine tenths of a tree."""
+    yield root
+    for field in ("body", "orelse", "finalbody", "handlers", "cases"):
+        for child in getattr(root, field, ()):
+            yield from statements(child)
 
 
 def imports(path: Path, text: str) -> Iterator[tuple[int, str]]:
@@ -18,8 +33,7 @@ def imports(path: Path, text: str) -> Iterator[tuple[int, str]]:
             if found := re.match(r"\s*(?:from\s+(\S+)\s+c?import\b|c?import\s+([\w.]+))", line):
                 yield number, found[1] or found[2]
         return
-    tree = ast.parse(text)
-    for node in ast.walk(tree):
+    for node in statements(parsed(text)):
         if isinstance(node, ast.Import):
             for alias in node.names:
                 yield node.lineno, alias.name

@@ -247,14 +247,14 @@ def filled() -> SystemMachine:
     return group.table
 
 
-@pytest.mark.parametrize("size", range(1, len(state(filled()))))
-def test_a_truncated_snapshot_is_refused_and_changes_nothing(size: int) -> None:
-    table = Group().table
-    table.restore(io.BytesIO(state(filled())))
+def test_a_truncated_snapshot_is_refused_and_changes_nothing() -> None:
+    table, whole = Group().table, state(filled())
+    table.restore(io.BytesIO(whole))
     before = state(table)
-    with pytest.raises(ValueError, match="end early"):
-        table.restore(io.BytesIO(state(filled())[:size]))
-    assert state(table) == before
+    for size in range(1, len(whole)):
+        with pytest.raises(ValueError, match="end early"):
+            table.restore(io.BytesIO(whole[:size]))
+        assert state(table) == before, size
 
 
 def test_a_snapshot_of_an_unknown_format_is_refused() -> None:
