@@ -83,9 +83,9 @@ def test_a_check_that_has_passed_hides_no_later_mistake() -> None:
     class Alias(Good):
         read = Good.apply
 
-    Good().check()
+    Good()._paxos_check()
     changed = Good()
     changed.apply = lambda value: None
     for machine in (Alias(), changed, Short(), Short()):
         with pytest.raises(paxos.ConfigError, match="must take"):
-            machine.check()
+            machine._paxos_check()

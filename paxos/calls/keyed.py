@@ -72,7 +72,7 @@ def _refusal(machine: StateMachine, version: int, value: bytes) -> PaxosError | 
     if not misfits(machine.commands_of, version, [value]):
         return None
     try:
-        low, high = machine.refuse(value)
+        low, high = machine._paxos_refuse(value)
     except (VersionRefused, InvalidValue) as refusal:
         return refusal
     why = why_refused(machine.commands_of, version, value)

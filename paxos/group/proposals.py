@@ -170,7 +170,7 @@ class Proposals(Callers):
         """Raises an error if values must be commands, but are none."""
         if (taker := self.machines.get(machine)) is not None and taker.commands_of is not None:
             for value in values:
-                taker.refuse(value)
+                taker._paxos_refuse(value)
 
     def submit(self, completion: Completion, value: bytes, timeout: float, machine: int) -> None:
         """Hands one value to the engine. ``completion`` receives the result of the value, or an error.

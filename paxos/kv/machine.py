@@ -151,11 +151,11 @@ class KvStateMachine(StateMachine):
         keys = {key: value for key, value in state.data.items() if key in deadlines or key not in state.deadlines}
         return {"keys": keys, "deadlines": deadlines}
 
-    def local_warning(self) -> str | None:
+    def local_status(self) -> tuple[dict[str, float], str | None]:
         """Warns while the memory limit refuses writes. So ``paxos status`` does not call such a cluster healthy."""
         if self._used < self._state.limit:
-            return None
-        return (
+            return {}, None
+        return {}, (
             f"the data has reached the memory limit of {self._state.limit} bytes, so commands that add data are refused. "
             "Delete keys, or raise the limit with CONFIG SET maxmemory"
         )

@@ -150,7 +150,7 @@ def method_for(call: Command[Any] | Query[Any], machine: StateMachine | None) ->
     owner = machine.commands_of
     if owner is None or not takes_calls_of(owner, method.owner):
         raise wrong_machine(repr(call), machine)
-    machine.refuse(call.data)
+    machine._paxos_refuse(call.data)
     return method
 
 

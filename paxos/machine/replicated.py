@@ -134,9 +134,9 @@ class Replicated(StateMachine):
         values then. It must not change the state.
         """
 
-    def check(self) -> None:
+    def _paxos_check(self) -> None:
         """Raises ConfigError if the class has a mistake, or if checkpoints would lose a part of this new object."""
-        super().check()
+        super()._paxos_check()
         try:
             if id(self) not in _running:
                 _start(self, self, newest=True)
@@ -153,7 +153,7 @@ class Replicated(StateMachine):
         machine = serving(self, changes=True)
         return _running_of(machine).apply(self, machine, values)
 
-    def refuse(self, value: bytes) -> Span:
+    def _paxos_refuse(self, value: bytes) -> Span:
         """Raises an error if no version of this class takes a value. Otherwise returns the versions that take it."""
         chain = rules_of(type(self)).chain
         if len(chain) == 1 and _misfit(chain[0], value) is None:  # the usual case
@@ -400,7 +400,7 @@ def _new_old(rules: Rules) -> Replicated:
     old: Replicated = rules.owner()
     if read_without_node(old):
         raise TypeError(f"{name}.__init__ reads self.paxos, but the node sets it only afterwards")
-    StateMachine.check(old)
+    StateMachine._paxos_check(old)
     _start(old, old, newest=False)
     return old
 

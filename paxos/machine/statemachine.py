@@ -78,7 +78,7 @@ _CALLS: Final[dict[str, tuple[object, ...]]] = {
     "apply": (0, b""), "apply_batch": (0, ()), "validate": (b"",), "last_applied": (), "read": (None,),
     "read_batch": ((),), "snapshot": (None,), "restore": (None,), "snapshot_files": (None,), "restore_files": (None,),
     "wake_at": (), "wake": (), "open_files": (None,), "close_files": (), "commit_instance": (0, b"", 0), "marks": (),
-    "local_figures": (), "local_warning": (),
+    "local_status": (),
 }  # fmt: skip
 #: A state machine has all of these methods, or none.
 _OF_MARKS: Final = "open_files", "close_files", "commit_instance", "marks"
@@ -162,7 +162,9 @@ class StateMachine:
     #: The class whose commands and queries this state machine takes. None: it takes bytes.
     commands_of: ClassVar[type | None] = None
 
-    def check(self) -> None:
+    # Private methods have a prefix, so that no helper of a subclass replaces them by accident.
+
+    def _paxos_check(self) -> None:
         """Raises ConfigError if this object has a mistake that can be found before any value is applied.
 
         The node calls this method when it is opened.
@@ -254,22 +256,18 @@ class StateMachine:
         transaction of the instance, which :meth:`commit_instance` ends.
         """
 
-    def local_figures(self) -> Mapping[str, float]:
-        """Returns numbers about this copy of the state by name, for the metric ``paxos_state_figure``. This is optional.
+    def local_status(self) -> tuple[Mapping[str, float], str | None]:
+        """Returns figures and a warning about this copy of the state. Both may differ between nodes. This is optional.
 
-        The node calls it between two instances, about once in a second while the group applies values, and else every 10 s. So
-        it must be quick. The numbers may differ between nodes. Those of several state machines in a group are added.
+        The figures appear by name in the metric ``paxos_state_figure``. Those of several state machines in a group are added.
+        The warning describes a problem and the way out. It raises the alarm ``state-warning``, once until it is None again.
+
+        The node calls this method between two instances, about once in a second while the group applies values, and else every
+        10 s. So it must be quick.
         """
-        return {}
+        return {}, None
 
-    def local_warning(self) -> str | None:
-        """Describes a problem of this copy of the state, and the way out. None: there is none. This is optional.
-
-        The node calls it like :meth:`local_figures`. A text raises the alarm ``state-warning``, once until None comes again.
-        """
-        return None
-
-    def refuse(self, value: bytes) -> Span:
+    def _paxos_refuse(self, value: bytes) -> Span:
         """Raises InvalidValue if the class takes only commands, and ``value`` is none of them. Otherwise returns the lowest and
         the highest version that take the value.
 
@@ -460,7 +458,7 @@ def make_machines(factory: StateMachineFactory) -> dict[int, StateMachine]:
                 f"{type(machine).__name__}.__init__ reads self.paxos, or other code does so before the node has the object. "
                 "The node sets it only afterwards, so read it in the methods that the node calls"
             )
-        machine.check()
+        machine._paxos_check()
     own = [type(machine) for machine in machines.values() if not of_library(type(machine))]
     if len(set(map(known_versions, own))) > 1:
         # If a state machine got its versions later, its new rules would hold at once, and also for old values.

@@ -46,9 +46,9 @@ def _misfit(machine: StateMachine, value: bytes, other: bytes) -> str | None:
     """Returns why ``other`` cannot take the place of a command, or None."""
     if machine.commands_of is None:
         return None
-    machine.refuse(value)  # only a command has a name
+    machine._paxos_refuse(value)  # only a command has a name
     try:
-        machine.refuse(other)
+        machine._paxos_refuse(other)
     except (InvalidValue, VersionRefused) as error:
         return str(error)
     if (old := name_in(value)) != (new := name_in(other)):

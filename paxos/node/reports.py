@@ -13,7 +13,6 @@ from paxos.machine.statemachine import StateMachine
 
 __all__ = ["Reports"]
 
-_METHODS: Final = "local_figures", "local_warning"
 #: Seconds between two calls in an idle group. Its files may change without values.
 _IDLE: Final = 10
 
@@ -35,16 +34,17 @@ class _Report:
                 if -1 not in self.warned:
                     self.warned.add(-1)
                     group.alarms.sound(
-                        "callback-failed", "local_figures or local_warning raised %r. The node continues", error,
+                        "callback-failed", "local_status raised %r. The node continues", error,
                         level=logging.ERROR, error=error,
                     )  # fmt: skip
 
     def _ask(self, group: Group) -> None:
         figures: dict[str, float] = {}
         for id_, machine in group.applier.machines.machines.items():
-            for name, value in machine.local_figures().items():
+            own, text = machine.local_status()
+            for name, value in own.items():
                 figures[str(name)] = figures.get(str(name), 0.0) + float(value)
-            if (text := machine.local_warning()) is None:
+            if text is None:
                 self.warned.discard(id_)
                 if self.warned <= {-1}:
                     group.alarms.end("state-warning")
@@ -56,11 +56,11 @@ class _Report:
 
 def _has_report(group: Group) -> bool:
     kinds = [type(getattr(each, "__wrapped__", each)) for each in group.applier.machines.machines.values()]
-    return any([getattr(kind, name) is not getattr(StateMachine, name) for kind in kinds for name in _METHODS])
+    return any([kind.local_status is not StateMachine.local_status for kind in kinds])
 
 
 class Reports:
-    """Calls ``local_figures`` and ``local_warning`` in the ``running`` groups of a node."""
+    """Calls ``local_status`` in the ``running`` groups of a node."""
 
     def __init__(self, running: Mapping[int, Group]) -> None:
         self._running = running

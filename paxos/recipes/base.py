@@ -58,14 +58,14 @@ class Recipe(Replicated):
     def _carry(self, value: Any) -> None:
         """Does nothing. A call of it has the bytes of a value."""
 
-    def check(self) -> None:
+    def _paxos_check(self) -> None:
         """Also raises ConfigError if a subclass replaces the data of a recipe, or if an upgrade would lose a class of items."""
         new = Recipe.__new__(type(self))
         for recipe in _recipes(type(self)):
             for name in inspect.get_annotations(recipe):
                 if name.startswith("_") and type(getattr(self, name, None)) is not type(getattr(new, name)):
                     raise ConfigError(_in_use(type(self), name, recipe))
-        super().check()
+        super()._paxos_check()
         _check_items(type(self))
 
 

@@ -355,16 +355,14 @@ class Database(paxos.Replicated):
             if 0 <= number < self._state.size:
                 reader.page(number, self._state.merging)
 
-    def local_figures(self) -> dict[str, float]:
-        return {"database_bytes": self._state.size * PAGE, "wal_bytes": self._store.wal_size()}
-
-    def local_warning(self) -> str | None:
+    def local_status(self) -> tuple[dict[str, float], str | None]:
         size = self._store.wal_size()
+        figures: dict[str, float] = {"database_bytes": self._state.size * PAGE, "wal_bytes": size}
         if self._state.upload is None and not self._state.chores:
             self._expected_wal = min(self._expected_wal, size)
         if size <= _LONG_WAL + self._expected_wal or self._pinned or self._store.held < _HELD:
-            return None
-        return (
+            return figures, None
+        return figures, (
             f"the WAL of the store {self._store.path} has {size >> 20} MiB. It grows while a reader on this machine keeps its "
             "transaction or its cursor open. An export is such a reader, too. End other long readers. The WAL then shrinks "
             "by itself"

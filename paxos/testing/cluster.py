@@ -154,14 +154,11 @@ class Watched(StateMachine):
     def validate(self, value: bytes) -> object:
         return self.inner.validate(value)
 
-    def refuse(self, value: bytes) -> Span:
-        return self.inner.refuse(value)
+    def _paxos_refuse(self, value: bytes) -> Span:
+        return self.inner._paxos_refuse(value)
 
-    def local_figures(self) -> Mapping[str, float]:
-        return self.inner.local_figures()
-
-    def local_warning(self) -> str | None:
-        return self.inner.local_warning()
+    def local_status(self) -> tuple[Mapping[str, float], str | None]:
+        return self.inner.local_status()
 
     @property
     def digest(self) -> Any:

@@ -97,4 +97,4 @@ def test_an_annotation_of_the_name_is_refused() -> None:
     # Without `from __future__ import annotations`, Python 3.14 keeps annotations in another place.
     exec(compile("class Wrong(Numbered):\n    paxos: int", "wrong", "exec", dont_inherit=True), found)
     with pytest.raises(paxos.ConfigError, match="the node sets `paxos`"):
-        found["Wrong"]().check()
+        found["Wrong"]()._paxos_check()

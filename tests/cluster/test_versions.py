@@ -259,7 +259,7 @@ def test_a_class_without_versions_may_use_the_names_for_itself() -> None:
 
 def test_version_is_no_spelling_of_versions() -> None:
     with pytest.raises(paxos.ConfigError, match="List all versions instead"):
-        type("Wrong", (Bank,), {"version": 2})().check()
+        type("Wrong", (Bank,), {"version": 2})()._paxos_check()
 
 
 def test_the_command_line_upgrades(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -59,7 +59,7 @@ def test_a_restored_copy_and_a_live_one_take_the_same_commands(examples: int) ->
         note(drawn.source)
         kind, ran = drawn.module.Box, drawn.module.RAN
         live = kind()
-        live.check()
+        live._paxos_check()
         live.items += Values(drawn, dice, leaves).tangled()
         for _ in range(2):
             calls = [kind.put(Values(drawn, dice, leaves, sets=True).value()), kind.take(dice.randrange(9))]
@@ -88,7 +88,7 @@ def test_arguments_and_results_arrive_exactly(examples: int) -> None:
         note(drawn.source)
         kind, ran = drawn.module.Box, drawn.module.RAN
         box = kind()
-        box.check()
+        box._paxos_check()
         for _ in range(6):
             values = Values(drawn, dice, leaves, sets=True)
             sent = [values.value(4), values.object(dice.choice(list(drawn.classes)), values.value)]

@@ -279,7 +279,7 @@ def attack(seed: int, inputs: int) -> None:
     def propose(data: bytes) -> None:
         fresh = kind()
         try:
-            fresh.refuse(data)
+            fresh._paxos_refuse(data)
         except (paxos.InvalidValue, paxos.VersionRefused) as error:
             if "time zone" in str(error):  # it is not proposed; another machine may know the zone
                 return

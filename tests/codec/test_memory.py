@@ -86,7 +86,7 @@ def kept_by(work: Callable[[], Any]) -> int:
 @pytest.mark.parametrize("name", ITEMS)
 def test_a_restored_state_is_not_much_larger(name: str) -> None:
     store, copy = Store(), Store()
-    copy.check()
+    copy._paxos_check()
     original = kept_by(lambda: setattr(store, "value", [ITEMS[name](n) for n in range(COUNT)]))
     snapshot = snapshot_of(store)
     again = kept_by(lambda: copy.restore(io.BytesIO(snapshot)))

@@ -195,7 +195,7 @@ def test_ordinary_classes_emit(machine: type[Slots]) -> None:
 @pytest.mark.parametrize("declared", ["Said", [Said], list[int], Said(1), object, Any, typing.TypedDict("Keys", {})])  # type: ignore[operator]
 def test_a_bad_declaration_is_refused_at_once(declared: object) -> None:
     with pytest.raises((paxos.ConfigError, TypeError), match=r"Wrong\.emits must name the classes"):
-        type("Wrong", (Board,), {"emits": declared})().check()
+        type("Wrong", (Board,), {"emits": declared})()._paxos_check()
 
 
 def test_a_class_that_keeps_its_own_state_cannot_emit() -> None:
@@ -204,4 +204,4 @@ def test_a_class_that_keeps_its_own_state_cannot_emit() -> None:
             return -1
 
     with pytest.raises(paxos.ConfigError, match="a replay would not bring its events back"):
-        Durable().check()
+        Durable()._paxos_check()

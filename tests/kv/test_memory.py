@@ -48,11 +48,11 @@ def limited(limit: int) -> KvStateMachine:
 
 def test_the_state_warns_exactly_while_it_refuses_writes() -> None:
     machine, write = limited(1000), v.encode_set(b"a", bytes(1000), 0)
-    assert (machine.local_warning(), machine.apply(1, write)) == (None, OK)
-    assert "CONFIG SET maxmemory" in (machine.local_warning() or "")
+    assert (machine.local_status()[1], machine.apply(1, write)) == (None, OK)
+    assert "CONFIG SET maxmemory" in (machine.local_status()[1] or "")
     assert machine.apply(2, write) == FULL
     machine.apply(3, v.encode_bare(v.OP_FLUSHDB))
-    assert machine.local_warning() is None
+    assert machine.local_status()[1] is None
 
 
 @given(st.lists(WRITES, max_size=40))

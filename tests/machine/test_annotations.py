@@ -46,7 +46,7 @@ def load(monkeypatch: pytest.MonkeyPatch) -> Load:
 
 def schema(module: Any) -> Schema:
     machine = module.Shop()
-    machine.check()
+    machine._paxos_check()
     return schemas_of(machine)[1]
 
 
@@ -109,9 +109,9 @@ def test_a_key_is_optional_below_other_marks(load: Load, first: str, hint: str) 
 @pytest.mark.parametrize(
     "source",
     [
-        "class Raw(paxos.StateMachine):\n def apply(self, instance: int, value: Absent) -> None: ...\nRaw().check()",
+        "class Raw(paxos.StateMachine):\n def apply(self, instance: int, value: Absent) -> None: ...\nRaw()._paxos_check()",
         "Item = int" + SHOP + "    def __init__(self, a: Absent = None): ...\nShop().digest()",
-        "class Shop(paxos.recipes.Counter):\n last: Later | None = None\nclass Later: ...\nShop().check()",
+        "class Shop(paxos.recipes.Counter):\n last: Later | None = None\nclass Later: ...\nShop()._paxos_check()",
         "@paxos.testing.simulate(paxos.recipes.Counter)\nasync def test(cluster: Absent): ...",
     ],
 )

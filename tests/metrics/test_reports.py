@@ -19,11 +19,9 @@ def test_figures_are_kept_and_a_warning_becomes_one_alarm(apart: bool) -> None:
         def apply(self, instance: int, value: bytes) -> None:
             self.level = int(value)
 
-        def local_figures(self) -> dict[str, float]:
-            return {"level": self.level, "share": 1 / (self.level - 13)}
-
-        def local_warning(self) -> str | None:
-            return f"the level is {self.level}" if self.level > 5 else None
+        def local_status(self) -> tuple[dict[str, float], str | None]:
+            figures = {"level": self.level, "share": 1 / (self.level - 13)}
+            return figures, f"the level is {self.level}" if self.level > 5 else None
 
     alarms: list[paxos.Alarm] = []
 
@@ -47,8 +45,8 @@ def test_the_figures_of_an_idle_group_follow_its_files() -> None:
         def apply(self, instance: int, value: bytes) -> None:
             pass
 
-        def local_figures(self) -> dict[str, float]:
-            return figures
+        def local_status(self) -> tuple[dict[str, float], str | None]:
+            return figures, None
 
     figures = {"level": 0.0}
 

@@ -27,8 +27,8 @@ class Quiet(paxos.StateMachine):
     def apply(self, instance: int, value: bytes) -> None:
         pass
 
-    def local_warning(self) -> str | None:
-        return self.warning
+    def local_status(self) -> tuple[dict[str, float], str | None]:
+        return {}, self.warning
 
 
 def simulated(story: Callable[[SimCluster], Awaitable[None]]) -> Callable[[], None]:

@@ -75,7 +75,7 @@ def test_a_name_that_a_recipe_needs_is_refused() -> None:
     with pytest.raises(TypeError, match="Mine has _token, which Lock needs"):
         type("Mine", (Lock,), {"__annotations__": {"_token": "str"}})
     with pytest.raises(paxos.ConfigError, match="Mine has _jobs"):
-        type("Mine", (Queue,), {"__init__": lambda self: setattr(self, "_jobs", [])})().check()
+        type("Mine", (Queue,), {"__init__": lambda self: setattr(self, "_jobs", [])})()._paxos_check()
 
 
 class Quiet(Counter):
@@ -92,8 +92,8 @@ def test_a_state_machine_with_events_or_a_timer_cannot_be_in_the_state(inner: st
         return type("Outer", (Counter,), {"__annotations__": {"inner": hint}, "__module__": __name__})()
 
     with pytest.raises(paxos.ConfigError, match="events or a timer"):
-        holder(inner).check()
-    holder("list[Quiet]").check()
+        holder(inner)._paxos_check()
+    holder("list[Quiet]")._paxos_check()
 
 
 @dataclass
@@ -158,7 +158,7 @@ def test_the_trial_of_a_conversion_leaves_nothing_in_the_index() -> None:
             self.set("default", 1)
 
     machine = Fresh()
-    machine.check()
+    machine._paxos_check()
     machine.set("default", 2)
     assert machine.page("").items == [("default", 2)]
 
@@ -171,4 +171,4 @@ def test_an_upgrade_must_convert_the_values_of_a_dict() -> None:
             _ = old.unsent
 
     with pytest.raises(paxos.ConfigError, match=r"class SaleV1.*upgrade_item"):
-        Sales().check()
+        Sales()._paxos_check()

@@ -278,7 +278,7 @@ async def test_effects_outlive_an_upgrade(world: SimCluster) -> None:
     assert ids.keys() == {repr(each) for each in (MailV1("fails"), Mail("fails", "en"), Mail("ada", "de"))}
     assert sorted(Counter(ids.values()).values()) == [1, 2]
     with pytest.raises(paxos.ConfigError, match=r"class MailV1.*upgrade_item"):
-        Forgetful().check()
+        Forgetful()._paxos_check()
 
 
 @simulate(SeatsV1, **QUIET)

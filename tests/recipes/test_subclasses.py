@@ -54,8 +54,8 @@ def test_a_subclass_that_calls_its_recipe_is_taken() -> None:
     class Seats(Outbox[Mail], Dict):
         pass
 
-    Settings().check()
-    Seats().check()
+    Settings()._paxos_check()
+    Seats()._paxos_check()
 
 
 @pytest.mark.parametrize("seconds", [math.nan, -math.inf, math.inf, 10**400], ids=["nan", "-inf", "inf", "huge"])

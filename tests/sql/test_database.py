@@ -497,14 +497,14 @@ def test_the_wal_of_an_idle_store_is_cut_in_steps(
         for seed in range(4):
             bare.write({number: page(seed) for number in range(100)}, 100)
         wait_until(lambda: bare.machine._store.held >= database._HELD, "the store finds its WAL in use")
-        assert (bare.machine.local_warning() is None) == (holder == "checkpoint")
+        assert (bare.machine.local_status()[1] is None) == (holder == "checkpoint")
         digest, longest = bare.machine.digest(), bare.machine._store.wal_size()
         if holder == "killed node":
             bare.folder = shutil.copytree(tmp_path, tmp_path.with_name(f"{tmp_path.name}-killed"))
             bare.reopen()
-    assert holder == "reader" or bare.machine.local_warning() is None
-    wait_until(lambda: bare.machine.local_figures()["wal_bytes"] <= 100 * PAGE, "the WAL is short")
-    assert bare.machine.local_warning() is None
+    assert holder == "reader" or bare.machine.local_status()[1] is None
+    wait_until(lambda: bare.machine.local_status()[0]["wal_bytes"] <= 100 * PAGE, "the WAL is short")
+    assert bare.machine.local_status()[1] is None
     assert max(a - b for a, b in pairwise([longest, *sizes, 100 * PAGE])) <= 100 * PAGE
     bare.reopen()
     assert (bare.machine.digest(), bare.pages()) == (digest, [page(3)] * 100)
@@ -528,11 +528,11 @@ def test_the_wal_is_short_again_after_a_long_reader(bare: Bare, monkeypatch: pyt
         reader.execute("begin")
         reader.execute("select * from head").fetchall()
         transactions(100)
-        assert "reader" in str(bare.machine.local_warning())
-        assert bare.machine.local_figures()["wal_bytes"] > 300 * PAGE
+        assert "reader" in str(bare.machine.local_status()[1])
+        assert bare.machine.local_status()[0]["wal_bytes"] > 300 * PAGE
     transactions(60)
-    assert bare.machine.local_figures()["wal_bytes"] <= 200 * PAGE
-    assert bare.machine.local_warning() is None
+    assert bare.machine.local_status()[0]["wal_bytes"] <= 200 * PAGE
+    assert bare.machine.local_status()[1] is None
 
 
 def test_a_large_transaction_is_no_long_reader(bare: Bare, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -548,10 +548,10 @@ def test_a_large_transaction_is_no_long_reader(bare: Bare, monkeypatch: pytest.M
             packed = pack([(number, ZEROS, page(1)) for number in range(first, first + 100)])
             assert bare.run("write", 1, onto, packed, size, True)[0] == Outcome.DONE
             onto = following(onto, packed, size)
-            assert bare.machine.local_warning() is None
-        assert bare.machine.local_figures()["wal_bytes"] > 300 * PAGE
+            assert bare.machine.local_status()[1] is None
+        assert bare.machine.local_status()[0]["wal_bytes"] > 300 * PAGE
         bare.write({number: page(2) for number in range(150)}, 302)  # but this reader stays
-        assert "reader" in str(bare.machine.local_warning())
+        assert "reader" in str(bare.machine.local_status()[1])
 
 
 # -- in the simulator

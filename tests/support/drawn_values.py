@@ -132,7 +132,7 @@ def snapshot_of(machine: Any) -> bytes:
 
 def restored(kind: Any, snapshot: bytes, version: int | None = None) -> Any:
     machine = kind()
-    machine.check()
+    machine._paxos_check()
     if version is not None:
         machine.paxos.version = version
     machine.restore(io.BytesIO(snapshot))

@@ -82,7 +82,7 @@ class Holder(paxos.Replicated):
 
 def holding(data: object) -> Holder:
     machine = Holder()
-    machine.check()
+    machine._paxos_check()
     machine.data = data(machine) if callable(data) and not isinstance(data, type) else data
     return machine
 

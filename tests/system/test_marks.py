@@ -214,7 +214,7 @@ def test_mistakes_are_refused_at_once() -> None:
         (Emits, r"marks\(\) in its place"), (Moved, "between memory and disk"),
     ]:  # fmt: skip
         with pytest.raises(paxos.ConfigError, match=words):
-            kind().check()
+            kind()._paxos_check()
 
 
 class Forgets(Table):
