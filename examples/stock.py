@@ -3,6 +3,7 @@
 python examples/stock.py --demo      one node that restarts, and replays nothing that it has stored
 """
 
+import os
 import sqlite3
 import tempfile
 from collections.abc import Callable
@@ -45,7 +46,8 @@ class Stock(paxos.Replicated):
             raise
 
     def open_files(self, directory: Path) -> None:
-        self.path = directory / "stock.db"
+        self.path, self.copy = directory / "stock.db", directory / "copy.db"
+        self.copy.unlink(missing_ok=True)  # a crash during a snapshot leaves it
         self.db = sqlite3.connect(self.path, isolation_level=None, check_same_thread=False)
         for statement in [*SETUP.split(";"), "begin"]:  # from now on, a transaction is always open
             self.sql(statement)
@@ -62,19 +64,28 @@ class Stock(paxos.Replicated):
     def marks(self) -> list[tuple[int, bytes]]:
         return self.sql("select instance, mark from marks order by instance")
 
-    def snapshot_files(self, directory: Path) -> Callable[[], None]:
+    def snapshot(self, writer: paxos.SnapshotWriter) -> Callable[[], None]:
         pinned = sqlite3.connect(self.path, isolation_level=None, check_same_thread=False)
         pinned.executescript("begin; select count(*) from marks")  # this connection sees no later commit
 
-        def copy() -> None:  # runs on another thread, while the node applies later instances
-            with closing(pinned), closing(sqlite3.connect(directory / "stock.db")) as target:
-                pinned.backup(target)
+        def write() -> None:  # runs on another thread, while the node applies later instances
+            try:
+                with closing(pinned), closing(sqlite3.connect(self.copy)) as target:
+                    pinned.backup(target, pages=1000, progress=lambda *_: writer.write(b""))
+                with self.copy.open("rb") as file:
+                    while data := file.read(1 << 20):
+                        writer.write(data)
+            finally:
+                self.copy.unlink(missing_ok=True)
 
-        return copy
+        return write
 
-    def restore_files(self, directory: Path) -> None:
+    def restore(self, reader: paxos.SnapshotReader) -> None:
         self.close_files()
-        (directory / "stock.db").replace(self.path)
+        with self.path.open("wb") as file:
+            while data := reader.read(4 << 20):
+                file.write(data)
+                os.fsync(file.fileno())  # one sync of gigabytes would hold up the log
         self.open_files(self.path.parent)
 
 

@@ -207,7 +207,9 @@ def test_each_page_that_the_code_names_exists() -> None:
 def test_each_public_name_has_a_docstring_and_a_place_in_the_reference(part: str) -> None:
     module = importlib.import_module("paxos" if part == "api" else f"paxos.{part}")
     page = (TOP / f"docs/reference/{part}.md").read_text()
-    listed = {"Options", *re.findall(r"^\.\. auto\w+:: (\w+)", page, re.MULTILINE)}  # Options has a page of its own
+    if part == "api":
+        page += (TOP / "docs/reference/options.md").read_text().replace(":: paxos.", ":: ")
+    listed = set(re.findall(r"^\.\. auto\w+:: (\w+)", page, re.MULTILINE))
     whole = re.search(rf"automodule:: {module.__name__}\n(?! +:no-members:)", page)
     for name in module.__all__:
         value = getattr(module, name)
@@ -216,10 +218,11 @@ def test_each_public_name_has_a_docstring_and_a_place_in_the_reference(part: str
         assert name in listed or (whole and defined), f"add {name} to docs/reference/{part}.md"
 
 
-def test_each_option_has_a_docstring() -> None:
-    source = inspect.getsource(paxos.Options)
+@pytest.mark.parametrize("options", [paxos.Options, paxos.Access, paxos.Tuning])
+def test_each_option_has_a_docstring(options: type) -> None:
+    source = inspect.getsource(options)
     explained = re.findall(r'^    (\w+): .*\n(?:(?: {8}|    \)).*\n)*    """', source, re.MULTILINE)
-    assert explained == [field.name for field in fields(paxos.Options)]
+    assert explained == [field.name for field in fields(options)]
 
 
 def test_each_metric_has_a_text_and_a_place_in_the_reference() -> None:

@@ -9,12 +9,10 @@ from __future__ import annotations
 
 import builtins
 import io
-import os
 import struct
 from collections.abc import Callable, Container, Iterable, Iterator
 from contextlib import closing, contextmanager
 from functools import partial
-from pathlib import Path
 from typing import BinaryIO, Final
 
 import zstandard
@@ -39,8 +37,6 @@ from paxos.checkpoints.files import (
 from paxos.checkpoints.manifest import INFLATES, PIECE, SMALL, UNCOMPRESSED, ZSTD, Entry, Manifest, check_path
 from paxos.checkpoints.progress import Copy
 from paxos.errors import CheckpointFailed, DamagedCheckpoint, StorageError
-from paxos.kernel import sync_all, sync_data
-from paxos.log._data_dir import sync_directory
 from paxos.log._files import File, Files
 from paxos.protocol._codec import checksum
 
@@ -49,8 +45,6 @@ __all__ = ["CheckpointReceiver", "CheckpointStore", "CheckpointWriter", "Manifes
 LEVEL: Final = 3  # compression level of zstd
 WORTH: Final = 0.9  # a stream is compressed only if its first piece shrinks to 90 % or less
 FILLER: Final = struct.pack("<II", 0x184D2A50, PIECE) + bytes(PIECE)  # a frame that a zstd decompressor skips
-
-Source = str | os.PathLike[str] | BinaryIO
 
 
 class CheckpointStore:
@@ -146,31 +140,6 @@ class CheckpointStore:
                 stream = StreamReader(self._piece_file(manifest, index), self.reading.step)
                 return io.BufferedReader(stream, min(entry.raw_size + 1, PIECE))
         raise StorageError(f"checkpoint {manifest.instance} has no {path or 'stream'} of state machine {machine}")
-
-    def extract(self, manifest: Manifest, machine: int, directory: str | os.PathLike[str]) -> None:
-        """Writes the files of a state machine into an empty directory, and syncs them.
-
-        Raises StorageError if the directory is not empty.
-        """
-        top = Path(directory)
-        if next(top.iterdir(), None) is not None:
-            raise StorageError(
-                f"{top} is not empty: its files would be mistaken for a part of checkpoint {manifest.instance}"
-            )
-        folders = {top}
-        for path in [entry.path for entry in manifest.entries if entry.machine == machine and entry.path]:
-            target = top / path
-            target.parent.mkdir(parents=True, exist_ok=True)
-            folders.update(folder for folder in target.parents if top in folder.parents)
-            with self.open_stream(manifest, machine, path) as source, target.open("xb") as out:
-                while data := source.read(SYNC_BYTES):
-                    out.write(data)
-                    out.flush()
-                    if len(data) == SYNC_BYTES:
-                        sync_data(out.fileno())
-                sync_all(out.fileno())
-        for folder in folders:
-            sync_directory(folder)
 
     def piece(self, manifest: Manifest, entry: int, index: int) -> bytes:
         """Verifies one piece of a data file, and returns its bytes.
@@ -355,19 +324,11 @@ class CheckpointWriter:
         """Opens the stream of a state machine. Close it after all data is written."""
         return self._add(machine, "")
 
-    def add_file(self, machine: int, path: str, source: Source) -> None:
-        """Copies a file of a state machine into the checkpoint.
-
-        ``path`` is the path of the file relative to the state machine's directory. ``source`` is the file to copy: a
-        path, or an open binary file.
-        """
+    def add_file(self, machine: int, path: str, source: BinaryIO) -> None:
+        """Adds a named file beside the stream of a state machine, such as the table of groups."""
         wrong = check_path(path) if path else "is empty"
         if wrong is not None:
             raise StorageError(f"the path {path!r} of a file of state machine {machine} {wrong}")
-        if isinstance(source, str | os.PathLike):
-            with open(source, "rb") as file:
-                self.add_file(machine, path, file)
-            return
         with self._add(machine, path) as out:
             while data := source.read(PIECE):
                 out.write(data)
@@ -458,6 +419,8 @@ class StreamWriter:
             raise StorageError(f"{self.what} is closed, or has failed")
         view = memoryview(data).cast("B")
         try:
+            if not view:  # the state machine still prepares its data
+                self._copy.step()
             for start in range(0, len(view), PIECE):
                 self._take(view[start : start + PIECE])
         except BaseException:

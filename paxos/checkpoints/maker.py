@@ -19,14 +19,14 @@ from paxos.alarm import ends_process
 from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.checkpoints.manifest import Manifest
 from paxos.checkpoints.mirror import Mirror, MirrorDiffers, MirrorJob, OtherCode, obstacle
-from paxos.checkpoints.progress import Copy, FolderWatch
+from paxos.checkpoints.progress import Copy
 from paxos.checkpoints.same_code import Code
 from paxos.checkpoints.snapshot import Cut, Held, TooLong, Writing, can_be_held
 from paxos.checkpoints.unapplied import reach, unapplied_in
 from paxos.engine._node_engine import GroupEngine
 from paxos.errors import CheckpointFailed
 from paxos.logs import logger
-from paxos.machine.statemachine import StateMachine, StateMachineFactory, has_files, stores_state
+from paxos.machine.statemachine import StateMachine, StateMachineFactory, stores_state
 from paxos.system import schemas
 from paxos.system.records import Check
 from paxos.tasks.background import Background, Workers
@@ -166,10 +166,9 @@ class Maker:
         self._mirror: Mirror | None = None
         self._copy = Copy()  # the work of this process on the newest checkpoint
         self._writing: Writing | None = None  # the checkpoint that is being made without a mirror
-        self._folders = FolderWatch(background)
         self._released: list[Callable[[], object]] = []  # the calls of `when_released`
         self._closing = threading.Lock()  # after `close`, no work may reach the workers
-        if any(has_files(machine) or stores_state(machine) for machine in applied.by_id.values()):
+        if any(stores_state(machine) for machine in applied.by_id.values()):
             factory = None
         elif factory is not None and (why := obstacle(factory)) is not None:
             factory = None
@@ -250,7 +249,7 @@ class Maker:
         return held
 
     def _write_held(self, cut: Cut, held: Held) -> Manifest:
-        with Writing(self._store, cut, self._directory / "snapshot", self._copy) as writing:
+        with Writing(self._store, cut, self._copy) as writing:
             writing.put(held)
             manifest = writing.commit()
         return self._store.prove(manifest, self._copy.step)
@@ -289,7 +288,7 @@ class Maker:
 
     def _make_here(self, cut: Cut, done: Made) -> None:
         copy = self._copy
-        writing = self._writing = Writing(self._store, cut, self._directory / "snapshot", copy)
+        writing = self._writing = Writing(self._store, cut, copy)
 
         def finish(failure: BaseException | None = None) -> Manifest:
             copy.limit(self._rate)  # only now, because values had to wait for `take`
@@ -365,8 +364,6 @@ class Maker:
         """Returns two numbers that grow while a checkpoint is being made: the work that was done, and the CPU time of
         the child process."""
         work, cpu = self._mirror.progress() if self._mirror is not None else (0, 0)
-        if self._writing is not None and self._writing.has_folders:
-            work += self._folders.changes(self._writing.folder_bytes)
         return self._copy.steps + work, cpu
 
     def break_off(self, why: str) -> None:

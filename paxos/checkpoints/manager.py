@@ -47,7 +47,7 @@ from paxos.errors import (
     error_repr,
     error_text,
 )
-from paxos.machine.statemachine import has_files, has_snapshot, stores_state
+from paxos.machine.statemachine import has_snapshot, stores_state
 from paxos.members.member_table import Table, true_from
 from paxos.system.folders import STATE
 from paxos.system.records import SYSTEM
@@ -71,14 +71,9 @@ LEADER_WAITS: Final = 2
 #: Seconds until the next attempt, if a checkpoint could not be made.
 MAKE_AGAIN: Final = 60.0
 
-UNABLE: Final = (
-    "no checkpoint is possible: a state machine of this group has neither snapshot() and restore() nor "
-    "snapshot_files() and restore_files()"
-)
+UNABLE: Final = "no checkpoint is possible: a state machine of this group has no snapshot() and restore()"
 
-BLOCKED: Final = (
-    f"snapshot() or snapshot_files() has not returned for {HANGS:g} s. This node applies no values until it returns"
-)
+BLOCKED: Final = f"snapshot() has not returned for {HANGS:g} s. This node applies no values until it returns"
 
 HUNG: Final = "a method of its state machine has not returned"
 SUSPENDED: Final = "its state machine still applies values that are not in the log any more"
@@ -304,7 +299,7 @@ class CheckpointManager:
 
     def _restore(self, manifest: Manifest, machines: list[int]) -> None:
         with self._state.restoring(manifest, machines):
-            restore_machines(self.store, manifest, self._state.by_id, self._directory / "restored", machines)
+            restore_machines(self.store, manifest, self._state.by_id, machines)
 
     def restore_newest(self) -> None:
         """Restores the state machines from the newest checkpoint of this node. They may do so on their own thread."""
@@ -411,7 +406,7 @@ class CheckpointManager:
             self.make(lambda manifest, error: None)
             return True
         if self.failures.last is None:  # the alarm is raised once
-            names = {type(m).__name__ for m in self._state.by_id.values() if not has_snapshot(m) and not has_files(m)}
+            names = {type(m).__name__ for m in self._state.by_id.values() if not has_snapshot(m)}
             self.failures.add(f"{UNABLE}: {', '.join(sorted(names))}")
         return False
 

@@ -20,7 +20,6 @@ from __future__ import annotations
 
 import os
 import runpy
-import shutil
 import signal
 import subprocess
 import sys
@@ -32,7 +31,6 @@ from functools import partial
 from multiprocessing.connection import Connection, Pipe
 from multiprocessing.reduction import ForkingPickler
 from multiprocessing.spawn import get_executable
-from pathlib import Path
 from types import ModuleType
 from typing import Any, Final
 
@@ -111,11 +109,6 @@ class MirrorJob(Struct, frozen=True):
     """The checksums of the node at the instance of the checkpoint. None: no results are compared."""
     node_schemas: schemas.Code | None = None
     """The schemas of the node's state machines. None: they are not checked."""
-
-    @property
-    def work(self) -> Path:
-        """The folder for temporary directories of state machines."""
-        return Path(self.directory, *([f"group-{self.group}"] if self.group else []), "snapshot")
 
     def files(self, folder: DataDir) -> Files:
         """Returns the checkpoint files of the group."""
@@ -278,8 +271,6 @@ class Mirror:
 
     def _remove_leftovers(self) -> None:
         """Removes the files that a killed child has left."""
-        if self._job.work.exists():
-            shutil.rmtree(self._job.work)
         folder = DataDir(self._job.directory)
         try:
             files = self._job.files(folder)
@@ -363,7 +354,7 @@ def _make_checkpoint(job: MirrorJob) -> Manifest:
     folder = DataDir(job.directory)
     files = job.files(folder)
     store = CheckpointStore(files)
-    with Writing(store, job.cut, job.work, Copy(job.rate)) as writing:
+    with Writing(store, job.cut, Copy(job.rate)) as writing:
         state, first, chain = _restore_newest(job, store, SkipList(files))
         _replay(job, files, state, first, chain)
         if job.check is not None:
@@ -384,7 +375,7 @@ def _restore_newest(job: MirrorJob, store: CheckpointStore, skips: SkipList) -> 
             continue
         state = _new_machines(job, skips)
         try:
-            restore_machines(store, manifest, state.machines, job.work)
+            restore_machines(store, manifest, state.machines)
         except DamagedCheckpoint as error:
             logger.warning("a checkpoint is damaged, so the mirror starts from an older one: %s", error)
             continue

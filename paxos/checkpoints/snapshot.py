@@ -6,10 +6,9 @@ from __future__ import annotations
 import io
 import mmap
 import os
-import tempfile
 import time
 from collections import deque
-from collections.abc import Callable, Container, Iterator, Mapping
+from collections.abc import Callable, Container, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, Self
@@ -19,11 +18,10 @@ from typing_extensions import Buffer
 
 from paxos.checkpoints.checkpoint import CheckpointStore, Manifest, StreamWriter
 from paxos.checkpoints.progress import Copy
-from paxos.errors import ConfigError, StorageError
-from paxos.log.freeing import remove_tree
+from paxos.errors import ConfigError
 from paxos.logs import logger
 from paxos.machine.replicated import Replicated
-from paxos.machine.statemachine import StateMachine, has_files, has_snapshot
+from paxos.machine.statemachine import StateMachine, has_snapshot
 from paxos.system.group_table import GroupTable
 from paxos.system.records import SYSTEM
 from paxos.system.system_machine import SystemMachine
@@ -62,9 +60,9 @@ class Cut(Struct, frozen=True):
 def has_checkpoints(machines: Mapping[int, StateMachine]) -> bool:
     """Returns whether a checkpoint of all these state machines is possible.
 
-    Raises ConfigError if a state machine has only one method of a pair, such as ``snapshot`` without ``restore``.
+    Raises ConfigError if a state machine has only one of ``snapshot`` and ``restore``.
     """
-    return all([has_files(machine) or has_snapshot(machine) for machine in machines.values()])
+    return all([has_snapshot(machine) for machine in machines.values()])
 
 
 def _table_of(machine: StateMachine) -> bytes | None:
@@ -78,7 +76,7 @@ def _table_of(machine: StateMachine) -> bytes | None:
 def can_be_held(machines: Mapping[int, StateMachine]) -> bool:
     """Returns whether all snapshots are the library's own. Those come in small pieces, and can be broken off at each."""
     own = Replicated.snapshot, SystemMachine.snapshot
-    return all([type(machine).snapshot in own and not has_files(machine) for machine in machines.values()])
+    return all([type(machine).snapshot in own for machine in machines.values()])
 
 
 class TooLong(Exception):
@@ -117,17 +115,12 @@ class Writing:
     Call ``take`` on the thread that uses the state machines. At this time, the state machines must have applied exactly
     the instances below ``cut.instance``. They may apply more instances as soon as ``take`` returns. You may call
     the other methods on another thread. If the ``with`` block ends without ``commit``, everything that was written is removed.
-
-    ``work`` is the path of a temporary directory for the files of state machines. The directory is created if it is
-    needed, and removed later. It must be on the same file system as the data directory.
     """
 
-    def __init__(self, store: CheckpointStore, cut: Cut, work: Path, copy: Copy | None = None) -> None:
-        self._work = work
+    def __init__(self, store: CheckpointStore, cut: Cut, copy: Copy | None = None) -> None:
         self._copy = copy or Copy()
-        self._taken: list[tuple[int, Path]] = []
-        # The functions that state machines have returned, each with the stream that it writes to, if it has one.
-        self._functions: deque[tuple[Callable[[], object], StreamWriter | None]] = deque()
+        # The functions that state machines have returned, each with the stream that it writes to.
+        self._functions: deque[tuple[Callable[[], object], StreamWriter]] = deque()
         self._writer = store.begin(cut.instance, cut.chain, cut.signature, cut.membership, self._copy)
 
     @property
@@ -136,26 +129,15 @@ class Writing:
         return bool(self._functions)
 
     def take(self, machines: Mapping[int, StateMachine]) -> None:
-        """Calls ``snapshot()`` or ``snapshot_files()`` of every state machine."""
+        """Calls ``snapshot()`` of every state machine."""
         for id_, machine in machines.items():
-            if has_files(machine):
-                self._work.mkdir(0o700, parents=True, exist_ok=True)
-                # The name is new, because the function of a closed node may still write into its own folder.
-                directory = Path(tempfile.mkdtemp(prefix=f"taken-{id_}-", dir=self._work))
-                self._taken.append((id_, directory))
-                if callable(function := machine.snapshot_files(directory)):
-                    self._functions.append((function, None))
-            elif has_snapshot(machine):
-                stream = self._writer.stream(id_)
-                if callable(function := machine.snapshot(stream)):
-                    self._functions.append((function, stream))
-                else:
-                    stream.close()
+            if not has_snapshot(machine):
+                raise ConfigError(f"{type(machine).__name__} cannot be put into a checkpoint: it has no snapshot()")
+            stream = self._writer.stream(id_)
+            if callable(function := machine.snapshot(stream)):
+                self._functions.append((function, stream))
             else:
-                raise ConfigError(
-                    f"{type(machine).__name__} cannot be put into a checkpoint: it has neither snapshot() nor "
-                    "snapshot_files()"
-                )
+                stream.close()
             self._add_table(_table_of(machine))
 
     def fill(self) -> None:
@@ -167,17 +149,7 @@ class Writing:
             finally:
                 self._functions.popleft()
             self._copy.step()  # the function may have caught the error of its writer
-            if stream is not None:
-                stream.close()
-
-    @property
-    def has_folders(self) -> bool:
-        """Whether a state machine fills a folder."""
-        return bool(self._taken)
-
-    def folder_bytes(self) -> int:
-        """Returns the bytes in the folders that the state machines fill. May be called on any thread."""
-        return sum(bytes_below(directory) for _, directory in self._taken)
+            stream.close()
 
     def put(self, held: Held) -> None:
         """Takes the place of ``take``, on any thread."""
@@ -191,24 +163,14 @@ class Writing:
             self._writer.add_file(SYSTEM, TABLE_FILE, io.BytesIO(table))
 
     def commit(self) -> Manifest:
-        """Copies the files of the state machines into the checkpoint, completes the checkpoint, and makes it
-        durable."""
-        if self._taken:
-            for left in set(self._work.iterdir()).difference(directory for _, directory in self._taken):
-                remove_tree(left, self._copy.freeing)  # a killed process has left it
+        """Completes the checkpoint, and makes it durable."""
         self.fill()
-        for id_, directory in self._taken:
-            for path in _files_below(directory):
-                self._writer.add_file(id_, path.relative_to(directory).as_posix(), path)
-        manifest = self._writer.commit()
-        self._clear()
-        return manifest
+        return self._writer.commit()
 
     def abort(self) -> None:
         """Removes everything that was written. Does nothing after ``commit()``."""
         self._release()
         self._writer.abort()
-        self._clear()
 
     def _release(self) -> None:
         """Calls the remaining functions, because only they can release what their state machines have pinned."""
@@ -218,13 +180,6 @@ class Writing:
                 self.fill()
             except Exception as error:
                 logger.debug("a snapshot of a checkpoint that has failed has ended with %r", error)
-
-    def _clear(self) -> None:
-        taken, self._taken = self._taken, []
-        for _, directory in taken:
-            remove_tree(directory, self._copy.freeing)
-        if taken and self._work.exists() and not any(self._work.iterdir()):
-            self._work.rmdir()
 
     def __enter__(self) -> Self:
         return self
@@ -237,7 +192,6 @@ def restore_machines(
     store: CheckpointStore,
     manifest: Manifest,
     machines: Mapping[int, StateMachine],
-    work: Path,
     only: Container[int] | None = None,
 ) -> None:
     """Restores state machines from a checkpoint. With ``only``, restores only the state machines with these ids.
@@ -258,31 +212,14 @@ def restore_machines(
     for id_ in sorted(wanted, key=lambda id_: id_ != SYSTEM):  # the others must know the version of their snapshots
         machine = machines[id_]
         name = type(machine).__name__
-        if id_ in streams:
-            if not has_snapshot(machine):
-                raise ConfigError(
-                    f"{name} has no restore(), but checkpoint {manifest.instance} has its state as a stream"
-                )
-            stream = store.open_stream(manifest, id_)
-            try:
-                machine.restore(stream)
-            finally:
-                stream.close()
-        elif has_files(machine):  # no entry in the checkpoint means that the state machine had no files
-            directory = work / f"restored-{id_}"
-            remove_tree(directory, store.reading.freeing)  # a killed process may have left it
-            directory.mkdir(0o700, parents=True)
-            try:
-                store.extract(manifest, id_, directory)
-                machine.restore_files(directory)
-            finally:
-                # The state machine may have moved the directory away.
-                remove_tree(directory, store.reading.freeing)
-                work.rmdir()
-        else:
+        if id_ not in streams:
             raise ConfigError(
-                f"{name} has no restore_files(), and checkpoint {manifest.instance} has no stream with its state"
+                f"checkpoint {manifest.instance} has no state of {name}, the state machine {id_} of this node"
             )
+        if not has_snapshot(machine):
+            raise ConfigError(f"{name} has no restore(), but checkpoint {manifest.instance} has its state")
+        with store.open_stream(manifest, id_) as stream:
+            machine.restore(stream)
         if isinstance(machine, SystemMachine):
             machine.agreed.check_restored(wanted)
             if machine.table is not None:
@@ -309,15 +246,3 @@ def bytes_below(directory: Path) -> int:
             with suppress(FileNotFoundError):
                 size += os.lstat(os.path.join(folder, name)).st_size
     return size
-
-
-def _files_below(directory: Path) -> Iterator[Path]:
-    """Yields every file below a directory, ordered by name."""
-    for entry in sorted(os.scandir(directory), key=lambda entry: entry.name):
-        path = Path(entry.path)
-        if entry.is_dir(follow_symlinks=False):
-            yield from _files_below(path)
-        elif entry.is_file(follow_symlinks=False):
-            yield path
-        else:
-            raise StorageError(f"snapshot_files() left {path}, which is neither a plain file nor a directory")

@@ -294,11 +294,9 @@ def _check_on_disk(kind: type[Replicated], rules: Rules) -> None:
         )
     if any([describe(each.owner).slots for each in rules.chain]) and rules.older is not None:
         raise TypeError(f"{kind.__name__} shares its attributes with its old class, so neither may have __slots__")
-    streams = kind.snapshot is not Replicated.snapshot and kind.restore is not Replicated.restore
-    if not streams and kind.snapshot_files is StateMachine.snapshot_files:
+    if kind.snapshot is Replicated.snapshot or kind.restore is Replicated.restore:
         raise TypeError(
-            f"{kind.__name__} has open_files(), so its attributes are not its state. Define snapshot() and restore(), or "
-            "snapshot_files() and restore_files()"
+            f"{kind.__name__} has open_files(), so its attributes are not its state. Define snapshot() and restore()"
         )
 
 

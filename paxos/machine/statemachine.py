@@ -23,7 +23,6 @@ __all__ = [
     "StateMachine",
     "StateMachineFactory",
     "check_consistency",
-    "has_files",
     "has_marks",
     "has_snapshot",
     "make_machines",
@@ -40,7 +39,7 @@ class SnapshotWriter(Protocol):
     """The object that :meth:`StateMachine.snapshot` writes the state to."""
 
     def write(self, data: bytes, /) -> object:
-        """Appends all of ``data`` to the snapshot."""
+        """Appends all of ``data`` to the snapshot. Empty data tells the node that a long preparation makes progress."""
 
 
 #: The guarantee of a read; see :meth:`paxos.Group.read`.
@@ -76,9 +75,8 @@ class SnapshotReader(Protocol):
 #: Methods of state machines, with arguments that they must take.
 _CALLS: Final[dict[str, tuple[object, ...]]] = {
     "apply": (0, b""), "apply_batch": (0, ()), "validate": (b"",), "last_applied": (), "read": (None,),
-    "read_batch": ((),), "snapshot": (None,), "restore": (None,), "snapshot_files": (None,), "restore_files": (None,),
+    "read_batch": ((),), "snapshot": (None,), "restore": (None,), "local_status": (),
     "wake_at": (), "wake": (), "open_files": (None,), "close_files": (), "commit_instance": (0, b"", 0), "marks": (),
-    "local_status": (),
 }  # fmt: skip
 #: A state machine has all of these methods, or none.
 _OF_MARKS: Final = "open_files", "close_files", "commit_instance", "marks"
@@ -138,7 +136,7 @@ class StateMachine:
     own_thread: ClassVar[bool] = False
     """Set this to True in your class if ``apply`` or ``snapshot`` may take long, for example because it waits for a database.
 
-    The node then calls :meth:`apply_batch`, ``digest``, :meth:`snapshot`, :meth:`restore` and their forms for files on other
+    The node then calls :meth:`apply_batch`, ``digest``, :meth:`snapshot` and :meth:`restore` on other
     threads. So a slow method delays only its own group. All other methods still run on the thread of the node. Two methods of
     one group never run at the same time. Leave this off for a fast ``apply``, because each change of the thread takes time. On
     the other threads, do not call a :class:`paxos.Node`.
@@ -344,7 +342,7 @@ class StateMachine:
         read = self.read
         return [read(query) for query in queries]
 
-    # The methods below are optional. They put the state into a checkpoint, either as a stream of bytes or as files.
+    # The methods below are optional. They put the state into a checkpoint.
     # Without these methods, the node keeps its whole log, and replays the log at each start.
 
     def snapshot(self, writer: SnapshotWriter) -> Callable[[], object] | None:
@@ -377,42 +375,17 @@ class StateMachine:
         """
         raise NotImplementedError(f"{type(self).__name__} has no restore()")
 
-    def snapshot_files(self, directory: Path) -> Callable[[], object] | None:
-        """Fills an empty directory with the files of the state. Define :meth:`restore_files` as well.
-
-        Define this method instead of :meth:`snapshot` if the state is stored in files. If a state machine has both
-        methods, the node calls only this one.
-
-        The node applies nothing until this method returns. So make hard links to files that never change again, or return
-        a function that fills the directory, as for :meth:`snapshot`. The node can neither slow down nor interrupt such a
-        function. The directory is on the same file system as the node's data directory. It may contain only plain files and
-        directories. The node copies them and then removes the directory.
-        """
-        raise NotImplementedError(f"{type(self).__name__} has no snapshot_files()")
-
-    def restore_files(self, directory: Path) -> None:
-        """Replaces the whole state with files from :meth:`snapshot_files`. You may move them out of the directory."""
-        raise NotImplementedError(f"{type(self).__name__} has no restore_files()")
-
-
-def _has(machine: StateMachine, write: str, read: str) -> bool:
-    own = [getattr(type(machine), name) is not getattr(StateMachine, name) for name in (write, read)]
-    if own[0] != own[1]:
-        there, missing = (write, read) if own[0] else (read, write)
-        raise ConfigError(
-            f"{type(machine).__name__} has {there}() but no {missing}(): define both, because one reads what the other writes"
-        )
-    return own[0]
-
 
 def has_snapshot(machine: StateMachine) -> bool:
     """Whether the state machine has ``snapshot`` and ``restore``. Raises ConfigError if it has only one of them."""
-    return _has(machine, "snapshot", "restore")
-
-
-def has_files(machine: StateMachine) -> bool:
-    """Whether the state machine has ``snapshot_files`` and ``restore_files``. Raises ConfigError if it has only one."""
-    return _has(machine, "snapshot_files", "restore_files")
+    kind = type(machine)
+    writes = kind.snapshot is not StateMachine.snapshot
+    if writes != (kind.restore is not StateMachine.restore):
+        there, missing = ("snapshot", "restore") if writes else ("restore", "snapshot")
+        raise ConfigError(
+            f"{kind.__name__} has {there}() but no {missing}(): define both, because one reads what the other writes"
+        )
+    return writes
 
 
 def has_marks(machine: StateMachine) -> bool:

@@ -38,7 +38,7 @@ ANSWER_WITHIN: Final = 4.0
 #: Reasons in a REFUSE frame.
 NOT_FORMED, OTHER_CLUSTER = 1, 2
 #: All that a node keeps in its data directory. The log is last, because opening the directory makes a missing one.
-DATA: Final = ("state", "set-aside", "group-[0-9]*", "snapshot", "restored", "quarantine", "checkpoints", "log")
+DATA: Final = ("state", "set-aside", "group-[0-9]*", "quarantine", "checkpoints", "log")
 
 
 class _Joined(msgspec.Struct):

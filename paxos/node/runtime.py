@@ -50,7 +50,7 @@ CHECK_EVERY: Final = 50_000_000
 #: A close says what it waits for after this many seconds.
 LONG_CLOSE: Final = 1.0
 
-PINNING: Final = "the function that snapshot() or snapshot_files() has returned"
+PINNING: Final = "the function that snapshot() has returned"
 
 
 class _Registry:

@@ -90,18 +90,17 @@ def raised_at(error: BaseException) -> str:
 class Replica:
     """A copy of the state of one group, outside of any node. :func:`replica` makes it. Not thread-safe."""
 
-    def __init__(self, state: Machines, work: Path) -> None:
+    def __init__(self, state: Machines) -> None:
         self.state = state
         #: The user's state machines by id.
         self.machines = {id_: machine for id_, machine in state.machines.items() if id_ != SYSTEM}
         #: The next instance to apply.
         self.next = 0
-        self._work = work
 
     def restore(self, store: CheckpointStore, manifest: Manifest, what: str = "") -> None:
         """Restores a checkpoint, which errors call ``what``. Raises PaxosError."""
         with self._blaming(f"restore {what or f'checkpoint {manifest.instance}'}"):
-            restore_machines(store, manifest, self.state.machines, self._work / "snapshot")
+            restore_machines(store, manifest, self.state.machines)
             self._commit(manifest.instance - 1)
         self.next = manifest.instance
 
@@ -122,7 +121,7 @@ class Replica:
     def checkpoint(self, store: CheckpointStore) -> Manifest:
         """Writes a checkpoint that fits no log. Raises PaxosError."""
         cut = Cut(self.next, 0, bytes(16), b"")
-        with self._blaming("write a checkpoint"), Writing(store, cut, self._work / "snapshot") as writing:
+        with self._blaming("write a checkpoint"), Writing(store, cut) as writing:
             writing.take(self.state.machines)
             return writing.commit()
 
@@ -163,7 +162,7 @@ def replica(
                 with _users_code(StateMachineFailed, f"{type(machine).__name__} cannot open its files"):
                     machine.open_files(folder)
                 opened.callback(machine.close_files)
-        yield Replica(state, Path(work))
+        yield Replica(state)
 
 
 def machines_of(factory: StateMachineFactory) -> Mapping[int, StateMachine]:

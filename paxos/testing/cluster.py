@@ -38,7 +38,6 @@ from paxos.machine.statemachine import (
     SnapshotWriter,
     StateMachine,
     StateMachineFactory,
-    has_files,
     has_snapshot,
 )
 from paxos.members.known_leader import Leader
@@ -176,17 +175,6 @@ class _WithStream(Watched):
         self._changed()
 
 
-class _WithFiles(Watched):
-    def snapshot_files(self, directory: Path) -> Any:
-        self._check_snapshot()
-        return self._pinned(self.inner.snapshot_files(directory))
-
-    def restore_files(self, directory: Path) -> None:
-        self._check_pins()
-        self.inner.restore_files(directory)
-        self._changed()
-
-
 class _WithLastApplied(Watched):
     def last_applied(self) -> int:
         self.applied = self.inner.last_applied()
@@ -222,9 +210,7 @@ class _WithFolder(Watched):
 
 
 #: The subclass for each optional method.
-_OPTIONAL: Final = {
-    "snapshot": _WithStream, "snapshot_files": _WithFiles, "last_applied": _WithLastApplied, "open_files": _WithFolder,
-}  # fmt: skip
+_OPTIONAL: Final = {"snapshot": _WithStream, "last_applied": _WithLastApplied, "open_files": _WithFolder}
 
 
 @cache
@@ -234,8 +220,7 @@ def _class_with(bases: tuple[type[Watched], ...]) -> type[Watched]:
 
 def watched(replica: Replica, key: tuple[int, int], machine: StateMachine) -> StateMachine:
     """Returns a :class:`Watched` with the same optional methods as ``machine``."""
-    has_snapshot(machine)  # these two raise an error if one method of a pair is missing
-    has_files(machine)
+    has_snapshot(machine)  # raises an error if one of the two methods is missing
     own = [name for name in _OPTIONAL if getattr(type(machine), name) is not getattr(StateMachine, name)]
     return _class_with(tuple(_OPTIONAL[name] for name in own))(replica, key, machine)
 

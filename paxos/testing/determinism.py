@@ -26,7 +26,7 @@ from paxos.children import RUN_MODULE, environment
 from paxos.errors import ConfigError, StateMachineFailed, error_parts
 from paxos.machine.commands import Command
 from paxos.machine.outcomes import compared
-from paxos.machine.statemachine import StateMachine, has_files, has_marks, has_snapshot
+from paxos.machine.statemachine import StateMachine, has_marks, has_snapshot
 from paxos.testing.simfolders import TemporaryFolder, put_image
 
 __all__ = ["Nondeterministic", "UnsupportedResult", "canonical", "check_determinism"]
@@ -158,18 +158,14 @@ class _Replica:
         else:
             self._restore(new)
             self._commit(last)
-        self._restarts = has_marks(new) and not (self._restarts and (has_files(new) or has_snapshot(new)))
+        self._restarts = has_marks(new) and not (self._restarts and has_snapshot(new))
 
     def _restore(self, new: StateMachine) -> None:
-        stream, folder = io.BytesIO(), self._empty("snapshot")
-        write = self.machine.snapshot_files(folder) if has_files(new) else self.machine.snapshot(stream)
-        if callable(write):
+        stream = io.BytesIO()
+        if callable(write := self.machine.snapshot(stream)):
             write()
         self._replace(new, None)
-        if has_files(new):
-            new.restore_files(folder)
-        else:
-            new.restore(io.BytesIO(stream.getvalue()))
+        new.restore(io.BytesIO(stream.getvalue()))
 
     def _replace(self, new: StateMachine, folder: Path | None) -> None:
         """Opens the new object in this folder, or in an empty one."""
@@ -238,7 +234,7 @@ def check_determinism(
     _compare(
         name, first, list(_replay(replicas[1], instances)), "a replica in this process", "another one in this process"
     )
-    if has_snapshot(replicas[0]) or has_files(replicas[0]) or has_marks(replicas[0]):
+    if has_snapshot(replicas[0]) or has_marks(replicas[0]):
         restored = list(_replay(machine(), instances, fresh=machine))
         how = "restored from snapshots" + (", and opened again" if has_marks(replicas[0]) else "")
         _compare(name, first, restored, "a replica in this process", f"one that was {how}")

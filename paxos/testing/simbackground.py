@@ -16,7 +16,7 @@ from paxos.checkpoints.snapshot import Cut, Writing
 from paxos.config import Options
 from paxos.engine._node_engine import GroupEngine
 from paxos.errors import CheckpointFailed
-from paxos.machine.statemachine import has_files, has_marks
+from paxos.machine.statemachine import has_marks
 from paxos.tasks.background import Background
 from paxos.testing._sim import SimEngine, World
 
@@ -171,7 +171,7 @@ class SimMaker(Maker):
 
     def needs_mirror(self, newest: Manifest | None) -> bool:
         calm = not (self.takes or self.dies or self._paced_rate) and self.hangs_since is None
-        on_disk = any(has_files(machine) or has_marks(machine) for machine in self._applied.by_id.values())
+        on_disk = any(has_marks(machine) for machine in self._applied.by_id.values())
         return self._in_child and not calm and not on_disk
 
     def make(self, cut: Cut, done: Made, newest: Manifest | None, *, here: bool) -> None:
@@ -179,7 +179,7 @@ class SimMaker(Maker):
         if here:
             super().make(cut, done, newest, here=here)
             return
-        writing = Writing(self._store, cut, self._directory / "snapshot")
+        writing = Writing(self._store, cut)
         try:
             writing.take(self._applied.by_id)
             writing.fill()

@@ -68,22 +68,25 @@ class DiskLedger(AnyLedger):
         self.db.execute("commit")
         self.db.execute("begin")
 
-    def snapshot_files(self, directory: Path) -> Callable[[], None]:
+    def snapshot(self, writer: SnapshotWriter) -> Callable[[], None]:
         self._notice(*FINDERS)
         pinned = sqlite3.connect(self.folder / FILE, isolation_level=None, check_same_thread=False)
         pinned.execute("begin")
         pinned.execute("select count(*) from marks").fetchall()
 
         def copy() -> None:
-            with closing(pinned), closing(sqlite3.connect(directory / FILE)) as target:
-                pinned.backup(target)
+            with closing(pinned):
+                writer.write(pinned.serialize())
 
         return copy
 
-    def restore_files(self, directory: Path) -> None:
+    def restore(self, reader: SnapshotReader) -> None:
         """Commits the marks of the node that has made the checkpoint. The node must not trust them after a crash."""
         self.db.execute("rollback")
-        with closing(sqlite3.connect(directory / FILE)) as source:
+        data = bytearray().join(iter(lambda: reader.read(1 << 16), b""))
+        data[18:20] = 1, 1  # a database in memory cannot have a WAL
+        with closing(sqlite3.connect(":memory:")) as source:
+            source.deserialize(data)
             source.backup(self.db)
         self._begin()
 

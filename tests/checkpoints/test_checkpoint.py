@@ -169,33 +169,21 @@ def test_a_stream_can_be_read_in_parts_of_any_size(store: CheckpointStore, data:
             assert text.read() == data.decode("latin-1")
 
 
-def test_files_of_a_directory_are_stored_and_extracted(store: CheckpointStore, tmp_path: Path) -> None:
-    source = tmp_path / "source"
+def test_named_files_are_stored_beside_a_stream(store: CheckpointStore) -> None:
     contents = {"top": words(10), "deep/er/file": noise(1, MIB + 1), "deep/empty": b""}
     with store.begin(9, 77, SIGNATURE, MEMBERSHIP) as writer:
         for path, data in contents.items():
-            (source / path).parent.mkdir(parents=True, exist_ok=True)
-            (source / path).write_bytes(data)
-            writer.add_file(4, path, source / path)
-        writer.add_file(5, "top", str(source / "top"))
-        with pytest.raises(StorageError, match="already"):
-            writer.add_file(5, "top", source / "top")
-        with pytest.raises(StorageError, match="is empty"):
-            writer.add_file(5, "", source / "top")
-        with pytest.raises(StorageError, match="absolute"):
-            writer.add_file(5, "/top", source / "top")
-        with pytest.raises(FileNotFoundError):
-            writer.add_file(5, "missing", source / "missing")
+            writer.add_file(4, path, io.BytesIO(data))
+        writer.add_file(5, "top", io.BytesIO())
+        for path, why in [("top", "already"), ("", "is empty"), ("/top", "absolute")]:
+            with pytest.raises(StorageError, match=why):
+                writer.add_file(5, path, io.BytesIO())
         with writer.stream(4) as stream:
             stream.write(b"beside")
         manifest = writer.commit()
-    target = tmp_path / "target"
-    target.mkdir()
-    store.extract(manifest, 4, target)
-    found = {path.relative_to(target).as_posix(): path.read_bytes() for path in target.rglob("*") if path.is_file()}
-    assert found == contents
-    with pytest.raises(StorageError, match="is not empty"):
-        store.extract(manifest, 4, target)
+    for path, data in (contents | {"": b"beside"}).items():
+        with store.open_stream(manifest, 4, path) as file:
+            assert file.read() == data
     with pytest.raises(StorageError, match="has no stream of state machine 5"):
         store.open_stream(manifest, 5)
 

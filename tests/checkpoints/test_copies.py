@@ -25,6 +25,7 @@ from paxos.checkpoints import manager, progress, retention
 from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.checkpoints.manifest import UNCOMPRESSED, Entry, Manifest
 from paxos.checkpoints.policy import CheckpointPolicy, Schedule, StoredSizes
+from paxos.checkpoints.snapshot import TABLE_FILE
 from paxos.cli import main
 from paxos.cluster import dropped_files
 from paxos.errors import CheckpointFailed
@@ -89,18 +90,6 @@ class OnThread(Pinning):
     own_thread = True
 
 
-class InFiles(Pinning):
-    def snapshot_files(self, directory: Path) -> Callable[[], None]:
-        def append(data: bytes) -> None:
-            with (directory / "count").open("ab") as file:
-                file.write(data)
-
-        return self.pin(append)
-
-    def restore_files(self, directory: Path) -> None:
-        self.count = int((directory / "count").read_bytes()[:8])
-
-
 class Endless(Pinning):
     """Writes as long as the gate is closed."""
 
@@ -112,8 +101,9 @@ class EndlessOnThread(Endless):
     own_thread = True
 
 
-class EndlessFiles(Endless, InFiles):
-    pass
+class Preparing(Pinning):
+    def idle(self, write: Callable[[bytes], object]) -> None:
+        write(b"")
 
 
 class Unwilling(Pinning):
@@ -157,7 +147,7 @@ async def begin(group: paxos.Group, gate: Gate) -> asyncio.Task[int]:
     return making
 
 
-@pytest.mark.parametrize("machine", [Pinning, OnThread, InFiles])
+@pytest.mark.parametrize("machine", [Pinning, OnThread])
 def test_values_are_applied_while_a_function_writes_the_pinned_state(tmp_path: Path, machine: Any) -> None:
     async def story(c: Cluster, gate: Gate) -> None:
         making = await begin(c.nodes[1], gate)
@@ -165,7 +155,6 @@ def test_values_are_applied_while_a_function_writes_the_pinned_state(tmp_path: P
         gate.open.set()
         await making
         assert gate.notes == ["begun", "released"]
-        assert not (tmp_path / "1" / "snapshot").exists()
         await c.stop()
         await c.start()
         assert await c.nodes[1].read(None, timeout=DEADLINE) == 4, "the checkpoint has only the first value"
@@ -184,7 +173,7 @@ def test_a_replicated_class_may_return_a_function(tmp_path: Path) -> None:
     run(tmp_path, story, machine=Typed, count=1, check_results=False)
 
 
-@pytest.mark.parametrize("machine", [Pinning, InFiles, {0: Pinning, 1: Unwilling}, {0: Pinning, 1: InFiles}])
+@pytest.mark.parametrize("machine", [Pinning, {0: Pinning, 1: Unwilling}, {0: Pinning, 1: Pinning}])
 def test_each_function_is_called_once_although_the_checkpoint_fails(tmp_path: Path, machine: Any) -> None:
     async def story(c: Cluster, gate: Gate) -> None:
         await c.nodes[1].propose(b"x", machine=0)
@@ -192,14 +181,13 @@ def test_each_function_is_called_once_although_the_checkpoint_fails(tmp_path: Pa
         gate.open.set()
         with pytest.raises(ValueError, match="on purpose"):
             await c.nodes[1].admin.checkpoint()
-        assert gate.notes == ["begun", "released"] * (2 if machine == {0: Pinning, 1: InFiles} else 1)
+        assert gate.notes == ["begun", "released"] * (2 if machine == {0: Pinning, 1: Pinning} else 1)
         assert not list(tmp_path.glob("1/checkpoints/0*"))
-        assert not (tmp_path / "1" / "snapshot").exists()
 
     play(tmp_path, story, machine)
 
 
-@pytest.mark.parametrize("machine", [Endless, EndlessOnThread])
+@pytest.mark.parametrize("machine", [Endless, EndlessOnThread, Preparing])
 def test_a_close_ends_the_copy(tmp_path: Path, machine: Any) -> None:
     async def story(c: Cluster, gate: Gate) -> None:
         making = await begin(c.nodes[1], gate)
@@ -283,7 +271,7 @@ def test_a_drop_closes_the_files_only_after_the_function(tmp_path: Path, monkeyp
     monkeypatch.setattr(dropped_files, "AFTER", 0.01)
 
     class Pinned(Table):
-        def snapshot_files(self, directory: Path) -> Any:
+        def snapshot(self, writer: paxos.SnapshotWriter) -> Any:
             return Pinning(gate).pin(len)
 
         def close_files(self) -> None:
@@ -323,14 +311,14 @@ def test_the_rate_limits_what_a_function_writes_and_what_the_node_copies(
         await c.nodes[1].admin.checkpoint()
         assert sum(naps) == pytest.approx(32, abs=0.1)
 
-    play(tmp_path, story, {0: Pinning, 1: InFiles}, checkpoint_rate=64 << 10)
+    play(tmp_path, story, {0: Pinning, 1: Pinning}, checkpoint_rate=64 << 10)
 
 
 def checkpoints_of(node: paxos.Node) -> Any:
     return node._calls.group.checkpoints
 
 
-@pytest.mark.parametrize("machine", [Endless, EndlessFiles])
+@pytest.mark.parametrize("machine", [Endless, Preparing])
 def test_what_a_function_writes_counts_as_progress(tmp_path: Path, machine: Any) -> None:
     async def story(c: Cluster, gate: Gate) -> None:
         making, maker = await begin(c.nodes[1], gate), checkpoints_of(c.nodes[1])._maker
@@ -342,7 +330,7 @@ def test_what_a_function_writes_counts_as_progress(tmp_path: Path, machine: Any)
     play(tmp_path, story, machine)
 
 
-def test_the_copy_of_files_counts_as_progress_also_while_it_waits_for_the_rate(
+def test_a_copy_counts_as_progress_also_while_it_waits_for_the_rate(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def story(c: Cluster, gate: Gate) -> None:
@@ -356,7 +344,7 @@ def test_the_copy_of_files_counts_as_progress_also_while_it_waits_for_the_rate(
         assert len({steps for steps, _ in seen}) == len(seen) >= 320, "32 s of copying, and no pause without progress"
         assert seen[-1][1] > 2 << 20
 
-    play(tmp_path, story, InFiles, checkpoint_rate=64 << 10)
+    play(tmp_path, story, Pinning, checkpoint_rate=64 << 10)
 
 
 def test_the_command_for_backups_hears_of_the_progress(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -527,8 +515,8 @@ def test_a_repair_waits_for_the_function(monkeypatch: pytest.MonkeyPatch) -> Non
     """Rule 61."""
 
     class Pinned(Table):
-        def snapshot_files(self, directory: Path) -> Any:
-            super().snapshot_files(directory)
+        def snapshot(self, writer: paxos.SnapshotWriter) -> Any:
+            super().snapshot(writer)
             return int
 
     async def story(sim: SimCluster) -> None:
@@ -665,10 +653,10 @@ class Restoring(Table):
         super().__init__()
         self.gate = gate
 
-    def restore_files(self, directory: Path) -> None:
+    def restore(self, reader: paxos.SnapshotReader) -> None:
         self.gate.notes.append("restores")
         assert self.gate.open.wait(DEADLINE)
-        super().restore_files(directory)
+        super().restore(reader)
 
 
 def with_shop(tmp_path: Path, story: Callable[[Cluster, Gate], Any], **options: Any) -> None:
@@ -692,7 +680,7 @@ def with_shop(tmp_path: Path, story: Callable[[Cluster, Gate], Any], **options: 
 def damage_newest(tmp_path: Path) -> None:
     """Changes a byte in the copy of the database."""
     newest = max(tmp_path.glob("1/checkpoints/g*.manifest")).stem
-    (file,) = tmp_path.glob(f"1/checkpoints/{newest}-1.data")
+    (file,) = tmp_path.glob(f"1/checkpoints/{newest}-0.data")
     file.write_bytes(file.read_bytes()[:-1] + bytes([file.read_bytes()[-1] ^ 1]))
 
 
@@ -717,7 +705,7 @@ def test_a_start_leaves_large_checkpoints_to_the_background(tmp_path: Path, monk
 
     async def story(c: Cluster, gate: Gate) -> None:
         def slow(store: CheckpointStore, manifest: Manifest, progress: Any = None, without: Any = ()) -> None:
-            if not without and any(entry.path == "db" for entry in manifest.entries):
+            if not without and all(entry.path != TABLE_FILE for entry in manifest.entries):  # the group "shop"
                 assert gate.open.wait(DEADLINE)
             verify(store, manifest, progress, without)
 

@@ -57,8 +57,8 @@ def make_checkpoint(job: MirrorJob) -> Manifest:
     return Mirror(job).run()
 
 
-def make_inline(machines: Any, store: CheckpointStore, cut: Cut, work: Path) -> Manifest:
-    with Writing(store, cut, work) as writing:
+def make_inline(machines: Any, store: CheckpointStore, cut: Cut) -> Manifest:
+    with Writing(store, cut) as writing:
         writing.take(machines)
         return writing.commit()
 
@@ -85,7 +85,7 @@ class Checkpoints:
         made = make_machines(factory)
         there = any(entry.machine == SYSTEM for entry in manifest.entries)  # a node made the checkpoint
         machines = Machines(made, {}, SkipList(), table=GroupTable()).machines if there else made
-        restore_machines(self.store, manifest, machines, self.path / "snapshot")
+        restore_machines(self.store, manifest, machines)
         return made
 
 
@@ -120,7 +120,6 @@ def descriptors() -> Counter[str]:
 def nothing_left(path: Path, *instances: int) -> None:
     """No child process, no temporary file, and only these checkpoints."""
     assert children() == []
-    assert not (path / "snapshot").exists()
     names = sorted(set(os.listdir(path / "checkpoints")) - {"members"})  # the last known members are kept there, too
     assert {name for name in names if name.endswith(".manifest")} == {f"{i:016x}.manifest" for i in instances}
     assert {name[:16] for name in names} == {f"{i:016x}" for i in instances}
@@ -219,7 +218,7 @@ def test_a_large_group_has_one_mirror_at_a_time(tmp_path: Path, monkeypatch: pyt
                 (manifest,) = store.list()
                 assert manifest.instance == made[id_ - 1]
                 copy: Any = Machines({0: machines.Journal()}, {}, SkipList()).machines
-                restore_machines(store, manifest, copy, tmp_path)
+                restore_machines(store, manifest, copy)
                 assert copy[0].values == [b"%d" % number for number in range(20)]
             folder.close()
             await groups[1].propose(b"more")
@@ -301,7 +300,7 @@ def test_a_mirror_reads_the_values_that_were_copied_out_of_the_log(
                 "the segment with earlier values may go at any time"
             )
             copy: Any = Machines({0: machines.Journal()}, {}, SkipList()).machines
-            restore_machines(checkpoints.store, checkpoints.store.list()[0], copy, tmp_path)
+            restore_machines(checkpoints.store, checkpoints.store.list()[0], copy)
             assert copy[0].values == [b"copied", b"logged"]
             assert not checkpoints.unapplied.size
 
@@ -369,8 +368,13 @@ def test_a_checkpoint_needs_no_free_descriptors(tmp_path: Path) -> None:
     run(story())
 
 
-def test_a_checkpoint_holds_several_state_machines_with_streams_and_files(tmp_path: Path) -> None:
-    factory = {0: machines.Journal, 7: functools.partial(machines.make, b"tag"), 9: machines.Filed, 10: machines.Filed}
+def test_a_checkpoint_holds_several_state_machines(tmp_path: Path) -> None:
+    factory = {
+        0: machines.Journal,
+        7: functools.partial(machines.make, b"tag"),
+        9: machines.Journal,
+        10: machines.Journal,
+    }
 
     async def story() -> None:
         async with cluster(tmp_path, 1, machine=factory) as nodes:
@@ -388,7 +392,6 @@ def test_a_checkpoint_holds_several_state_machines_with_streams_and_files(tmp_pa
                 assert len(copies[9].values) == 10
                 assert copies[10].values == []
                 await written(nodes, 1)
-            assert not (path / "snapshot").exists()
 
     run(story())
 
@@ -414,11 +417,11 @@ def test_a_mirror_starts_from_the_newest_checkpoint_that_verifies(tmp_path: Path
             with Checkpoints(path) as checkpoints:
                 make_inline(
                     {0: machines.Journal(b"foreign")}, checkpoints.store,
-                    Cut(foreign.cut.instance, foreign.cut.chain, bytes(16), b""), path / "snapshot",
+                    Cut(foreign.cut.instance, foreign.cut.chain, bytes(16), b""),
                 )  # fmt: skip
                 make_inline(
                     {0: machines.Journal(b"above")}, checkpoints.store,
-                    Cut(last.cut.instance + 1, 0, last.cut.signature, b""), path / "snapshot",
+                    Cut(last.cut.instance + 1, 0, last.cut.signature, b""),
                 )  # fmt: skip
             manifest = await asyncio.to_thread(make_checkpoint, last)
             with Checkpoints(path) as checkpoints:
@@ -437,7 +440,6 @@ def test_a_mirror_starts_from_the_newest_checkpoint_that_verifies(tmp_path: Path
         *proofs(
             (machines.Bare, "Bare cannot be put into a checkpoint"),
             (machines.Half, r"Half has snapshot\(\) but no restore\(\)"),
-            (machines.Linked, "neither a plain file nor a directory"),
         ),
         (functools.partial(machines.Killed, os.getpid()), "SIGKILL"),
         ({1: machines.Journal}, "has values for state machine 0"),
@@ -504,7 +506,7 @@ def test_cancelling_ends_the_child_process_and_leaves_nothing(
     """The child ends at once, at any moment of its work. A mirror that is cancelled before it runs starts no child."""
     monkeypatch.setattr("paxos.checkpoints.mirror.NICE", mirror_niceness)
     file = tmp_path / "stuck"
-    factory = {5: machines.Filed, 0: functools.partial(machines.Stuck, str(file), os.getpid(), where)}
+    factory = {5: machines.Journal, 0: functools.partial(machines.Stuck, str(file), os.getpid(), where)}
 
     async def story() -> None:
         async with cluster(tmp_path, 1, machine=machines.Journal) as nodes:
@@ -519,7 +521,6 @@ def test_cancelling_ends_the_child_process_and_leaves_nothing(
                 assert PORTABLE or adjusted == "1000\n", "without memory, the kernel ends the child, not the node"
                 assert pid in children()
                 if where == "snapshot":
-                    assert (tmp_path / "1" / "snapshot").exists()
                     assert os.listdir(tmp_path / "1" / "checkpoints")
             finally:
                 mirror.cancel()
@@ -732,10 +733,10 @@ CUT = Cut(5, 77, bytes(range(16)), b"members")
 
 
 def test_a_node_can_make_a_checkpoint_in_its_own_process(checkpoints: Checkpoints, tmp_path: Path) -> None:
-    made: dict[int, Any] = {0: machines.Journal(b"t"), 3: machines.Filed()}
+    made: dict[int, Any] = {0: machines.Journal(b"t"), 3: machines.Journal()}
     made[0].values = [b"a", b""]
     made[3].values = [b"x" * 100, b"y"]
-    manifest = make_inline(made, checkpoints.store, CUT, tmp_path / "snapshot")
+    manifest = make_inline(made, checkpoints.store, CUT)
     assert checkpoints.store.list() == [manifest]
     assert (manifest.instance, manifest.chain, manifest.signature, manifest.membership) == (
         5,
@@ -743,21 +744,21 @@ def test_a_node_can_make_a_checkpoint_in_its_own_process(checkpoints: Checkpoint
         CUT.signature,
         b"members",
     )
-    copies = checkpoints.restored(manifest, {0: machines.Journal, 3: machines.Filed})
+    copies = checkpoints.restored(manifest, {0: machines.Journal, 3: machines.Journal})
     assert {id_: copy.values for id_, copy in copies.items()} == {0: [b"a", b""], 3: [b"x" * 100, b"y"]}
     nothing_left(tmp_path, 5)
 
 
 def test_state_machines_may_change_between_take_and_commit(checkpoints: Checkpoints, tmp_path: Path) -> None:
-    made: dict[int, Any] = {0: machines.Journal(), 3: machines.Filed()}
+    made: dict[int, Any] = {0: machines.Journal(), 3: machines.Journal()}
     for machine in made.values():
         machine.values = [b"before"]
-    with Writing(checkpoints.store, CUT, tmp_path / "snapshot") as writing:
+    with Writing(checkpoints.store, CUT) as writing:
         writing.take(made)
         for machine in made.values():
             machine.values = [b"after", b"it"]
         manifest = writing.commit()
-    copies = checkpoints.restored(manifest, {0: machines.Journal, 3: machines.Filed})
+    copies = checkpoints.restored(manifest, {0: machines.Journal, 3: machines.Journal})
     assert [copy.values for copy in copies.values()] == [[b"before"], [b"before"]]
     nothing_left(tmp_path, 5)
 
@@ -772,40 +773,32 @@ def failing(error: type[Exception]) -> Callable[[Any], None]:
 def test_a_failed_inline_checkpoint_leaves_nothing(
     checkpoints: Checkpoints, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    good = machines.Filed()
+    good, bad = machines.Journal(), machines.Journal()
     good.values = [b"x"]
-    for bad, method in ((machines.Journal(), "snapshot"), (machines.Filed(), "snapshot_files")):
-        monkeypatch.setattr(bad, method, failing(RuntimeError))
-        with pytest.raises(RuntimeError, match="on purpose"):
-            make_inline({0: good, 1: bad}, checkpoints.store, CUT, tmp_path / "snapshot")
-        nothing_left(tmp_path)
-    with pytest.raises(StorageError, match="neither a plain file"):
-        make_inline({0: good, 1: machines.Linked()}, checkpoints.store, CUT, tmp_path / "snapshot")
+    monkeypatch.setattr(bad, "snapshot", failing(RuntimeError))
+    with pytest.raises(RuntimeError, match="on purpose"):
+        make_inline({0: good, 1: bad}, checkpoints.store, CUT)
     nothing_left(tmp_path)
-    # Leftovers of a killed process do no harm.
-    (tmp_path / "snapshot" / "taken-0" / "old").mkdir(parents=True)
-    manifest = make_inline({0: good}, checkpoints.store, CUT, tmp_path / "snapshot")
-    assert checkpoints.restored(manifest, machines.Filed)[0].values == [b"x"]
+    manifest = make_inline({0: good}, checkpoints.store, CUT)
+    assert checkpoints.restored(manifest, machines.Journal)[0].values == [b"x"]
 
 
 def test_a_checkpoint_of_other_state_machines_is_refused(checkpoints: Checkpoints, tmp_path: Path) -> None:
-    made: dict[int, Any] = {0: machines.Journal(), 3: machines.Filed()}
+    made: dict[int, Any] = {0: machines.Journal(), 3: machines.Journal()}
     made[3].values = [b"x"]
-    manifest = make_inline(made, checkpoints.store, CUT, tmp_path / "snapshot")
+    manifest = make_inline(made, checkpoints.store, CUT)
     for factory, message in [
         (machines.Journal, "state machine 3, which this node does not have"),
-        ({0: machines.Journal, 3: machines.Filed, 4: machines.Journal}, r"no restore_files\(\)"),
-        ({0: machines.Filed, 3: machines.Filed}, r"no restore\(\)"),
-        ({0: machines.Journal, 3: machines.Journal}, r"no restore_files\(\)"),
-        ({0: machines.Half, 3: machines.Filed}, "define both"),
+        ({0: machines.Journal, 3: machines.Journal, 4: machines.Journal}, "no state of Journal"),
+        ({0: machines.Bare, 3: machines.Journal}, r"no restore\(\)"),
+        ({0: machines.Half, 3: machines.Journal}, "define both"),
     ]:
         with pytest.raises(ConfigError, match=message):
             checkpoints.restored(manifest, factory)
-        assert not (tmp_path / "snapshot").exists()
 
 
 def test_checkpoints_need_snapshot_and_restore_in_every_state_machine() -> None:
-    assert has_checkpoints({0: machines.Journal(), 1: machines.Filed()})
+    assert has_checkpoints({0: machines.Journal(), 1: machines.Journal()})
     assert not has_checkpoints({0: machines.Journal(), 1: machines.Bare()})
     with pytest.raises(ConfigError, match="define both"):
         has_checkpoints({0: machines.Bare(), 1: machines.Half()})

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 import paxos
-from mirror_machines import Bare, Filed, Journal
+from mirror_machines import Bare, Journal
 from nodes import DEADLINE, SMALL, VALUE, Cluster, book, flip, other_than, run, until
 from paxos.errors import DamagedLog, WrongDirectory
 from paxos.tasks.background import Threads
@@ -261,22 +261,6 @@ def test_a_fetched_checkpoint_replaces_a_damaged_one_of_the_same_instance(tmp_pa
     run(tmp_path, story, check_results=False)  # a record of the checks would add an instance
 
 
-def test_a_state_machine_of_files_is_restored_from_a_checkpoint(tmp_path: Path) -> None:
-    async def story(c: Cluster) -> None:
-        await c.write(20)
-        for node in c.nodes.values():
-            await node.admin.checkpoint()
-        lost = await c.other_than_leader()
-        await c.stop(lost)
-        shutil.rmtree(tmp_path / str(lost))
-        await c.start(lost)
-        await c.level()
-        assert (await c.nodes[lost].status()).installed == 1
-        assert not (tmp_path / str(lost) / "snapshot").exists()
-
-    run(tmp_path, story, machine=Filed)
-
-
 def test_a_checkpoint_can_be_requested(tmp_path: Path) -> None:
     async def story(c: Cluster) -> None:
         await c.write(100)
@@ -298,7 +282,7 @@ def test_a_checkpoint_can_be_requested(tmp_path: Path) -> None:
 def test_a_state_machine_without_snapshot_makes_no_checkpoints(tmp_path: Path) -> None:
     async def story(c: Cluster) -> None:
         await c.nodes[1].propose(b"v", timeout=DEADLINE)
-        with pytest.raises(paxos.StorageError, match=r"neither snapshot\(\) and restore\(\)"):
+        with pytest.raises(paxos.StorageError, match=r"no snapshot\(\) and restore\(\)"):
             await c.nodes[1].admin.checkpoint()
         assert (await c.nodes[1].status()).checkpoint == 0
 

@@ -19,7 +19,8 @@ import pytest
 import paxos
 from backups import SMALL
 from banks import Bank, FeeBank
-from mirror_machines import Bare, Counted, Filed
+from disk_machines import Table
+from mirror_machines import Bare, Counted
 from nodes import DEADLINE, PATIENT, book, cluster, merged, until
 from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.errors import RecoveryRefused
@@ -29,10 +30,6 @@ from paxos.offline import restore, verify_backup
 class Listed(Counted):
     def read(self, query: object) -> list[bytes]:
         return list(self.values)
-
-
-class ListedFiles(Filed):
-    read = Listed.read
 
 
 class Apart(Listed):
@@ -45,7 +42,7 @@ class Large(Listed):
             writer.write(os.urandom(1 << 20))
 
 
-KINDS = {"listed": Listed, "files": ListedFiles, "apart": Apart}
+KINDS = {"listed": Listed, "files": Table, "apart": Apart}
 
 
 @contextmanager
@@ -227,7 +224,7 @@ def test_a_damaged_checkpoint_fails_the_backup_and_raises_an_alarm(tmp_path: Pat
 def test_a_group_without_snapshots_is_named(tmp_path: Path) -> None:
     with running(tmp_path, kinds={"bare": Bare}) as (node,):
         node.create_group("a", kind="bare", timeout=DEADLINE).execute(b"value")
-        with pytest.raises(paxos.PaxosError, match=r"checkpoint of group 'a'.*neither snapshot"):
+        with pytest.raises(paxos.PaxosError, match=r"checkpoint of group 'a'.*no snapshot"):
             node.admin.backup(tmp_path / "backup")
     assert os.listdir(tmp_path) == ["1"]
 

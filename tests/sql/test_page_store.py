@@ -376,10 +376,10 @@ def test_only_a_long_wal_that_nothing_but_readers_explains_gives_a_warning(bare:
         store.wal_size, store.held = lambda: size, held
         with contextlib.ExitStack() as stack:
             stack.callback(delattr, store, "wal_size")
-            return bare.machine.local_warning() is not None
+            return bare.machine.local_status()[1] is not None
 
     store, long = bare.machine._store, 256 * MIB
-    assert bare.machine.local_figures()["database_bytes"] == 2 * PAGE
+    assert bare.machine.local_status()[0]["database_bytes"] == 2 * PAGE
     assert [warns(long), warns(long + 1, 9), warns(long + 1)] == [False, False, True]
     bare.snapshot()
     assert store.held == 0

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Iterable
+from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -50,15 +51,17 @@ class OnDisk(paxos.StateMachine):
     def marks(self) -> Iterable[tuple[int, bytes]]:
         return self.db.execute("select instance, mark from marks order by instance")
 
-    def snapshot_files(self, directory: Path) -> None:
-        self.called("snapshot_files")
-        self.db.execute("vacuum into ?", (str(directory / "db"),))
+    def snapshot(self, writer: paxos.SnapshotWriter) -> None:
+        self.called("snapshot")
+        writer.write(self.db.serialize())
 
-    def restore_files(self, directory: Path) -> None:
-        source = sqlite3.connect(directory / "db")
-        source.backup(self.db)
-        source.close()
-        self.called("restore_files")
+    def restore(self, reader: paxos.SnapshotReader) -> None:
+        data = bytearray().join(iter(lambda: reader.read(1 << 16), b""))
+        data[18:20] = 1, 1  # a database in memory cannot have a WAL
+        with closing(sqlite3.connect(":memory:")) as source:
+            source.deserialize(data)
+            source.backup(self.db)
+        self.called("restore")
 
     def insert(self, value: object) -> int:
         row = self.db.execute("insert into rows values (?)", (value,)).lastrowid

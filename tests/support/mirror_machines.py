@@ -37,37 +37,6 @@ class Journal(paxos.StateMachine):
             self.values.append(reader.read(int.from_bytes(head, "little")))
 
 
-class Filed(Journal):
-    """Stores each value in a file of its own, and their number in another one in a subdirectory."""
-
-    snapshot = paxos.StateMachine.snapshot
-    restore = paxos.StateMachine.restore
-
-    def snapshot_files(self, directory: Path) -> None:
-        assert list(directory.iterdir()) == []
-        for number, value in enumerate(self.values):
-            (directory / f"{number}.value").write_bytes(value)
-        if self.values:
-            (directory / "deep" / "er").mkdir(parents=True)
-            (directory / "deep" / "er" / "count").write_bytes(b"%d" % len(self.values))
-
-    def restore_files(self, directory: Path) -> None:
-        self.values = []
-        if not (directory / "deep").exists():
-            return
-        for number in range(int((directory / "deep" / "er" / "count").read_bytes())):
-            file = directory / f"{number}.value"
-            self.values.append(file.read_bytes())
-            file.unlink()  # the state machine owns the directory, so it may delete files
-
-
-class Linked(Filed):
-    """Its snapshot contains a symbolic link, which is not a plain file."""
-
-    def snapshot_files(self, directory: Path) -> None:
-        (directory / "link").symlink_to("elsewhere")
-
-
 class Durable(Journal):
     """Claims to keep its state on a disk of its own."""
 

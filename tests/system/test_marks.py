@@ -131,8 +131,8 @@ def test_a_restore_that_was_broken_off_is_no_state() -> None:
     class Torn(Table):
         breaks = True
 
-        def restore_files(self, directory: Path) -> None:
-            super().restore_files(directory)  # now the folder has the marks of the checkpoint
+        def restore(self, reader: paxos.SnapshotReader) -> None:
+            super().restore(reader)  # now the folder has the marks of the checkpoint
             if Torn.breaks:
                 self.db.execute("delete from rows")
                 self.db.commit()
@@ -148,16 +148,6 @@ def test_a_restore_that_was_broken_off_is_no_state() -> None:
         assert await (await sim.start(1)).read(None, timeout=WAIT) == [b"a"]
 
     simulate(story, Torn, nodes=1, check_results=False)
-
-
-class Streamed(Table):
-    snapshot_files, restore_files = paxos.StateMachine.snapshot_files, paxos.StateMachine.restore_files
-
-    def snapshot(self, writer: paxos.SnapshotWriter) -> None:
-        writer.write(repr(self.select()).encode())
-
-    def restore(self, reader: paxos.SnapshotReader) -> None:
-        raise NotImplementedError
 
 
 class WithoutMarks(paxos.StateMachine):
@@ -180,7 +170,7 @@ class WithoutMarks(paxos.StateMachine):
         self.last = int(reader.read(20))
 
 
-@pytest.mark.parametrize("machine", [Streamed, WithoutMarks])
+@pytest.mark.parametrize("machine", [Table, WithoutMarks])
 def test_an_empty_stored_state_gets_no_mirror(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, machine: Any) -> None:
     monkeypatch.setattr(maker, "SMALL_IN_MEMORY", 0)
     monkeypatch.setattr(maker, "Mirror", None)
@@ -198,7 +188,7 @@ def test_mistakes_are_refused_at_once() -> None:
         last_applied = WithoutMarks.last_applied
 
     class NoSnapshot(Notes):
-        snapshot_files, restore_files = paxos.StateMachine.snapshot_files, paxos.StateMachine.restore_files
+        snapshot, restore = paxos.Replicated.snapshot, paxos.Replicated.restore
 
     class Emits(InMemory):
         def last_applied(self) -> int:
@@ -418,7 +408,7 @@ def test_a_node_that_only_lags_keeps_no_copy() -> None:
         node = await sim.start(3)
         assert side(sim, 3).applier.marked.goal >= side(sim, 3).engine.chosen()
         assert (await node.read(None, timeout=WAIT))[0] == b"a"
-        assert "restore_files" in sim.machine(3).calls
+        assert "restore" in sim.machine(3).calls
         assert not alarms(sim, 3)
 
     simulate(story, Brief, check_results=False)
@@ -563,7 +553,7 @@ def test_results_and_events_survive_a_restart(
         ]
         async with at(3).events(after=cursor) as events:
             assert [(await events.get(WAIT)).value.text for _ in range(14)] == [*map(str, range(12)), "ping", "pong"]
-        assert not {"insert", "restore_files"} & set(sim.machine(3, group=name).calls)
+        assert not {"insert", "restore"} & set(sim.machine(3, group=name).calls)
         await same_system_states(sim, name)
         assert not alarms(sim, 3)
 
@@ -584,7 +574,7 @@ def test_a_fetched_checkpoint_replaces_an_older_state(machine: Any) -> None:
         for fetches in (True, False):
             node = await sim.deploy(3)
             assert await node.execute(machine.add("missed"), key="k", timeout=WAIT) == 2
-            assert ("restore_files" in sim.machine(3).calls) == fetches
+            assert ("restore" in sim.machine(3).calls) == fetches
             assert not alarms(sim, 3)
         await same_system_states(sim)
 
@@ -688,7 +678,7 @@ def test_an_upgrade_converts_the_files_once() -> None:
         (ThreadNotes, "commit_instance", 1, True),
         (Notes, "select", 1, True),
         *proofs(
-            (ThreadNotes, "snapshot_files", 1, False),
+            (ThreadNotes, "snapshot", 1, False),
             (Notes, "commit_instance", 3, True),
             (ThreadNotes, "select", 3, False),
         ),
@@ -710,7 +700,7 @@ def test_a_damaged_state_is_built_again(machine: Any, method: str, nodes: int, c
                 with contextlib.suppress(paxos.NotAvailable):  # a client may ask again by itself
                     await client.read(machine.texts(), timeout=WAIT)
                 assert await node.read(machine.texts(), consistency="stale", timeout=WAIT) == ["a", "b"]
-            elif method == "snapshot_files":
+            elif method == "snapshot":
                 with pytest.raises(paxos.PaxosError):
                     await node.admin.checkpoint()
             assert await node.execute(machine.add("c"), timeout=WAIT) == 3
@@ -945,7 +935,7 @@ def test_a_state_goes_on_when_a_full_disk_has_room(
         assert await node.read(Full.texts(), consistency="stale", timeout=WAIT) == ["a", "b", "c"]
         assert sizes == [before], "the table of groups never goes back"
         assert state.calls.count("insert") == 1, "the state is neither restored nor built again"
-        assert "restore_files" not in state.calls
+        assert "restore" not in state.calls
         assert await node.execute(Full.put("b"), key="b", timeout=WAIT) == 2
         assert await node.execute(Full.put("d"), timeout=WAIT) == 4
         assert await node.group("meanwhile").execute(machine.add("x"), timeout=WAIT) == 1
@@ -960,8 +950,8 @@ def test_a_repair_goes_on_when_a_full_disk_has_room() -> None:
     class Full(Table):
         full = False
 
-        def restore_files(self, directory: Path) -> None:
-            super().restore_files(directory)
+        def restore(self, reader: paxos.SnapshotReader) -> None:
+            super().restore(reader)
             if self.full:
                 self.db.execute("pragma max_page_count = 1")
                 self.db.execute("insert into rows values (zeroblob(99999))")

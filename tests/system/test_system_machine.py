@@ -294,20 +294,20 @@ def test_a_checkpoint_shows_whether_it_has_a_system_state(tmp_path: Path) -> Non
     store = CheckpointStore(folder.files())
     for instance, table in ((5, filled()), (9, system()), (12, None)):
         machines = {0: Saved()} if table is None else {0: Saved(), SYSTEM: table}
-        with Writing(store, Cut(instance, 1, bytes(16), b""), tmp_path / "work") as writing:
+        with Writing(store, Cut(instance, 1, bytes(16), b"")) as writing:
             writing.take(machines)
             writing.commit()
     without, empty, full = store.list()
     assert [entry.machine for entry in full.entries] == [0, SYSTEM]
     assert [entry.machine for entry in empty.entries] == [0, SYSTEM]
     table = system()
-    restore_machines(store, full, {0: Saved(), SYSTEM: table}, tmp_path / "work")
+    restore_machines(store, full, {0: Saved(), SYSTEM: table})
     assert state(table) == state(filled())
-    restore_machines(store, empty, {0: Saved(), SYSTEM: table}, tmp_path / "work")
+    restore_machines(store, empty, {0: Saved(), SYSTEM: table})
     assert state(table) == state(system())
-    restore_machines(store, full, {0: Saved(), SYSTEM: table}, tmp_path / "work")
-    with pytest.raises(paxos.ConfigError, match="has no stream"):
-        restore_machines(store, without, {0: Saved(), SYSTEM: table}, tmp_path / "work")
+    restore_machines(store, full, {0: Saved(), SYSTEM: table})
+    with pytest.raises(paxos.ConfigError, match="has no state of SystemMachine"):
+        restore_machines(store, without, {0: Saved(), SYSTEM: table})
     folder.close()
 
 

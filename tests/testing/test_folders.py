@@ -97,13 +97,13 @@ def test_the_simulator_makes_and_restores_checkpoints_of_files_and_repeats_its_r
     calls: Counter[str] = Counter()
 
     class Counted(Stock):
-        def snapshot_files(self, directory: Path) -> Any:
-            calls["snapshot_files"] += 1
-            return super().snapshot_files(directory)
+        def snapshot(self, writer: paxos.SnapshotWriter) -> Any:
+            calls["snapshot"] += 1
+            return super().snapshot(writer)
 
-        def restore_files(self, directory: Path) -> None:
-            calls["restore_files"] += 1
-            super().restore_files(directory)
+        def restore(self, reader: paxos.SnapshotReader) -> None:
+            calls["restore"] += 1
+            super().restore(reader)
 
     @simulate(Counted, seeds=1, faults="power,kill", seconds=2, tuning=paxos.Tuning(checkpoint_instances=5))
     async def story(cluster: SimCluster) -> None:
@@ -115,8 +115,8 @@ def test_the_simulator_makes_and_restores_checkpoints_of_files_and_repeats_its_r
         await cluster.start(1)
 
     first = story.run(0)
-    assert calls["snapshot_files"] > 0
-    assert calls["restore_files"] > 0
+    assert calls["snapshot"] > 0
+    assert calls["restore"] > 0
     assert first.faults.total() > 0
     assert story.run(0).hashes == first.hashes
 
