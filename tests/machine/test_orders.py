@@ -64,7 +64,7 @@ class Replica:
     def start(self) -> None:
         self.machine = Trail()
         self.machine.paxos.version = 1
-        self.machine.check()
+        self.machine._paxos_check()
         emit_into(self.machine, lambda _, data: self.events.append(event_value(Trail, data)))
 
     def add(self) -> None:
