@@ -6,9 +6,8 @@ import json
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack
-from dataclasses import asdict, dataclass
+from dataclasses import asdict
 from pathlib import Path
-from typing import Any
 
 import click
 
@@ -20,68 +19,14 @@ from paxos.offline import Found, NewCluster, Recovery, RecoveryReport, check_pla
 SHOWN = 20
 
 
-@dataclass(frozen=True)
-class RecoverOptions:
-    """The options of ``paxos recover``."""
-
-    directories: tuple[Path, ...]
-    new_cluster: bool
-    to: Path | None
-    nodes: tuple[int, ...] | None
-    no_quarantine: bool
-    copies: bool
-    accept_loss: bool
-    dry_run: bool
-    yes: bool
-    as_json: bool
-
-
-def run(options: RecoverOptions) -> None:
-    """Prints the report. Makes the new cluster if the options ask for it and the user confirms."""
-    with refusing(), ExitStack() as stack:
-        # The progress bars must end before the question to the user. The directories stay locked until the command
-        # ends.
-        with showing_progress() as progress:
-            recovery = stack.enter_context(
-                Recovery(
-                    options.directories, quarantined=not options.no_quarantine, copies=options.copies, progress=progress
-                )
-            )
-        report = recovery.report
-        nodes = options.nodes or tuple(report.voters)
-        if options.to is not None:
-            check_place(recovery, options.to, nodes)
-        if not options.as_json:
-            for line in _lines(report):
-                click.echo(line)
-        made: NewCluster | None = None
-        if options.new_cluster and options.to is not None and not options.dry_run:
-            if not options.yes:
-                _confirm(report, nodes, options)
-            with showing_progress() as progress:
-                made = make_cluster(recovery, options.to, nodes, accept_loss=options.accept_loss, progress=progress)
-        if options.as_json:
-            click.echo(json.dumps({**asdict(report), "lost": report.lost, "made": made and asdict(made)}))
-        elif made is not None:
-            for line in _made(made, nodes):
-                click.echo(line)
-        else:
-            click.echo(
-                "\nNothing was changed or made. To make the new cluster, add --new-cluster --to DIR. DIR must be a new "
-                "directory"
-            )
-
-
-def _confirm(report: RecoveryReport, nodes: tuple[int, ...], options: RecoverOptions) -> None:
+def _confirm(report: RecoveryReport, nodes: tuple[int, ...], to: Path, copies: bool) -> None:
     if not sys.stdin.isatty():
         raise click.UsageError("stdin is not a terminal, so you cannot confirm: read the report, then add --yes")
     losses = any(one.may_be_lost_from is not None for one in (report, *report.groups))
     what = "The report above says what may be lost. " if losses or report.lost_groups else ""
-    if not options.copies:
+    if not copies:
         what += "Are the missing nodes gone for good, and will you never start a node of the old cluster again?\n"
-    click.confirm(
-        f"\n{what}Make a new cluster of nodes {', '.join(map(str, nodes))} in {options.to}?", abort=True, err=True
-    )
+    click.confirm(f"\n{what}Make a new cluster of nodes {', '.join(map(str, nodes))} in {to}?", abort=True, err=True)
 
 
 # -- the report as text
@@ -217,7 +162,10 @@ Examples:
 @click.option("--dry-run", is_flag=True, help="Only print the report, even with --new-cluster.")
 @click.option("--yes", is_flag=True, help="Do not ask.")
 @click.option("--json", "as_json", is_flag=True, help="Print only one JSON object. With --new-cluster it needs --yes.")
-def command(**given: Any) -> None:
+def command(
+    directories: tuple[Path, ...], new_cluster: bool, to: Path | None, nodes: tuple[int, ...] | None, copies: bool,
+    no_quarantine: bool, accept_loss: bool, dry_run: bool, yes: bool, as_json: bool,
+) -> None:  # fmt: skip
     """Build a new cluster after a majority of the nodes was lost for good. Acknowledged writes may be lost.
 
     DIR is the data directory of a stopped node, or a log in its quarantine/. Give all directories that are left. The
@@ -233,9 +181,37 @@ def command(**given: Any) -> None:
       1  a new cluster cannot be made, or would be unsafe
       2  DIR cannot be read, for example because a node runs on it
     """
-    options = RecoverOptions(**given)
-    if options.new_cluster and options.to is None:
+    if new_cluster and to is None:
         raise click.UsageError("--new-cluster needs --to DIR, the place for the new directories")
-    if options.new_cluster and options.as_json and not (options.yes or options.dry_run):
+    if new_cluster and as_json and not (yes or dry_run):
         raise click.UsageError("--new-cluster with --json needs --yes: look at the report first, without --new-cluster")
-    run(options)
+    with refusing(), ExitStack() as stack:
+        # The progress bars must end before the question to the user. The directories stay locked until the command
+        # ends.
+        with showing_progress() as progress:
+            recovery = stack.enter_context(
+                Recovery(directories, quarantined=not no_quarantine, copies=copies, progress=progress)
+            )
+        report = recovery.report
+        nodes = nodes or tuple(report.voters)
+        if to is not None:
+            check_place(recovery, to, nodes)
+        if not as_json:
+            for line in _lines(report):
+                click.echo(line)
+        made: NewCluster | None = None
+        if new_cluster and to is not None and not dry_run:
+            if not yes:
+                _confirm(report, nodes, to, copies)
+            with showing_progress() as progress:
+                made = make_cluster(recovery, to, nodes, accept_loss=accept_loss, progress=progress)
+        if as_json:
+            click.echo(json.dumps({**asdict(report), "lost": report.lost, "made": made and asdict(made)}))
+        elif made is not None:
+            for line in _made(made, nodes):
+                click.echo(line)
+        else:
+            click.echo(
+                "\nNothing was changed or made. To make the new cluster, add --new-cluster --to DIR. DIR must be a new "
+                "directory"
+            )
