@@ -16,7 +16,7 @@ import stranger
 from harness.nodes import NODES, Nodes
 from harness.report import Report
 from paxos.children import environment
-from paxos.cli.certs import Authority
+from paxos.offline.authority import Authority
 
 pytestmark = pytest.mark.long
 

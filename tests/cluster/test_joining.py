@@ -20,13 +20,13 @@ from calls import ask, finish, leader_of
 from campaign.workload import Registers
 from nodes import DEADLINE, Journal, book
 from paxos.children import environment
-from paxos.cli.certs import Authority
 from paxos.config import Options, parse_address
 from paxos.errors import WrongDirectory
 from paxos.kv import KvStateMachine
 from paxos.members.member_table import ChangeKind, Table
 from paxos.node.joining import joined_addresses
 from paxos.node.real import may_open
+from paxos.offline.authority import Authority
 from paxos.system.group_table import GroupTable
 from paxos.system.records import NodeRemoved
 from paxos.testing.cluster import Cluster

@@ -16,8 +16,8 @@ import paxos
 from nodes import DEADLINE, PATIENT, Journal, book, until
 from paxos.children import environment
 from paxos.cli import main
-from paxos.cli.certs import Authority
 from paxos.network import renewal
+from paxos.offline.authority import Authority
 from ports import free_port
 
 
