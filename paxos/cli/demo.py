@@ -171,10 +171,9 @@ class Demo:
         self._say(f"node {leader} is leader; {self.options.writers} clients call execute(Shop.order(name))")
         load.start()
         try:
+            before = await self._until("a write is acknowledged", lambda: len(load.acknowledged))
             await self._phase()
-            if not load.acknowledged:
-                raise DemoFailed(f"no write was acknowledged within {self.options.seconds} s")
-            report.writes_per_s = round(len(load.acknowledged) / self.options.seconds)
+            report.writes_per_s = round((len(load.acknowledged) - before) / self.options.seconds)
             leader = await self._until("a leader is known", self._leader)
             self._down = report.killed_node = leader
             killed = time.monotonic()

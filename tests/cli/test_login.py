@@ -94,7 +94,7 @@ def test_each_command_with_at_can_log_in() -> None:
             assert "at" not in names or {"config", "user", "password_file", "tls_ca"} <= names, command.name
 
 
-def test_serve_refuses_a_public_address_before_it_writes_data(capsys: pytest.CaptureFixture[str]) -> None:
+def test_run_refuses_a_public_address_before_it_writes_data(capsys: pytest.CaptureFixture[str]) -> None:
     peer, resp = free_ports(2)
     assert (
         main(f"run --node-id 1 --cluster 1=127.0.0.1:{peer} --path data --set redis.bind=0.0.0.0:{resp}".split()) == 1

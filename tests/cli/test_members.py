@@ -103,7 +103,7 @@ def test_members_are_added_and_removed_by_command(make_cluster: MakeCluster) -> 
     assert five.process is not None
     assert five.process.wait(DEADLINE) == 0
     five.process = None
-    # With --when-removed idle, the process stays.
+    # With when_removed=idle, the process stays.
     assert run("member", "remove", "6", "--at", at(one)).returncode == 0
     wait_until(lambda: "removed=1" in (six.info() or {}).get("paxos_alarms", ""), "node 6 raises the alarm")
     assert six.process is not None

@@ -137,7 +137,7 @@ def test_the_fast_path_stops_if_the_client_takes_no_replies() -> None:
     with_server(body)
 
 
-def test_serve_takes_uvloop_only_if_it_is_installed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_run_takes_uvloop_only_if_it_is_installed(monkeypatch: pytest.MonkeyPatch) -> None:
     with closing(new_loop()) as loop:
         assert type(loop).__module__ == "uvloop"
     monkeypatch.setitem(sys.modules, "uvloop", None)

@@ -148,7 +148,8 @@ class WithPages(Cluster):
 def test_a_browser_sees_the_leader_die_and_then_its_own_node(tmp_path: Path) -> None:
     with chromium(tmp_path) as browser, closing(WithPages(tmp_path / "cluster")) as cluster:
         cluster.start()
-        leader = cluster.wait_ready()
+        with paxos.connect_sync(cluster.wait_ready().serve) as client:  # the summary is about the first group
+            leader = cluster.nodes[wait_until(client.leader, "a leader is known").node_id]
         own = next(node for node in cluster if node is not leader)
         browser.open(f"http://{own.page}/")
         browser.wait_for("#members", "leader")

@@ -29,6 +29,7 @@ RECORD = struct.Struct("<IIIBBHIIQ")
 RECORD_WRITE, RECORD_FORMATION, RECORD_PROMISE, RECORD_ACCEPT = 1, 3, 5, 6
 BALLOT = struct.Struct("<QQQII")
 
+#: The group, and then the fields of the ballot. A record of another group must not count for a frame.
 Ballot = tuple[int, ...]
 
 
@@ -37,6 +38,7 @@ class Sent:
     """A frame as it was handed to the kernel. The call with its first byte began at the sequence number ``begin``."""
 
     type: int
+    group: int
     body: bytes
     begin: int
     end: int
@@ -44,7 +46,7 @@ class Sent:
 
     @property
     def ballot(self) -> Ballot:
-        return BALLOT.unpack_from(self.body)
+        return self.group, *BALLOT.unpack_from(self.body)
 
 
 @dataclass(frozen=True)
@@ -53,6 +55,7 @@ class Logged:
     durable."""
 
     type: int
+    group: int
     instance: int
     body: bytes
     begin: int
@@ -61,7 +64,7 @@ class Logged:
 
     @property
     def ballot(self) -> Ballot:
-        return BALLOT.unpack_from(self.body)
+        return self.group, *BALLOT.unpack_from(self.body)
 
 
 def _pairs(events: Sequence[Event], begin: str, end: str) -> Iterator[tuple[Event, Event]]:
@@ -100,7 +103,8 @@ def sent_frames(events: Sequence[Event]) -> list[Sent]:
                 call += 1
             _, begin, end = starts[call]
             body = stream[at + FRAME_HEADER : at + length]
-            frames.append(Sent(stream[at + 13], body, begin.sequence, end.sequence, begin.time))
+            (group,) = struct.unpack_from("<I", stream, at + 16)
+            frames.append(Sent(stream[at + 13], group, body, begin.sequence, end.sequence, begin.time))
             at += length
     return sorted(frames, key=lambda frame: frame.begin)
 
@@ -120,14 +124,14 @@ def logged_records(events: Sequence[Event]) -> list[Logged]:
             done = end
         else:
             done = next((after for before, after in syncs[begin.ino] if before.sequence > end.sequence), None)
-        for kind, instance, body in _records(begin.data):
+        for kind, group, instance, body in _records(begin.data):
             records.append(
-                Logged(kind, instance, body, begin.sequence, done and done.sequence, done.time if done else 0)
+                Logged(kind, group, instance, body, begin.sequence, done and done.sequence, done.time if done else 0)
             )
     return records
 
 
-def _records(data: bytes) -> Iterator[tuple[int, int, bytes]]:
+def _records(data: bytes) -> Iterator[tuple[int, int, int, bytes]]:
     for block in range(0, len(data), BLOCK):
         if len(data) < block + RECORD.size:
             return
@@ -139,8 +143,8 @@ def _records(data: bytes) -> Iterator[tuple[int, int, bytes]]:
         for _ in range(count):
             if at + RECORD.size > len(data):
                 break
-            _, _, size, _, kind, _, _, _, instance = RECORD.unpack_from(data, at)
-            yield kind, instance, data[at + RECORD.size : at + RECORD.size + size]
+            _, _, size, _, kind, _, group, _, instance = RECORD.unpack_from(data, at)
+            yield kind, group, instance, data[at + RECORD.size : at + RECORD.size + size]
             at += (RECORD.size + size + 7) & ~7
 
 
@@ -180,7 +184,7 @@ def check(events: Sequence[Event]) -> Report:
             durable = promised.get(frame.ballot)
             if durable is None or durable > frame.begin:
                 report.violations.append(
-                    f"frame type {frame.type} of round {frame.ballot[0]} before its promise was durable"
+                    f"frame type {frame.type} of round {frame.ballot[1]} before its promise was durable"
                 )
         elif frame.type == ACCEPTED:
             first, last = struct.unpack_from("<QQ", frame.body, BALLOT.size)
