@@ -447,6 +447,7 @@ class NoMachine(StateMachine):
     WHY: Final = (
         "the node was opened without state_machine=. Make the call in a group, as in node.group(name).execute(...)"
     )
+    _has_ignored_data = False
 
     def validate(self, value: bytes) -> None:
         """Refuses every value."""
@@ -454,13 +455,17 @@ class NoMachine(StateMachine):
 
     def apply(self, instance: int, value: bytes) -> None:
         """Ignores the value. Another node may have a state machine by mistake."""
+        self._has_ignored_data = True
 
     def read(self, query: Any) -> None:
         """Refuses every query."""
         raise ConfigError(self.WHY)
 
     def snapshot(self, writer: SnapshotWriter) -> None:
-        """Writes nothing."""
+        """Writes nothing. Fails if the group has data, because an empty checkpoint would replace this data."""
+        if self._has_ignored_data:
+            raise ConfigError("the group has data of a state machine: open the node with its state_machine=")
 
     def restore(self, reader: SnapshotReader) -> None:
-        """Reads nothing."""
+        """Ignores the state."""
+        self._has_ignored_data = bool(reader.read(1))

@@ -121,6 +121,23 @@ def test_redis_clients_get_answers_before_the_group_of_the_keys_exists(tmp_path:
     asyncio.run(body())
 
 
+@pytest.mark.parametrize("in_checkpoint", [False, True])
+def test_a_forgotten_state_machine_loses_no_data(tmp_path: Path, in_checkpoint: bool) -> None:
+    """``paxos run`` always gives kinds, so the node starts. Only a typed class has a schema that prevents this."""
+    options = {"node_id": 1, "cluster": book(1), "kinds": {"redis": KvStateMachine}, "mirror": False}
+    with paxos.SyncNode.open(tmp_path, state_machine=KvStateMachine, **options) as node:
+        node.execute(encode_set(b"k", b"v", 0), timeout=DEADLINE)
+        if in_checkpoint:
+            node.admin.checkpoint()
+    with paxos.SyncNode.open(tmp_path, check_results=False, **options) as node:
+        node.create_group("redis", kind="redis", timeout=DEADLINE)
+        with pytest.raises(paxos.PaxosError, match="with its state_machine="):
+            node.admin.checkpoint()
+    with paxos.SyncNode.open(tmp_path, state_machine=KvStateMachine, **options) as node:
+        node.wait_ready(DEADLINE)
+        assert node.read(encode_key(OP_GET, b"k"), timeout=DEADLINE) == b"v"
+
+
 def test_run_makes_no_folder_on_a_volume_that_is_missing(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert main([*Served(tmp_path / "new/data").arguments, f"--set=require_mount={tmp_path}"]) == 1
     assert "nothing is mounted there" in capsys.readouterr().err
