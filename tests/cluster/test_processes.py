@@ -9,6 +9,7 @@ import random
 import pytest
 import redis
 
+import paxos
 from marks import proofs
 from process_cluster import Load, MakeCluster, wait_until
 
@@ -141,19 +142,24 @@ def test_reads_return_acknowledged_values_without_a_log_write(make_cluster: Make
     cluster.wait_ready()
     with contextlib.ExitStack() as stack:
         clients = [stack.enter_context(contextlib.closing(node.client())) for node in cluster]
+        first = stack.enter_context(paxos.connect_sync(cluster.nodes[1].serve))
         for turn in range(30):
             assert clients[turn % 3].set("k", turn)
             assert [client.get("k") for client in clients] == [b"%d" % turn] * 3
+        in_first = first.status().applied
         before = cluster.wait_level()
         for client in clients:
             for _ in range(100):
                 assert client.mget("k", "no") == [b"29", None]
         after = cluster.wait_level()
+        in_first = first.status().applied - in_first
     for node in after:
         assert int(after[node]["paxos_reads"]) - int(before[node]["paxos_reads"]) == 100
         # On a slow machine, the record of the checks falls among the reads: it comes 2 s after the last write.
         records = int(after[node]["paxos_applied"]) - int(before[node]["paxos_applied"])
         assert records <= 1
+        assert in_first <= 1
+        records += in_first  # the first group shares the log, and has such a record, too
         # The end of the last write is sealed once.
         assert int(after[node]["paxos_log_writes"]) - int(before[node]["paxos_log_writes"]) <= 2 + 3 * records
     rounds = sum(int(fields["paxos_read_rounds"]) for fields in after.values())
@@ -171,7 +177,7 @@ def test_a_node_without_a_majority_serves_only_stale_reads(make_cluster: MakeClu
         cluster.wait_level()
         for node in others:
             node.kill()
-        with pytest.raises(redis.ResponseError, match=r"^UNAVAILABLE no leader has confirmed the read"):
+        with pytest.raises(redis.ResponseError, match=r"^UNAVAILABLE group 'redis': no leader has confirmed the read"):
             client.get("k")
         others[0].start()
         cluster.wait_ready()
