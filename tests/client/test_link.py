@@ -47,7 +47,7 @@ def test_the_pauses_between_rounds_grow_and_each_call_has_its_own_limit(net: Net
     assert (sent.timeout, sent.socket.keep_alive) == (0.88, (10, 5, 3))
     sent.answer(b"ok")
     net.advance(0.05)
-    assert (outcome(long), net.idle(), link._all_reasons()[-17:]) == (b"ok", True, "no connection yet")
+    assert (outcome(long), net.idle(), link.all_reasons()[-17:]) == (b"ok", True, "no connection yet")
 
 
 def test_each_step_of_a_login_gets_a_second_at_each_connection(net: Net) -> None:
@@ -62,7 +62,7 @@ def test_each_step_of_a_login_gets_a_second_at_each_connection(net: Net) -> None
         assert login.words == [b"ada", b"secret"]
         net.advance(0.9)
         login.answer(None)
-        assert ("a:1: no answer" in link._all_reasons(), silent.socket.open) == (node == "b", False)
+        assert ("a:1: no answer" in link.all_reasons(), silent.socket.open) == (node == "b", False)
         net.request().socket.abort()
     net.request().socket.abort()
     assert net.request().name == "PING"
@@ -100,6 +100,29 @@ def test_a_late_greeting_does_not_undo_the_name_of_the_cluster(net: Net) -> None
     hello.socket.reply([0, msgspec.json.encode(FIRST)])
     hello.answer(msgspec.json.encode(Identity("")))
     assert (net.request().name, net.link.cluster_identity.signature) == ("X", "first")
+
+
+@pytest.mark.parametrize(("patience", "step"), [(0, 1), (3, 3)])
+def test_a_link_with_patience_waits_longer_but_tries_each_address_once(net: Net, patience: int, step: int) -> None:
+    link = net.connect("abc", patience)
+    net.nodes, net.handshake = {"a": FIRST, "b": None, "c": DOWN}, 60
+    done = begin(net.inside(link.apart))
+    net.advance()
+    net.handshake = 0
+    net.requests(2 * step + 0.01)
+    assert net.dialled == [("a", 0), ("b", 1000 * step), ("c", 2000 * step)]
+    assert outcome(done) == (NotAvailable if patience else "waits")
+    done = begin(link, 0.99)
+    for seconds, expected in ((patience + 1.48, "waits"), (0.03, NotAvailable)):
+        net.advance(seconds)
+        assert outcome(done) == expected
+
+
+def test_a_link_that_reaches_no_node_is_closed(net: Net) -> None:
+    link, net.handshake = net.connect(), 60
+    with pytest.raises(NotAvailable):
+        net.run_until_complete(link.reached(0.1))
+    assert (link.closed, asyncio.all_tasks(net)) == (True, set())
 
 
 # -- calls
@@ -375,8 +398,8 @@ def test_only_the_first_call_of_a_backup_goes_to_another_node(net: Net, end: obj
             sent[0].socket.abort() if (answer := answers.pop(0)) == "break" else sent[0].answer(answer)
 
     link, asked, answers = net.connect("ab"), [], [NotAvailable("refused"), b"abc", b"defg", end]
-    FetchedBackup(unused := Mock(), Mock(), partial, 5.0).close()
-    backup = FetchedBackup(post, check := Mock(), partial, 5.0)
+    FetchedBackup(unused := Mock(), Mock(), ("BEGIN", "PARTIAL")[: 1 + partial], 5.0).close()
+    backup = FetchedBackup(post, check := Mock(), ("BEGIN", "PARTIAL")[: 1 + partial], 5.0)
     assert [backup.readable(), *map(backup.read, (2, 3, 2)), check.call_count] == [True, b"ab", b"cde", b"fg", 3]
     if end == "closed before":
         net.sockets[-1].abort()
@@ -390,3 +413,23 @@ def test_only_the_first_call_of_a_backup_goes_to_another_node(net: Net, end: obj
     first = b" BEGIN" + b" PARTIAL" * partial
     assert asked == [b"a" + first, b"b" + first] + [b"b NEXT"] * (1 if end == "closed before" else 2)
     assert (backup.closed, link.sockets(), unused.called) == (True, [], False)
+
+
+@pytest.mark.parametrize("progress", [False, True])
+@pytest.mark.parametrize("end", [[], [NotAvailable("as it is")]], ids=["silence", "error"])
+def test_an_excerpt_tells_its_progress_and_ends_without_any(net: Net, progress: bool, end: list[object]) -> None:
+    def post(*arguments: Any) -> None:
+        net.inside(link.post, *arguments)
+        for sent in net.requests() if answers else ():
+            sent.answer(answers.pop(0))
+
+    link, answers, told = net.connect(), [[1, 2], [2, 2], b"abc", *end], Mock()
+    excerpt = FetchedBackup(post, Mock(), ("EXCERPT",), 5.0, 0, told if progress else None)
+    assert (excerpt.read(3), [call.args for call in told.mock_calls]) == (b"abc", [(1, 2), (2, 2)] * progress)
+    with pytest.raises(PaxosError, match="^as it is" if end else "no progress"):
+        excerpt.read(1)
+
+
+def test_only_a_partial_backup_says_so() -> None:
+    node = RemoteNode(Mock())
+    assert [node.open_backup(partial, 1)._words for partial in (False, True)] == [("BEGIN",), ("BEGIN", "PARTIAL")]

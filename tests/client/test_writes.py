@@ -13,7 +13,7 @@ from paxos.client import remote, writes
 from paxos.client.link import Target
 from paxos.client.remote import RemoteGroup, RemoteNode
 from paxos.errors import Applied, InvalidValue, NotAvailable, OutcomeUnknown, PaxosError, ValueTooLarge
-from paxos.rpc.replies import NAME, Limits
+from paxos.rpc.replies import NAME, Limits, Raised
 from scripted_nodes import RESTORED, Net, Sent, outcome
 
 SECOND = 10**9
@@ -281,6 +281,41 @@ def test_queries_are_asked_alone_only_if_one_of_them_may_be_the_cause(net: Net, 
     for sent in net.requests():
         sent.answer(sent.words[5:])
     assert [*map(outcome, calls[:2]), outcome(calls[256])] == [*([b"0", b"1"] if alone else [NotAvailable] * 2), b"256"]
+
+
+def test_new_handles_look_for_the_next_group_within_their_own_time(net: Net) -> None:
+    net.connect()
+    execute(net.group(Target("g")), b"first")
+    net.request().answer([limits()], 1)
+    echo(net.request())
+    handles = [Target("g") for _ in range(4)]
+    calls = [execute(net.group(each), b"a", timeout=time)[0] for each, time in zip(handles, (1, 8, 8, 9), strict=True)]
+    calls.pop(1).cancel()
+    hasty, patient, last = net.requests(1)
+    for sent in (hasty, patient):
+        sent.answer(paxos.UnknownGroup("dropped"))
+    net.request().answer([limits()], 2)
+    echo(net.request())
+    last.answer(paxos.UnknownGroup("dropped"))  # the client keeps what it has learned meanwhile
+    echo(net.request())
+    assert [*map(outcome, calls)] == [NotAvailable, b"a", b"a"]
+    assert [each.word for each in handles] == ["g", "g", "g\x002", "g\x002"]
+    for each in (Target("g\x002"), Target("g\x001"), handles[3]):
+        execute(net.group(each), b"a")
+    assert [(sent.group, sent.name) for sent in net.requests()] == [(b"g\x002", "BATCH"), (b"g\x001", "LIMITS")]
+    execute(net.group(handles[3]), b"a")
+    assert net.request().name == "BATCH"
+
+
+@pytest.mark.parametrize("meanwhile", [False, True])
+def test_the_exception_of_a_query_counts_only_for_the_group_of_its_handle(net: Net, meanwhile: bool) -> None:
+    writes.read(net.connect(), done := Future(), handle := Target("g"), b"q", None, Echo, "stale", "", 0.1, "")
+    sent = net.request()
+    net.advance(0.2)
+    handle.bind(int(meanwhile))
+    sent.answer(Raised.of(KeyError()), 2)
+    assert (outcome(done), handle.word) == (("waits", "g\x001") if meanwhile else (KeyError, "g\x002"))
+    assert [(each.group, each.timeout) for each in net.requests()] == [(b"g\x001", 0)] * meanwhile
 
 
 CALLS = {

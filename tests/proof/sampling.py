@@ -6,6 +6,7 @@ import argparse
 import contextlib
 import hashlib
 import json
+import math
 import os
 import random
 import re
@@ -24,14 +25,14 @@ from proof.mutations import Mutation, mutations, with_probes
 from proof.sampling_plugin import PLAN, PROBES, RESULTS
 
 TOP: Final = Path(__file__).resolve().parents[2]
-#: For each area, its sources below paxos/ and the folders of its tests. No test in these only reads the sources.
+#: For each area, its sources below paxos/ and its tests below tests/. None of these tests only reads the sources.
 AREAS: Final = {
-    "sql": ("sql/**/*.py", "sql"),
-    "client": ("client/*.py", "client server events"),
+    "sql": ("sql/**/*.py", "sql/test_*.py"),
+    "client": ("client/*.py", "client/test_*.py server/test_*.py events/test_*.py cluster/test_new_handles.py"),
     "events": (
         "group/publisher.py tasks/feeds.py tasks/cursors.py system/event_log.py machine/events.py api/subscription.py "
         "server/publishing.py rpc/channels.py",
-        "events server",
+        "events/test_*.py server/test_*.py client/test_subscribing.py",
     ),
 }
 _HANGS: Final = 30  # seconds beyond its usual time after which a test hangs, and is not just slow
@@ -145,11 +146,13 @@ def sources_of(project: Path, areas: Iterable[str]) -> dict[str, str]:
 
 
 def record_all(project: Path, areas: Iterable[str], pool: ThreadPoolExecutor) -> dict[str, Passed]:
+    files = {
+        area: {path for each in AREAS[area][1].split() for path in project.glob(f"tests/{each}")} for area in AREAS
+    }
     jobs = []
-    for folder in sorted({folder for area in areas for folder in AREAS[area][1].split()}):
-        sources = sources_of(project, [area for area in AREAS if folder in AREAS[area][1].split()])
-        for path in sorted(project.glob(f"tests/{folder}/test_*.py")):
-            jobs.append(pool.submit(record, project, sources, str(path.relative_to(project))))
+    for path in sorted({path for area in areas for path in files[area]}):
+        sources = sources_of(project, [area for area in AREAS if path in files[area]])
+        jobs.append(pool.submit(record, project, sources, str(path.relative_to(project))))
     return {name: passed for job in jobs for name, passed in job.result().items()}
 
 
@@ -159,7 +162,7 @@ def main() -> None:
     parser.add_argument("--seed", type=int, default=0, help="the same seed and sources give the same sample")
     parser.add_argument("--count", type=int, default=40, help="mutants of each area")
     parser.add_argument("--only", default="", metavar="REGEX", help="draws from the mutants whose description matches")
-    parser.add_argument("--seconds", type=float, default=300, help="a mutant survives after tests of this length")
+    parser.add_argument("--seconds", type=float, default=math.inf, help="a mutant survives after tests of this length")
     parser.add_argument("--workers", type=int, default=4)
     options = parser.parse_args()
     with copied(TOP, {}) as project, ThreadPoolExecutor(options.workers) as pool:

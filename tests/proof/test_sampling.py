@@ -61,6 +61,6 @@ def test_only_a_failure_that_comes_and_goes_with_the_mutant_counts(
 
 
 def test_each_area_names_files_that_exist() -> None:
-    for sources, folders in sampling.AREAS.values():
-        patterns = [f"paxos/{each}" for each in sources.split()] + [f"tests/{each}/test_*" for each in folders.split()]
+    for sources, tests in sampling.AREAS.values():
+        patterns = [f"paxos/{each}" for each in sources.split()] + [f"tests/{each}" for each in tests.split()]
         assert [each for each in patterns if not any(sampling.TOP.glob(each))] == []

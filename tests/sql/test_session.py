@@ -260,13 +260,16 @@ def write():
 """
 
 
-@pytest.mark.proof
 @pytest.mark.parametrize(
     ("before", "run"),
     [
         ("", "write()"),
-        ("from gevent import monkey; monkey.patch_all()", "write()"),
-        ("", "child = multiprocessing.get_context('fork').Process(target=write); child.start(); child.join()"),
+        pytest.param("from gevent import monkey; monkey.patch_all()", "write()", marks=pytest.mark.proof),
+        pytest.param(
+            "",
+            "child = multiprocessing.get_context('fork').Process(target=write); child.start(); child.join()",
+            marks=pytest.mark.proof,
+        ),
     ],
     ids=["plain", "gevent", "multiprocessing"],
 )

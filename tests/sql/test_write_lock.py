@@ -297,6 +297,16 @@ def test_the_thread_sleeps_until_the_first_of_its_databases_is_due(stage: Stage)
     assert [call.kwargs["timeout"] for call in process._woken.get.mock_calls] == [0.5, 0, None]
 
 
+@pytest.mark.parametrize(("state", "rounds"), [("alone", 0), ("long transaction", 6), ("waits", 6)])
+def test_the_thread_runs_only_twice_in_a_second_while_nothing_changes(stage: Stage, state: str, rounds: int) -> None:
+    each = waiter(stage, lock_timeout=60) if state == "waits" else holder(stage, lock_timeout=60)
+    if state == "long transaction":
+        other_asks(stage)
+    stage.later(0.2, setattr, stage, "rounds", 0)
+    each.wait_for_write_lock(3.2) if state == "waits" else stage.sleep(3.2)
+    assert stage.rounds == rounds
+
+
 # -- faults
 
 

@@ -140,6 +140,8 @@ class Stage:
         self.faults: dict[str, list[BaseException | None]] = {}
         #: By the name of a command: its last time limit.
         self.timeouts: dict[str, float] = {}
+        #: How often the thread has run.
+        self.rounds = 0
         self.clients: list[tuple[str, dict[str, object]]] = []
         self.subscriptions: list[_Events] = []
         self.stack = contextlib.ExitStack()
@@ -211,6 +213,7 @@ class Stage:
             if done():
                 return True
             if (not process._woken.empty() and process._woken.get()) or self._due <= self.now:
+                self.rounds += 1
                 live = [each for each in process.databases.values() if not each.gone]
                 self._due = min([each.write_locks.tend() for each in live], default=math.inf)
             elif planned <= self.now:

@@ -96,6 +96,8 @@ class Net(asyncio.BaseEventLoop):
         self.nodes: dict[str, object] = {}
         #: The node and the millisecond of each attempt to connect.
         self.dialled: list[tuple[str, int]] = []
+        #: The seconds that it takes to make a connection.
+        self.handshake = 0.0
         self.sockets: list[Socket] = []
         self.sent: list[Sent] = []
         self.failures: list[object] = []
@@ -114,15 +116,16 @@ class Net(asyncio.BaseEventLoop):
         self.dialled.append((node, round(1000 * (self._now - START))))
         if isinstance(error := self.nodes[node], OSError):
             raise error
+        await asyncio.sleep(self.handshake)
         self.sockets.append(Socket(self, node, wire := factory()))
         wire.connection_made(self.sockets[-1])
 
     # -- for the test
 
-    def connect(self, nodes: str = "a", **login: str) -> Link:
+    def connect(self, nodes: str = "a", patience: float = 0, **login: str) -> Link:
         """Makes ``link``. Each letter names a node."""
         self.nodes = dict.fromkeys(nodes, FIRST)
-        self.link = self.inside(Link, [f"{node}:1" for node in nodes], ClusterIdentity(), Login(**login))
+        self.link = self.inside(Link, [f"{node}:1" for node in nodes], ClusterIdentity(), Login(**login), patience)
         return self.link
 
     def inside(self, function: Callable[..., Any], *arguments: object) -> Any:
