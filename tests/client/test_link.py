@@ -236,7 +236,7 @@ def test_a_handle_keeps_the_first_group_that_has_answered_it(net: Net) -> None:
     net.request().answer(None, 9)
     assert [*map(outcome, calls)] == [paxos.UnknownGroup, NotAvailable, OutcomeUnknown, None]
     for each, expected in ((group, ("g\x007", 0)), (Target("g"), ("g\x009", 1))):
-        each.adopt(later)
+        later.pass_on([each])
         assert (each.word, each.moves) == expected
 
 

@@ -210,7 +210,7 @@ def test_a_write_that_cannot_succeed_ends_and_frees_its_number(
     for answer in answers:
         net.requests(0.01)[0].answer(answer)
     assert (outcome(done), net.requests(1)) == (error, [])
-    execute(net.group(), b"next")
+    execute(net.group(Target("other")), b"next")
     tell_limits(net)
     _, number, watermark = NAME.unpack(net.request().words[3])
     assert watermark == number
