@@ -119,7 +119,7 @@ def command(settings: Settings, until_stdin_ends: bool) -> None:
     """Run one node until SIGTERM or Ctrl-C: with your classes, SQLite databases, or a port for Redis clients.
 
     FILE has the settings in TOML, under the names that Node.open has. A variable such as PAXOS_NODE_ID replaces a setting of
-    the file, and a flag replaces both. See docs/how-to/run.md.
+    the file, and a flag replaces both. See docs/how-to/run.md and docs/reference/options.md.
     """
     if not (settings.state_machine or settings.kinds or settings.redis or settings.databases is not None):
         raise click.UsageError("there is nothing to run: give state_machine (--app), kinds, databases or redis.bind")
