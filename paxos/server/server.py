@@ -48,7 +48,6 @@ from paxos.errors import (
 )
 from paxos.group.group import Group
 from paxos.logs import logger
-from paxos.node.runtime import NodeRuntime
 from paxos.rpc.addresses import give_up
 from paxos.rpc.cluster_identity import Identity
 from paxos.rpc.replies import LARGEST, VERSION, Outcomes, Raised, encode, final, size_of, unsent
@@ -65,7 +64,7 @@ from paxos.server.strangers import Stranger, takes_too_many_files
 from paxos.server.tls_transport import Handshakes, Tunnel
 from paxos.server.users import DEFAULT, NOBODY, digest_of
 from paxos.server.verb_handlers import serve_verb
-from paxos.tasks.completion import Completion, Then, complete_raised, nanoseconds
+from paxos.tasks.completion import Completion, Then, nanoseconds
 from paxos.tasks.runner import run_call
 
 __all__ = ["Server"]
@@ -381,7 +380,7 @@ class _Connection(asyncio.BufferedProtocol):
             if words[2] and call.right != EVERYBODY:  # a stranger must not learn which groups exist
                 self._call_named(reply, words)
             else:
-                call.run(self.server.runtime.first, reply, float(words[4]), *words[5:])
+                call.run(self, self.server.runtime.first, reply, float(words[4]), *words[5:])
         except Exception as error:
             reply.set_exception(error)
 
@@ -393,13 +392,13 @@ class _Connection(asyncio.BufferedProtocol):
         if words[3] in _LOCAL or (words[3] == b"READ" and words[7:9] == [b"stale", b""]):
             local = runtime.groups.get(name, id_)
             reply.tell(Reference(name, local.id))
-            call(local, reply, timeout, *words[5:])
+            call(self, local, reply, timeout, *words[5:])
         elif id_ and (found := runtime.lookups.find(name, id_)) is not None:
-            call(found, reply, timeout, *words[5:])
+            call(self, found, reply, timeout, *words[5:])
         else:
 
             def begin(group: Group, completion: Completion, left: float) -> None:
-                call(group, _Attempt(self, words[1], completion), left, *words[5:])
+                call(self, group, completion, left, *words[5:])
 
             runtime.lookups.call(reply.tell(Reference(name, id_)), reply, timeout, begin)
 
@@ -485,63 +484,19 @@ class _Connection(asyncio.BufferedProtocol):
 class _Reply:
     """Stands for the future of a call. It sends the result to the client."""
 
-    __slots__ = ("_connection", "_cost", "_ended", "_form", "_number", "_reference")
+    __slots__ = ("_connection", "_cost", "_ended", "_number", "_reference")
 
     def __init__(self, connection: _Connection, number: bytes, cost: int) -> None:
         self._connection = connection
         self._cost = cost
         self._number = number
         self._ended = False
-        self._form: Callable[[Any], object] | None = None
         self._reference: Reference | None = None
-
-    @property
-    def runtime(self) -> NodeRuntime:
-        """The node that runs the call."""
-        return self._connection.server.runtime
-
-    @property
-    def calls(self) -> LocalNode:
-        """The calls of that node."""
-        return self._connection.server.calls
-
-    def send_backup(self, words: Sequence[bytes], catch_up: float) -> None:
-        """Answers with the next part of the connection's backup."""
-
-        async def send() -> None:
-            try:
-                self.set_result(await self._connection.backup.run(words, catch_up))
-            except Exception as error:
-                self.set_exception(error)
-
-        self._connection.server.spawn(send())
-
-    @property
-    def channels(self) -> Channels:
-        """The subscriptions of the connection."""
-        return self._connection.channels
-
-    @property
-    def here(self) -> bool:
-        """Whether this is the applying thread of the node."""
-        return self._connection.server.here
-
-    def log_in(self, name: bytes, password: bytes) -> bool:
-        """Changes the user of the connection, or returns False."""
-        return self._connection.log_in(name, password)
-
-    def convert_with(self, form: Callable[[Any], object]) -> None:
-        """Sends ``form(result)`` instead of the result."""
-        self._form = form
 
     def tell(self, reference: Reference) -> Reference:
         """Also sends the id of the group that answers the call. Returns ``reference``."""
         self._reference = reference
         return reference
-
-    def answer_hello(self) -> None:
-        """Names the cluster of the node."""
-        self.set_result(self._connection.greet())
 
     def done(self) -> bool:
         return self._ended
@@ -553,8 +508,6 @@ class _Reply:
         if type(result) is not bytes:
             result = final(result)
         try:
-            if self._form is not None:
-                result = self._form(result)
             size = size_of(result)
             if size > _EACH_CALL and size + self._connection.held > _RESULT_BYTES:
                 result = self._too_large(size)
@@ -643,28 +596,6 @@ def _answer_limit(most: int) -> Callable[[Sequence[object]], None]:
     return count
 
 
-class _Attempt(_Reply):
-    """Stands for the future of a call whose group may turn out to be dropped. ``completion`` then tries another group."""
-
-    __slots__ = ("_completion",)
-
-    def __init__(self, connection: _Connection, number: bytes, completion: Completion) -> None:
-        super().__init__(connection, number, 0)
-        self._completion = completion
-
-    def done(self) -> bool:
-        return self._completion.done()
-
-    def set_result(self, result: object, /) -> None:
-        self._completion.set_result(result if self._form is None else self._form(result))
-
-    def set_exception(self, error: BaseException, /) -> None:
-        self._completion.set_exception(error)
-
-    def set_raised(self, error: BaseException, /) -> None:
-        complete_raised(self._completion, error)
-
-
 def _identity(first: Group) -> Identity:
     node = first.engine.node
     return Identity(node.signature(), first.agreed.epoch, first.agreed.ancestors) if node.formed() else Identity("")
@@ -678,29 +609,34 @@ def _machine(group: Group, machine: bytes, classes: bytes, values: Sequence[byte
     return group.proposals.choice.of_client(classes.decode().split(), bool(values), int(machine) if machine else None)
 
 
-def _propose(group: Group, reply: _Reply, timeout: float, machine: bytes, classes: bytes, value: bytes) -> None:
+def _propose(
+    client: _Connection, group: Group, reply: Completion, timeout: float, machine: bytes, classes: bytes, value: bytes
+) -> None:
     into = _machine(group, machine, classes, (value,))
     group.proposals.check_commands((value,), into)  # the client may run other code
     group.proposals.submit(reply, value, timeout, into)
 
 
-def _propose_many(group: Group, reply: _Reply, timeout: float, machine: bytes, classes: bytes, *values: bytes) -> None:
+def _propose_many(
+    client: _Connection, group: Group, reply: Completion, timeout: float, machine: bytes, classes: bytes, *values: bytes
+) -> None:
     into = _machine(group, machine, classes, values)
     group.proposals.check_commands(values, into)
     group.proposals.submit_many(Then(reply, Outcomes.of_results), values, timeout, into)
 
 
-def _proposing(node: NodeRuntime, group: Group, timeout: float) -> Proposing:
-    return Proposing(node, group, group.engine.now() + nanoseconds(timeout))
+def _proposing(client: _Connection, group: Group, timeout: float) -> Proposing:
+    return Proposing(client.server.runtime, group, group.engine.now() + nanoseconds(timeout))
 
 
-def _limits(group: Group, reply: _Reply, timeout: float) -> None:
-    run_call(answering.limits(_proposing(reply.runtime, group, timeout)), reply)
+def _limits(client: _Connection, group: Group, reply: Completion, timeout: float) -> None:
+    run_call(answering.limits(_proposing(client, group, timeout)), reply)
 
 
 def _batch(
+    client: _Connection,
     group: Group,
-    reply: _Reply,
+    reply: Completion,
     timeout: float,
     expiry: bytes,
     machine: bytes,
@@ -709,23 +645,31 @@ def _batch(
     *values: bytes,
 ) -> None:
     into = _machine(group, machine, classes, values)
-    run_call(answering.batch(_proposing(reply.runtime, group, timeout), int(expiry), into, name, values), reply)
+    run_call(answering.batch(_proposing(client, group, timeout), int(expiry), into, name, values), reply)
 
 
 def _keyed(
-    group: Group, reply: _Reply, timeout: float, expiry: bytes, machine: bytes, classes: bytes, *words: bytes
+    client: _Connection,
+    group: Group,
+    reply: Completion,
+    timeout: float,
+    expiry: bytes,
+    machine: bytes,
+    classes: bytes,
+    *words: bytes,
 ) -> None:
     into = _machine(group, machine, classes, words)
-    run_call(answering.keyed(_proposing(reply.runtime, group, timeout), int(expiry), into, words), reply)
+    run_call(answering.keyed(_proposing(client, group, timeout), int(expiry), into, words), reply)
 
 
-def _abandon(group: Group, reply: _Reply, timeout: float, expiry: bytes, key: bytes) -> None:
-    run_call(answering.abandon(_proposing(reply.runtime, group, timeout), int(expiry), key), reply)
+def _abandon(client: _Connection, group: Group, reply: Completion, timeout: float, expiry: bytes, key: bytes) -> None:
+    run_call(answering.abandon(_proposing(client, group, timeout), int(expiry), key), reply)
 
 
 def _read(
+    client: _Connection,
     group: Group,
-    reply: _Reply,
+    reply: Completion,
     timeout: float,
     machine: bytes,
     classes: bytes,
@@ -741,39 +685,48 @@ def _read(
     done = Then(reply, lambda answers: [final(answers), group.publisher.cursor().encode()]) if shape == b"3" else reply
     group.reads.submit(
         done, queries, shape == b"1", into, consistency.decode(), float(staleness) if staleness else None,
-        timeout, reply.here and not group.applier.applying, _answer_limit(most) if len(queries) > 1 else None,
+        timeout, client.server.here and not group.applier.applying, _answer_limit(most) if len(queries) > 1 else None,
     )  # fmt: skip
 
 
-def _events(group: Group, reply: _Reply, timeout: float, request: bytes) -> None:
-    reply.channels.call(group, reply, request)
+def _events(client: _Connection, group: Group, reply: Completion, timeout: float, request: bytes) -> None:
+    client.channels.call(group, reply, request)
 
 
 def _verb(verb: Verb) -> _Call:
     """Returns the call for a row of :mod:`paxos.rpc.verbs`."""
 
-    def run(group: Group, reply: _Reply, timeout: float, arguments: bytes) -> None:
-        serve_verb(verb, reply.calls.of(group), reply, timeout, arguments)
+    def run(client: _Connection, group: Group, reply: Completion, timeout: float, arguments: bytes) -> None:
+        serve_verb(verb, client.server.calls.of(group), reply, timeout, arguments)
 
     return _Call(verb.right, run)
 
 
-def _backup(group: Group, reply: _Reply, timeout: float, catch_up: bytes, *words: bytes) -> None:
-    if group is not reply.runtime.first:
+def _backup(
+    client: _Connection, group: Group, reply: Completion, timeout: float, catch_up: bytes, *words: bytes
+) -> None:
+    if group is not client.server.runtime.first:
         raise ConfigError("a backup has all groups, so the call must name none")
-    reply.send_backup(words, float(catch_up))
+
+    async def send() -> None:
+        try:
+            reply.set_result(await client.backup.run(words, float(catch_up)))
+        except Exception as error:
+            reply.set_exception(error)
+
+    client.server.spawn(send())
 
 
-def _hello(group: Group, reply: _Reply, timeout: float, version: bytes) -> None:
+def _hello(client: _Connection, group: Group, reply: Completion, timeout: float, version: bytes) -> None:
     if int(version) != VERSION:
         raise PaxosError(f"the client speaks version {int(version)}, and the node speaks version {VERSION}")
     if group.closed:
         raise group.state.gone()
-    reply.answer_hello()
+    reply.set_result(client.greet())
 
 
-def _auth(group: Group, reply: _Reply, timeout: float, name: bytes, password: bytes) -> None:
-    if not reply.log_in(name, password):
+def _auth(client: _Connection, group: Group, reply: Completion, timeout: float, name: bytes, password: bytes) -> None:
+    if not client.log_in(name, password):
         raise AccessDenied("the user name or the password is wrong, or the user is disabled")
     reply.set_result(None)
 
@@ -790,7 +743,7 @@ _LOCAL: Final = frozenset(
     {b"BACKUP", *(name.encode() for name, verb in VERBS.items() if verb.scope is not Scope.GROUP)}
 )
 _CALLS: Final[dict[bytes, _Call]] = {
-    b"PING": _Call(EVERYBODY, lambda group, reply, timeout: reply.set_result(None)),
+    b"PING": _Call(EVERYBODY, lambda client, group, reply, timeout: reply.set_result(None)),
     b"AUTH": _Call(EVERYBODY, _auth),
     b"HELLO": _Call(ANY_USER, _hello),
     b"PROPOSE": _Call(WRITE, _propose),
