@@ -309,6 +309,27 @@ def test_a_call_in_doubt_gets_no_new_expiry(tmp_path: Path) -> None:
     asyncio.run(story())
 
 
+@KEYS
+def test_a_write_between_two_attempts_keeps_its_client_busy_and_its_doubt(
+    keys: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def story() -> None:
+        async with faked(tmp_path, lambda words: encode(paxos.OutcomeUnknown())) as (client, _):
+            call = asyncio.ensure_future(client.execute(b"a", key="k" if keys else None, timeout=math.inf))
+            with pytest.raises(paxos.OutcomeUnknown):  # a call without time for the pause does not end the other one
+                await client.execute(b"b", timeout=DEADLINE)
+            await until(lambda: client._link._pausing, "the pause")
+            idle = asyncio.Event()
+            client._link.when_idle(idle.set)
+            assert not idle.is_set()
+            await client.close()
+            with pytest.raises(paxos.OutcomeUnknown, match="this client was closed"):
+                await call
+
+    monkeypatch.setattr("paxos.tasks.retry.FIRST_PAUSE", 10 * DEADLINE)
+    asyncio.run(story())
+
+
 def test_a_key_without_an_outcome_is_sent_again(tmp_path: Path) -> None:
     async def story() -> None:
         unknown, full = paxos.OutcomeUnknown(), paxos.Overloaded()
