@@ -130,8 +130,7 @@ class StoppedNode:
     thread-safe. ``log`` is the path of a log in ``quarantine/``, to read that log instead of the present one.
 
     :raises ConfigError: this is not a data directory.
-    :raises DirectoryInUse: a node uses the directory.
-    :raises DamagedLog: the disk cannot read a segment.
+    :raises StorageError: a node uses the directory, or the disk cannot read a segment.
     """
 
     def __init__(self, directory: str | os.PathLike[str] | DataDir, log: str | None = None) -> None:

@@ -21,7 +21,7 @@ from paxos.testing.contradictory_logs import contradict
 from paxos.testing.forged_frames import FORGED
 from paxos.testing.simfolders import Image, image_of
 
-__all__ = ["GROUPS", "KINDS", "Fault", "Faults", "draw", "draw_for_formation", "fewest"]
+__all__ = ["GROUPS", "KINDS", "Fault", "Faults", "draw", "fewest"]
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -65,8 +65,6 @@ GROUPS: Final[dict[str, tuple[str, ...]]] = {
 }
 #: Groups with their own random generator, so that a seed has the same other faults with and without them.
 LATER: Final = ("checkpoint", "configuration")
-#: The groups of the faults that ``draw_for_formation`` draws. Crashes come twice as often as the others.
-DURING_FORMATION: Final = ("crash", "crash", "partition", "network", "disk")
 #: Kinds of faults that act on one group of a node. All others act on the whole node, or on its first group.
 OF_GROUPS: Final = ("stand", "transfer")
 KINDS: Final = tuple(kind for kinds in GROUPS.values() for kind in kinds)
@@ -116,23 +114,6 @@ def draw(dice: random.Random, nodes: int, length: int, kinds: Sequence[str], mea
         if wanted[name] and (not groups or later.random() < 0.25):
             schedule += _mixed(later, nodes, length, [wanted[name]], mean_gap * 3 if groups else mean_gap)
     return sorted(schedule, key=lambda fault: fault.at)
-
-
-def draw_for_formation(dice: random.Random, nodes: int, kinds: Sequence[str]) -> list[Fault]:
-    """Draws faults for the formation of a cluster, which takes about 3 ms, and for its first election.
-
-    Each fault delays the formation. So the next fault comes soon after its beginning, or soon after its end.
-    """
-    groups = [[kind for kind in GROUPS[name] if kind in kinds] for name in DURING_FORMATION]
-    groups = [group for group in groups if group]
-    schedule, at = [], 0
-    for _ in range(dice.randint(1, 4) if groups else 0):
-        at += dice.randint(1, dice.choice([1, 3, 3, 100]) * MS)
-        length = dice.randint(1, dice.choice([5, 200])) * MS
-        kind = dice.choice(dice.choice(groups))
-        schedule.append(Fault(at, kind, dice.randint(1, nodes), length, dice.getrandbits(16)))
-        at += dice.choice([0, length])
-    return schedule
 
 
 def _mixed(dice: random.Random, nodes: int, length: int, groups: Sequence[Sequence[str]], mean_gap: int) -> list[Fault]:

@@ -50,7 +50,7 @@ from paxos.errors import OutcomeUnknown, PaxosError, Refused
 from paxos.group.leader_calls import hand_over
 from paxos.log._recovery import recover
 from paxos.testing.cluster import MS, SECOND, Callback, Cluster, Replica, Violation, quiet
-from paxos.testing.faults import KINDS, Fault, Faults, draw, draw_for_formation, fewest
+from paxos.testing.faults import GROUPS, KINDS, Fault, Faults, draw, fewest
 
 __all__ = ["Outcome", "Plan", "run", "schedule_of", "shrink", "workload_of"]
 
@@ -261,6 +261,27 @@ def workload_of(plan: Plan, seed: int) -> str:
     workload = "clients" if dice.random() < 0.2 else workload
     workload = "events" if dice.random() < 1 / 6 else workload
     return {14: "files", 15: "sql"}.get(seed % 20, workload)
+
+
+#: The groups of the faults that ``draw_for_formation`` draws. Crashes come twice as often as the others.
+DURING_FORMATION: Final = ("crash", "crash", "partition", "network", "disk")
+
+
+def draw_for_formation(dice: random.Random, nodes: int, kinds: Sequence[str]) -> list[Fault]:
+    """Draws faults for the formation of a cluster, which takes about 3 ms, and for its first election.
+
+    Each fault delays the formation. So the next fault comes soon after its beginning, or soon after its end.
+    """
+    groups = [[kind for kind in GROUPS[name] if kind in kinds] for name in DURING_FORMATION]
+    groups = [group for group in groups if group]
+    schedule, at = [], 0
+    for _ in range(dice.randint(1, 4) if groups else 0):
+        at += dice.randint(1, dice.choice([1, 3, 3, 100]) * MS)
+        length = dice.randint(1, dice.choice([5, 200])) * MS
+        kind = dice.choice(dice.choice(groups))
+        schedule.append(Fault(at, kind, dice.randint(1, nodes), length, dice.getrandbits(16)))
+        at += dice.choice([0, length])
+    return schedule
 
 
 def schedule_of(plan: Plan, seed: int) -> list[Fault]:
