@@ -29,7 +29,7 @@ from paxos.group.numbers import Ticket
 from paxos.machine._fingerprints import key_bytes, key_checksum
 from paxos.machine.fingerprints import Request, fingerprints
 from paxos.machine.replicated import misfits, why_refused
-from paxos.machine.statemachine import StateMachine
+from paxos.machine.statemachine import StateMachine, command_check
 from paxos.node.runtime import NodeRuntime
 from paxos.system.answers import Answer, Verdict
 from paxos.system.outcome import Outcome, required_key
@@ -72,7 +72,7 @@ def _refusal(machine: StateMachine, version: int, value: bytes) -> PaxosError | 
     if not misfits(machine.commands_of, version, [value]):
         return None
     try:
-        low, high = machine._paxos_refuse(value)
+        low, high = command_check(machine)(value)
     except (VersionRefused, InvalidValue) as refusal:
         return refusal
     why = why_refused(machine.commands_of, version, value)

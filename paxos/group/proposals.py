@@ -24,7 +24,7 @@ from paxos.group.slow import Course, SlowCalls, SlowCommand
 from paxos.group.state import GroupState
 from paxos.machine.choice import Choice
 from paxos.machine.methods import label_of
-from paxos.machine.statemachine import RESERVED, StateMachine, stores_state, validates
+from paxos.machine.statemachine import RESERVED, StateMachine, command_check, stores_state, validates
 from paxos.machine.validation import validated
 from paxos.system.records import CALLS, SKIPS, SYSTEM
 from paxos.tasks.background import Background
@@ -169,8 +169,9 @@ class Proposals(Callers):
     def check_commands(self, values: Sequence[bytes], machine: int) -> None:
         """Raises an error if values must be commands, but are none."""
         if (taker := self.machines.get(machine)) is not None and taker.commands_of is not None:
+            check = command_check(taker)
             for value in values:
-                taker._paxos_refuse(value)
+                check(value)
 
     def submit(self, completion: Completion, value: bytes, timeout: float, machine: int) -> None:
         """Hands one value to the engine. ``completion`` receives the result of the value, or an error.

@@ -16,7 +16,7 @@ from paxos.errors import InvalidValue
 from paxos.machine._calls import ANSWERING, MethodOrMaker, Query
 from paxos.machine.methods import Declaration, Method
 from paxos.machine.rules import classes_of, rules_of
-from paxos.machine.statemachine import NoMachine, StateMachine
+from paxos.machine.statemachine import NoMachine, StateMachine, command_check
 
 __all__ = ["Command", "Query", "command", "method_for", "query", "takes_calls_of", "value_bytes", "wrong_machine"]
 
@@ -150,7 +150,7 @@ def method_for(call: Command[Any] | Query[Any], machine: StateMachine | None) ->
     owner = machine.commands_of
     if owner is None or not takes_calls_of(owner, method.owner):
         raise wrong_machine(repr(call), machine)
-    machine._paxos_refuse(call.data)
+    command_check(machine)(call.data)
     return method
 
 

@@ -23,6 +23,7 @@ __all__ = [
     "StateMachine",
     "StateMachineFactory",
     "check_consistency",
+    "command_check",
     "has_marks",
     "has_snapshot",
     "make_machines",
@@ -386,6 +387,11 @@ def has_snapshot(machine: StateMachine) -> bool:
             f"{kind.__name__} has {there}() but no {missing}(): define both, because one reads what the other writes"
         )
     return writes
+
+
+def command_check(machine: StateMachine) -> Callable[[bytes], Span]:
+    """Returns the function that refuses a value which is no command, and otherwise returns the versions that take it."""
+    return machine._paxos_refuse
 
 
 def has_marks(machine: StateMachine) -> bool:

@@ -8,7 +8,7 @@ from paxos.alarm import ends_process
 from paxos.errors import InvalidValue, VersionRefused, error_text
 from paxos.machine.commands import Command
 from paxos.machine.methods import name_in
-from paxos.machine.statemachine import StateMachine
+from paxos.machine.statemachine import StateMachine, command_check
 
 __all__ = ["validated"]
 
@@ -46,9 +46,10 @@ def _misfit(machine: StateMachine, value: bytes, other: bytes) -> str | None:
     """Returns why ``other`` cannot take the place of a command, or None."""
     if machine.commands_of is None:
         return None
-    machine._paxos_refuse(value)  # only a command has a name
+    check = command_check(machine)
+    check(value)  # only a command has a name
     try:
-        machine._paxos_refuse(other)
+        check(other)
     except (InvalidValue, VersionRefused) as error:
         return str(error)
     if (old := name_in(value)) != (new := name_in(other)):
