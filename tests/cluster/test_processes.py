@@ -185,7 +185,8 @@ def test_a_node_without_a_majority_serves_only_stale_reads(make_cluster: MakeClu
     # The same node again, alone, with the option to read without asking other nodes.
     for node in (others[0], leader):
         node.kill()
-    cluster.arguments += ["--set=redis.reads=stale"]
+    # After a crash, stale reads may wait 2 s for a leader.
+    cluster.arguments = ["--set=redis.reads=stale", "--set=redis.timeout=20"]
     leader.start()
     wait_until(lambda: leader.info() is not None, "the node answers")
     with contextlib.closing(leader.client()) as client:
