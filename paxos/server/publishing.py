@@ -237,17 +237,17 @@ class _Channel:
     def _answer(self) -> None:
         """Gives the waiting call the changes of the feeds. Several feeds may have one event, but it is sent only once."""
         news, size = News(), 0
-        places: dict[int, int] = {}  # the index of each event, by its number
+        indexes: dict[int, int] = {}  # the index of each event, by its number
         while self._changed and size < _RESULT_BYTES and self._error is None:
             feed, _ = self._changed.popitem(last=False)
             entries = feed.take_all()
             for entry in entries:
-                if entry[0] not in places:
-                    places[entry[0]] = len(news.entries)
+                if entry[0] not in indexes:
+                    indexes[entry[0]] = len(news.entries)
                     news.entries.append(entry)
                     size += len(entry[3]) + len(entry[4])
             size += 8 * len(entries)
-            news.feeds.append(_news_of(feed, entries, [places[entry[0]] for entry in entries]))
+            news.feeds.append(_news_of(feed, entries, [indexes[entry[0]] for entry in entries]))
             if not feed.attached:
                 self._forget(feed.id)
         if not self._changed:
@@ -260,8 +260,8 @@ class _Channel:
         complete(reply, msgspec.msgpack.encode(news))
 
 
-def _news_of(feed: _RemoteFeed, entries: list[Entry], places: list[int]) -> FeedNews:
+def _news_of(feed: _RemoteFeed, entries: list[Entry], indexes: list[int]) -> FeedNews:
     reached = feed.reached()
     error = None if feed.error is None else f"{type(feed.error).__name__} {feed.error}"
     before = entries[0][0] - 1 if entries else reached
-    return FeedNews(feed.id, places, feed.origin if feed.started else "", before, reached, feed.attached, error)
+    return FeedNews(feed.id, indexes, feed.origin if feed.started else "", before, reached, feed.attached, error)

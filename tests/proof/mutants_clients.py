@@ -94,7 +94,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
         "39: a client takes a new id when it repeats a batch",
         "client/attempts.py:failed",
         "        else:\n",
-        "        else:\n            self.close()\n            self._link.numbers = type(self._link.numbers)()\n",
+        "        else:\n            self.close()\n            self.link.numbers = type(self.link.numbers)()\n",
         hunt="clients",
     ),
     Mutant(
