@@ -253,9 +253,13 @@ class MemberSteps:
                     return other
         return 0
 
+    def successor(self, node: int) -> int | None:
+        """Returns the node that takes the place of ``node``. 0: none does. None: ``node`` is not leaving."""
+        return self._table.leaving.get(node)
+
     def leave(self, node: int, instead: int) -> bool:
         """Notes that ``instead`` takes the place of ``node`` in all groups. Returns whether this is chosen."""
-        if self._table.leaving.get(node) == instead:
+        if self.successor(node) == instead:
             return True
         self.propose_once(NodeLeaving(node, instead).encode())
         return False

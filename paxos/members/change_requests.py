@@ -98,6 +98,9 @@ class OtherGroups(Protocol):
     def overdue(self, node: int) -> bool:
         """Whether the first group has waited long enough for the other groups to do without a node."""
 
+    def successor(self, node: int) -> int | None:
+        """Returns the node that takes the place of ``node``. 0: none does. None: ``node`` is not leaving."""
+
     def leave(self, node: int, instead: int) -> bool:
         """Notes that ``instead`` takes the place of ``node`` in all groups. Returns whether this is chosen."""
 
@@ -192,6 +195,7 @@ class MembershipChanges:
     async def _change(self, number: int, request: _OwnRequest) -> Members:
         change, place = request.change, self._place
         try:
+            self._refuse_voter_as_replacement(change)
             await self._ask_leader(number, request)
             answer = request.answer
             if isinstance(answer, ChangeRefused):
@@ -209,6 +213,13 @@ class MembershipChanges:
         finally:
             with self._lock:
                 self._own.pop(number, None)
+
+    def _refuse_voter_as_replacement(self, change: MembershipChange) -> None:
+        """With other groups, both nodes vote for a while. So the leader cannot tell whether the new one has voted before."""
+        old, new = change.other, change.node_id
+        both_vote = change.kind is ChangeKind.REPLACE and {old, new} <= {*self._members.now.voters}
+        if both_vote and self._groups.successor(old) != new:
+            raise ChangeRefused(f"node {new} is a voter already: remove node {old}")
 
     async def _ask_leader(self, number: int, request: _OwnRequest) -> None:
         """Sends a request to each new leader, and repeats it. Returns when the request has an answer, when its time limit
@@ -332,12 +343,9 @@ class MembershipChanges:
             comes = not change.removes if row is None else row.departing and change.kind is ChangeKind.PROMOTE
             if comes and not self._groups.forgotten(change.node_id):
                 continue  # otherwise the groups would also let the new member go
-            if change.kind is ChangeKind.REPLACE and change.other in table.voters and self._groups.any():
+            in_steps = change.kind is ChangeKind.REPLACE and change.other in table.voters and self._groups.any()
+            if in_steps:
                 # The old node still votes in the other groups. So the new one is added, and the old one goes later.
-                if row is not None and not row.departing:
-                    if self._groups.leave(change.other, change.node_id):
-                        self._answer(node, ChangeDone(number, chosen, data))
-                    continue
                 change = MembershipChange(ChangeKind.ADD, change.node_id, 0, change.address)
             try:
                 wanted = judge(table, change, ClusterView(self._addresses, reached, request.seen, removed))
@@ -345,7 +353,7 @@ class MembershipChanges:
                 self._answer(node, ChangeDenied(number, str(error).encode()))
                 continue
             if wanted is None:
-                if request.change.done(table):
+                if self._groups.leave(request.change.other, change.node_id) if in_steps else change.done(table):
                     self._answer(node, ChangeDone(number, chosen, data))
                 continue
             if change.removes and self._groups.hold(change.node_id, change.given_up):  # rule 44

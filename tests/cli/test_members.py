@@ -118,6 +118,7 @@ def test_refusals_take_one_line_and_ctrl_c_interrupts(make_cluster: MakeCluster)
     for arguments, words in (
         (["remove", "9"], "node 9 is no member; there are nodes 1, 2"),
         (["add", "9", cluster.nodes[2].address], "node 2 is at"),
+        (["replace", "1", "2", cluster.nodes[2].address], "node 2 is a voter already"),
     ):
         done = run("member", *arguments, "--at", at(one))
         assert done.returncode == 1

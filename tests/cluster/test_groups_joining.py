@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterator
+from concurrent.futures import Future
 
 import pytest
 
 from calls import ask, finish, leader_of
 from campaign.workload import Registers
+from paxos import ChangeRefused
 from paxos.members.member_table import ChangeKind, Members, MembershipChange
 from paxos.testing.cluster import Callback, Cluster
 
@@ -58,6 +60,37 @@ def test_a_stopped_learner_leaves_before_the_node_that_waits_for_it(cluster: Clu
     assert cluster.run_until(lambda: not groups.table.leaving and 4 not in inside(cluster).ids, 10)
     stay = tuple(node for node in (1, 2, 3) if removal is None or node != old)
     assert groups.first.members.now.ids == inside(cluster).ids == stay
+
+
+@pytest.mark.parametrize(
+    ("added", "new", "address", "reason"),
+    [
+        (None, 2, "node2:7101", "node 2 is a voter already"),
+        (ChangeKind.ADD_OBSERVER, 4, "node4:7101", "use promote"),
+        (ChangeKind.ADD, 4, "elsewhere:7101", "node4:7101"),
+    ],
+)
+def test_no_node_leaves_for_a_member_that_cannot_replace_it(
+    cluster: Cluster, added: ChangeKind | None, new: int, address: str, reason: str
+) -> None:
+    if added is not None:
+        cluster.crash(cluster.replicas[new - 1])  # so that it gets no vote
+        finish(cluster, ask(cluster, added, new))
+    leader = leader_of(cluster)
+    done: Future[Members] = Future()
+    leader.runtime.cluster.changes.request(done, MembershipChange.checked(ChangeKind.REPLACE, new, 1, address), 10)
+    assert cluster.run_until(done.done, 10)
+    with pytest.raises(ChangeRefused, match=reason):
+        done.result()
+    assert not leader.groups.table.leaving
+
+
+def test_a_replacement_may_be_repeated_while_both_nodes_vote(cluster: Cluster) -> None:
+    first = leader_of(cluster).groups.first
+    old = first.node_id % 3 + 1
+    finish(cluster, ask(cluster, ChangeKind.REPLACE, 4, old))
+    assert cluster.run_until(lambda: {4, old} <= {*first.members.now.voters}, 10)
+    finish(cluster, ask(cluster, ChangeKind.REPLACE, 4, old))
 
 
 def test_a_former_leader_does_not_remove_a_node_that_was_added_again(cluster: Cluster) -> None:
