@@ -185,6 +185,7 @@ def test_a_restore_is_synced_in_steps_and_counts_only_with_its_mark(
     bare.write({2: page(2)}, 3)
     snapshot, done, folders = bare.snapshot(), [], []
     monkeypatch.setattr(page_store, "_DUE", 2)
+    monkeypatch.setattr(Store, "keep_wal_short", Mock())  # its thread would add statements
     monkeypatch.setattr(page_store, "sync_all", lambda each: folders.append([name[-3:] for name in os.listdir(each)]))
     monkeypatch.setattr(sqlite3, "connect", connect)
     bare.machine.restore(io.BytesIO(snapshot))
