@@ -194,8 +194,9 @@ class Link:
         if isinstance(addresses, str) or not isinstance(addresses, Sequence):
             addresses = [addresses]
         self.addresses = list(addresses)
-        self._places = [parse_endpoint(address) for address in self.addresses]
-        if not self._places:
+        for address in self.addresses:
+            parse_endpoint(address)
+        if not self.addresses:
             raise ConfigError("there is no address: name at least one node")
         self.loop = asyncio.get_running_loop()
         #: The numbers of the batches of ``execute``; see :mod:`paxos.client.writes`.
@@ -394,10 +395,10 @@ class Link:
             wire.heard_at = self.loop.time()
         if isinstance(result, NodeClosed | NotAvailable):  # the call was not executed, so another node may try
             closed = isinstance(result, NodeClosed)
-            if closed or len(self._places) > 1:
+            if closed or len(self.addresses) > 1:
                 self._leave(wire)
             call.tried += not closed
-            if call.tried < len(self._places) and self.loop.time() < call.until and not (self.closed or call.follows):
+            if call.tried < len(self.addresses) and self.loop.time() < call.until and not (self.closed or call.follows):
                 self._wait(call)
                 return
             call.refused = not closed
@@ -411,7 +412,7 @@ class Link:
         self._wires.pop(wire, None)
         for call in calls:
             call.tried += 1
-            if call.changes or self.closed or call.follows or call.tried > len(self._places):
+            if call.changes or self.closed or call.follows or call.tried > len(self.addresses):
                 kind = OutcomeUnknown if call.changes else NotAvailable
                 error = kind(f"the connection to the node at {wire.address} has ended during the call: {why}")
                 error.__cause__ = ConnectionError(why)
@@ -424,7 +425,7 @@ class Link:
         results."""
         if self._wire is wire:
             self._wire = None
-            self._next = (self._next + 1) % len(self._places)
+            self._next = (self._next + 1) % len(self.addresses)
         wire.leave()
 
     # -- connecting
@@ -444,7 +445,7 @@ class Link:
         pause, longest = _PAUSE
         try:
             while self._waiting:
-                for _ in self._places:
+                for _ in self.addresses:
                     wire = await self._reach(self._next)
                     if wire is not None:
                         self._wire = wire
@@ -455,7 +456,7 @@ class Link:
                             elif not call.completion.done():  # the caller may have cancelled it
                                 wire.send(call, max(call.until - self.loop.time(), 0))
                         return
-                    self._next = (self._next + 1) % len(self._places)
+                    self._next = (self._next + 1) % len(self.addresses)
                 denied = self._denied.issuperset(self.addresses)  # waiting does not help
                 if denied or self._patience:
                     waiting, self._waiting = self._waiting, {}
@@ -470,7 +471,8 @@ class Link:
 
     async def _reach(self, index: int) -> _Wire | None:
         """Returns a connection to a node, or None."""
-        place, address = self._places[index], self.addresses[index]
+        address = self.addresses[index]
+        place = parse_endpoint(address)
         wire = _Wire(self, address)
         self._denied.discard(address)
         try:
