@@ -5,13 +5,13 @@ from __future__ import annotations
 import contextvars
 import inspect
 import traceback
+from functools import partial
 from pathlib import Path
 
 import click
-from rich.console import Console
-from rich.progress import Progress
 
 from paxos.cli.app_option import load_name
+from paxos.cli.files import showing_progress
 from paxos.cli.params import parsed
 from paxos.testing.settings import Settings, current, parse_keep
 from paxos.testing.simulation import NothingChosen, Simulated, SimulationFailed
@@ -67,21 +67,14 @@ def command(
         raise click.UsageError("--keep and --trace need --seed, because each seed has its own faults")
     if trace is not None and not Path(trace).parent.is_dir():
         raise click.UsageError(f"--trace {trace}: there is no folder {Path(trace).parent}")
-    console = Console(stderr=True)
-    progress = Progress(console=console, disable=not console.is_terminal, transient=True)
-    bar = progress.add_task("seeds")
-    settings = Settings(
-        seed=seed,
-        seeds=seeds,
-        keep=keep,
-        trace=trace,
-        command=lambda seed, keep: f"paxos sim {name} --seed {seed} --keep {keep}",
-        progress=lambda done, total: progress.update(bar, completed=done, total=total),
-    )
+
+    def again(seed: int, keep: str) -> str:
+        return f"paxos sim {name} --seed {seed} --keep {keep}"
+
     context = contextvars.copy_context()
-    context.run(current.set, settings)
     try:
-        with progress:
+        with showing_progress() as show:
+            context.run(current.set, Settings(seed, seeds, keep, trace, command=again, progress=partial(show, "seeds")))
             context.run(test)
     except (SimulationFailed, NothingChosen) as failure:
         if failure.__cause__ is not None:
