@@ -1,7 +1,7 @@
 """The checkpoints of a group on disk: writing, listing, verifying, reading and removing them.
 
 Checkpoint n is the state of all state machines of the group after the instances 0 … n - 1. A checkpoint exists only if
-its manifest exists; see docs/reference/checkpoint-format.md. ``policy`` decides when checkpoints are made, and ``kept``
+its manifest exists; see docs/reference/checkpoint-format.md. ``policy`` decides when checkpoints are made, and ``retention``
 decides which checkpoints are kept.
 """
 
@@ -13,7 +13,7 @@ import struct
 from collections.abc import Callable, Container, Iterable, Iterator
 from contextlib import closing, contextmanager
 from functools import partial
-from typing import BinaryIO, Final
+from typing import Final
 
 import zstandard
 from msgspec.structs import replace
@@ -34,7 +34,7 @@ from paxos.checkpoints.files import (
     read_manifest,
     write_manifest,
 )
-from paxos.checkpoints.manifest import INFLATES, PIECE, SMALL, UNCOMPRESSED, ZSTD, Entry, Manifest, check_path
+from paxos.checkpoints.manifest import INFLATES, PIECE, SMALL, UNCOMPRESSED, ZSTD, Entry, Manifest
 from paxos.checkpoints.progress import Copy
 from paxos.errors import CheckpointFailed, DamagedCheckpoint, StorageError
 from paxos.log._files import File, Files
@@ -320,18 +320,17 @@ class CheckpointWriter:
         self._streams: dict[tuple[int, str], StreamWriter] = {}
         self._ended = False
 
-    def stream(self, machine: int) -> StreamWriter:
-        """Opens the stream of a state machine. Close it after all data is written."""
-        return self._add(machine, "")
-
-    def add_file(self, machine: int, path: str, source: BinaryIO) -> None:
-        """Adds a named file beside the stream of a state machine, such as the table of groups."""
-        wrong = check_path(path) if path else "is empty"
-        if wrong is not None:
-            raise StorageError(f"the path {path!r} of a file of state machine {machine} {wrong}")
-        with self._add(machine, path) as out:
-            while data := source.read(PIECE):
-                out.write(data)
+    def stream(self, machine: int, path: str = "") -> StreamWriter:
+        """Opens the stream of a state machine, or a named one beside it. Close it after all data is written."""
+        self._usable()
+        if (machine, path) in self._streams:
+            raise StorageError(
+                f"checkpoint {self._head.instance} has {path or 'the stream'} of state machine {machine} already"
+            )
+        name = file_name(self._head.instance, DATA, len(self._streams))
+        stream = StreamWriter(self._copy, self._store.files.create(name), machine, path)
+        self._streams[machine, path] = stream
+        return stream
 
     def commit(self) -> Manifest:
         """Completes the checkpoint, and makes it durable. After an ``OSError``, call ``abort()``."""
@@ -343,8 +342,7 @@ class CheckpointWriter:
                 "every stream, or abort()"
             )
         for stream in self._streams.values():
-            if not stream.path:
-                stream.make_durable()
+            stream.make_durable()
         entries = tuple(stream.entry for stream in self._streams.values() if stream.entry is not None)
         manifest = replace(self._head, entries=entries)
         write_manifest(self._store.files, manifest)
@@ -371,17 +369,6 @@ class CheckpointWriter:
     def _usable(self) -> None:
         if self._ended:
             raise StorageError(f"checkpoint {self._head.instance} was committed or aborted already: begin() another")
-
-    def _add(self, machine: int, path: str) -> StreamWriter:
-        self._usable()
-        if (machine, path) in self._streams:
-            raise StorageError(
-                f"checkpoint {self._head.instance} has {path or 'the stream'} of state machine {machine} already"
-            )
-        name = file_name(self._head.instance, DATA, len(self._streams))
-        stream = StreamWriter(self._copy, self._store.files.create(name), machine, path)
-        self._streams[machine, path] = stream
-        return stream
 
 
 def _compressor() -> zstandard.ZstdCompressor:
@@ -431,8 +418,7 @@ class StreamWriter:
     def close(self) -> None:
         """Completes the stream. Does nothing if the stream is closed already.
 
-        The copy of a file is durable afterwards. The stream of a state machine becomes durable at the commit, because the
-        thread that applies values must not wait for the disk.
+        It becomes durable at the commit, because the thread that applies values must not wait for the disk.
         """
         if not self._open:
             return
@@ -449,8 +435,6 @@ class StreamWriter:
         self.entry = Entry(
             self.machine, self.path, self._stored, self._raw_size, self._codec, self._crc, tuple(self._pieces)
         )
-        if self.path:
-            self.make_durable()
 
     def make_durable(self) -> None:
         """Syncs and closes the file of a complete stream. After an error, the checkpoint cannot be committed any more."""

@@ -5,6 +5,7 @@ docs/reference/checkpoint-format.md describes the format. This module does not a
 
 from __future__ import annotations
 
+import re
 import struct
 from typing import Any, Final
 
@@ -24,7 +25,6 @@ __all__ = [
     "ZSTD",
     "Entry",
     "Manifest",
-    "check_path",
     "crc_of",
     "pieces_of",
 ]
@@ -33,8 +33,6 @@ PIECE: Final = 1 << 20
 UNCOMPRESSED: Final = 0
 ZSTD: Final = 1
 MAX_MEMBERSHIP: Final = 16384
-MAX_PATH: Final = 1024
-MAX_PARTS: Final = 32
 #: A data file has at most ``INFLATES`` times as many bytes after decompression, and ``SMALL`` bytes more. The writer makes
 #: sure of this. So a few bytes of a faulty node cannot fill the memory or the disk of another one.
 INFLATES: Final = 1000
@@ -57,14 +55,13 @@ def pieces_of(stored: int) -> int:
 
 
 class Entry(Struct, frozen=True):
-    """One data file of a checkpoint. The data file contains the stream of a state machine, or one of the state
-    machine's files."""
+    """One data file of a checkpoint. It has the stream of a state machine, or a file of the library with the name ``path``."""
 
     machine: int
     path: str
     stored: int  # size of the data file in bytes
     raw_size: int  # number of bytes that the state machine wrote
-    codec: int  # PLAIN or ZSTD
+    codec: int  # UNCOMPRESSED or ZSTD
     crc: int  # crc32c of the stored bytes
     pieces: tuple[int, ...]  # crc32c of each piece; a piece has PIECE bytes, but the last piece may be shorter
 
@@ -77,26 +74,6 @@ def crc_of(encoded: bytes) -> int:
     """Returns the checksum in an encoded manifest. During a transfer, a changed checksum shows that the manifest has
     changed."""
     return int.from_bytes(encoded[4:8], "little")
-
-
-def check_path(path: str) -> str | None:
-    """Returns what is wrong with the path of a file in a state machine's directory, or None if it is valid."""
-    try:
-        raw = path.encode()
-    except UnicodeEncodeError:
-        return "is not UTF-8"
-    if len(raw) > MAX_PATH:
-        return f"is longer than {MAX_PATH} bytes"
-    if path.startswith("/"):
-        return "is absolute"
-    if "\0" in path or "\\" in path:
-        return "contains a NUL or a backslash"
-    parts = path.split("/")
-    if {"", ".", ".."} & set(parts):
-        return "contains an empty part, '.' or '..'"
-    if len(parts) > MAX_PARTS:
-        return f"has more than {MAX_PARTS} parts"
-    return None
 
 
 class Manifest(Struct, frozen=True):
@@ -144,7 +121,7 @@ class Manifest(Struct, frozen=True):
         if size > MAX_MANIFEST:
             raise StorageError(
                 f"the manifest of checkpoint {self.instance} would have {size} bytes for {count} files of "
-                f"{self.stored} bytes; the limit is {MAX_MANIFEST}. Use fewer, larger files"
+                f"{self.stored} bytes; the limit is {MAX_MANIFEST}"
             )
         head = _HEAD.pack(MANIFEST_MAGIC, 0, size, MANIFEST_VERSION, bytes(3))
         data = head[_COVERED:] + body
@@ -182,12 +159,6 @@ class Manifest(Struct, frozen=True):
             if (entry.machine, entry.path) in seen:
                 return f"{entry.path!r} of state machine {entry.machine} occurs twice"
             seen.add((entry.machine, entry.path))
-        for machine, path in seen:
-            above = path.rpartition("/")[0]
-            while above:
-                if (machine, above) in seen:
-                    return f"{above!r} of state machine {machine} is a file, but also the directory of {path!r}"
-                above = above.rpartition("/")[0]
         return None
 
 
@@ -211,8 +182,8 @@ def _verify(data: bytes, name: str) -> None:
 def _entry_wrong(entry: Entry) -> str | None:
     if not (0 <= entry.machine < 1 << 32 and 0 <= entry.stored < 1 << 63 and 0 <= entry.raw_size < 1 << 63):
         return "has an id or a size that does not fit"
-    if entry.path and (wrong := check_path(entry.path)) is not None:
-        return wrong
+    if not re.fullmatch("[a-z0-9_]{0,32}", entry.path):
+        return "has no valid name"
     if entry.codec not in (UNCOMPRESSED, ZSTD):
         return f"has the unknown codec {entry.codec}; a later version may know it"
     if entry.codec == UNCOMPRESSED and entry.raw_size != entry.stored:

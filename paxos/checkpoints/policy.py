@@ -52,21 +52,16 @@ class StoredSizes:
     """
 
     def __init__(self) -> None:
-        self._groups: dict[int, tuple[int, int]] = {}
-        #: The bytes of these checkpoints.
+        self._groups: dict[int, int] = {}
+        #: The bytes of these checkpoints. The next ones need as much room.
         self.total = 0
-        #: The room that the next checkpoints take while they are made.
-        self.room = 0
 
     def note(self, group: int, newest: Manifest | None) -> None:
         """Call this when a group has another checkpoint, or with None when it has closed."""
-        size, room = self._groups.pop(group, (0, 0))
-        self.total, self.room = self.total - size, self.room - room
+        self.total -= self._groups.pop(group, 0)
         if newest is not None:
-            size = newest.stored
-            room = size + sum(entry.raw_size for entry in newest.entries if entry.path)  # a folder is filled first
-            self._groups[group] = size, room
-            self.total, self.room = self.total + size, self.room + room
+            self._groups[group] = newest.stored
+            self.total += newest.stored
 
 
 class Schedule:
@@ -144,7 +139,7 @@ class Schedule:
         if sizes.total * 4 <= self.policy.budget:  # the log grows by that much between two checkpoints anyway
             return 0
         try:
-            room = (self._engine.node.log_room() - sizes.room) // 2
+            room = (self._engine.node.log_room() - sizes.total) // 2
         except OSError:
             return 0  # the next write to the volume reports the problem
         return max(min(sizes.total, room - self.policy.budget), 0)

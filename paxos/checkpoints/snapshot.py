@@ -160,7 +160,8 @@ class Writing:
 
     def _add_table(self, table: bytes | None) -> None:
         if table is not None:
-            self._writer.add_file(SYSTEM, TABLE_FILE, io.BytesIO(table))
+            with self._writer.stream(SYSTEM, TABLE_FILE) as stream:
+                stream.write(table)
 
     def commit(self) -> Manifest:
         """Completes the checkpoint, and makes it durable."""

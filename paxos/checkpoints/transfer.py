@@ -341,9 +341,7 @@ class Fetch:
             if other.instance != instance:
                 self._store.discard(other.instance)  # this transfer replaces older, unfinished transfers
         self._incoming = incoming = self._store.incoming(manifest)
-        # Files of state machines are unpacked before they are used. Streams are read piece by piece.
         needed = sum(manifest.entries[entry].piece_size(piece) for entry, piece in incoming.missing())
-        needed += sum(entry.raw_size for entry in manifest.entries if entry.path)
         if needed > (free := self._free()):
             raise StorageError(f"it needs {needed} bytes, but this volume has only {free}: make room")
         return manifest

@@ -5,8 +5,6 @@ from typing_extensions import disjoint_base
 
 from paxos.codec.containers import Container
 
-MAX_DEPTH: Final[int]
-"""The most levels of containers and objects in an argument."""
 SUMMED: Final[bytes]
 """The first byte of a result of which only the first five bytes are compared between nodes. No value begins with it."""
 

@@ -55,7 +55,6 @@ cdef enum:
 cdef enum Mode:
     ARGUMENTS, RESULT, STATE
 
-MAX_DEPTH = DEEPEST
 SUMMED = b"\xc1"
 
 #: Stands in a container until the item is read. The garbage collector stops tracking a tuple that holds only None.

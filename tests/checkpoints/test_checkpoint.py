@@ -170,14 +170,14 @@ def test_a_stream_can_be_read_in_parts_of_any_size(store: CheckpointStore, data:
 
 
 def test_named_files_are_stored_beside_a_stream(store: CheckpointStore) -> None:
-    contents = {"top": words(10), "deep/er/file": noise(1, MIB + 1), "deep/empty": b""}
+    contents = {"top": words(10), "large": noise(1, MIB + 1), "empty": b""}
     with store.begin(9, 77, SIGNATURE, MEMBERSHIP) as writer:
         for path, data in contents.items():
-            writer.add_file(4, path, io.BytesIO(data))
-        writer.add_file(5, "top", io.BytesIO())
-        for path, why in [("top", "already"), ("", "is empty"), ("/top", "absolute")]:
-            with pytest.raises(StorageError, match=why):
-                writer.add_file(5, path, io.BytesIO())
+            with writer.stream(4, path) as stream:
+                stream.write(data)
+        writer.stream(5, "top").close()
+        with pytest.raises(StorageError, match="already"):
+            writer.stream(5, "top")
         with writer.stream(4) as stream:
             stream.write(b"beside")
         manifest = writer.commit()
@@ -188,16 +188,18 @@ def test_named_files_are_stored_beside_a_stream(store: CheckpointStore) -> None:
         store.open_stream(manifest, 5)
 
 
-def test_many_files_need_no_more_memory_than_one(store: CheckpointStore) -> None:
+def test_many_streams_need_no_more_memory_than_one(store: CheckpointStore) -> None:
     def used() -> int:
         ctypes.CDLL(None).malloc_trim(0)
         return int(Path("/proc/self/statm").read_text().split()[1]) * resource.getpagesize()
 
     with store.begin(9, 77, SIGNATURE, MEMBERSHIP) as writer:
-        writer.add_file(1, "first", io.BytesIO(words(20)))
+        with writer.stream(100) as stream:
+            stream.write(words(20))
         before = used()
         for number in range(100):
-            writer.add_file(1, f"{number}", io.BytesIO(words(20)))
+            with writer.stream(number) as stream:
+                stream.write(words(20))
         assert used() - before < 20 * MIB
 
 
@@ -396,33 +398,18 @@ def test_an_unknown_manifest_version_is_named_in_the_error(store: CheckpointStor
     assert store.resumable() == []
 
 
-PATHS = {
-    "/a": "absolute",
-    "a/../b": "'..'",
-    "..": "'..'",
-    ".": "'..'",
-    "a//b": "empty part",
-    "a/": "empty part",
-    "a\0b": "NUL",
-    "a\\b": "backslash",
-    "\udcff": "UTF-8",
-    "a" * 1025: "longer",
-    "/".join("a" * 33): "33|32 parts",
-}
-
-
-@pytest.mark.parametrize("path", PATHS)
+@pytest.mark.parametrize("path", ["/a", "a/b", "..", "a\0b", "a\\b", "a\n", "\udcff", "a" * 33])
 def test_unsafe_paths_are_refused(path: str) -> None:
     good = manifest_of(replace(entry_of(b""), path="a"))
     assert Manifest.decode(good.encode()) == good
-    with pytest.raises(StorageError, match=PATHS[path]):
+    with pytest.raises(StorageError, match="no valid name|UTF-8"):
         manifest_of(replace(entry_of(b""), path=path)).encode()
     data = good.encode()
     raw = path.encode("utf-8", "surrogateescape")
     at = data.rindex(struct.pack("<IH", 1, 1))
     forged = data[: at + 4] + struct.pack("<H", len(raw)) + data[at + 6 : -1] + raw
     forged = resealed(forged[:8] + struct.pack("<I", len(forged)) + forged[12:])
-    with pytest.raises(DamagedCheckpoint, match=PATHS[path]):
+    with pytest.raises(DamagedCheckpoint, match="no valid name|UTF-8"):
         Manifest.decode(forged)
 
 
@@ -431,10 +418,6 @@ def test_unsafe_paths_are_refused(path: str) -> None:
     [
         ([entry_of(b""), entry_of(b"x")], "twice"),
         ([entry_of(b"", path="a"), entry_of(b"", path="a")], "twice"),
-        (
-            [entry_of(b"", path="a/b/c"), entry_of(b"", path="a")],
-            "'a' of state machine 1 is a file, but also the directory",
-        ),
         ([entry_of(b"x", raw_size=2)], "has 2"),
         ([entry_of(b"x", codec=2)], "unknown codec 2"),
         ([replace(entry_of(b"x"), pieces=())], "has 0 pieces"),
@@ -460,7 +443,7 @@ def test_a_manifest_above_its_limits_is_refused(store: CheckpointStore) -> None:
 
 
 def test_a_manifest_with_wrong_counts_is_damage() -> None:
-    good = manifest_of(entry_of(b"x"), entry_of(b"", path="p" * 40)).encode()
+    good = manifest_of(entry_of(b"x"), entry_of(b"", path="p" * 32)).encode()
     count = 16 + 8 + 4 + 4
     for at, value, why in (
         (count, 1, "there are bytes after the last entry"),

@@ -591,8 +591,8 @@ def test_the_budget_grows_by_the_sum_of_large_states_as_far_as_the_disk_has_room
     def group(id_: int, stores: bool = True) -> Schedule:
         return Schedule(Mock(id=id_, node=node), CheckpointPolicy(1000), Path(), sizes, stores)
 
-    def checkpoint(size: int, path: str = "") -> Manifest:
-        return Manifest(1, 0, bytes(16), b"", (Entry(0, path, size, size, UNCOMPRESSED, 0, ()),))
+    def checkpoint(size: int) -> Manifest:
+        return Manifest(1, 0, bytes(16), b"", (Entry(0, "", size, size, UNCOMPRESSED, 0, ()),))
 
     one, two, in_memory = group(1), group(2), group(3, False)
     node.log_room.return_value = 10**9
@@ -601,10 +601,10 @@ def test_the_budget_grows_by_the_sum_of_large_states_as_far_as_the_disk_has_room
     assert one.budget() == 1000
     two.note_newest(checkpoint(200))
     assert in_memory.budget() == 1400
-    one.note_newest(checkpoint(5000, "db"))
+    one.note_newest(checkpoint(5000))
     two.note_newest(None)
     assert one.budget() == 6000
-    for room, budget in ((16_000, 3000), (11_000, 1000), (1000, 500)):
+    for room, budget in ((11_000, 3000), (6000, 1000), (1000, 500)):
         node.log_room.return_value = room
         assert one.budget() == budget
 

@@ -336,7 +336,7 @@ def test_a_manifest_of_several_parts_is_fetched_and_encoded_once(
     net = Net(tmp_path, {1: 70})
     server = net.sources[1]
     assert server.best is not None
-    paths = (f"{i:04}" + "x" * 1000 for i in range(2200))
+    paths = (f"{i:032}" for i in range(35_000))
     large = replace(
         server.best, entries=(*server.best.entries, *(Entry(0, path, 0, 0, UNCOMPRESSED, 0, ()) for path in paths))
     )

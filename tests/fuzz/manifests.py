@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import posixpath
 import struct
 
 import atheris
@@ -26,9 +25,6 @@ def manifests(data: bytes) -> None:
     assert manifest.encode() == data, "a manifest is written as it was read"
     manifest.inflated()
     for entry in manifest.entries:
-        path = posixpath.join("/machine", entry.path or "stream")
-        assert posixpath.normpath(path) == path, f"{entry.path!r} is the only name of its file"
-        assert path.startswith("/machine/"), f"{entry.path!r} stays in the directory of its state machine"
         assert sum(map(entry.piece_size, range(len(entry.pieces)))) == entry.stored, "the pieces fill their file"
 
 

@@ -96,8 +96,8 @@ def segments() -> list[bytes]:
 def manifests() -> list[bytes]:
     entries = (
         Entry(0, "", 5, 5, UNCOMPRESSED, 1, (1,)),
-        Entry(1, "a/b", PIECE + 1, 3 * PIECE, ZSTD, 2, (3, 4)),
-        Entry(1, "a.b/.c", 0, 0, UNCOMPRESSED, 0, ()),
+        Entry(1, "groups", PIECE + 1, 3 * PIECE, ZSTD, 2, (3, 4)),
+        Entry(1, "a", 0, 0, UNCOMPRESSED, 0, ()),
     )
     made = [Manifest(9, 1, bytes(16), b"members", entries[:count]).encode() for count in range(4)]
     return [data[:4] + bytes(4) + data[8:] for data in made]

@@ -49,8 +49,7 @@ TARGETS = {
     ),
     "manifests": Target(
         "manifests", (), seeds.manifests, 1536,
-        ("checkpoints/manifest.py:check_path", '{"", ".", ".."}', '{"", "."}'),
-        words=("/", "./", "../", "/.."),
+        ("checkpoints/manifest.py:_entry_wrong", "len(entry.pieces) != ", "len(entry.pieces) > "),
     ),
     "resp": Target(
         "_streams", ("server/_requests",), seeds.resp, 128,

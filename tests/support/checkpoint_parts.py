@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import io
 import random
 from collections.abc import Mapping
 
@@ -28,19 +27,16 @@ def words(count: int) -> bytes:
     return b"".join(b"account %d has %d\n" % (i, i * 7919 % 100003) for i in range(count))
 
 
-SMALL: Content = {(1, ""): noise(1, 300), (2, ""): words(40), (2, "deep/file"): b"", (2, "other"): noise(2, 100)}
-LARGE: Content = {(1, ""): noise(3, MIB + 5000), (7, "a/b"): words(200), (7, "empty"): b""}
+SMALL: Content = {(1, ""): noise(1, 300), (2, ""): words(40), (2, "file"): b"", (2, "other"): noise(2, 100)}
+LARGE: Content = {(1, ""): noise(3, MIB + 5000), (7, "table"): words(200), (7, "empty"): b""}
 
 
 def write(store: CheckpointStore, instance: int, content: Content) -> Manifest:
     """Makes a checkpoint."""
     with store.begin(instance, 77, SIGNATURE, MEMBERSHIP) as writer:
         for (machine, path), data in content.items():
-            if path:
-                writer.add_file(machine, path, io.BytesIO(data))
-            else:
-                with writer.stream(machine) as stream:
-                    stream.write(data)
+            with writer.stream(machine, path) as stream:
+                stream.write(data)
         return writer.commit()
 
 

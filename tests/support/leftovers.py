@@ -69,7 +69,8 @@ def add_system_state(writer: CheckpointWriter) -> None:
     with writer.stream(SYSTEM) as stream:
         SystemMachine({}, {}).snapshot(stream)
     GroupTable().snapshot(table := io.BytesIO())
-    writer.add_file(SYSTEM, TABLE_FILE, io.BytesIO(table.getvalue()))
+    with writer.stream(SYSTEM, TABLE_FILE) as stream:
+        stream.write(table.getvalue())
 
 
 class OldLog:
