@@ -252,7 +252,7 @@ class GroupSource(ABC):
 class StoredGroup(GroupSource):
     """The group ``name`` in the directory of a stopped node.
 
-    :raises DamagedLog: the log is damaged.
+    :raises StorageError: the log is damaged.
     :raises UnknownGroup: the cluster has no such group, or this node does not hold it.
     """
 
