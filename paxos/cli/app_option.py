@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import inspect
 import os
 import pkgutil
 import sys
 from collections.abc import Mapping
-from contextlib import redirect_stdout
+from contextlib import redirect_stdout, suppress
 from typing import Any
 
 import click
@@ -44,6 +45,11 @@ def load_app(text: str) -> Any:
     for each in found.values() if isinstance(found, Mapping) else [found]:
         if not callable(each) or (isinstance(each, type) and not issubclass(each, StateMachine)):
             raise ValueError(f"{text} is no state machine: name what the nodes get as state_machine=, or in kinds=")
+        try:
+            with suppress(ValueError):  # a compiled class may have no signature
+                inspect.signature(each, follow_wrapped=False).bind()
+        except TypeError as error:
+            raise ValueError(f"{text}: {error}. Name a function without arguments that makes the object") from None
     return found
 
 

@@ -45,24 +45,25 @@ def given_again() -> list[str]:
     return [word for flag, value in pairs if value for word in (flag, str(value))]
 
 
-def settings() -> node_settings.Settings:
-    """Returns the settings from the file, the environment and the flags. Raises UsageError."""
+def settings(*only: str) -> node_settings.Settings:
+    """Returns the settings from the file, the environment and the flags. Raises UsageError.
+
+    With ``only``, all other keys keep their defaults. So a ``{node_id}`` in their values needs no id.
+    """
     meta = click.get_current_context().meta
-    if "settings" not in meta:
-        flags = {} if meta["node_id"] is None else {"node_id": meta["node_id"]}
-        try:
-            meta["settings"] = node_settings.load(
-                meta["config"], flags | dict(map(node_settings.split_pair, meta["set"]))
-            )
-        except ConfigError as error:
-            raise click.UsageError(str(error)) from None
-    found: node_settings.Settings = meta["settings"]
-    return found
+    flags = {} if meta["node_id"] is None else {"node_id": meta["node_id"]}
+    try:
+        if "given" not in meta:  # the file may be a pipe
+            meta["given"] = node_settings.read(meta["config"], flags | dict(map(node_settings.split_pair, meta["set"])))
+        given = {key: each for key, each in meta["given"].items() if not only or key in (*only, "node_id")}
+        return node_settings.parse(meta["config"], given)
+    except ConfigError as error:
+        raise click.UsageError(str(error)) from None
 
 
 def setting(key: str, instead: str) -> Any:
     """Returns a setting that the command needs. ``instead`` is the argument that the user could have given in its place."""
-    found = settings()
+    found = settings(key) if key == "cluster" else settings()  # the cluster is the same for each node id
     if not (found.options.get(key) or getattr(found, "path" if key == "serve" else key)):
         raise click.UsageError(
             f"give {instead}, or -c FILE with the settings of the node: the setting {key} is not known"
@@ -83,7 +84,7 @@ def app_of(kind: str, required: bool = True) -> Any:
 
     meta = click.get_current_context().meta
     try:
-        machines = meta["machines"] = meta.get("machines") or import_machines(settings())
+        machines = meta["machines"] = meta.get("machines") or import_machines(settings("state_machine", "kinds"))
     except ValueError as error:
         raise click.UsageError(str(error)) from None
     app = machines["kinds"].get(kind) if kind else machines["state_machine"]
@@ -95,4 +96,4 @@ def app_of(kind: str, required: bool = True) -> Any:
 
 def revision_of(given: int | None) -> int:
     """Returns ``--results-revision``, or else the option in the settings."""
-    return settings().options.get("results_revision", 0) if given is None else given
+    return settings("results_revision").options.get("results_revision", 0) if given is None else given

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import functools
 import json
+import shlex
 from collections.abc import Awaitable, Callable
 from dataclasses import asdict
 from typing import Any, Final
@@ -12,6 +13,7 @@ from typing import Any, Final
 import click
 
 from paxos import ConfigError, Members, PaxosError
+from paxos.cli.config_option import settings
 from paxos.cli.node_settings import REDIS
 from paxos.cli.output import columns, member_cells
 from paxos.cli.params import check_address, json_option, node_id, parse_nodes, parsed
@@ -100,12 +102,16 @@ def _advice(told: dict[str, Any], given: dict[str, Any]) -> list[str]:
     new = given.get("new")
     if not any(member["node_id"] == new and not member["incarnation"] for member in told["members"]):
         return []
-    named = [f"{member['node_id']}={member['address']}" for member in told["members"] if member["address"]]
+    context = click.get_current_context()
+    file = shlex.quote(str(context.meta["config"] or "node.toml"))
+    cluster = {} if context.params["at"] else settings("cluster").cluster  # --at may name another cluster
+    addresses = {member["node_id"]: member["address"] or cluster.get(member["node_id"]) for member in told["members"]}
+    named = [f"{node}={address}" for node, address in addresses.items() if address]
     known = len(named) == len(told["members"])
     there = ",".join(named if known else ["LIST", *named])
     where = "" if known else ". For LIST, give the cluster= of the other nodes"
     return [
-        f"now start node {new}, with an empty directory: paxos run node.toml --node-id {new} --cluster {there}{where}",
+        f"now start node {new}, with an empty directory: paxos run {file} --node-id {new} --cluster {there}{where}",
         "if the other nodes run your own program, run that instead, with the same id and cluster",
         f"if the other nodes have secret= or tls=, node {new} needs the same secret, or a certificate of its own",
         "a node with join= needs no list of the others, and may keep its directory from before a removal",

@@ -74,7 +74,7 @@ class Settings:
         Options(**self.options)
         if REDIS in (self.databases or ()):
             raise ConfigError(f"databases: {REDIS!r} is the group of the Redis service: choose another name")
-        if self.node_id and self.cluster:
+        if self.node_id in self.cluster:
             config.parse_cluster(self.node_id, self.cluster)
             if self.redis and _same_port(self.redis.bind, self.bind or self.cluster[self.node_id]):
                 raise ConfigError(
@@ -244,7 +244,8 @@ def _from_file(file: Path) -> Iterator[tuple[str, _Given]]:
     except OSError as error:
         raise ConfigError(f"the file of settings {file} cannot be read: {error.strerror}") from None
     except ValueError as error:
-        raise ConfigError(f"{file} is no TOML file: {error}") from None
+        advice = "Write texts in quotes, and true and false in lower case"
+        raise ConfigError(f"{file} is no TOML file: {error}. {advice}") from None
     for key, value in found.items():
         if key in _TABLES and isinstance(value, dict):
             for name, inner in value.items():
@@ -269,14 +270,27 @@ def _from_environment() -> Iterator[tuple[str, _Given]]:
 
 def load(file: Path | None, flags: Mapping[str, str] | None = None) -> Settings:
     """Reads the file, the environment, and ``flags``, which has texts by their keys. Raises ConfigError."""
+    return parse(file, read(file, flags))
+
+
+def read(file: Path | None, flags: Mapping[str, str] | None) -> dict[str, _Given]:
+    """Returns what the sources give, and checks only the keys. Raises ConfigError."""
     given = dict(_from_file(file) if file else ()) | dict(_from_environment())
     given |= {key: _Given(text, "the command line") for key, text in (flags or {}).items()}
     for key, each in given.items():
         if key not in KEYS:
-            raise ConfigError(f"{each.source} has the unknown setting {key}. The nearest known one is {_nearest(key)}")
+            nearest = _nearest(key)
+            if each.source == str(file) and key.partition(".")[2] == nearest:  # a line was added at the end
+                nearest += ", which belongs above the first table"
+            raise ConfigError(f"{each.source} has the unknown setting {key}. The nearest known one is {nearest}")
         if key in _TABLES:
             inner = ", ".join(name for name in sorted(KEYS) if name.startswith(f"{key}."))
             raise ConfigError(f"{each.source}: {key} is a table, with the keys {inner}")
+    return given
+
+
+def parse(file: Path | None, given: Mapping[str, _Given]) -> Settings:
+    """Checks the values that :func:`read` has returned. Raises ConfigError."""
     node_id = given["node_id"].parse("node_id", 0) if "node_id" in given else 0
     values: dict[str, Any] = {}
     for key, each in given.items():
@@ -298,6 +312,9 @@ def settings_options(*needed: str) -> Callable[[Callable[..., Any]], Callable[..
                 settings = load(file, flags | dict(map(split_pair, pairs)))
                 for key in needed:
                     settings.need(key)
+                # Only a start needs this. Other commands must find a new member that the file does not name yet.
+                if settings.node_id and settings.cluster:
+                    config.parse_cluster(settings.node_id, settings.cluster)
             except ConfigError as error:
                 raise click.UsageError(str(error)) from None
             return command(settings=settings, **given)

@@ -137,7 +137,7 @@ cdef void refuse(Native *n, Conn *conn, int reason, const Frame *frame) noexcept
         snprintf(text, sizeof(text), "node %u has not formed or joined a cluster yet", h.options.node)
     elif reason == REFUSE_NOT_MEMBER and hello.to == 0:
         snprintf(text, sizeof(text), "node %u lets no node join without TLS. Give all nodes secret= or tls=. If you trust "
-                 "the whole network, give the members insecure=True or --insecure", h.options.node)
+                 "the whole network, give the members insecure=True", h.options.node)
     elif reason == REFUSE_NOT_FOR_ME:
         snprintf(text, sizeof(text), "this is node %u: compare the cluster= settings", h.options.node)
     elif reason == REFUSE_OTHER_CLUSTER:

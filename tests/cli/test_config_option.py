@@ -79,11 +79,35 @@ def test_one_file_serves_all_commands(run: Run, monkeypatch: pytest.MonkeyPatch)
     assert "nothing listens" in run(f"inspect state {CONFIG} --at unix:other", 1), (
         "this machine's data is another node's"
     )
-    assert "77" in run(f"inspect state {CONFIG} --group eu --backup saved")
+    assert "77" in run(f"inspect state -c {FILE} --group eu --backup saved")
     assert "good" in run(f"inspect verify {CONFIG}")
     assert "watermark" in run(f"inspect log {CONFIG}")
     assert "PASSED" in run(f"inspect rehearse {CONFIG} --kind bank")
-    assert list(json.loads(run(f"backup restore saved {CONFIG} --to new --json"))["directories"]) == ["1"]
+    assert "PASSED" in run(f"inspect rehearse etc/1 -c {FILE} --kind bank")
+    assert list(json.loads(run(f"backup restore saved -c {FILE} --to new --json"))["directories"]) == ["1"]
+
+
+def test_the_advice_for_a_new_member_is_a_whole_command(run: Run) -> None:
+    with opened("") as node:
+        node.wait_ready(DEADLINE)
+        old, new = load(FILE, {"node_id": "1"}).cluster[1], f"127.0.0.1:{free_port()}"
+        advice = run(f"member add 2 {new} --observer {CONFIG}")
+        assert f"paxos run {FILE} --node-id 2 --cluster 1={old},2={new}\n" in advice
+
+
+def test_only_a_start_needs_the_node_in_cluster(run: Run) -> None:
+    """A new member gets its address from --cluster, and the file does not have it yet."""
+    FILE.write_text('cluster.2 = "a:1"\npath = "{node_id}"\nredis.bind = "a:2"')
+    assert "1.sock: nothing listens" in run(f"status {CONFIG}", 1)
+    for line in f"run {FILE} --node-id 1", f"doctor {CONFIG}":
+        assert "node_id=1 is not in cluster" in run(line, 2)
+
+
+@pytest.mark.parametrize("flag", ["--app ", "--set kinds=shop="])
+def test_a_class_that_needs_arguments_is_a_wrong_setting(run: Run, flag: str) -> None:
+    Path("needy.py").write_text("import paxos\nclass Shop(paxos.Replicated):\n    def __init__(self, rate): ...")
+    error = run(f"run --node-id 1 --cluster 1=127.0.0.1:1 --path /dev/null/data {flag}needy:Shop", 2)
+    assert "'rate'. Name a function" in error
 
 
 def test_the_login_comes_from_the_settings_only_for_their_node(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -139,7 +139,7 @@ def test_a_stranger_cannot_join(site: Site, caplog: pytest.LogCaptureFixture) ->
 
 def test_without_tls_the_cluster_needs_insecure(site: Site) -> None:
     first = site.first(insecure=False)
-    with pytest.raises(paxos.ChangeRefused, match=r"lets no node join without TLS.*insecure=True"):
+    with pytest.raises(paxos.ChangeRefused, match=r"lets no node join without TLS.*insecure=True$"):
         site.open(2, join=1, insecure=True)
     first.close()
     site.first(insecure=True)
