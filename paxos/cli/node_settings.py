@@ -74,12 +74,9 @@ class Settings:
         Options(**self.options)
         if REDIS in (self.databases or ()):
             raise ConfigError(f"databases: {REDIS!r} is the group of the Redis service: choose another name")
-        if self.node_id in self.cluster:
-            config.parse_cluster(self.node_id, self.cluster)
-            if self.redis and _same_port(self.redis.bind, self.bind or self.cluster[self.node_id]):
-                raise ConfigError(
-                    f"redis.bind={self.redis.bind} is also the address for other nodes: give another port"
-                )
+        own = self.bind or self.cluster.get(self.node_id)
+        if self.redis and own and _same_port(self.redis.bind, own):
+            raise ConfigError(f"redis.bind={self.redis.bind} is also the address for other nodes: give another port")
 
     def need(self, key: str) -> Any:
         """Returns the value of a key. Raises ConfigError if no source has given it."""

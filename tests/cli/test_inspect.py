@@ -122,6 +122,10 @@ class Storing(Words):
 RECIPES = {0: Dict, 1: Counter}
 
 
+def broken_factory() -> None:
+    raise KeyError("DATABASE_URL")
+
+
 def app(name: str) -> list[str]:
     return ["--app", f"{__name__}:{name}"]
 
@@ -421,7 +425,7 @@ def test_a_second_attempt_of_a_batch_is_marked() -> None:
         ([*app("Shop"), "--at", "unix:/no/such/socket"], 1, "a running node"),
         ([*app("Shop"), "--backup", __file__], 1, "this is no backup"),
         ([*app("Shop"), "--path", Path(__file__).parent], 1, "not a data directory"),
-        ([*app("app"), "--at", "h:1"], 1, "cannot be made"),
+        ([*app("broken_factory"), "--at", "h:1"], 1, "cannot be made"),
         ([*app("Storing"), "--at", "h:1"], 1, "stores its state itself"),
         (["--app", "paxos.sql:Database", "--at", "h:1"], 1, "`paxos sql`"),
     ],
