@@ -376,6 +376,8 @@ class _Connection(asyncio.BufferedProtocol):
                 raise AccessDenied(why + (": give connect() user= and password=" if self.user is NOBODY else ""))
             if call.right not in FOR_PROGRAMS and (words[3], words[6:]) != (b"BACKUP", [b"NEXT"]):
                 group = [b"GROUP", words[2].partition(b"\0")[0]] if words[2] else []
+                if (verb := VERBS.get(words[3].decode())) and words[5:]:  # padding must hide no argument from the log
+                    words[5] = msgspec.json.encode(verb.parse(words[5]))
                 self._log(words[3], *group, *words[5:])
             if words[2] and call.right != EVERYBODY:  # a stranger must not learn which groups exist
                 self._call_named(reply, words)

@@ -20,6 +20,7 @@ import paxos
 from kv_certificates import certificate
 from nodes import DEADLINE, book
 from paxos.cli import main
+from paxos.kv import KvStateMachine
 from paxos.recipes import Dict
 from paxos.rpc import rights
 from paxos.server import endpoint, server, strangers, tls_transport
@@ -306,3 +307,18 @@ def test_strangers_have_limits(monkeypatch: pytest.MonkeyPatch) -> None:
         assert b"has waited longest" in until_closed(oldest)
         monkeypatch.setattr(strangers, "SECONDS", 0.01)
         assert b"must authenticate within" in until_closed(dial())
+
+
+def test_padding_hides_no_argument_from_the_log(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    caplog.set_level("INFO", "paxos")
+    monkeypatch.setattr("paxos.rpc.verbs.Verb.encode", lambda *_: b'{"keys":5' + b" " * 2000 + b',"keys":1}')
+    at = f"unix:{tmp_path}/s"
+    with (
+        paxos.SyncNode.open(tmp_path / "1", node_id=1, cluster=book(1), state_machine=KvStateMachine, serve=at) as node,
+        paxos.connect_sync(at, timeout=DEADLINE) as client,
+    ):
+        node.wait_ready(DEADLINE)
+        client.admin.set_key_limit(5, timeout=DEADLINE)
+    assert 'SETKEYLIMIT {"keys":1}' in caplog.text
