@@ -302,7 +302,7 @@ def drop(group: str, force: bool, at: Target, timeout: float) -> None:
 
     async def work(client: Operator) -> None:
         if not force:
-            way_out = "Only a group that is lost for good needs a drop, by force. Restart all nodes after that"
+            way_out = "Only a group that is lost for good needs a drop, by force. Restart a node after that"
             await protect_keys(client, group, way_out)
         await client.drop_group(group, force=force, timeout=timeout)
 

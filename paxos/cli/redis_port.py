@@ -62,23 +62,42 @@ class RedisPort:
             self.socket.close()
             raise
 
-    async def start(self, node: paxos.Node) -> KvServer:
+    async def start(self, node: paxos.Node) -> None:
         """Begins to serve. Until the group of the keys exists, commands with keys get the error ``UNAVAILABLE``."""
-        server = KvServer(
+        settings = self._settings
+        if settings.options.get("metrics") and not (settings.state_machine or settings.kinds or settings.databases):
+            from paxos.metrics.health import require_group  # other nodes need not load prometheus_client
+
+            require_group(node, REDIS)
+        self._server = KvServer(
             node,
             group=node.group(REDIS),
             timeout=self._redis.timeout,
-            max_value=self._settings.options.get("max_value", DEFAULTS.max_value),
+            max_value=settings.options.get("max_value", DEFAULTS.max_value),
             max_clients=self._max_clients,
             reads=self._redis.reads,
             access=self._redis,
         )
-        await server.start(sock=self.socket)
-        return server
+        await self._server.start(sock=self.socket.dup())  # the port outlives this server
+
+    async def close(self) -> None:
+        """Stops listening, and ends all connections."""
+        self.socket.close()
+        await self._server.close()
 
     async def look_after(self, node: paxos.Node) -> None:
+        """Keeps up the group of the keys. After a drop, serves the next group with its name."""
+        while True:
+            await _made(node)
+            async with asyncio.TaskGroup() as tasks:
+                offering = tasks.create_task(self._offer(self._server.batcher.group))
+                await _dropped(self._server.batcher.group)
+                offering.cancel()
+            await self._server.close()  # a WATCH of its clients would mean something else in the next group
+            await self.start(node)
+
+    async def _offer(self, group: paxos.Group) -> None:
         """Tells the group of the keys the memory and the address of this node, and the length of leases."""
-        group = node.group(REDIS)
         host, port = parse_address(self._redis.bind)
         if reachable_from(host) == "nowhere":  # clients use the name that the other nodes use
             host, _ = parse_address(self._settings.cluster[self._settings.node_id])
@@ -91,6 +110,25 @@ class RedisPort:
             except paxos.PaxosError as error:  # the group may return from other nodes
                 logger.debug("the group of the keys does not run on this node: %s", error)
             await asyncio.sleep(WATCH_PERIOD)
+
+
+async def _made(node: paxos.Node) -> None:
+    """Waits until the node knows a group for the keys."""
+    async for _ in node.admin.group_changes():
+        if any(info.name == info.kind == REDIS and not info.dropping for info in await node.groups()):
+            return
+
+
+async def _dropped(group: paxos.Group) -> None:
+    """Waits until the group of a handle is dropped."""
+    while True:
+        await asyncio.sleep(WATCH_PERIOD)
+        try:
+            await group.wait_ready()
+        except paxos.UnknownGroup:
+            return
+        except paxos.PaxosError as error:
+            logger.debug("the group of the keys is not ready: %s", error)
 
 
 async def open_port(settings: Settings, redis: RedisSettings) -> RedisPort:

@@ -63,13 +63,13 @@ async def serve(settings: Settings, machines: dict[str, Any], say: Say, stop: as
                 for name in missing:
                     node.group(name)  # raises ConfigError if the name is not valid
                 if port:
-                    stack.push_async_callback((await port.start(node)).close)
-                await keep_running(node, settings, (stop, again), _get_ready(node, settings, missing, port, say))
+                    await port.start(node)
+                    stack.push_async_callback(port.close)
+                upkeep = [port.look_after(node)] if port else []
+                await keep_running(node, settings, (stop, again), _get_ready(node, settings, missing, say), *upkeep)
 
 
-async def _get_ready(
-    node: paxos.Node, settings: Settings, missing: dict[str, str], port: redis_port.RedisPort | None, say: Say
-) -> None:
+async def _get_ready(node: paxos.Node, settings: Settings, missing: dict[str, str], say: Say) -> None:
     """Makes the groups in ``missing``, which has their kinds, and empties it. Then says that the node is ready."""
     loop = asyncio.get_running_loop()
     tell_at = loop.time() + _TELL_EVERY
@@ -84,14 +84,13 @@ async def _get_ready(
             if loop.time() >= tell_at:
                 tell_at = loop.time() + _TELL_EVERY
                 logger.warning("the group %r is not made yet. This node tries again: %s", name, error)
+            missing[name] = missing.pop(name)  # a name that is taken must not hold up the other groups
             await asyncio.sleep(_AGAIN)
     redis = f", and for Redis clients at {settings.redis.bind}" if settings.redis else ""
     say(
         f"paxos: node {settings.node_id} is ready at {settings.serve}{redis}, "
         f"log writes: {(await node.status()).log_mode}, data: {settings.path}"
     )
-    if port:
-        await port.look_after(node)
 
 
 @click.command(

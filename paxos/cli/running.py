@@ -174,10 +174,10 @@ async def until(ends: Sequence[asyncio.Event], work: Coroutine[Any, Any, T]) -> 
 async def keep_running(
     node: paxos.Node, settings: Settings, ends: Sequence[asyncio.Event], *beside: Coroutine[Any, Any, None]
 ) -> None:
-    """Watches the node, and runs the tasks ``beside``, until one of the events is set."""
+    """Watches the node, and runs the tasks ``beside``, until one of the events is set or a task raises an error."""
     tasks = [asyncio.create_task(work) for work in (_watch(node, settings), *beside)]
     try:
-        await until(ends, asyncio.Event().wait())
+        await until(ends, asyncio.wait(tasks, return_when=asyncio.FIRST_EXCEPTION))
         logger.info("stopping")
     finally:
         for task in tasks:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 from weakref import WeakKeyDictionary
@@ -13,7 +14,7 @@ from paxos.node.runtime import RUNTIMES, NodeRuntime
 from paxos.node.stopping import STOPS
 from paxos.node.survey import MAX_LAG
 
-__all__ = ["MAX_LAG", "Health", "health_in"]
+__all__ = ["MAX_LAG", "Health", "health_in", "require_group"]
 
 #: After its start, a node stops waiting for its groups if none of them gets ready for this number of seconds.
 PATIENCE: Final = 60.0
@@ -53,7 +54,24 @@ def health_in(snapshot: NodeSnapshot | None, runtime: NodeRuntime) -> Health:
     reason = _why_not_ready(snapshot.groups[0])
     if not reason and snapshot.has_kinds:
         reason = _starts.setdefault(runtime, _Start()).why_not_over(snapshot)
+    if not reason and (name := _required.get(runtime)):
+        reason = _why_not_ready_in(name, runtime)
     return Health(True, not reason, reason)
+
+
+def require_group(node: object, name: str) -> None:
+    """Lets a named group count for readiness like the first group. This is for a node that serves nothing else."""
+    if (runtime := RUNTIMES.get(node)) is not None:
+        _required[runtime] = name
+
+
+def _why_not_ready_in(name: str, runtime: NodeRuntime) -> str:
+    row = runtime.groups.table.find(name)
+    if row is not None and (group := runtime.groups.running.get(row.id)) is not None:
+        with suppress(NodeClosed):  # another thread has just dropped the group
+            reason = _why_not_ready(GroupSnapshot(group, runtime.reports))
+            return reason and f"group {name!r}: {reason}"
+    return f"group {name!r} does not run on this node"
 
 
 class _Start:
@@ -88,6 +106,7 @@ class _Start:
 
 
 _starts: WeakKeyDictionary[NodeRuntime, _Start] = WeakKeyDictionary()
+_required: WeakKeyDictionary[NodeRuntime, str] = WeakKeyDictionary()
 
 
 def _is_awaited(group: GroupSnapshot) -> bool:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import http.client
 import json
 import os
 import re
@@ -11,7 +13,7 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from pathlib import Path
 
 import pytest
@@ -219,6 +221,83 @@ def test_run_builds_its_state_again_after_a_value_was_skipped(tmp_path: Path, ca
         stop.set()
         await running
 
+    asyncio.run(body())
+
+
+@contextlib.asynccontextmanager
+async def running(tmp_path: Path, **flags: str) -> AsyncIterator[paxos.Client]:
+    """Runs the service of one node in this process, and yields a client."""
+    settings = load(None, {"node_id": "1", "cluster": f"1={book(1)[1]}", "path": f"{tmp_path}/1", **flags})
+    stop = asyncio.Event()
+    task = asyncio.create_task(serve(settings, {"kinds": {"redis": Poisoned, "sql": Shop}}, print, stop))
+    try:
+        async with await paxos.connect(settings.serve, timeout=DEADLINE) as client:
+            yield client
+    finally:
+        stop.set()
+        await task
+
+
+async def until_in_thread(condition: Callable[[], object]) -> None:
+    async with asyncio.timeout(DEADLINE):
+        while not await asyncio.to_thread(condition):
+            await asyncio.sleep(0.01)
+
+
+def test_the_redis_port_outlives_its_group_and_a_database_that_cannot_be_made(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def body() -> None:
+        async with running(tmp_path) as client:
+            await client.create_group("taken", kind="redis", timeout=DEADLINE)
+        (port,) = free_ports(1)
+        async with running(tmp_path, databases="taken", **{"redis.bind": f"127.0.0.1:{port}"}) as client:
+            with redis.Redis(port=port, socket_timeout=DEADLINE) as keys:
+                await asyncio.to_thread(set_until_ready, keys, "old", "1")
+                await client.drop_group("redis", timeout=DEADLINE)
+                await client.create_group("redis", kind="redis", timeout=DEADLINE)  # as the start of another node does
+                await asyncio.to_thread(set_until_ready, keys, "new", "2")
+                assert await asyncio.to_thread(keys.mget, ["old", "new"]) == [None, b"2"]
+                await until_in_thread(lambda: keys.info("memory")["maxmemory"])
+
+    monkeypatch.setattr("paxos.cli.redis_port.WATCH_PERIOD", 0.01)
+    asyncio.run(body())
+
+
+@pytest.mark.parametrize(("databases", "status"), [("", 503), ("orders", 200)])
+def test_a_node_with_nothing_but_keys_is_not_ready_without_them(tmp_path: Path, databases: str, status: int) -> None:
+    port, metrics = free_ports(2)
+
+    def readyz() -> int:
+        with contextlib.closing(http.client.HTTPConnection("127.0.0.1", metrics, timeout=DEADLINE)) as page:
+            page.request("GET", "/readyz")
+            return page.getresponse().status
+
+    async def body() -> None:
+        flags = {"redis.bind": f"127.0.0.1:{port}", "metrics": f"127.0.0.1:{metrics}", "databases": databases}
+        async with running(tmp_path, **flags) as client:
+            group = await client.create_group("redis", kind="redis", timeout=DEADLINE)
+            await until_in_thread(lambda: readyz() == 200)
+            with pytest.raises(paxos.OutcomeUnknown):
+                await group.propose(encode_set(b"k", b"poison", 0), timeout=DEADLINE)
+            assert await asyncio.to_thread(readyz) == status
+            await client.drop_group("redis", force=True, timeout=DEADLINE)
+            assert await asyncio.to_thread(readyz) == status
+
+    asyncio.run(body())
+
+
+def test_run_ends_if_its_upkeep_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def fail(*_: object) -> None:
+        raise ZeroDivisionError
+
+    async def body() -> None:
+        settings = load(None, {"node_id": "1", "cluster": f"1={book(1)[1]}", "path": f"{tmp_path}/1"})
+        task = asyncio.create_task(serve(settings, {"state_machine": Shop}, print, asyncio.Event()))
+        await until(task.done, "the service ends")
+        assert isinstance(task.exception(), ZeroDivisionError)
+
+    monkeypatch.setattr("paxos.cli.run._get_ready", fail)
     asyncio.run(body())
 
 
