@@ -92,7 +92,7 @@ class Proposing:
     async def _failed(self, error: Exception, empty: bool) -> None:
         """Waits until it is time for the next attempt. ``empty``: the call has proposed nothing but the empty record."""
         if empty and isinstance(error, OutcomeUnknown):
-            error = NotAvailable(_NO_MAJORITY)
+            error = self.group.state.refusal(None) or NotAvailable(_NO_MAJORITY)
         group, tasks = self.group, self.node.tasks
         pause = self.retry.after(error, group.engine.now() / 1e9, final=group.state.refusal(None) is not None)
         over: Future[None] = Future()

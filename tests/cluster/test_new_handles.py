@@ -212,3 +212,19 @@ def test_a_client_remembers_only_the_last_names_and_no_unknown_one(monkeypatch: 
 
     monkeypatch.setattr(link, "_MOST_KNOWN", 3)
     simulate(story)
+
+
+def test_a_drop_during_the_first_write_does_not_look_like_a_lost_majority() -> None:
+    async def story(sim: SimCluster) -> None:
+        await create(sim)
+        await sim.crash(3)  # the next process must propose an empty record, to learn the time of the group
+        handle = (await sim.start(3)).group("a")
+        await handle.read(Witness.epoch())
+        sim.partition([1, 2], [3])
+        write = asyncio.ensure_future(handle.execute(Witness.write(), timeout=60))
+        await sim.node(1).drop_group("a", timeout=30)
+        sim.heal()
+        with pytest.raises(paxos.UnknownGroup):
+            await write
+
+    simulate(story, 3)
