@@ -402,14 +402,14 @@ def test_an_unknown_manifest_version_is_named_in_the_error(store: CheckpointStor
 def test_unsafe_paths_are_refused(path: str) -> None:
     good = manifest_of(replace(entry_of(b""), path="a"))
     assert Manifest.decode(good.encode()) == good
-    with pytest.raises(StorageError, match="no valid name|UTF-8"):
+    with pytest.raises(StorageError, match=r"no valid name|UTF-8"):
         manifest_of(replace(entry_of(b""), path=path)).encode()
     data = good.encode()
     raw = path.encode("utf-8", "surrogateescape")
     at = data.rindex(struct.pack("<IH", 1, 1))
     forged = data[: at + 4] + struct.pack("<H", len(raw)) + data[at + 6 : -1] + raw
     forged = resealed(forged[:8] + struct.pack("<I", len(forged)) + forged[12:])
-    with pytest.raises(DamagedCheckpoint, match="no valid name|UTF-8"):
+    with pytest.raises(DamagedCheckpoint, match=r"no valid name|UTF-8"):
         Manifest.decode(forged)
 
 
