@@ -74,6 +74,8 @@ class Settings:
         Options(**self.options)
         if REDIS in (self.databases or ()):
             raise ConfigError(f"databases: {REDIS!r} is the group of the Redis service: choose another name")
+        if taken := self.kinds.keys() & {SQL, REDIS}:
+            raise ConfigError(f"kinds.{min(taken)} is built in: give your kind another name")
         own = self.bind or self.cluster.get(self.node_id)
         if self.redis and own and _same_port(self.redis.bind, own):
             raise ConfigError(f"redis.bind={self.redis.bind} is also the address for other nodes: give another port")

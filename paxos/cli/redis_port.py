@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import itertools
 import logging
 import resource
@@ -12,9 +13,10 @@ import paxos
 from paxos.cli.node_settings import REDIS, RedisSettings, Settings
 from paxos.cli.running import WATCH_PERIOD, raise_file_limit
 from paxos.config import DEFAULTS, own_name_known, parse_address, reachable_from
-from paxos.kv import KvServer, offer_memory
+from paxos.kv import KvServer
 from paxos.kv.access import RedisGate
 from paxos.kv.cluster import offer_address
+from paxos.kv.memory import lower_memory_limit
 from paxos.kv.server import MAX_CLIENTS
 from paxos.server.listener import listen
 
@@ -71,7 +73,7 @@ class RedisPort:
             require_group(node, REDIS)
         self._server = KvServer(
             node,
-            group=node.group(REDIS),
+            group=lambda: _group_of_keys(node),
             timeout=self._redis.timeout,
             max_value=settings.options.get("max_value", DEFAULTS.max_value),
             max_clients=self._max_clients,
@@ -88,47 +90,40 @@ class RedisPort:
     async def look_after(self, node: paxos.Node) -> None:
         """Keeps up the group of the keys. After a drop, serves the next group with its name."""
         while True:
-            await _made(node)
-            async with asyncio.TaskGroup() as tasks:
-                offering = tasks.create_task(self._offer(self._server.batcher.group))
-                await _dropped(self._server.batcher.group)
-                offering.cancel()
+            async for _ in node.admin.group_changes():
+                with contextlib.suppress(paxos.UnknownGroup):
+                    group = self._server.batcher.group
+                    break
+            else:
+                return  # the node is closed
+            await self._offer(group)
             await self._server.close()  # a WATCH of its clients would mean something else in the next group
             await self.start(node)
 
     async def _offer(self, group: paxos.Group) -> None:
-        """Tells the group of the keys the memory and the address of this node, and the length of leases."""
+        """Tells the group of the keys the memory and the address of this node, and the length of leases, until its drop."""
         host, port = parse_address(self._redis.bind)
         if reachable_from(host) == "nowhere":  # clients use the name that the other nodes use
             host, _ = parse_address(self._settings.cluster[self._settings.node_id])
         lease = (self._redis.lease or _LEASE) if self._redis.reads == "lease" else 0.0
-        await offer_memory(group)
-        await offer_address(group, host, port)
         while True:
             try:
+                await group.wait_ready()
+                await lower_memory_limit(group)
+                await offer_address(group, host, port)
                 await _set_lease(group, lease)
-            except paxos.PaxosError as error:  # the group may return from other nodes
-                logger.debug("the group of the keys does not run on this node: %s", error)
+            except paxos.UnknownGroup:
+                return
+            except paxos.PaxosError as error:  # the group may get a leader, or return from other nodes
+                logger.debug("the group of the keys is not ready: %s", error)
             await asyncio.sleep(WATCH_PERIOD)
 
 
-async def _made(node: paxos.Node) -> None:
-    """Waits until the node knows a group for the keys."""
-    async for _ in node.admin.group_changes():
-        if any(info.name == info.kind == REDIS and not info.dropping for info in await node.groups()):
-            return
-
-
-async def _dropped(group: paxos.Group) -> None:
-    """Waits until the group of a handle is dropped."""
-    while True:
-        await asyncio.sleep(WATCH_PERIOD)
-        try:
-            await group.wait_ready()
-        except paxos.UnknownGroup:
-            return
-        except paxos.PaxosError as error:
-            logger.debug("the group of the keys is not ready: %s", error)
+def _group_of_keys(node: paxos.Node) -> paxos.Group:
+    """Returns the group of the keys, or raises UnknownGroup. Redis commands could stop a group of another kind."""
+    if not any(info.name == info.kind == REDIS and not info.dropping for info in node.groups().result()):
+        raise paxos.UnknownGroup(f"this node knows no group {REDIS!r} of the kind {REDIS!r} yet: see its log")
+    return node.group(REDIS)
 
 
 async def open_port(settings: Settings, redis: RedisSettings) -> RedisPort:

@@ -70,7 +70,7 @@ async def serve(settings: Settings, machines: dict[str, Any], say: Say, stop: as
 
 
 async def _get_ready(node: paxos.Node, settings: Settings, missing: dict[str, str], say: Say) -> None:
-    """Makes the groups in ``missing``, which has their kinds, and empties it. Then says that the node is ready."""
+    """Makes the groups in ``missing``, which has their kinds, and empties it. Then says whether the node is ready."""
     loop = asyncio.get_running_loop()
     tell_at = loop.time() + _TELL_EVERY
     while missing:
@@ -87,9 +87,11 @@ async def _get_ready(node: paxos.Node, settings: Settings, missing: dict[str, st
             missing[name] = missing.pop(name)  # a name that is taken must not hold up the other groups
             await asyncio.sleep(_AGAIN)
     redis = f", and for Redis clients at {settings.redis.bind}" if settings.redis else ""
+    status = await node.status()
+    state = "applies no values of its class (see its log), but listens" if status.state_machine_error else "is ready"
     say(
-        f"paxos: node {settings.node_id} is ready at {settings.serve}{redis}, "
-        f"log writes: {(await node.status()).log_mode}, data: {settings.path}"
+        f"paxos: node {settings.node_id} {state} at {settings.serve}{redis}, "
+        f"log writes: {status.log_mode}, data: {settings.path}"
     )
 
 

@@ -15,6 +15,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Sequence
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from paxos import Consistency, OutcomeUnknown, PartialOutcome, PaxosError, Refused
@@ -56,21 +57,26 @@ def error_reply(error: BaseException) -> ErrorReply:
 class Batcher:
     """Passes the commands of all connections to one group."""
 
-    def __init__(self, group: Group, timeout: float, reads: Consistency) -> None:
-        self.group = group
+    def __init__(self, find: Callable[[], Group], timeout: float, reads: Consistency) -> None:
+        self._find = find
         self.proposer = _Calls(
-            lambda value: group.propose(value, timeout=timeout),
-            lambda values: group.propose_many(values, timeout=timeout),
+            lambda value: self.group.propose(value, timeout=timeout),
+            lambda values: self.group.propose_many(values, timeout=timeout),
             OutcomeUnknown,
         )
         # A failed read changes nothing. So its outcome is never unknown, and the client gets a plain error.
         self.reader = _Calls(
-            lambda query: group.read(query, consistency=reads, timeout=timeout),
-            lambda queries: group.read_many(queries, consistency=reads, timeout=timeout),
+            lambda query: self.group.read(query, consistency=reads, timeout=timeout),
+            lambda queries: self.group.read_many(queries, consistency=reads, timeout=timeout),
             lambda words: ErrorReply(f"ERR {words}"),
             reads=True,
             repeat=None if reads == "stale" else lambda caller, queries: _InLog(self.proposer, caller, queries),
         )
+
+    @cached_property
+    def group(self) -> Group:
+        """The first group that ``find`` has returned. Until then, each use raises the error of ``find``."""
+        return self._find()
 
     def submit(self, caller: Caller, commands: list[bytes], size: int) -> Transaction | None:
         """Takes a batch. If it has both reads and writes, returns the transaction that they became."""

@@ -10,12 +10,9 @@ see :func:`offer_address`.
 
 from __future__ import annotations
 
-import asyncio
-import logging
 from binascii import crc_hqx
 from typing import TYPE_CHECKING, Final, cast
 
-from paxos import NodeClosed, PaxosError
 from paxos.config import address_text, parse_address
 from paxos.kv import values as v
 from paxos.kv.client_state import Service
@@ -23,8 +20,6 @@ from paxos.kv.resp import Map, Reply
 
 if TYPE_CHECKING:
     from paxos import Group
-
-logger = logging.getLogger("paxos")
 
 ALL_SLOTS: Final = (0, 16383)
 
@@ -37,23 +32,13 @@ def slot_of(key: bytes) -> int:
     return crc_hqx(key, 0) % 16384
 
 
-async def offer_address(group: Group, host: str, port: int, retry: float = 1.0) -> None:
-    """Tells all nodes the address at which this node serves clients. Tries again every ``retry`` seconds until that
-    succeeds."""
+async def offer_address(group: Group, host: str, port: int) -> None:
+    """Tells all nodes the address at which this node serves clients. Raises the errors of a proposal."""
     address = address_text(host, port).encode()
-    while True:
-        try:
-            await group.wait_ready()
-            own = (await group.status()).node_id
-            known = cast("Map", await group.read(v.encode_bare(v.OP_ADDRESS)))
-            if (own, address) not in known.pairs:
-                await group.propose(v.encode_address(own, address))
-            return
-        except NodeClosed:
-            return
-        except PaxosError as error:
-            logger.debug("the address for clients was not written yet: %s", error)
-            await asyncio.sleep(retry)
+    own = (await group.status()).node_id
+    known = cast("Map", await group.read(v.encode_bare(v.OP_ADDRESS)))
+    if (own, address) not in known.pairs:
+        await group.propose(v.encode_address(own, address))
 
 
 async def _serving(server: Service) -> list[tuple[int, str, int]]:

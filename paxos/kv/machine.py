@@ -16,9 +16,10 @@ nothing. If the clocks of this node say that a key is due, the answer is :class:
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from typing import Final
 
-from paxos import SnapshotReader, SnapshotWriter, StateMachine
+from paxos import InvalidValue, SnapshotReader, SnapshotWriter, StateMachine
 from paxos.kv import values as v
 from paxos.kv._fast_path import apply_sets, read_gets
 from paxos.kv._order import Order, place_of
@@ -65,6 +66,15 @@ def parse_int64(text: bytes | bytearray) -> int | None:
         return None
     number = int(text)
     return number if v.INT64_MIN <= number <= v.INT64_MAX else None
+
+
+def _of_later_release(value: bytes) -> str:
+    """Describes a value that only a newer release may know. For other values, the text is empty."""
+    if value and value[0] != v.VERSION:
+        return f"a key-value command of encoding {value[0]}, this release knows {v.VERSION}"
+    if len(value) > 1 and value[1] > v.NEWEST:
+        return f"the key-value operation {value[1]}, this release knows those up to {v.NEWEST}"
+    return ""
 
 
 class KvStateMachine(StateMachine):
@@ -222,16 +232,19 @@ class KvStateMachine(StateMachine):
     def _unknown(self, instance: int, value: bytes) -> Reply:
         """Returns the reply to a value that is no command. Stops the node if a newer release may know the command,
         because other nodes may execute it."""
-        if value and value[0] != v.VERSION:
-            what, known = f"a key-value command of encoding {value[0]}", f"{v.VERSION}"
-        elif len(value) > 1 and value[1] > v.NEWEST:
-            what, known = f"the key-value operation {value[1]}", f"those up to {v.NEWEST}"
-        else:
-            return MALFORMED
-        raise UnsupportedValue(
-            f"instance {instance} holds {what}, this release knows {known}: install the release that wrote it on this "
-            "node"
-        )
+        if later := _of_later_release(value):
+            raise UnsupportedValue(f"instance {instance} holds {later}: install the release that wrote it on this node")
+        return MALFORMED
+
+    def _paxos_check_client(self, values: Sequence[bytes]) -> None:
+        """Refuses the values of a client that would stop all nodes. ``validate`` would cost the Redis port its fast path."""
+        for value in values:
+            commands = [value]
+            if value[:2] == bytes([v.VERSION, v.OP_EXEC]):
+                with suppress(v.MalformedValue):  # this only gives an error reply
+                    commands += v.decode_exec(value)[3]
+            for later in filter(None, map(_of_later_release, commands)):
+                raise InvalidValue(f"{value[:40]!r} holds {later}: use the Redis port. Nothing of this batch was done")
 
     def read(self, query: bytes) -> object:
         """Answers one read-only command; see :meth:`read_batch`."""

@@ -47,21 +47,24 @@ def _group_limits(root: Path) -> Iterator[int]:
                 yield int(text)
 
 
+async def lower_memory_limit(group: Group) -> None:
+    """Is one attempt of :func:`offer_memory`."""
+    limit = available_memory() // SHARE
+    _, now, fixed, *_ = cast("list[int]", await group.read(encode_bare(OP_MEMORY)))
+    if not fixed and (limit < now or not now):
+        await group.propose(encode_maxmemory(limit, fixed=False))
+        logger.info("the memory limit for the data is at most %d bytes (CONFIG SET maxmemory changes it)", limit)
+
+
 async def offer_memory(group: Group, retry: float = 1.0) -> None:
     """Lowers the memory limit of the group that has the keys, if this node has too little memory for this limit.
 
     Tries again every ``retry`` seconds until the proposal succeeds.
     """
-    limit = available_memory() // SHARE
     while True:
         try:
             await group.wait_ready()
-            _, now, fixed, *_ = cast("list[int]", await group.read(encode_bare(OP_MEMORY)))
-            if not fixed and (limit < now or not now):
-                await group.propose(encode_maxmemory(limit, fixed=False))
-                logger.info(
-                    "the memory limit for the data is at most %d bytes (CONFIG SET maxmemory changes it)", limit
-                )
+            await lower_memory_limit(group)
             return
         except NodeClosed:
             return

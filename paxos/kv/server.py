@@ -11,7 +11,7 @@ import asyncio
 import logging
 import socket
 import time
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, cast
 
@@ -49,7 +49,7 @@ class KvServer:
     :param client_memory: largest number of bytes that all clients hold together, in unfinished and unanswered commands
         and in answers that they have not taken. Default: an eighth of the memory of this machine or container.
     :param reads: the consistency of read-only commands.
-    :param group: the group of this node that has the keys. It need not exist yet. Default: the first group.
+    :param group: returns the group that has the keys, or raises UnknownGroup until it exists. Default: the first group.
     :param access: users and certificates. Default: all clients have all rights, but only on a loopback address.
     :raises ConfigError: a file of ``access`` is unusable.
     """
@@ -63,14 +63,14 @@ class KvServer:
         max_clients: int = MAX_CLIENTS,
         client_memory: int | None = None,
         reads: Consistency = "linearizable",
-        group: Group | None = None,
+        group: Callable[[], Group] | None = None,
         access: Access | None = None,
     ) -> None:
         self.gate = RedisGate(access)
         self.node: Node = node
         self.max_value = max_value
         self.clients = Clients(max_clients, client_memory or max(available_memory() // 8, 4 * max_value))
-        self.batcher = Batcher(group or node, timeout, reads)
+        self.batcher = Batcher(group or (lambda: node), timeout, reads)
         self._timeout = timeout
         self._renewing: asyncio.Task[None] | None = None
         self._started = time.monotonic()

@@ -337,9 +337,11 @@ class MembershipChanges:
             request.seen = request.seen or table.find(request.change.goes) is not None
             change = request.change
             row = table.find(change.node_id)
-            removed = self._groups.removed(true_from(data)) if change.kind is ChangeKind.JOIN and row is None else ()
+            unknown = row is None if change.kind is ChangeKind.JOIN else change.goes and not request.seen
+            removed = self._groups.removed(true_from(data)) if unknown else ()
             if removed is None:
                 continue  # the engine may know of a removal whose record is not applied yet
+            request.seen |= change.goes in removed  # a finished change may be repeated
             comes = not change.removes if row is None else row.departing and change.kind is ChangeKind.PROMOTE
             if comes and not self._groups.forgotten(change.node_id):
                 continue  # otherwise the groups would also let the new member go

@@ -608,7 +608,10 @@ def _identity(first: Group) -> Identity:
 
 def _machine(group: Group, machine: bytes, classes: bytes, values: Sequence[bytes]) -> int:
     """Returns the id of the state machine for a call. Raises TypeError if it does not take the calls of these classes."""
-    return group.proposals.choice.of_client(classes.decode().split(), bool(values), int(machine) if machine else None)
+    into = group.proposals.choice.of_client(classes.decode().split(), bool(values), int(machine) if machine else None)
+    if check := getattr(group.proposals.machines.get(into), "_paxos_check_client", None):  # see KvStateMachine
+        check(values)
+    return into
 
 
 def _propose(
@@ -660,7 +663,7 @@ def _keyed(
     classes: bytes,
     *words: bytes,
 ) -> None:
-    into = _machine(group, machine, classes, words)
+    into = _machine(group, machine, classes, words[len(words) // 2 :])  # the keys come first
     run_call(answering.keyed(_proposing(client, group, timeout), int(expiry), into, words), reply)
 
 

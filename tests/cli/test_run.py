@@ -30,7 +30,7 @@ from paxos.cli.processes import free_ports
 from paxos.cli.redis_port import _set_lease
 from paxos.cli.run import serve
 from paxos.kv import OK, KvServer, KvStateMachine
-from paxos.kv.values import OP_GET, encode_key, encode_set
+from paxos.kv.values import OP_GET, encode_exec, encode_key, encode_set
 
 pytestmark = pytest.mark.processes
 
@@ -113,7 +113,7 @@ def test_redis_clients_get_answers_before_the_group_of_the_keys_exists(tmp_path:
         options = {"node_id": 1, "cluster": book(1), "kinds": {"redis": KvStateMachine}}
         async with paxos.Node.open(tmp_path, **options) as node:
             await node.wait_ready(DEADLINE)
-            server = KvServer(node, group=node.group("redis"), timeout=DEADLINE)
+            server = KvServer(node, group=lambda: node.group("redis"), timeout=DEADLINE)
             assert "paxos_leader_id:0" in server.info(["paxos"])
             assert "UNAVAILABLE" in str(await server.log(encode_set(b"k", b"v", 0)))
             await (await node.create_group("redis", kind="redis", timeout=DEADLINE)).wait_ready(DEADLINE)
@@ -283,6 +283,63 @@ def test_a_node_with_nothing_but_keys_is_not_ready_without_them(tmp_path: Path, 
             assert await asyncio.to_thread(readyz) == status
             await client.drop_group("redis", force=True, timeout=DEADLINE)
             assert await asyncio.to_thread(readyz) == status
+
+    asyncio.run(body())
+
+
+def test_the_redis_port_leaves_a_group_of_another_kind_alone(tmp_path: Path) -> None:
+    async def body() -> None:
+        async with running(tmp_path) as client:
+            await client.create_group("redis", kind="sql", timeout=DEADLINE)
+        (port,) = free_ports(1)
+        async with running(tmp_path, **{"redis.bind": f"127.0.0.1:{port}"}) as client:
+            await client.group("redis").wait_ready(DEADLINE)
+            with redis.Redis(port=port, socket_timeout=DEADLINE) as keys:
+                for command in "SET k v", "GET k", "CLUSTER SLOTS", "CONFIG SET maxmemory 1gb":
+                    with pytest.raises(redis.ResponseError, match="no group 'redis' of the kind 'redis'"):
+                        await asyncio.to_thread(keys.execute_command, *command.split())
+                assert (await asyncio.to_thread(keys.info))["paxos_leader_id"] == 0
+                await client.drop_group("redis", timeout=DEADLINE)
+                await asyncio.to_thread(set_until_ready, keys, "k", "v")
+
+    asyncio.run(body())
+
+
+def test_a_client_cannot_stop_the_keys_with_a_value_of_a_later_release(tmp_path: Path) -> None:
+    good = encode_set(b"k", b"v", 0)
+
+    async def body() -> None:
+        async with running(tmp_path) as client:
+            group = await client.create_group("redis", kind="redis", timeout=DEADLINE)
+            for call in (
+                lambda value: group.execute(value, timeout=DEADLINE),
+                lambda value: group.execute(value, key="key", timeout=DEADLINE),
+                lambda value: group.propose(value, timeout=DEADLINE),
+                lambda value: group.propose_many([good, value], timeout=DEADLINE),
+            ):
+                for value in b"\xffgarbage", good[:1] + b"\xff", encode_exec(b"", True, {}, [good, b"\xff"]):
+                    with pytest.raises(paxos.InvalidValue, match="this release knows"):
+                        await call(value)
+            await group.execute(encode_exec(b"", True, {}, [good]), key="key", timeout=DEADLINE)
+            assert await group.read(encode_key(OP_GET, b"k"), timeout=DEADLINE) == b"v"
+
+    asyncio.run(body())
+
+
+def test_a_node_whose_class_applies_nothing_does_not_say_that_it_is_ready(tmp_path: Path) -> None:
+    async def body() -> None:
+        async with running(tmp_path) as client:
+            await client.create_group("db", kind="redis", timeout=DEADLINE)
+        settings = load(None, {"node_id": "1", "cluster": f"1={book(1)[1]}", "path": f"{tmp_path}/1"})
+        said: list[str] = []
+        stop = asyncio.Event()
+        machines = {"state_machine": Shop, "kinds": {"redis": Poisoned}}
+        task = asyncio.create_task(serve(settings, machines, said.append, stop))
+        await until(lambda: bool(said), "the node has started")
+        stop.set()
+        await task
+        assert "is ready" not in said[0]
+        assert "applies no values" in said[0]
 
     asyncio.run(body())
 

@@ -89,6 +89,8 @@ def test_a_relative_path_starts_where_it_was_written(tmp_path: Path) -> None:
         ("follow = 2", "is not a list"),
         ("log_level = 'loud'", "'loud' is not one of debug"),
         ("databases = ['redis']", "choose another name"),
+        ("kinds.redis = 'm:A'", "kinds.redis is built in"),
+        ("kinds.sql = 'm:A'", "kinds.sql is built in"),
         ("path = 1", "is not a text"),
         ("path = ''", "the value is empty"),
         ("path = '{node_id}'", "node_id is missing"),

@@ -14,8 +14,10 @@ import pytest
 import paxos
 from fleets import Fleet, Kept, run
 from nodes import DEADLINE, book, leader_of, until
+from paxos.kv import KvStateMachine
 from paxos.tasks.messages import ChangeDenied, ChangeDone, Message, RequestChange, decode, encode
 from ports import free_port
+from process_cluster import wait_until
 
 
 def test_a_cluster_grows_to_five_and_shrinks_while_clients_write(tmp_path: Path) -> None:
@@ -541,3 +543,20 @@ def test_a_sync_node_has_the_same_membership_calls(tmp_path: Path) -> None:
     finally:
         for node in nodes.values():
             node.close()
+
+
+@pytest.mark.parametrize("named_group", [False, True])
+def test_a_finished_replacement_or_removal_may_be_repeated(tmp_path: Path, named_group: bool) -> None:
+    addresses = book(2)
+    options = {"kinds": {"keys": KvStateMachine}, "mirror": False}
+    with paxos.SyncNode.open(tmp_path / "1", node_id=1, cluster={1: addresses[1]}, **options) as old:
+        old.wait_ready(DEADLINE)
+        if named_group:
+            old.create_group("keys", kind="keys", timeout=DEADLINE)
+        old.admin.replace(1, 2, addresses[2], timeout=DEADLINE)
+        with paxos.SyncNode.open(tmp_path / "2", node_id=2, cluster=addresses, **options) as new:
+            wait_until(lambda: new.members().ids == (2,), "node 1 has left")
+            assert new.admin.replace(1, 2, addresses[2], timeout=DEADLINE).voters == (2,)
+            assert new.admin.remove(1, timeout=DEADLINE).voters == (2,)
+            with pytest.raises(paxos.ChangeRefused, match="node 9 is no member"):
+                new.admin.replace(9, 2, addresses[2], timeout=DEADLINE)

@@ -305,7 +305,7 @@ class Service:
     async def ask(self, node: paxos.Node, line: str, reads: Any = "linearizable") -> Any:
         done: asyncio.Future[Sequence[object]] = asyncio.get_running_loop().create_future()
         caller = type("Caller", (), {"complete": staticmethod(done.set_result)})
-        Batcher(node, 1, reads).submit(caller, [encoded(line)], 0)
+        Batcher(lambda: node, 1, reads).submit(caller, [encoded(line)], 0)
         return (await done)[0]
 
 
