@@ -22,7 +22,6 @@ __all__ = [
     "PORTABLE",
     "boot_name",
     "clock_is_synchronized",
-    "cores",
     "defer_accept",
     "is_open_only_here",
     "keep_alive",
@@ -120,11 +119,6 @@ def defer_accept(listening: socket.socket, seconds: int) -> None:
 
 
 # -- processes
-
-
-def cores() -> int:
-    """Returns the number of processors that this process may use."""
-    return (os.cpu_count() or 1) if PORTABLE else len(os.sched_getaffinity(0))
 
 
 def _stat(process: int | str) -> list[bytes]:

@@ -82,7 +82,7 @@ class Retention:
         With ``unneeded``, the checkpoints may be very large. This function returns the state machines whose data the start does
         not need. Then call ``verify_rest``.
         """
-        self.store.clean(None if unneeded is None else self._remove_leftover)
+        self.store.clean(None if unneeded is None else partial(self._remove_later, "an unfinished checkpoint"))
         damaged: list[tuple[int, str]] = []
         for manifest in self.store.list():
             if signature is not None and manifest.signature.hex() != signature:
@@ -103,10 +103,10 @@ class Retention:
             self._alarms.sound("checkpoint-damaged", DAMAGED, instance, why, instance=instance)
             self.damaged.append(instance)
 
-    def _remove_leftover(self, remove: Callable[[], None]) -> None:
+    def _remove_later(self, what: str, remove: Callable[[], None]) -> None:
         def removed(_: None, error: BaseException | None) -> None:
             if error is not None:
-                logger.error("an unfinished checkpoint could not be removed: %s", error)
+                logger.error("%s could not be removed: %s", what, error)
 
         self._tasks.background.run(remove, removed)
 
@@ -177,12 +177,7 @@ class Retention:
 
     def discard(self, manifest: Manifest) -> None:
         """Deletes a fetched checkpoint that this node refuses."""
-
-        def removed(_: None, error: BaseException | None) -> None:
-            if error is not None:
-                logger.error("a checkpoint that was refused could not be removed: %s", error)
-
-        self._tasks.background.run(partial(self.store.remove, manifest.instance), removed)
+        self._remove_later("a checkpoint that was refused", partial(self.store.remove, manifest.instance))
 
     def doubt(self, instance: int, why: str) -> bool:
         """Stops using a checkpoint that seems damaged, until ``read_again``. Returns False if the damage was known."""

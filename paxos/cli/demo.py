@@ -83,8 +83,7 @@ class Load:
         self._writers = writers
         self._tasks: list[asyncio.Task[None]] = []
         self._stopping = False
-        self._mark: float | None = None
-        self._first: float | None = None
+        self._times: list[tuple[float, float]] = []  # when each write was sent and acknowledged
 
     def start(self) -> None:
         """Starts the writers."""
@@ -93,21 +92,15 @@ class Load:
     async def stop(self) -> None:
         """Stops the writers after their present write. Raises the error of a writer that has failed."""
         self._stopping = True
-        if self._tasks:
-            _, late = await asyncio.wait(self._tasks, timeout=12.0)
-            for task in late:
-                task.cancel()
-            results = await asyncio.gather(*self._tasks, return_exceptions=True)
-            for result in results:
-                if isinstance(result, Exception):
-                    raise result
+        for result in await asyncio.gather(*self._tasks, return_exceptions=True):  # each write has a time limit
+            if isinstance(result, Exception):
+                raise result
 
     def first_after(self, mark: float) -> float | None:
         """Returns the time when the first write that was sent after ``mark`` was acknowledged, or None if there is none
         yet. All times are from ``time.monotonic()``."""
-        if mark != self._mark:
-            self._mark, self._first = mark, None
-        return self._first
+        later = itertools.takewhile(lambda times: times[1] >= mark, reversed(self._times))
+        return min((acknowledged for sent, acknowledged in later if sent >= mark), default=None)
 
     async def _write(self, writer: int) -> None:
         first = writer % len(self._addresses)
@@ -118,8 +111,7 @@ class Load:
                 name, sent = f"order {number} of writer {writer}", time.monotonic()
                 await client.execute(Shop.order(name), timeout=_STEP)
                 self.acknowledged.append(name)
-                if self._first is None and self._mark is not None and sent >= self._mark:
-                    self._first = time.monotonic()
+                self._times.append((sent, time.monotonic()))
 
 
 def nodes_table(status: dict[int, paxos.NodeStatus]) -> Table:
@@ -178,7 +170,6 @@ class Demo:
             self._down = report.killed_node = leader
             killed = time.monotonic()
             self.nodes[leader].kill()
-            load.first_after(killed)  # from now on, the writers note that time
             self._say(f"killed the leader, node {leader}, after {len(load.acknowledged):,} writes")
             resumed = await self._until("writes go on", lambda: load.first_after(killed))
             report.writes_resumed_s = round(resumed - killed, 3)

@@ -135,11 +135,6 @@ class Applier(Receiver):
         """Like ``run``, for work that replaces the whole state. It does not hang as long as ``progress()`` changes."""
         self.run(work, done)
 
-    @property
-    def away(self) -> bool:
-        """Whether the state machines were handed to another thread, which has not given them back yet."""
-        return False
-
     def begin_restore(self) -> None:
         """Call this before a restore. It may take minutes on another thread, so another node should lead."""
         if self.restores_apart:

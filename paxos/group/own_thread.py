@@ -189,10 +189,6 @@ class ThreadApplier(Applier):
         """
         self.run_apart(work, done)
 
-    @property
-    def away(self) -> bool:
-        return self._progress is not None
-
     def run_apart(
         self,
         work: Callable[[], T],

@@ -10,20 +10,11 @@ from paxos.kv.batcher import Batcher
 from paxos.kv.info import Usage
 from paxos.kv.resp import ErrorReply, Local, Reply
 from paxos.kv.values import OP_SCAN
-from paxos.server.users import User, digest_of
+from paxos.server.access import Gate
+from paxos.server.users import digest_of
 
 if TYPE_CHECKING:  # a process that only makes snapshots of the state machine needs no nodes
     from paxos import Node
-
-
-class Logins(Protocol):
-    """The methods that sessions use of :class:`paxos.server.access.Gate`."""
-
-    users: dict[bytes, User]
-
-    def first_user(self) -> User: ...
-    def log_in(self, name: bytes, digest: bytes) -> User | None: ...
-    def renewed(self, old: User, digest: bytes) -> User | None: ...
 
 
 class Service(Protocol):
@@ -34,7 +25,7 @@ class Service(Protocol):
     max_value: int
 
     @property
-    def gate(self) -> Logins: ...
+    def gate(self) -> Gate: ...
     @property
     def address(self) -> tuple[str, int]: ...
     def info(self, sections: Collection[str], usage: Usage | None = None) -> str: ...

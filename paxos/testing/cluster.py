@@ -51,7 +51,7 @@ from paxos.testing._sim import SimEngine, Violation, World
 from paxos.testing.simbackground import SimBackground, SimMaker, SimWorkers
 from paxos.testing.simfolders import Folder, TemporaryFolder, image_of
 
-__all__ = ["MS", "SECOND", "Callback", "Cluster", "Disk", "Diverged", "Replica", "Violation", "quiet"]
+__all__ = ["MS", "SECOND", "Cluster", "Disk", "Diverged", "Replica", "Violation", "quiet"]
 
 MS = 1_000_000
 SECOND = 1_000_000_000
@@ -253,39 +253,6 @@ def quiet() -> Iterator[None]:
         logger.setLevel(level)
 
 
-class Callback:
-    """A completion that passes the result of a call to ``then``, or its error to ``failed``.
-
-    After ``give_up``, the outcome is ignored.
-    """
-
-    def __init__(
-        self,
-        then: Callable[[Any], object] = lambda result: None,
-        failed: Callable[[PaxosError], object] = lambda error: None,
-    ) -> None:
-        self.then = then
-        self.failed = failed
-        self.settled = False
-
-    def give_up(self) -> None:
-        """Ends the call without an outcome."""
-        self.settled = True
-
-    def done(self) -> bool:
-        return self.settled
-
-    def set_result(self, result: object, /) -> None:
-        self.settled = True
-        self.then(result)
-
-    def set_exception(self, error: BaseException, /) -> None:
-        if not isinstance(error, PaxosError):
-            raise error
-        self.settled = True
-        self.failed(error)
-
-
 class _Kinds(Kinds):
     """The code of a simulated node. Its state machines are watched, and may survive a restart."""
 
@@ -359,10 +326,6 @@ class Replica:
     def set_wall_clock(self, ahead: int) -> None:
         """Sets the wall clock of this machine ``ahead`` ns ahead of the right time."""
         self.skew = ahead
-
-    def forget_error(self) -> None:
-        """Call this after the disk of this node was replaced."""
-        self.error = None
 
     def start(self) -> bool:
         """Starts the process. Returns False if the process ended at once or refused to start: see ``error``."""
@@ -533,14 +496,6 @@ class Cluster:
     def when_ended(self, call: Callable[[Replica], None] | None) -> None:
         """Calls ``call`` whenever a process has ended. None: calls nothing any more."""
         self.on_ended = call
-
-    def allow_error(self, error: type[BaseException]) -> None:
-        """Adds an error to ``may_raise``."""
-        self.may_raise += (error,)
-
-    def configure(self, nodes: Sequence[int]) -> None:
-        """Sets the nodes in ``cluster=`` for all later starts."""
-        self.world.configured = list(nodes)
 
     def kinds_of(self, node: int) -> Mapping[str, Factory]:
         """Returns the kinds of groups that a node knows."""

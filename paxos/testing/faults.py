@@ -16,7 +16,7 @@ from typing import Any, Final, TypeVar
 
 from paxos.errors import PaxosError
 from paxos.group.leader_calls import hand_over
-from paxos.testing.cluster import MS, SECOND, Callback, Cluster, Replica, Violation
+from paxos.testing.cluster import MS, SECOND, Cluster, Replica, Violation
 from paxos.testing.contradictory_logs import contradict
 from paxos.testing.forged_frames import FORGED
 from paxos.testing.simfolders import Image, image_of
@@ -172,11 +172,23 @@ def fewest(faults: Sequence[T], fails: Callable[[list[T]], R | None]) -> R | Non
     return best
 
 
-class _Checkpoint(Callback):
-    """Asks for a checkpoint, which may fail for any reason, such as a full disk."""
+class _Unawaited:
+    """The completion of a call whose outcome does not matter, unless it is an error other than ``allowed``."""
+
+    def __init__(self, allowed: type[BaseException]) -> None:
+        self._allowed = allowed
+        self._done = False
+
+    def done(self) -> bool:
+        return self._done
+
+    def set_result(self, result: object, /) -> None:
+        self._done = True
 
     def set_exception(self, error: BaseException, /) -> None:
-        self.settled = True
+        if not isinstance(error, self._allowed):
+            raise error
+        self._done = True
 
 
 class Faults:
@@ -585,7 +597,7 @@ class Faults:
             maker.hang()  # the node must end this child process itself, also after the last fault
         else:
             maker.die()
-        group.checkpoint(_Checkpoint())
+        group.checkpoint(_Unawaited(BaseException))  # it may fail for any reason, such as a full disk
         return True
 
     def _configuration(self, kind: str, replica: Replica, fault: Fault) -> bool:
@@ -635,7 +647,7 @@ class Faults:
         count = len(self.cluster.replicas)
         node = 0 if fault.number % 3 == 0 else fault.number // 3 % count + 1
         try:
-            hand_over(side, 0 if node == replica.id else node, Callback())
+            hand_over(side, 0 if node == replica.id else node, _Unawaited(PaxosError))
         except PaxosError:
             return False  # the node is no longer leader
         return True

@@ -163,12 +163,6 @@ class SimMaker(Maker):
         """Ends the child process, or the next one, before its work is done."""
         self.dies = True
 
-    def spare_later_children(self) -> None:
-        """Cancels the faults that have found no child process."""
-        self.dies = False
-        if not self.hanging:
-            self.hangs_since = None
-
     def needs_mirror(self, newest: Manifest | None) -> bool:
         calm = not (self.takes or self.dies or self._paced_rate) and self.hangs_since is None
         on_disk = any(has_marks(machine) for machine in self._applied.by_id.values())

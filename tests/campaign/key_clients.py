@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any
 
+from campaign.callback import Callback
 from campaign.workload import Client, Workload
 from paxos.calls.keyed import abandon, execute
 from paxos.errors import Fenced, KeyReused, PaxosError, ResultNotKept
@@ -19,7 +20,7 @@ from paxos.group.group import Group
 from paxos.system.outcome import Outcome, required_key
 from paxos.system.records import SYSTEM
 from paxos.system.system_machine import SystemMachine
-from paxos.testing.cluster import MS, Callback, Replica, Violation
+from paxos.testing.cluster import MS, Replica, Violation
 
 __all__ = ["KeyClient", "judge_tables"]
 

@@ -15,9 +15,10 @@ import random
 from contextlib import suppress
 from typing import Final
 
+from campaign.callback import Callback
 from paxos.errors import PaxosError
 from paxos.group.leader_calls import hand_over, set_lease
-from paxos.testing.cluster import MS, SECOND, Callback, Cluster
+from paxos.testing.cluster import MS, SECOND, Cluster
 
 __all__ = ["DRIFT", "Leases", "lease_of"]
 

@@ -14,13 +14,14 @@ from collections.abc import Collection, Sequence
 from functools import partial
 from typing import Final
 
+from campaign.callback import Callback
 from campaign.key_clients import KeyClient, judge_tables
 from campaign.member_changes import ASKED_FOR
 from campaign.workload import Probe, Workload
 from paxos.errors import PaxosError, Refused
 from paxos.group.group import Group
 from paxos.system.group_table import GroupRow
-from paxos.testing.cluster import MS, SECOND, Callback, Cluster, Replica, Violation
+from paxos.testing.cluster import MS, SECOND, Cluster, Replica, Violation
 from paxos.testing.faults import Faults
 
 __all__ = ["KIND", "Majorities", "ManyGroups", "groups_of"]

@@ -19,6 +19,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from campaign.callback import Callback
 from paxos.errors import PaxosError
 from paxos.members.member_table import (
     HEAD,
@@ -32,7 +33,7 @@ from paxos.members.member_table import (
     Row,
     Table,
 )
-from paxos.testing.cluster import MS, SECOND, Callback, Cluster, Replica, Violation
+from paxos.testing.cluster import MS, SECOND, Cluster, Replica, Violation
 from paxos.testing.faults import Faults
 
 __all__ = ["ASKED_FOR", "Moves", "Operator"]
@@ -103,7 +104,7 @@ class Moves:
         self.faults.rotten.pop(replica.id, None)
         if replica.up:
             self.cluster.crash(replica)
-        replica.forget_error()
+        replica.error = None
         self.cluster.wipe(replica)
         self.cluster.world.call_at(self.cluster.now + 20 * MS, lambda: self.faults.revive(replica))
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import logging
 import multiprocessing
+import os
 import signal
 import socket
 import threading
@@ -20,7 +21,7 @@ from typing import Any, Final
 
 from campaign.runner import Outcome, Plan, run
 from paxos.errors import ConfigError
-from paxos.kernel import cores
+from paxos.kernel import PORTABLE
 
 __all__ = ["Lot", "cores", "local", "lots", "on_ray"]
 
@@ -148,3 +149,8 @@ def on_ray(plan: Plan, first: int, end: int, address: str | None) -> Iterator[Lo
             yield from ray.get(done)
     finally:
         ray.shutdown()
+
+
+def cores() -> int:
+    """Returns the number of processors that this process may use."""
+    return (os.cpu_count() or 1) if PORTABLE else len(os.sched_getaffinity(0))

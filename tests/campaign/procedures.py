@@ -81,7 +81,7 @@ class SlowOperator:
         """Ends a node and empties its disk. The node stays down until a procedure starts it."""
         await self._sim.crash(node)
         self._sim.cluster.wipe(self._sim.cluster.replicas[node - 1])
-        self._sim.cluster.configure(self._voters)
+        self._sim.cluster.world.configured = list(self._voters)
 
     async def _start_late(self, node: int, voters: Collection[int]) -> None:
         """Starts a new node after some time, and waits until the cluster has these voters."""
@@ -89,7 +89,7 @@ class SlowOperator:
         self._start(node)
         self._voters = sorted(voters)
         await self.settle()
-        self._sim.cluster.configure(self._voters)
+        self._sim.cluster.world.configured = list(self._voters)
 
     def _start(self, node: int) -> None:
         self._sim.faults.held.discard(node)

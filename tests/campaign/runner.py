@@ -29,6 +29,7 @@ from dataclasses import dataclass, field, replace
 from time import perf_counter
 from typing import Any, Final, TypeAlias
 
+from campaign.callback import Callback
 from campaign.client_calls import ClientCalls, ClientsCluster
 from campaign.events import Events, EventsCluster
 from campaign.key_clients import KeyClient, judge_tables
@@ -49,7 +50,7 @@ from paxos.config import Options
 from paxos.errors import OutcomeUnknown, PaxosError, Refused
 from paxos.group.leader_calls import hand_over
 from paxos.log._recovery import recover
-from paxos.testing.cluster import MS, SECOND, Callback, Cluster, Replica, Violation, quiet
+from paxos.testing.cluster import MS, SECOND, Cluster, Replica, Violation, quiet
 from paxos.testing.faults import GROUPS, KINDS, Fault, Faults, draw, fewest
 
 __all__ = ["Outcome", "Plan", "run", "schedule_of", "shrink", "workload_of"]
@@ -568,8 +569,10 @@ def _reported(cluster: Cluster, replicas: Sequence[Replica]) -> None:
     """Checks that each node gives up a checkpoint that hangs, and raises an alarm."""
     makers = [(replica, replica.maker, replica.group) for replica in replicas if replica.maker]
     hanging = [each for each in makers if each[1].hanging]
-    for _, maker, _ in makers:
-        maker.spare_later_children()
+    for _, maker, _ in makers:  # cancel the faults that have found no child process
+        maker.dies = False
+        if not maker.hanging:
+            maker.hangs_since = None
     if not cluster.run_until(lambda: not any(maker.hanging for _, maker, _ in hanging), HANGS + 10):
         raise Violation(f"a checkpoint still hangs {HANGS + 10:g} s after the last fault")
     for replica, _, group in hanging:

@@ -202,9 +202,8 @@ class ServiceCluster(SimCluster):
         """Gives a node other code, for its next start."""
         self.code[node] = code
         if code is LastLedger:
-            self.cluster.allow_error(
-                UnknownVersion
-            )  # a node with a new disk stops at old values, until it has a checkpoint
+            # A node with a new disk stops at old values, until it has a checkpoint.
+            self.cluster.may_raise += (UnknownVersion,)
         plain, with_thread = self._machines_of(code)
         self._factories[node] = with_thread if self._first_has_thread else plain
         self._kinds[node] |= {KIND: plain, THREAD_KIND: with_thread, WITNESS: Witness}

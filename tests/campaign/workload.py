@@ -12,9 +12,10 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 
+from campaign.callback import Callback
 from paxos.errors import PartialOutcome, PaxosError, Refused
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine
-from paxos.testing.cluster import MS, SECOND, Callback, Cluster, Replica, Violation
+from paxos.testing.cluster import MS, SECOND, Cluster, Replica, Violation
 
 __all__ = ["Client", "Probe", "Registers", "Workload", "machine_for"]
 

@@ -553,7 +553,7 @@ def test_a_restore_hangs_only_without_progress(advances: bool) -> None:
         await sim.node(3).execute(b"1")
         await leave_behind(sim)
         group = side(sim, 3)
-        await sim.until(lambda: group.applier.away)
+        await sim.until(lambda: group.applier._progress is not None)  # another thread has the state machine
         assert group.state.needs_checkpoint, "another node should lead"
         catch_up = group.checkpoints.catch_up = Mock(wraps=group.checkpoints.catch_up)
         for _ in range(7):

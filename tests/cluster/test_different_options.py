@@ -7,8 +7,9 @@ from typing import Any
 import pytest
 
 import paxos
+from campaign.callback import Callback
 from paxos.errors import ValueTooLarge
-from paxos.testing.cluster import MS, Callback, Cluster, Replica
+from paxos.testing.cluster import MS, Cluster, Replica
 
 
 class Sizes(paxos.StateMachine):

@@ -8,9 +8,10 @@ from collections.abc import Iterator
 import pytest
 
 from calls import ask, finish, leader_of
+from campaign.callback import Callback
 from campaign.workload import Registers
 from paxos.members.member_table import ChangeKind, Members
-from paxos.testing.cluster import Callback, Cluster
+from paxos.testing.cluster import Cluster
 
 
 @pytest.fixture

@@ -9,10 +9,11 @@ from concurrent.futures import Future
 import pytest
 
 from calls import ask, finish, leader_of
+from campaign.callback import Callback
 from campaign.workload import Registers
 from paxos import ChangeRefused
 from paxos.members.member_table import ChangeKind, Members, MembershipChange
-from paxos.testing.cluster import Callback, Cluster
+from paxos.testing.cluster import Cluster
 
 GROUP = 1
 

@@ -11,6 +11,7 @@ from unittest.mock import Mock
 import pytest
 
 from calls import Call, leader_of
+from campaign.callback import Callback
 from campaign.runner import Outcome, Plan, run
 from campaign.workload import Registers
 from marks import nightly
@@ -18,7 +19,7 @@ from paxos.alarm import Alarm
 from paxos.checkpoints.maker import Maker
 from paxos.errors import NotAvailable, PaxosError
 from paxos.members.member_table import ChangeKind, MembershipChange
-from paxos.testing.cluster import MS, Callback, Cluster
+from paxos.testing.cluster import MS, Cluster
 from paxos.testing.faults import Fault, Faults
 
 

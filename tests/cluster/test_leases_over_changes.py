@@ -13,12 +13,13 @@ import pytest
 from msgspec.structs import replace
 
 from calls import leader_of
+from campaign.callback import Callback
 from campaign.leases import DRIFT
 from campaign.workload import Registers
 from paxos.errors import PaxosError
 from paxos.group.leader_calls import hand_over, set_lease
 from paxos.members.member_table import LEARNER, LEAVING, OBSERVER, VOTER, Row, Table
-from paxos.testing.cluster import MS, SECOND, Callback, Cluster, Replica
+from paxos.testing.cluster import MS, SECOND, Cluster, Replica
 
 LEASE = 2.0
 HEARTBEAT = 24  # the leader asks for a lease with this frame

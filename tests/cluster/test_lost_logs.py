@@ -15,6 +15,7 @@ import pytest
 
 import paxos
 from calls import change, leader_of
+from campaign.callback import Callback
 from frames import BALLOT, membership
 from leftovers import BASE, Leftovers, digest
 from nodes import DEADLINE, SMALL, Journal, book, flip, until
@@ -25,7 +26,7 @@ from paxos.log._data_dir import DataDir
 from paxos.log.quarantine_mark import NONE_WRONG
 from paxos.members.member_table import ChangeKind
 from paxos.members.members_copy import keep_copy
-from paxos.testing.cluster import Callback, Cluster, quiet
+from paxos.testing.cluster import Cluster, quiet
 from paxos.testing.contradictory_logs import contradict
 from virtual_time import VirtualTime
 

@@ -98,7 +98,7 @@ class Raw(paxos.StateMachine):
 
 def play(story: Callable[[SimCluster], Coroutine[Any, Any, None]], machine: Any = Shop, **options: Any) -> None:
     with SimCluster(machine, **options) as world:
-        world.cluster.allow_error(paxos.SchemaDiffers)
+        world.cluster.may_raise += (paxos.SchemaDiffers,)
         world.run(story(world))
 
 

@@ -8,8 +8,9 @@ import random
 import pytest
 
 import paxos
+from campaign.callback import Callback
 from marks import proofs
-from paxos.testing.cluster import Callback, Cluster, Replica
+from paxos.testing.cluster import Cluster, Replica
 
 POISON = b"poison"
 

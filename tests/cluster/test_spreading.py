@@ -9,8 +9,9 @@ from collections.abc import Iterable
 from typing import Any
 
 from calls import leader_of
+from campaign.callback import Callback
 from campaign.workload import Registers
-from paxos.testing.cluster import Callback, Cluster
+from paxos.testing.cluster import Cluster
 
 
 def cluster_of(**options: Any) -> contextlib.closing[Cluster]:

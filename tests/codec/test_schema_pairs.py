@@ -343,7 +343,7 @@ def test_in_a_simulated_cluster(examples: int) -> None:
             await work(old, new, surely=new)
 
         with SimCluster(old.shop, seed=dice.randrange(1000)) as world:
-            world.cluster.allow_error(paxos.SchemaDiffers)
+            world.cluster.may_raise += (paxos.SchemaDiffers,)
             world.run(story())
 
     for_each_change(examples, test)

@@ -10,11 +10,12 @@ import sys
 import time
 from functools import partial
 
+from campaign.callback import Callback
 from campaign.leases import DRIFT
 from campaign.workload import Registers
 from paxos.errors import PaxosError
 from paxos.group.leader_calls import hand_over, set_lease
-from paxos.testing.cluster import MS, SECOND, Callback, Cluster, Replica
+from paxos.testing.cluster import MS, SECOND, Cluster, Replica
 
 __all__ = ["idle", "main"]
 

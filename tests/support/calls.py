@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from campaign.callback import Callback
 from paxos.members.member_table import ChangeKind, Members, MembershipChange
-from paxos.testing.cluster import Callback, Cluster, Replica
+from paxos.testing.cluster import Cluster, Replica
 
 
 class Call:

@@ -8,11 +8,12 @@ from collections import Counter
 import pytest
 
 from calls import Call, leader_of
+from campaign.callback import Callback
 from campaign.leases import DRIFT, Leases, lease_of
 from campaign.runner import Plan, run, schedule_of
 from campaign.workload import Registers
 from paxos.group.leader_calls import set_lease
-from paxos.testing.cluster import MS, SECOND, Callback, Cluster, Replica
+from paxos.testing.cluster import MS, SECOND, Cluster, Replica
 from paxos.testing.faults import KINDS, draw
 
 
