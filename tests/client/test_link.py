@@ -79,6 +79,13 @@ def test_a_client_gives_up_early_only_while_all_nodes_deny_it(net: Net) -> None:
     assert (outcome(done), net.idle()) == (AccessDenied, True)
 
 
+def test_a_refused_greeting_costs_no_time_on_a_clock_that_begins_at_zero(net: Net) -> None:
+    net._now = 0.0
+    begin(net.connect("ab"))
+    net.nodes["a"] = NotAvailable("it starts")
+    assert net.request().name == "X"
+
+
 def test_a_foreign_cluster_is_logged_once_each_time(net: Net, caplog: pytest.LogCaptureFixture) -> None:
     link = net.connect()
     for times in range(3):

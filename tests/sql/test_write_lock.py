@@ -11,7 +11,7 @@ import pytest
 
 import paxos
 from bare_database import Stage
-from paxos.sql import database, session
+from paxos.sql import database, file, session
 from paxos.sql.protocol import PAGE, ZEROS, pack
 from paxos.sql.session import Session
 
@@ -166,6 +166,16 @@ def test_a_waiting_connection_of_the_holder_comes_before_other_processes_only_wi
     assert (take(stage, second), stage.sent()) == (not sent, sent)
 
 
+def test_the_thread_soon_notices_that_a_busy_process_has_stopped_without_a_word(stage: Stage) -> None:
+    (each := holder(stage)).release_write_lock()
+    assert take(stage, each)
+    other_asks(stage)
+    stage.sleep(0.012)
+    each.release_write_lock()
+    stage.sleep(1)
+    assert stage.sent() == "leave 17"
+
+
 # -- those who wait
 
 
@@ -305,6 +315,17 @@ def test_the_thread_runs_only_twice_in_a_second_while_nothing_changes(stage: Sta
     stage.later(0.2, setattr, stage, "rounds", 0)
     each.wait_for_write_lock(3.2) if state == "waits" else stage.sleep(3.2)
     assert stage.rounds == rounds
+
+
+def test_only_an_open_connection_that_was_refused_takes_over_the_sleep_of_sqlite(stage: Stage) -> None:
+    """Otherwise SQLite waits for an attached file, and must sleep by itself."""
+    stage.connect().execute("begin immediate")
+    assert not file.File.wait_for_write_lock(0.001)
+    refused = stage.connect(timeout=0)
+    with pytest.raises(sqlite3.OperationalError, match="locked"):
+        refused.execute("begin immediate")
+    refused.close()
+    assert not file.File.wait_for_write_lock(0.001)
 
 
 # -- faults
