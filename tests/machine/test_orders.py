@@ -96,6 +96,15 @@ class Replica:
         self.start()
         self.go_back()
 
+    def fetch(self) -> None:
+        """Takes the checkpoint of a node that is an upgrade and a command ahead."""
+        self.checkpoint()
+        (other := Replica()).saved = self.saved
+        for step in (other.go_back, other.upgrade, other.add, other.checkpoint):
+            step()
+        self.saved = other.saved
+        self.go_back()
+
     def verify(self, story: object) -> None:
         query = Trail.seen()
         assert query.method.result(self.machine.read(query.data)) == (self.steps, len(self.steps)), story
@@ -104,7 +113,7 @@ class Replica:
 
 def test_the_state_its_index_and_its_events_are_right_after_any_four_steps() -> None:
     (neighbour := Replica()).add()  # another group with the same class, which stays in the first version
-    for steps in product(["add", "wake", "upgrade", "go_back", "restart"], repeat=4):
+    for steps in product(["add", "wake", "upgrade", "go_back", "restart", "fetch"], repeat=4):
         replica = Replica()
         for step in (*steps, "upgrade", "add"):
             getattr(replica, step)()
