@@ -196,6 +196,7 @@ class Handlers(Scene):
         self._numbers = itertools.count()
         self._ids: dict[int, str] = {}
         self._done: dict[int, str] = {}  # the group of each order whose effect was carried out
+        self._node_id = 0  # the node that runs the outboxes
         self._new_groups = [f"late{number}" for number in range(self.dice.choice([0, 0, 1]))]
 
     def begin(self, caller: Caller) -> None:
@@ -203,6 +204,8 @@ class Handlers(Scene):
             self.lasting(caller, self._run)
 
     async def _run(self, handle: Any) -> None:
+        if handle.in_process:
+            self._node_id = (await handle.status()).node_id
         await run_outbox(handle, Shop, self._handle, pause=0.02, time_limit=0.5, visibility=self.dice.choice([0.4, 2]))
         raise NodeClosed("the node or the client was closed")
 
@@ -229,6 +232,15 @@ class Handlers(Scene):
         async def is_empty(group: str) -> bool:
             return await self.surely("a read", lambda handle: Shop.outbox(handle).counts(), group) == Counts()
 
+        async def run_at_a_member(_: Group) -> None:
+            await self._run(await self.working_handle(self.callers.at_nodes))
+
+        # At a node that is no member, `run_outbox` waits until the node joins. A real service runs it at the others, too.
+        if (
+            self.callers.changing
+            and self._node_id not in (await self.surely("a read", lambda node: node.members())).ids
+        ):
+            self.lasting(self.callers.at_nodes, run_at_a_member)
         for group in self.callers.groups:
             await self.until_true(partial(is_empty, group), f"the outbox of {group!r} still has effects", SERVED_WITHIN)
 

@@ -569,7 +569,7 @@ SERVICE = """
             try:
                 manifest = await asyncio.to_thread(make_checkpoint, job_of(node, Path("data"), factory))
                 print("made", manifest.instance, flush=True)
-            except CheckpointFailed as error:
+            except paxos.errors.CheckpointFailed as error:
                 print("failed", error, flush=True)
 
     {guard}asyncio.run(main({factory}, {port}))

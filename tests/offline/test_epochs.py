@@ -145,12 +145,13 @@ def test_an_epoch_counts_milliseconds() -> None:
 
 
 @pytest.mark.proof
-def test_a_mirror_begins_with_the_first_epoch_of_its_group(tmp_path: Path) -> None:
+def test_a_mirror_begins_with_the_first_epoch_of_its_group(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     with opened(tmp_path / "node", mirror=True) as node:
         group = node.create_group("a", kind="all", timeout=LIMIT)
         (epoch,) = group.execute(Epochs.note(4 << 20), timeout=LIMIT)  # only a large state gets a mirror
         group.propose_many([Queue.put("q", 0)] * 2000, machine=2, timeout=LIMIT)
         node.admin.backup(tmp_path / "backup")
+    assert "was discarded" not in caplog.text, "the node has made the checkpoint in place of a mirror that differs"
     restore(tmp_path / "backup", to=tmp_path / "new", nodes=[1])
     with opened(tmp_path / "new" / "1") as node:
         assert node.group("a").execute(Epochs.note(), timeout=LIMIT)[0] == epoch > 0

@@ -21,6 +21,7 @@ from paxos.testing._sim import World
 from paxos.testing.cluster import MS, SECOND, Cluster, Diverged, Replica, Violation
 from paxos.testing.faults import ENDS, GROUPS, KINDS, Fault, Faults
 from proof import logs
+from sources import TOP
 
 # The checked build is many times slower.
 CHECKED = bool(os.environ.get("PAXOS_DEBUG"))
@@ -111,7 +112,12 @@ def test_a_seed_gives_the_same_run_under_any_hash_seed() -> None:
     for hash_seed in ("0", "1", "4242"):
         environment = dict(os.environ, PYTHONHASHSEED=hash_seed)
         child = subprocess.run(
-            [sys.executable, "-c", PRINT_HASHES], env=environment, capture_output=True, text=True, check=True
+            [sys.executable, "-c", PRINT_HASHES],
+            env=environment,
+            cwd=TOP / "tests",
+            capture_output=True,
+            text=True,
+            check=True,
         )
         seen.add(child.stdout)
     (printed,) = seen
