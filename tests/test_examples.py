@@ -40,7 +40,9 @@ def test_the_example_programs_exist() -> None:
 
 
 @pytest.mark.processes
-@pytest.mark.parametrize("path", [DEMOS[0], *proofs(*DEMOS[1:])], ids=lambda path: path.name)
+@pytest.mark.parametrize(
+    "path", [path if path.name == "echo.py" else proofs(path)[0] for path in DEMOS], ids=lambda path: path.name
+)
 def test_each_example_program_works(path: Path, tmp_path: Path) -> None:
     environment = dict(os.environ, PYTHONWARNINGS="error")
     environment["PYTHONPATH"] = os.pathsep.join(filter(None, [str(TOP), os.environ.get("PYTHONPATH", "")]))

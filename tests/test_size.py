@@ -20,6 +20,7 @@ LIMITS = {
     "methods of StateMachine": 16,
     "top-level commands": 13,
     "future-like classes": 9,
+    "future-like classes, compiled": 3,
     "duplicate file names": 19,
     "private words in identifiers": 154,
     "words in docs": 134_742,

@@ -180,6 +180,7 @@ def test_a_mirror_makes_a_checkpoint_of_the_nodes_state(tmp_path: Path) -> None:
     run(story())
 
 
+@pytest.mark.proof
 def test_a_large_group_has_one_mirror_at_a_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Without a mirror, a checkpoint of a large group would stop all groups of the node."""
     monkeypatch.setattr("paxos.checkpoints.maker.SMALL_IN_MEMORY", 0)

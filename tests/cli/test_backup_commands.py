@@ -35,9 +35,8 @@ async def service(path: Path) -> AsyncIterator[tuple[str, redis.asyncio.Redis]]:
     """Yields the address for operators, and a Redis client."""
     at, kinds = book(1)[1], {"redis": KvStateMachine}
     async with paxos.Node.open(path, node_id=1, cluster=book(1), kinds=kinds, serve=at, **SMALL) as node:
-        server = KvServer(
-            node, group=await node.create_group("redis", kind="redis", timeout=DEADLINE), timeout=DEADLINE
-        )
+        keys = await node.create_group("redis", kind="redis", timeout=DEADLINE)
+        server = KvServer(node, group=lambda: keys, timeout=DEADLINE)
         await server.start("127.0.0.1", 0)
         try:
             async with redis.asyncio.Redis(host="127.0.0.1", port=server.address[1]) as client:
@@ -155,6 +154,7 @@ def test_a_backup_without_progress_is_given_up(tmp_path: Path, capsys: pytest.Ca
     assert os.listdir(tmp_path) == ["1"]
 
 
+@pytest.mark.proof
 @pytest.mark.processes
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_an_interrupted_backup_leaves_no_file(tmp_path: Path, number: signal.Signals) -> None:

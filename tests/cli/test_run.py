@@ -146,6 +146,7 @@ def test_run_makes_no_folder_on_a_volume_that_is_missing(tmp_path: Path, capsys:
     assert not any(tmp_path.iterdir())
 
 
+@pytest.mark.proof
 def test_run_refuses_a_directory_of_another_node_or_in_use(tmp_path: Path) -> None:
     data = tmp_path / "data"
     with Served(data) as served:
@@ -398,7 +399,7 @@ def processes_that_name(path: Path) -> list[int]:
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, *proofs(signal.SIGTERM)])
-@pytest.mark.parametrize("command", ["demo", "bench"])
+@pytest.mark.parametrize("command", ["demo", *proofs("bench")])
 def test_an_interrupted_demo_or_bench_ends_its_nodes(tmp_path: Path, command: str, number: signal.Signals) -> None:
     with subprocess.Popen(
         [sys.executable, "-m", "paxos", command, "--data", str(tmp_path)],

@@ -169,6 +169,7 @@ def test_a_node_recovers_from_a_full_file_system(tmp_path: Path) -> None:
         check_full_disk(nodes, full, fill, ballast.unlink, restart=False)
 
 
+@pytest.mark.proof
 def test_a_leader_whose_disk_hangs_is_replaced_and_recovers(tmp_path: Path, shim_library: Path) -> None:
     def environment(node: int) -> Mapping[str, str]:
         return shim.environment(shim_library, tmp_path / "data" / str(node), hang=tmp_path / f"hang{node}")

@@ -498,6 +498,7 @@ def test_an_observer_reads_and_proposes_in_all_groups(tmp_path: Path) -> None:
     run(tmp_path, story, kinds=KINDS)
 
 
+@pytest.mark.proof
 def test_the_members_of_groups_follow_those_of_the_cluster(tmp_path: Path) -> None:
     async def story(c: Cluster) -> None:
         names = ["a", "b", "c"]

@@ -619,6 +619,7 @@ def test_a_sleeping_leader_learns_that_it_was_replaced(cluster: Cluster, heals: 
     assert [replica.status(group).role for replica in cluster.replicas].count("leader") == 1
 
 
+@pytest.mark.proof
 @pytest.mark.parametrize("kind", [ChangeKind.REMOVE, ChangeKind.REPLACE])
 def test_the_first_group_keeps_its_majority_if_a_voter_leaves_at_the_same_moment(kind: ChangeKind) -> None:
     """Without groups, a change of the members does not wait for any. So try each delay between the two calls."""

@@ -23,6 +23,7 @@ from paxos.tasks.runner import run_call
 from paxos.testing import SimCluster, simulate
 
 
+@pytest.mark.proof
 @simulate(Bank, seeds=10, tuning=paxos.Tuning(checkpoint_instances=30))
 async def test_each_key_counts_once_under_faults(world: SimCluster) -> None:
     async def deposit(key: str) -> int:

@@ -18,6 +18,7 @@ pytestmark = pytest.mark.processes
 ROUNDS = int(os.environ.get("PAXOS_KILL_ROUNDS", "2"))
 
 
+@pytest.mark.proof
 def test_any_node_takes_writes(make_cluster: MakeCluster) -> None:
     cluster = make_cluster()
     cluster.wait_ready()
@@ -72,7 +73,7 @@ def test_acknowledged_writes_survive_a_kill_of_all_nodes(make_cluster: MakeClust
     assert load.acknowledged >= ROUNDS
 
 
-@pytest.mark.parametrize("victim", ["leader", *proofs("follower")])
+@pytest.mark.parametrize("victim", proofs("leader", "follower"))
 def test_writes_go_on_while_one_node_is_paused(make_cluster: MakeCluster, victim: str) -> None:
     cluster = make_cluster()
     leader = cluster.wait_ready()

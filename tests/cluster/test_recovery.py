@@ -26,6 +26,7 @@ def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("paxos.checkpoints.manager.FETCH_AGAIN", 0.1)
 
 
+@pytest.mark.proof
 def test_log_is_deleted_and_a_restart_begins_at_the_checkpoint(tmp_path: Path) -> None:
     async def story(c: Cluster) -> None:
         # 20 MB of values are five times the budget. How much log there is at most depends on timing, so a benchmark

@@ -530,6 +530,7 @@ def test_a_kind_begins_with_a_schema_although_a_member_without_a_row_holds_its_v
     assert (agreed.version_of("k"), agreed.schemas.bound) == (2, {"k": {2: "b"}})
 
 
+@pytest.mark.proof
 @pytest.mark.parametrize("between", [0, 20_000])
 @pytest.mark.parametrize("drops", [False, True])
 def test_a_replay_raises_no_alarm_for_a_dropped_group_whose_kind_took_bytes(drops: bool, between: int) -> None:

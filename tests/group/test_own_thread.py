@@ -260,6 +260,7 @@ def test_a_node_gives_up_a_group_whose_apply_hangs(tmp_path: Path) -> None:
     run(tmp_path, story, kinds={"hanging": Hanging}, stuck_limit=0.2)
 
 
+@pytest.mark.proof
 def test_a_group_that_hangs_on_all_nodes_is_dropped_without_force(tmp_path: Path) -> None:
     gate = Gate()
 

@@ -167,7 +167,7 @@ def test_a_likely_seed_changes_only_the_order(likely: str, order: list[int], mon
     monkeypatch.setenv("PAXOS_LIKELY_SEED", likely)
     monkeypatch.setattr("proof.hunt._log", played.append)
     monkeypatch.setattr("faulthandler.enable", lambda: None)
-    assert main(["inspect", "log", "0", "4"]) == 0
+    assert main(["log", "0", "4"]) == 0
     assert played == order
 
 
@@ -181,7 +181,7 @@ def test_a_mutant_with_an_outdated_name_is_not_caught(code: str, status: int, mo
     monkeypatch.setenv("PAXOS_MUTANT_CODE", "find().renamed")
     monkeypatch.setattr("proof.hunt._log", lambda seed: str(raised.value))
     monkeypatch.setattr("faulthandler.enable", lambda: None)
-    assert main(["inspect", "log", "0", "1"]) == status
+    assert main(["log", "0", "1"]) == status
 
 
 @pytest.mark.mutants

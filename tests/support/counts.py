@@ -72,6 +72,8 @@ def counts() -> dict[str, Counter[str]]:
     def is_error(name: str) -> bool:
         return name == "PaxosError" or any(is_error(base) for cls in named(name) for base in bases(cls) - {name})
 
+    futures = [cls.name for cls in classes if "set_result" in methods(cls) and "Protocol" not in bases(cls)]
+    compiled = {file: text.count("def set_result(") for file, text in code.items() if file.endswith(".pyx")}
     rows = {
         "lines in the package": lines,
         "lines in testing/": {file: count for file, count in lines.items() if file.startswith("testing/")},
@@ -83,7 +85,8 @@ def counts() -> dict[str, Counter[str]]:
         "public names": public,
         "methods of StateMachine": [name for cls in named("StateMachine") for name in methods(cls) if name[0] != "_"],
         "top-level commands": listed("SUBCOMMANDS", trees["cli/app.py"]),
-        "future-like classes": [c.name for c in classes if "set_result" in methods(c) and "Protocol" not in bases(c)],
+        "future-like classes": futures,
+        "future-like classes, compiled": {file: count for file, count in compiled.items() if count},
         "duplicate file names": duplicate_names(code),
         "private words in identifiers": filter(PRIVATE_WORDS.fullmatch, words),
         "words in docs": pages,

@@ -54,6 +54,7 @@ def test_random_faults_violate_no_guarantee(first: int, seeds: int) -> None:
         )
 
 
+@pytest.mark.proof
 @pytest.mark.parametrize("seed", [18, 31, 36])
 def test_a_checkpoint_that_hangs_holds_up_no_writes(seed: int) -> None:
     """The leader's log has reached its budget in these seeds."""

@@ -97,6 +97,7 @@ def made() -> Names:
     return Names()
 
 
+@pytest.mark.proof
 @pytest.mark.processes
 def test_a_deterministic_state_machine_passes() -> None:
     check_determinism(Names, NAMES)

@@ -78,6 +78,7 @@ def test_names_are_used_again_during_partitions() -> None:
     assert total.operations["drops left to the cluster"]
 
 
+@pytest.mark.proof
 @pytest.mark.parametrize(
     ("seed", "feature"), [(8, "restores"), (16, "forced removals held up"), (19, "old values at a new disk")]
 )
