@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
+from collections.abc import Awaitable
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
 from campaign.callers import FIRST, SERVED_WITHIN, Caller, Callers
 from campaign.scene import KIND, NEVER, NOTICED_WITHIN, PASSING, Scene
+from paxos import Members, Node
 from paxos.api.group import Group
 from paxos.errors import ChangeRefused, NodeClosed, NotAvailable, Refused
 from paxos.machine.commands import command, query
@@ -232,14 +234,15 @@ class Handlers(Scene):
         async def is_empty(group: str) -> bool:
             return await self.surely("a read", lambda handle: Shop.outbox(handle).counts(), group) == Counts()
 
+        def members(node: Group) -> Awaitable[Members]:
+            assert isinstance(node, Node)
+            return node.members()
+
         async def run_at_a_member(_: Group) -> None:
             await self._run(await self.working_handle(self.callers.at_nodes))
 
         # At a node that is no member, `run_outbox` waits until the node joins. A real service runs it at the others, too.
-        if (
-            self.callers.changing
-            and self._node_id not in (await self.surely("a read", lambda node: node.members())).ids
-        ):
+        if self.callers.changing and self._node_id not in (await self.surely("a read", members)).ids:
             self.lasting(self.callers.at_nodes, run_at_a_member)
         for group in self.callers.groups:
             await self.until_true(partial(is_empty, group), f"the outbox of {group!r} still has effects", SERVED_WITHIN)
