@@ -1,4 +1,4 @@
-"""What ``execute`` costs where calls cannot share a batch. The loads take turns, so other work slows down all of them."""
+"""The cost of ``execute`` where calls cannot share a batch. The loads take turns, so other work slows down all of them."""
 
 from __future__ import annotations
 

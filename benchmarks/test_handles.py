@@ -1,4 +1,4 @@
-"""What a new handle for each call costs: ``node.group(name).execute(...)`` against a stored handle, with 200 calls under way.
+"""The cost of a new handle for each call: ``node.group(name).execute(...)`` against a stored handle, with 200 calls under way.
 
 One node and its client share an event loop, so no other work hides the cost. The two loads take turns in short rounds.
 """

@@ -1,4 +1,4 @@
-"""What TLS costs, and what a stranger at the port of the leader costs."""
+"""The cost of TLS, and of a stranger at the port of the leader."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What Sphinx must know about this project: the navigation, the public names, and the tables of options and metrics."""
+"""Hooks that tell Sphinx about this project: the navigation, the public names, and the tables of options and metrics."""
 
 from __future__ import annotations
 

@@ -166,7 +166,7 @@ class Tuning:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Access:
-    """Who may use a port for clients: the TCP address in the option ``serve``, or the port of a :class:`paxos.kv.KvServer`.
+    """The users of a port for clients: the TCP address in the option ``serve``, or the port of a :class:`paxos.kv.KvServer`.
 
     Without arguments, every client has all rights. Arguments that do not fit together raise :exc:`ConfigError`. See
     docs/how-to/redis-security.md.

@@ -1,4 +1,4 @@
-"""What a release is made of: its version, its dependencies, its notices, its wheels, and the workflows that build them."""
+"""The parts of a release: its version, its dependencies, its notices, its wheels, and the workflows that build them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What :meth:`paxos.Node.open` returns: a coroutine that is also an async context manager."""
+"""The result of :meth:`paxos.Node.open`: a coroutine that is also an async context manager."""
 
 from __future__ import annotations
 

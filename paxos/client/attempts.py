@@ -30,7 +30,7 @@ _BAD_REPLY: Final = "the client cannot use the reply of the node"
 
 
 class Attempts:
-    """What the attempts of one write share. Use it in the event loop of the link. ``until`` is a time of that loop.
+    """The shared state of a write's attempts. Use it in the event loop of the link. ``until`` is a time of that loop.
 
     A ``keyed`` write must expire within the lifetime of keys. With ``moves``, the write goes only to the cluster in which the
     client was after that many moves. The coroutines raise the error for the caller if the write has failed.

@@ -1,1 +1,1 @@
-"""What all nodes agree on: the table of groups, the versions, and the members of each group."""
+"""The facts that all nodes agree on: the table of groups, the versions, and the members of each group."""

@@ -59,7 +59,7 @@ RESTART: Final = "Restart this node: it then builds its state without the value"
 
 
 class Reply(enum.IntEnum):
-    """What a node says about a value. The numbers are part of the messages."""
+    """The statement of a node about a value. The numbers are part of the messages."""
 
     FAILED = 1
     """The state machine of this node has failed at this value. If it was asked to agree, it has agreed. A node that knows

@@ -18,7 +18,7 @@ if TYPE_CHECKING:  # a process that only makes snapshots of the state machine ne
 
 
 class Service(Protocol):
-    """What sessions and their commands use of :class:`paxos.kv.KvServer`."""
+    """The part of :class:`paxos.kv.KvServer` that sessions and their commands use."""
 
     node: Node
     batcher: Batcher

@@ -18,7 +18,7 @@ _IDLE: Final = 10
 
 
 class _Report:
-    """What the state machines of one group have said last."""
+    """The latest reports of the state machines of one group."""
 
     def __init__(self) -> None:
         self.figures: dict[str, float] = {}

@@ -1,1 +1,1 @@
-"""What clients and servers share: addresses, calls, replies and rights."""
+"""The definitions that clients and servers share: addresses, calls, replies and rights."""

@@ -1,4 +1,4 @@
-"""What the two ends of a database agree on: pages, their differences, and the write lock. See docs/reference/sql-format.md."""
+"""The protocol of a database's two ends: pages, their differences, and the write lock. See docs/reference/sql-format.md."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ class Outcome(enum.IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class WriteLock:
-    """Who may write, and on which state. An owner is a random number that names a process."""
+    """The owner that may write, and the state that it writes on. An owner is a random number that names a process."""
 
     serial: int
     """Rises with each change, so a process knows which of two messages is newer."""

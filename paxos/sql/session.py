@@ -89,7 +89,7 @@ class _Place:
 
 
 class _Shared:
-    """What the sessions of a process share for one database."""
+    """The state that the sessions of a process share for one database."""
 
     def __init__(self, process: _Process, client: paxos.SyncClient, address: str, name: str, lease: float) -> None:
         self.title = f"the database {name!r} at {address}"

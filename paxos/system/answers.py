@@ -79,7 +79,7 @@ class Verdict(enum.IntEnum):
 
 # Each batch makes an Answer. A struct is made ten times faster than a frozen dataclass.
 class Answer(msgspec.Struct, frozen=True):
-    """What the caller that proposed a record gets as the result."""
+    """The result for the caller that proposed a record."""
 
     verdict: Verdict
     result: Any = None

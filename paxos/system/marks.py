@@ -79,7 +79,7 @@ class Mark(msgspec.Struct, array_like=True, omit_defaults=True):
     """None in the mark of a restore."""
     revision: int | None = None
     total: int | None = None
-    """What the results add to the checksum of rule 19, under ``revision``. None: it was not computed."""
+    """The share of the results in the checksum of rule 19, under ``revision``. None: it was not computed."""
     events: list[_Event] = []
     system: bytes = b""
     """The system state before the instance, followed by the table of groups."""

@@ -34,7 +34,7 @@ SHORTEST_TIMER: Final = 0.001
 
 
 class _Wait:
-    """What a task awaits: a wake-up by whoever has ``waiters``, or a deadline, or a number of seconds."""
+    """The event that a task awaits: a wake-up by whoever has ``waiters``, or a deadline, or a number of seconds."""
 
     __slots__ = ("deadline", "future", "seconds", "task", "waiters")
 

@@ -45,7 +45,7 @@ class Witness(Replicated):
 
 @dataclass(slots=True)
 class _Name:
-    """What the operator and the clients know about one name."""
+    """The facts that the operator and the clients know about one name."""
 
     name: str
     newest: int = 0

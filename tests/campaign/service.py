@@ -79,7 +79,7 @@ ENDED_WITHIN: Final = 0.01
 
 @dataclass(slots=True)
 class Answers:
-    """What the clients of one group were told."""
+    """The answers that the clients of one group have got."""
 
     results: list[Entry] = field(default_factory=list)
     refused: list[str] = field(default_factory=list)

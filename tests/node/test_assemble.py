@@ -1,4 +1,4 @@
-"""What follows from groups that are all alike."""
+"""The consequences of groups that are all alike."""
 
 from __future__ import annotations
 

@@ -22,7 +22,7 @@ ACKNOWLEDGED, NOT_COMMITTED, UNKNOWN, BROKEN = "acknowledged", "not committed", 
 
 @dataclass
 class Transaction:
-    """What a caller has seen and done. Times are those of ``time.monotonic``, which all processes share."""
+    """The reads and writes of a caller. Times are those of ``time.monotonic``, which all processes share."""
 
     token: str
     node: int

@@ -14,7 +14,7 @@ from steps import MS, T, leader
 
 
 def life(first: First) -> tuple[object, ...]:
-    """What happens to three nodes. All numbers are counted from the first one."""
+    """The history of three nodes. All numbers are counted from the first one."""
     cluster = Cores(first)
     cluster.run(2000)
     seqs = dict.fromkeys((1, 2, 3), first.seq)

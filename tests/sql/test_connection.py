@@ -1,4 +1,4 @@
-"""What a replicated database adds to a connection: errors, stale reads, damage, restores, waits, forks and ``run``."""
+"""Connections to a replicated database: errors, stale reads, damage, restores, waits, forks and ``run``."""
 
 from __future__ import annotations
 

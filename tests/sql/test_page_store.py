@@ -1,4 +1,4 @@
-"""What no reader of a store sees: its bytes, its syncs, the size of each step, and the upkeep of its WAL."""
+"""The side of a store that no reader sees: its bytes, its syncs, the size of each step, and the upkeep of its WAL."""
 
 from __future__ import annotations
 

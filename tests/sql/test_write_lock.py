@@ -1,4 +1,4 @@
-"""What a process sends to get, keep and give up the write lock, and when. The numbers are milliseconds of virtual time."""
+"""The calls that get, keep and give up the write lock, and their times. The numbers are milliseconds of virtual time."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a caller is told about a key that is not valid."""
+"""The answer to a caller with a key that is not valid."""
 
 from __future__ import annotations
 
