@@ -11,6 +11,8 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any
 
+from typing_extensions import override
+
 import paxos
 
 # Never use synchronous = off: after a loss of power, the file could be wrong and look sound.
@@ -45,6 +47,7 @@ class Stock(paxos.Replicated):
                 raise paxos.DamagedState(f"{self.path}: {error}") from error  # the node rebuilds the state
             raise
 
+    @override
     def open_files(self, directory: Path) -> None:
         self.path, self.copy = directory / "stock.db", directory / "copy.db"
         self.copy.unlink(missing_ok=True)  # a crash during a snapshot leaves it
@@ -52,18 +55,22 @@ class Stock(paxos.Replicated):
         for statement in [*SETUP.split(";"), "begin"]:  # from now on, a transaction is always open
             self.sql(statement)
 
+    @override
     def close_files(self) -> None:
         self.db.close()
 
+    @override
     def commit_instance(self, instance: int, mark: bytes, oldest: int) -> None:
         self.sql("insert or replace into marks values (?, ?)", instance, mark)
         self.sql("delete from marks where instance < ?", oldest)
         self.sql("commit")
         self.sql("begin")
 
+    @override
     def marks(self) -> list[tuple[int, bytes]]:
         return self.sql("select instance, mark from marks order by instance")
 
+    @override
     def snapshot(self, writer: paxos.SnapshotWriter) -> Callable[[], None]:
         pinned = sqlite3.connect(self.path, isolation_level=None, check_same_thread=False)
         pinned.executescript("begin; select count(*) from marks")  # this connection sees no later commit
@@ -80,6 +87,7 @@ class Stock(paxos.Replicated):
 
         return write
 
+    @override
     def restore(self, reader: paxos.SnapshotReader) -> None:
         self.close_files()
         with self.path.open("wb") as file:

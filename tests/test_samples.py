@@ -15,6 +15,7 @@ from typing import Any
 
 import msgspec
 import pytest
+from typing_extensions import override
 
 import paxos
 from large_states import SHAPES, Box, Color, Holder, Key, Model, Name, Numbered, Ticket, chain, graph, holding, numbers
@@ -327,6 +328,7 @@ def test_hostile_bytes_do_no_harm() -> None:
 
 def test_an_own_digest_replaces_the_samples() -> None:
     class Own(Holder):
+        @override
         def digest(self) -> Any:
             return len(self.data)
 
@@ -339,6 +341,7 @@ def test_an_own_digest_replaces_the_samples() -> None:
 
 def test_a_state_with_own_checkpoints_is_not_compared() -> None:
     class Own(Holder):
+        @override
         def restore(self, reader: Any) -> None:
             super().restore(reader)
             self.known = Box()

@@ -26,6 +26,7 @@ from paxos.machine.commands import Command, Query, takes_calls_of
 from paxos.machine.context import attach, read_without_node
 from paxos.machine.conversion import convert, rehearse
 from paxos.machine.events import LONGEST_TOPIC, Record, Unfit, encoded, event_value, topic_bytes
+from paxos.machine.hooks import check_attributes, check_hooks
 from paxos.machine.inspection import Span
 from paxos.machine.methods import Declaration, name_in
 from paxos.machine.rules import CONVERT, Rules, rules_of
@@ -64,6 +65,9 @@ class Replicated(StateMachine):
 
     All nodes call the same commands in the same order. So a command must not use clocks or random numbers.
 
+    **Hooks.** To replace a method of this class, such as ``validate`` or ``after_restore``, mark yours with
+    ``typing_extensions.override`` or ``typing.override``. Otherwise the definition of the class raises TypeError.
+
     **State on disk.** With :meth:`open_files`, the attributes are no state, and may hold anything, such as a connection. The
     class then writes its own snapshots. In a new version, only the newest class opens, commits and restores the files, and
     the old object shares its attributes. ``open_files`` makes the tables of the oldest version. ``upgrade_from`` changes them,
@@ -86,17 +90,7 @@ class Replicated(StateMachine):
     def __init_subclass__(cls, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)
         cls.commands_of = cls
-        if own := {"apply", "apply_batch", "read", "read_batch"} & set(vars(cls)):
-            raise TypeError(
-                f"{cls.__name__} defines {sorted(own)[0]}(), which a paxos.Replicated has already: use methods with "
-                "@paxos.command and @paxos.query, or derive the class from paxos.StateMachine"
-            )
-        for name, found in vars(cls).items():
-            taken = name == CONVERT or hasattr(Replicated, name)
-            if isinstance(found, Declaration) and taken and (name != "wake" or cls.wake_at is not StateMachine.wake_at):
-                raise TypeError(
-                    f"{cls.__name__}.{name}: every paxos.Replicated has a method {name}(). Use another name"
-                )
+        check_hooks(cls, Replicated)
 
     def emit(self, topic: str, event: object) -> None:
         """Tells the subscribers of a topic about a change; see :meth:`Group.events`. Call it in a command, in ``wake``, or in
@@ -138,6 +132,7 @@ class Replicated(StateMachine):
         """Raises ConfigError if the class has a mistake, or if checkpoints would lose a part of this new object."""
         super()._paxos_check()
         try:
+            check_attributes(self)
             if id(self) not in _running:
                 _start(self, self, newest=True)
         except TypeError as error:
@@ -306,7 +301,7 @@ def _check_transients(machine: Replicated) -> None:
         if isinstance(getattr(machine, name, None), dict | list | set):
             raise TypeError(
                 f"{kind.__name__}.{name} is Transient, so it would not fit a restored state. Give {kind.__name__} a method "
-                "after_restore(self) that sets it again"
+                "after_restore(self) that sets it again, with @override"
             )
 
 

@@ -9,6 +9,8 @@ import typing
 from collections.abc import Iterator
 from typing import Any, Final, Self
 
+from typing_extensions import override
+
 from paxos import ConfigError, InvalidValue, Replicated, query
 from paxos.hints import annotated_names, choices_of
 
@@ -163,7 +165,7 @@ def _share_restore(kind: Any) -> None:
         for step in steps:
             step(self)
 
-    kind.after_restore = after_restore
+    kind.after_restore = override(after_restore)
 
 
 def _share_upgrade(kind: Any) -> None:

@@ -11,6 +11,7 @@ from typing import Final
 from zlib import crc32
 
 from msgspec import msgpack
+from typing_extensions import override
 
 from campaign.ledgers import AnyLedger, AnyNewLedger, Code, Entry, LastLedger, Ledger, NewLedger
 from paxos.errors import DamagedState
@@ -37,6 +38,7 @@ _TABLES: Final = """
 class DiskLedger(AnyLedger):
     """The old code. It keeps the entries and the timers in a database, in which a transaction is always open."""
 
+    @override
     def open_files(self, directory: Path) -> None:
         self.folder = directory
         self.db = sqlite3.connect(directory / FILE, isolation_level=None, check_same_thread=False)
@@ -52,13 +54,16 @@ class DiskLedger(AnyLedger):
         if (damage := self.folder / DAMAGE).exists() and damage.read_text() in finders:
             raise DamagedState(f"a fault has damaged {FILE}")
 
+    @override
     def close_files(self) -> None:
         self.db.close()
 
+    @override
     def marks(self) -> list[tuple[int, bytes]]:
         self._notice("marks")
         return self.db.execute("select instance, mark from marks order by instance").fetchall()
 
+    @override
     def commit_instance(self, instance: int, mark: bytes, oldest: int) -> None:
         self._notice("commit_instance")
         self.db.execute("delete from timers")
@@ -68,6 +73,7 @@ class DiskLedger(AnyLedger):
         self.db.execute("commit")
         self.db.execute("begin")
 
+    @override
     def snapshot(self, writer: SnapshotWriter) -> Callable[[], None]:
         self._notice(*FINDERS)
         pinned = sqlite3.connect(self.folder / FILE, isolation_level=None, check_same_thread=False)
@@ -80,6 +86,7 @@ class DiskLedger(AnyLedger):
 
         return copy
 
+    @override
     def restore(self, reader: SnapshotReader) -> None:
         """Commits the marks of the node that has made the checkpoint. The node must not trust them after a crash."""
         self.db.execute("rollback")
@@ -124,6 +131,7 @@ class LastDiskLedger(NewDiskLedger):
 
     versions = (2,)
 
+    @override
     def open_files(self, directory: Path) -> None:
         super().open_files(directory)
         self.db.execute("create table if not exists later (place)")

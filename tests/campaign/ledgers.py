@@ -7,6 +7,8 @@ from collections.abc import MutableSequence
 from typing import Final, NamedTuple
 from zlib import crc32
 
+from typing_extensions import override
+
 from campaign.ledger_readers import EMITS, TOPIC
 from campaign.poisoned_values import Poisoned
 from paxos.codec.classes import Transient
@@ -135,6 +137,7 @@ class NewLedger(AnyNewLedger):
         self.pages.insert(0, old.listed)
         self.due.extend(old.due)
 
+    @override
     def after_restore(self) -> None:
         self.count = sum(map(len, self.pages))
 

@@ -16,6 +16,7 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
+from typing_extensions import override
 
 import paxos
 from disk_machines import Table
@@ -119,9 +120,11 @@ class Typed(paxos.Replicated):
         self.count += 1
         return self.count
 
+    @override
     def snapshot(self, writer: paxos.SnapshotWriter) -> Callable[[], object]:
         return partial(writer.write, b"%8d" % self.count)
 
+    @override
     def restore(self, reader: paxos.SnapshotReader) -> None:
         self.count = int(reader.read(8)) + 100
 

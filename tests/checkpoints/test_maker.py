@@ -15,6 +15,7 @@ from unittest.mock import Mock, patch
 
 import msgspec
 import pytest
+from typing_extensions import override
 
 import paxos
 from paxos.checkpoints import maker as maker_module
@@ -93,6 +94,7 @@ class OwnThread(Shelf):
 
 
 class OwnSnapshot(Shelf):
+    @override
     def snapshot(self, writer: paxos.SnapshotWriter) -> None:
         super().snapshot(writer)
 

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from typing_extensions import override
 
 import paxos
 from disk_machines import OnDisk
@@ -63,11 +64,13 @@ class ByChance(Bank):
 
 
 class NoCheckpoint(BankV1):
+    @override
     def snapshot(self, writer: Any) -> None:
         raise KeyError("index")
 
 
 class LosesNewState(Bank):
+    @override
     def after_restore(self) -> None:
         self.cents //= 2
 
@@ -102,11 +105,13 @@ class OtherState(BankV1):
 
 
 class LosesState(BankV1):
+    @override
     def after_restore(self) -> None:
         self.total = 0
 
 
 class Raises(BankV1):
+    @override
     def after_restore(self) -> None:
         raise KeyError("index")
 

@@ -13,6 +13,7 @@ from typing import Any
 
 import pydantic
 import pytest
+from typing_extensions import override
 
 import paxos
 from emitting import Board, Said, everywhere, handles, numbers, simulated, taken
@@ -70,6 +71,7 @@ class Careless(Board):
     def in_query(self) -> None:
         self.emit("a", Said(77))
 
+    @override
     def wake(self) -> None:
         self.due = None
         self.bad("class")
@@ -200,6 +202,7 @@ def test_a_bad_declaration_is_refused_at_once(declared: object) -> None:
 
 def test_a_class_that_keeps_its_own_state_cannot_emit() -> None:
     class Durable(Board):
+        @override
         def last_applied(self) -> int:
             return -1
 

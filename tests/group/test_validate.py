@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any, ClassVar
 
 import pytest
+from typing_extensions import override
 
 import paxos
 from handles import submit
@@ -47,6 +48,7 @@ class Bank(paxos.Replicated):
     def withdraw(self, amount: int) -> str:
         return "other"
 
+    @override
     def validate(self, value: bytes) -> object:
         others = Bank.deposit(100), Bank.deposit(101).data, Bank.withdraw(1), Bank.withdraw(1).data, b"junk"
         return {Bank.deposit(amount).data: other for amount, other in enumerate(others)}.get(value)
@@ -167,6 +169,7 @@ def test_a_client_may_have_another_release_of_the_class(tmp_path: Path) -> None:
 
 def test_validate_can_read_a_command() -> None:
     class Capped(BankV1):
+        @override
         def validate(self, value: bytes) -> object:
             command = paxos.Command.decode(Capped, value)
             assert command.name == "deposit"

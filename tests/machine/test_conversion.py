@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from typing_extensions import override
 
 import paxos
 from nodes import DEADLINE, Cluster, book, run
@@ -90,6 +91,7 @@ class Venue(paxos.Replicated):
         self.converted_at = self.paxos.instance
         self.trace.append("1 to 2")
 
+    @override
     def after_restore(self) -> None:
         self.seats = {guest.mail: seat for seat, guest in self.guests.items()}
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 import io
 from itertools import product
 
+from typing_extensions import override
+
 import paxos
 from paxos.machine.events import event_value
 from paxos.machine.replicated import emit_into, serving, wake
@@ -33,6 +35,7 @@ class TrailV1(paxos.Replicated):
     def wake(self) -> None:
         self.note("w")
 
+    @override
     def after_restore(self) -> None:
         self.length = len(self.steps)
 

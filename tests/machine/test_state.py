@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
+from typing_extensions import override
 
 import paxos
 from nodes import DEADLINE, book
@@ -22,6 +23,7 @@ import collections, dataclasses, datetime, decimal, enum, functools, itertools, 
 from collections import Counter, OrderedDict, defaultdict, deque
 from dataclasses import dataclass, field
 from typing import Any, ClassVar
+from typing_extensions import override
 import attrs, msgspec, paxos, pydantic
 """
 
@@ -244,7 +246,8 @@ AT_OPEN = {
     "an index without a hook": Refusal(
         shop("x: list[int]; index: paxos.Transient[list[int]]\npass", "self.x = []; self.index = []",
              "self.x.append(1); self.index.append(1); return self.index"),
-        r"Shop\.index is Transient.*after_restore\(self\)", {"pass": "def after_restore(self): self.index = self.x[:]"},
+        r"Shop\.index is Transient.*after_restore\(self\)",
+        {"pass": "@override\n    def after_restore(self): self.index = self.x[:]"},
     ),
     "a nested index without a hook": Refusal(
         shop("x: Order", "self.x = Order()", "self.x.n += 1; self.x.index += 1; return self.x.index", before=INDEXED),
@@ -372,6 +375,7 @@ class Users(paxos.Replicated):
     def __init__(self) -> None:
         self.names, self.index, self.callback = [], {}, lambda: None
 
+    @override
     def after_restore(self) -> None:
         self.index = {name: place for place, name in enumerate(self.names)}
 

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from typing_extensions import override
 
 import paxos
 from paxos.machine.statemachine import make_machines
@@ -41,7 +42,7 @@ def load(source: str, names: dict[str, Any]) -> Any:
     """Runs a program. Each call stands for another process: it shares no class with the last."""
     for name, text in (("money", MONEY), ("program", source)):
         module = sys.modules[name] = types.ModuleType(name)
-        vars(module).update(names, partial=functools.partial)
+        vars(module).update(names, partial=functools.partial, override=override)
         linecache.cache[f"{name}.py"] = (len(text), None, text.splitlines(keepends=True), f"{name}.py")
         exec(compile(text, f"{name}.py", "exec", dont_inherit=True), vars(module))
     return module

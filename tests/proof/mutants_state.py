@@ -17,6 +17,14 @@ _CONVERSION: Final = "test machine/test_conversion.py::"
 
 STATE: Final = (
     Mutant(
+        "helper-becomes-a-hook",
+        "46: a helper of a mixin replaces restore()",
+        "machine/hooks.py:check_hooks",
+        "kind.__mro__",
+        "[kind]",
+        hunt="test machine/test_hooks.py::test_a_hook_needs_the_mark",
+    ),
+    Mutant(
         "class-body-not-checked",
         "46: a list in the class body is taken for a part of the state",
         "machine/state.py:check_new",

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Any
 
 import pytest
+from typing_extensions import override
 
 import paxos
 from paxos.recipes import Counter, Dict, Effect, Lock, Outbox, Queue, run_outbox
@@ -22,6 +23,7 @@ class Forgetful(paxos.Replicated):
     def __init__(self) -> None:
         self.at, self.restored = 1.0, False
 
+    @override
     def after_restore(self) -> None:
         self.restored = True
 
@@ -121,6 +123,7 @@ class ShopV1(Dict[SaleV1]):
 class Shop(Outbox[str], Dict[Sale]):
     versions = (1, 2)
 
+    @override
     def upgrade_item(self, old: Any) -> Any:
         return Sale(old.percent / 100)
 

@@ -16,6 +16,7 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from typing_extensions import override
 
 import paxos
 from cancelling import at_every_await
@@ -77,6 +78,7 @@ class Seats(Outbox[Mail]):
     def upgrade_from(self, old: SeatsV1) -> None:
         _ = old.hold
 
+    @override
     def upgrade_item(self, old: MailV1) -> Mail:
         return Mail(old.to, "en")
 

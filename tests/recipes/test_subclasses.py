@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Any, Union
 
 import pytest
+from typing_extensions import override
 
 import paxos
 from paxos.recipes import Dict, Lock, Outbox, Queue
@@ -34,6 +35,7 @@ class Settings(Dict[Mail]):
     def __init__(self) -> None:
         super().__init__()
 
+    @override
     def after_restore(self) -> None:
         super().after_restore()
 

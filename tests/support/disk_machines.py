@@ -8,6 +8,8 @@ from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
 
+from typing_extensions import override
+
 import paxos
 
 TABLES = """
@@ -28,6 +30,7 @@ class OnDisk(paxos.StateMachine):
         if self.damage == method:
             raise paxos.DamagedState(f"{method} has found a bad page")
 
+    @override
     def open_files(self, directory: Path) -> None:
         self.directory = directory
         self.damage = self.damage if any(directory.iterdir()) else ""
@@ -38,23 +41,28 @@ class OnDisk(paxos.StateMachine):
         except sqlite3.DatabaseError as error:
             raise paxos.DamagedState(str(error)) from error
 
+    @override
     def close_files(self) -> None:
         self.called("close_files")
         self.db.close()
 
+    @override
     def commit_instance(self, instance: int, mark: bytes, oldest: int) -> None:
         self.called("commit_instance")
         self.db.execute("replace into marks values (?, ?)", (instance, mark))
         self.db.execute("delete from marks where instance < ?", (oldest,))
         self.db.commit()
 
+    @override
     def marks(self) -> Iterable[tuple[int, bytes]]:
         return self.db.execute("select instance, mark from marks order by instance")
 
+    @override
     def snapshot(self, writer: paxos.SnapshotWriter) -> None:
         self.called("snapshot")
         writer.write(self.db.serialize())
 
+    @override
     def restore(self, reader: paxos.SnapshotReader) -> None:
         data = bytearray().join(iter(lambda: reader.read(1 << 16), b""))
         data[18:20] = 1, 1  # a database in memory cannot have a WAL

@@ -15,6 +15,7 @@ from typing import Any
 
 import msgspec
 import pytest
+from typing_extensions import override
 
 import paxos
 from disk_machines import Added, Notes, Table, ThreadNotes, ThreadTable
@@ -191,6 +192,7 @@ def test_mistakes_are_refused_at_once() -> None:
         snapshot, restore = paxos.Replicated.snapshot, paxos.Replicated.restore
 
     class Emits(InMemory):
+        @override
         def last_applied(self) -> int:
             return -1
 
@@ -649,6 +651,7 @@ class NotesV2(Notes):
     def count(self) -> int:
         return int(self.db.execute("select count(text) from rows").fetchone()[0])
 
+    @override
     def wake_at(self) -> None:
         return None
 

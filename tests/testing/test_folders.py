@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 from msgspec import msgpack
+from typing_extensions import override
 
 import paxos
 from paxos.testing import Nondeterministic, SimCluster, SimulationFailed, check_determinism, simulate
@@ -97,10 +98,12 @@ def test_the_simulator_makes_and_restores_checkpoints_of_files_and_repeats_its_r
     calls: Counter[str] = Counter()
 
     class Counted(Stock):
+        @override
         def snapshot(self, writer: paxos.SnapshotWriter) -> Any:
             calls["snapshot"] += 1
             return super().snapshot(writer)
 
+        @override
         def restore(self, reader: paxos.SnapshotReader) -> None:
             calls["restore"] += 1
             super().restore(reader)

@@ -1,0 +1,85 @@
+"""Refuses a method or an attribute that would replace a hook by accident (rule 46).
+
+A *hook* is a plain public method that a typed state machine inherits from the library, such as ``restore``.
+"""
+
+from __future__ import annotations
+
+import inspect
+from typing import Final
+
+from paxos.codec.classes import is_foreign
+from paxos.hints import annotated_names
+from paxos.machine.methods import Declaration
+from paxos.machine.rules import CONVERT
+from paxos.machine.statemachine import StateMachine
+
+__all__ = ["check_attributes", "check_hooks", "hooks_of"]
+
+#: These methods run the commands and the queries, so no class may replace them.
+_FINAL: Final = frozenset({"apply", "apply_batch", "read", "read_batch"})
+#: Nobody defines both of these by accident.
+_TIMER: Final = frozenset({"wake", "wake_at"})
+
+
+def hooks_of(kind: type) -> dict[str, type]:
+    """Returns the names of the hooks of a class, each with the base that has introduced it."""
+    return {
+        name: base
+        for base in kind.__mro__
+        if base.__module__.startswith("paxos.")
+        for name, found in vars(base).items()
+        if inspect.isfunction(found) and not name.startswith("_") and name != CONVERT
+    }
+
+
+def check_hooks(kind: type[StateMachine], root: type) -> None:
+    """Raises TypeError if a class or a mixin uses the name of a hook without the mark. ``root`` is ``Replicated``."""
+    hooks = hooks_of(kind)
+    for base in kind.__mro__:
+        if base.__module__.startswith("paxos."):
+            continue
+        body = vars(base)
+        for name in sorted({*body, *annotated_names(base)}):
+            found = body.get(name)
+            if isinstance(found, Declaration):
+                taken = name in hooks or name == CONVERT or hasattr(root, name)
+                if taken and (name != "wake" or kind.wake_at is not StateMachine.wake_at):
+                    raise TypeError(_taken(base, name, hooks.get(name, root)))
+            elif name in hooks and not (name in _TIMER and all(inspect.isfunction(body.get(each)) for each in _TIMER)):
+                _check_override(kind, base, name, hooks[name])
+
+
+def _check_override(kind: type, base: type, name: str, origin: type) -> None:
+    found = vars(base).get(name)
+    function = getattr(found, "__func__", found)  # of a static method or a class method
+    if is_foreign(base):  # a pydantic model has validate()
+        if inspect.getattr_static(kind, name) is found:
+            raise TypeError(
+                f"{kind.__name__} would take {base.__name__}.{name} for a hook. Name {base.__name__} as its last base"
+            )
+    elif not callable(function):
+        raise TypeError(_taken(base, name, origin))
+    elif name in _FINAL:
+        raise TypeError(
+            f"{base.__name__} defines {name}(), which a paxos.Replicated has already: use another name, or methods with "
+            "@paxos.command and @paxos.query, or derive the class from paxos.StateMachine"
+        )
+    elif not (getattr(found, "__override__", False) or getattr(function, "__override__", False)):
+        raise TypeError(
+            f"{_taken(base, name, origin)} for a helper. If you mean to replace that method, write @override above yours "
+            "(`from typing_extensions import override`)"
+        )
+
+
+def check_attributes(machine: object) -> None:
+    """Raises TypeError if an attribute of an object hides a hook."""
+    hooks = hooks_of(type(machine))
+    for name in vars(machine):
+        if name in hooks:
+            raise TypeError(_taken(type(machine), name, hooks[name]))
+
+
+def _taken(base: type, name: str, origin: type) -> str:
+    owner = "paxos.Replicated" if origin.__module__.startswith("paxos.machine.") else "class with this recipe"
+    return f"{base.__name__}.{name}: every {owner} has a method {name}(). Use another name"
