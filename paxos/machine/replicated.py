@@ -27,6 +27,7 @@ from paxos.machine.context import attach, read_without_node
 from paxos.machine.conversion import convert, rehearse
 from paxos.machine.events import LONGEST_TOPIC, Record, Unfit, encoded, event_value, topic_bytes
 from paxos.machine.hooks import check_attributes, check_hooks
+from paxos.machine.imported import note_files
 from paxos.machine.inspection import Span
 from paxos.machine.methods import Declaration, name_in
 from paxos.machine.rules import CONVERT, Rules, rules_of
@@ -90,6 +91,7 @@ class Replicated(StateMachine):
     def __init_subclass__(cls, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)
         cls.commands_of = cls
+        note_files(cls)
         check_hooks(cls, Replicated)
 
     def emit(self, topic: str, event: object) -> None:

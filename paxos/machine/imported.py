@@ -1,0 +1,120 @@
+"""The files from which this process has imported its modules.
+
+A deployment may replace a file between its import and ``open``. So the definition of a state machine notes the files as they are
+at that time. Clients define such classes, too, so this module parses nothing.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import sys
+import weakref
+from collections.abc import Mapping
+from pathlib import Path
+from types import ModuleType
+from typing import Any, Final
+
+from paxos.errors import ConfigError
+
+__all__ = ["FROZEN", "File", "file_of", "files_at", "is_installed", "is_standard", "loaded_files", "note_files"]
+
+#: The names of the modules of a frozen copy begin with this. After the first dot follows the name of the original.
+FROZEN: Final = "_paxos_frozen_"
+
+
+class File:
+    """The file of a loaded module."""
+
+    def __init__(self, name: str, names: dict[str, Any]) -> None:
+        #: The globals of the module.
+        self.names = names
+        self.spec = names.get("__spec__")
+        self.path = str(names.get("__file__") or "")
+        #: The name by which other modules import it. A script has one, too.
+        self.name: str = name
+        if name in ("__main__", "__mp_main__"):
+            self.name = self.spec.name if self.spec else Path(self.path).stem or name
+        self._stamp = self._present_stamp()
+        self._data: bytes | None = None
+
+    def _present_stamp(self) -> tuple[int, ...]:
+        try:
+            found = os.stat(self.path)
+        except OSError:
+            return ()
+        return found.st_ino, found.st_size, found.st_mtime_ns
+
+    def data(self) -> bytes | None:
+        """Returns the source, or None if the module has none. Raises ConfigError if the file was replaced."""
+        if self._data is None and self.path and Path(self.path).suffix in (".py", ""):
+            read = getattr(self.names.get("__loader__"), "get_data", lambda path: Path(path).read_bytes())
+            try:
+                data = read(self.path)
+            except OSError as error:
+                if self._stamp and self._stamp == self._present_stamp():
+                    raise ConfigError(f"the code of the state machine cannot be read: {error}") from None
+                data = None
+            if self._stamp != self._present_stamp() and not self.name.startswith(FROZEN):
+                raise self.replaced()
+            self._data = data
+        return self._data
+
+    def replaced(self) -> ConfigError:
+        """Returns the error for a file that no longer has the code of its module."""
+        return ConfigError(
+            f"{self.path} has changed since this process imported it, so the node cannot tell which code it runs. Start the "
+            "process again"
+        )
+
+
+_files: Final[dict[str, File]] = {}
+_noted: Final[weakref.WeakKeyDictionary[type, Mapping[str, File]]] = weakref.WeakKeyDictionary()
+
+
+def _globals(module: object) -> dict[str, Any]:
+    # vars() would load a lazy module.
+    return object.__getattribute__(module, "__dict__") if issubclass(type(module), ModuleType) else {}
+
+
+def file_of(name: str) -> File:
+    """Returns the file of a module in ``sys.modules``."""
+    names, file = _globals(sys.modules.get(name)), _files.get(name)
+    if file is None or file.names is not names or file.spec is not names.get("__spec__"):  # a reload makes a new spec
+        file = _files[name] = File(name, names)
+    return file
+
+
+def is_standard(module: str) -> bool:
+    """Whether a module belongs to Python or to this library."""
+    top = module.partition(".")[0]
+    return top == "paxos" or top in sys.stdlib_module_names
+
+
+def is_installed(path: str) -> bool:
+    """Whether a path is in a folder for installed packages."""
+    return "/site-packages/" in path or "/dist-packages/" in path
+
+
+def loaded_files(beside: File) -> dict[str, File]:
+    """Returns the loaded modules that may be of the same program as ``beside``, in the order in which their imports ended."""
+    everywhere = is_installed(beside.path)
+    return {
+        name: file_of(name)
+        for name, module in sys.modules.copy().items()
+        if not is_standard(name) and (everywhere or not is_installed(str(_globals(module).get("__file__"))))
+    }
+
+
+def note_files(kind: type) -> None:
+    """Notes the files that a class may use. Call it while the class is being defined."""
+    if not is_standard(kind.__module__):
+        own = file_of(kind.__module__)
+        with contextlib.suppress(ConfigError):  # `open` raises it again, and a client needs no source
+            own.data()
+        _noted[kind] = loaded_files(own)
+
+
+def files_at(kind: type) -> Mapping[str, File]:
+    """Returns the files that were noted for a class, by the names of their modules."""
+    return _noted.get(kind, {})

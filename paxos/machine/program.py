@@ -1,0 +1,312 @@
+"""The user's own modules around a class: which they are, where a name comes from, and which statements fill a table."""
+
+from __future__ import annotations
+
+import ast
+import importlib
+import importlib.util
+import inspect
+import json
+import logging
+import sys
+import urllib.parse
+import warnings
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from paxos.codec.caching import cached
+from paxos.errors import ConfigError, error_text
+from paxos.machine.imported import FROZEN, File, file_of, files_at, is_installed, is_standard, loaded_files
+from paxos.machine.syntax import FUNCTIONS, Import, Use, bindings, effects_of
+
+__all__ = ["Module", "Program", "Target", "Trail"]
+
+_CONSTRUCTORS: Final = ("__new__", "__init__", "__post_init__", "__call__")
+
+
+class Module:
+    """The source of a module."""
+
+    def __init__(self, file: File) -> None:
+        self.file, self.name, self.names = file, file.name, file.names
+        data = file.data()
+        #: A package without ``__init__.py`` has an empty source.
+        self.has_source = data is not None or (not file.path and "__path__" in file.names)
+        try:
+            self.text = importlib.util.decode_source(data or b"")
+            with warnings.catch_warnings(action="ignore"):  # the import has shown them
+                self.body = ast.parse(self.text, file.path).body
+        except (SyntaxError, ValueError):
+            raise file.replaced() from None
+        #: The statements that bind each global name.
+        self.bound: dict[str, list[tuple[ast.stmt, Import | None]]] = {}
+        for statement in self.body:
+            for name, how in bindings(statement):
+                self.bound.setdefault(name, []).append((statement, how))
+
+    def defining(self, name: str) -> list[ast.stmt]:
+        """Returns the statements that bind a name, without plain imports."""
+        return [*{each: None for each, how in self.bound.get(name, ()) if how is None or how.statement is not each}]
+
+    def origin(self, statement: ast.ImportFrom) -> str:
+        """Returns the full name of the module after ``from``."""
+        package = self.name.split(".") + ["__init__"] * ("__path__" in self.names)
+        return ".".join([*package[: -statement.level], *filter(None, [statement.module])]) or "."
+
+    def find(self, qualified: str) -> list[tuple[ast.AST, ...]]:
+        """Returns the definitions with a ``__qualname__``, each after the definitions around it."""
+        first, *others = qualified.replace(".<locals>", "").split(".")
+        found: list[tuple[ast.AST, ...]] = [(each,) for top in self.body for each in _named(top, first)]
+        for name in others:
+            found = [
+                (*way, each) for way in found for part in ast.iter_child_nodes(way[-1]) for each in _named(part, name)
+            ]
+        return found
+
+
+def _named(node: ast.AST, name: str) -> list[ast.AST]:
+    if isinstance(node, (*FUNCTIONS, ast.ClassDef)):
+        return [node] if getattr(node, "name", "<lambda>") == name else []
+    if isinstance(node, ast.expr) and name != "<lambda>":
+        return []
+    return [each for part in ast.iter_child_nodes(node) for each in _named(part, name)]
+
+
+_module: Final = cached(Module)
+
+
+class Target(NamedTuple):
+    """What a name stands for: a global name of a module, and then attributes. With an empty path, it is the module itself.
+
+    Without a module, the path is the full name of something in a library.
+    """
+
+    module: Module | None
+    path: tuple[str, ...]
+
+
+#: The imports through which names were found.
+Trail = set[tuple[Module, Import]]
+
+
+class Program:
+    """The modules that are deployed together with a class. All other modules are libraries."""
+
+    def __init__(self, owner: type) -> None:
+        self._noted = files_at(owner)
+        self._home = self._noted.get(owner.__module__) or file_of(owner.__module__)
+        self._own: dict[str, bool] = {}
+        self._changes: dict[Module, dict[Target, list[ast.stmt]]] = {}
+        self._loaded: list[File] = []
+
+    def is_own(self, name: str) -> bool:
+        """Whether a module is the user's. The answer is the same in a checkout and after an installation."""
+        top, home = name.partition(".")[0], self._home.name.partition(".")[0]
+        if top not in self._own:
+            if not top or is_standard(top):
+                self._own[top] = False
+            elif top == home or top.startswith(FROZEN) or home.startswith(FROZEN):
+                self._own[top] = top == home
+            else:
+                place, beside = self._place(top), self._place(home)
+                self._own[top] = place is not None and _belongs(place, beside or Path())
+        return self._own[top]
+
+    def _file(self, name: str) -> File | None:
+        if name == self._home.name:
+            return self._home
+        return self._noted.get(name) or (file_of(name) if name in sys.modules else None)
+
+    def _place(self, top: str) -> Path | None:
+        """Returns the file or the folder of a module that is in no package. It imports nothing."""
+        if file := self._file(top):
+            places = [*file.names.get("__path__", ()), file.path]
+        else:
+            spec = importlib.util.find_spec(top)
+            places = [*(spec.submodule_search_locations or ()), spec.origin] if spec else [None]
+        return Path(places[0]).absolute() if places[0] else None
+
+    def module(self, name: str) -> Module | None:
+        """Returns a module of the user, or None. It imports the module now, because its file may be another one later."""
+        if not self.is_own(name):
+            return None
+        if self._file(name) is None:
+            try:
+                importlib.import_module(name)
+            except ImportError:  # the code may expect that
+                return None
+            except Exception as error:
+                raise ConfigError(f"the state machine uses {name}, whose import fails: {error_text(error)}") from error
+        return _module(self._file(name) or file_of(name))
+
+    # -- names
+
+    def resolve(self, module: Module, use: Use, trail: Trail) -> list[Target]:
+        """Returns all that a name may stand for. Adds the imports on the way to ``trail``."""
+        if use.imports:
+            return [each for how in use.imports for each in self._imported(module, how, use.path, trail, ())]
+        return self._global(module, use.path, trail, ()) or [Target(module, use.path)]
+
+    def _global(self, module: Module, path: tuple[str, ...], trail: Trail, way: tuple[Import, ...]) -> list[Target]:
+        found = [Target(module, path)] if module.defining(path[0]) else []
+        stars = [each for each in module.bound.get("*", ()) if each[1] and self._brings(module, each[1], path[0])]
+        for _, how in sorted([*module.bound.get(path[0], ()), *stars], key=lambda each: each[0].lineno):
+            if how is not None and how not in way:
+                found += self._imported(module, _for_name(how, path[0]), path, trail, (*way, how))
+        return found
+
+    def _brings(self, module: Module, star: Import, name: str) -> bool:
+        assert isinstance(star.statement, ast.ImportFrom)
+        names = file.names if (file := self._file(module.origin(star.statement))) else {}
+        return name in names["__all__"] if "__all__" in names else name in names and not name.startswith("_")
+
+    def _imported(
+        self, module: Module, how: Import, path: tuple[str, ...], trail: Trail, way: tuple[Import, ...]
+    ) -> list[Target]:
+        trail.add((module, how))
+        if isinstance(how.statement, ast.ImportFrom):
+            name, path = module.origin(how.statement), (how.alias.name, *path[1:])
+        else:
+            name, path = how.alias.name if how.alias.asname else path[0], path[1:]
+        if (inner := self.module(name)) is None:
+            return [Target(None, (*name.split("."), *path))]
+        while path:
+            if found := self._global(inner, path, trail, way):
+                return found
+            if "__path__" not in inner.names or (below := self.module(f"{inner.name}.{path[0]}")) is None:
+                break
+            inner, path = below, path[1:]
+        lazy = self._global(inner, ("__getattr__",), trail, way) if path else []
+        return [Target(inner, path), *lazy]
+
+    # -- statements that change what other statements have defined
+
+    def changes(self, module: Module) -> dict[Target, list[ast.stmt]]:
+        """Returns the statements of a module that change a global when they are imported, by that global."""
+        if module not in self._changes:
+            found: dict[Target, list[ast.stmt]] = {}
+            for statement in module.body:
+                for target in {*self.changed_by(module, statement, 0, set())}:
+                    found.setdefault(target, []).append(statement)
+            self._changes[module] = found
+        return self._changes[module]
+
+    def changed_by(self, module: Module, node: ast.AST, calls: int, seen: set[object]) -> Iterator[Target]:
+        """Yields the globals that a statement changes, or a call of a function; see :func:`effects_of`."""
+        if (node, calls) in seen:
+            return
+        seen.add((node, calls))
+        for verb, use, arguments in effects_of(node, calls):
+            for home, path in self._globals(module, use):
+                if verb == "assigns" or (verb == "may change" and _can_change(home.names.get(path[0]))):
+                    yield Target(home, path[:1])
+                elif verb != "may change":
+                    for function in _called(home, path):
+                        yield from self.changed_by(home, function, 1 if verb == "calls" else 2, seen)
+                        given = [each for argument in arguments for each in self._globals(module, argument)]
+                        yield from (Target(at, name) for at, name in given if _is_table(at.names.get(name[0])))
+
+    def _globals(self, module: Module, use: Use) -> list[tuple[Module, tuple[str, ...]]]:
+        """Is :meth:`resolve` for code that the class may not reach. So it must not import a module for that code."""
+        for statement, alias in use.imports:
+            if (module.origin(statement) if isinstance(statement, ast.ImportFrom) else alias.name) not in sys.modules:
+                return []
+        return [(home, path) for home, path in self.resolve(module, use, set()) if home and path]
+
+    def loaded(self) -> list[File]:
+        """Returns the loaded files that may be the user's, in the order in which their imports end."""
+        if not self._loaded:
+            files = {**loaded_files(self._home), **self._noted}
+            self._loaded = [files[name] for name in sorted(files, key=lambda name: name.endswith("main__"))]
+        return self._loaded
+
+    def may_fill(self, module: Module, name: str) -> list[Module]:
+        """Returns the modules that have imported a table, or a function that changes it. To parse all would take too long."""
+        value = module.names.get(name)
+        if not _is_table(value) and not (isinstance(value, type) and _has_table(value)):
+            return []
+        ways = [value, sys.modules.get(module.name), sys.modules.get(module.name.partition(".")[0])]
+        ways += [module.names.get(each) for each in _mentioning(module, name)]
+        wanted = {id(each) for each in ways if each is not None}
+        files = [each for each in self.loaded() if not wanted.isdisjoint(map(id, [*each.names.values()]))]
+        return [found for each in files if (found := self.module(each.name))]
+
+
+@cached
+def _for_name(how: Import, name: str) -> Import:
+    return Import(how.statement, ast.alias(name)) if how.alias.name == "*" else how
+
+
+def _called(module: Module, path: tuple[str, ...]) -> Iterator[ast.AST]:
+    """Yields the functions that the call of a global, or of its method, runs at once."""
+    for each in [*module.defining(path[0]), *module.defining(type(module.names.get(path[0])).__name__)]:
+        if isinstance(each, ast.FunctionDef):
+            yield each
+        elif isinstance(each, ast.ClassDef):
+            names = path[1:] or _CONSTRUCTORS
+            yield from (part for part in each.body if isinstance(part, ast.FunctionDef) and part.name in names)
+
+
+@cached
+def _mentioning(module: Module, name: str) -> set[str]:
+    """Returns the globals whose call has an effect on a global of the same module, also through each other."""
+    effects = {
+        each: {use.path[0] for node in _called(module, (each,)) for _, one, more in effects_of(node, 2) for use in (one, *more)}
+        for each in module.bound
+    }  # fmt: skip
+    found = {name}
+    while more := {each for each, names in effects.items() if names & found} - found:
+        found |= more
+    return found
+
+
+def _can_change(value: object) -> bool:
+    return not isinstance(value, logging.Logger | str | bytes | int | float | None)
+
+
+def _is_table(value: object) -> bool:
+    """Whether a value is something in which other code may register."""
+    if inspect.isfunction(value):
+        return hasattr(value, "register")  # singledispatch
+    is_users = not isinstance(value, type) and not is_standard(type(value).__module__)
+    return is_users or isinstance(value, dict | list | set)
+
+
+def _has_table(kind: type) -> bool:
+    return any(isinstance(each, dict | list | set) and not name.endswith("_") for name, each in vars(kind).items())
+
+
+# -- distributions
+
+
+def _belongs(place: Path, home: Path) -> bool:
+    """Whether the module at ``place`` is of the same distribution as that at ``home``, or of none."""
+    if is_installed(str(place)) and place.parent != home.parent:
+        return False
+    own = _distributions(place)
+    return bool(own & _distributions(home)) if own else not is_installed(str(place))
+
+
+@cached
+def _distributions(place: Path) -> set[Path]:
+    if installed := {record for record, names in _records(place.parent).items() if place.name in names}:
+        return installed
+    return {*sorted(folder for folder in _editable() if place.resolve().is_relative_to(folder))[-1:]}
+
+
+@cached
+def _records(folder: Path) -> dict[Path, set[str]]:
+    """Returns the files and folders that each distribution has installed in a folder."""
+    return {
+        record: {line.partition(",")[0].partition("/")[0] for line in record.read_text("utf-8").splitlines()}
+        for record in folder.glob("*.dist-info/RECORD")
+    }
+
+
+@cached
+def _editable() -> list[Path]:
+    """Returns the folders of the projects that ``pip install -e`` has installed."""
+    found = [json.loads(each.read_bytes()) for at in sys.path for each in Path(at).glob("*.dist-info/direct_url.json")]
+    urls = [each["url"] for each in found if each.get("dir_info", {}).get("editable")]
+    return [Path(urllib.parse.unquote(urllib.parse.urlsplit(each).path)).resolve() for each in urls]

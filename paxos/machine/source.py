@@ -1,0 +1,441 @@
+"""The code that a typed state machine reaches in the user's own modules, and its checksum.
+
+The unit is a statement at the top of a module, so a class counts as a whole. Only the class of the state machine and its bases
+count member by member, because their queries may change freely. In doubt, code counts: that costs an upgrade, but no data.
+"""
+
+from __future__ import annotations
+
+import ast
+import builtins
+import contextlib
+import copy
+import hashlib
+import inspect
+import sys
+from collections import ChainMap, Counter, deque
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from types import BuiltinFunctionType, FunctionType, ModuleType
+from typing import Any, Final, NamedTuple
+
+from paxos.codec.caching import cached
+from paxos.codec.classes import is_foreign, type_name
+from paxos.hints import is_type
+from paxos.machine.imported import files_at, is_standard
+from paxos.machine.methods import Declaration
+from paxos.machine.program import Module, Program, Target, Trail
+from paxos.machine.rules import CONVERT, rules_of, subclasses
+from paxos.machine.syntax import FUNCTIONS, Use, bindings, in_order, is_plain_method, lines_of, locals_of, text_of
+
+__all__ = ["ROOTS", "Definition", "Reach", "Source", "reached", "source_of"]
+
+#: Where the library enters the code. "hook" includes ``wake``. "class" is the rest of the class body, with the classes of the
+#: state, the arguments and the events.
+ROOTS: Final = ("class", "__init__", "command", "hook", CONVERT, "query")
+
+
+@dataclass(frozen=True)
+class Source:
+    """The identity of the code of a class. A frozen copy has the same one as its original."""
+
+    checksum: str
+    parts: Mapping[str, str]
+    """A short checksum for each name, such as ``Bank.deposit`` or ``FEE``. They are for messages."""
+    conversion: str
+    """The checksum of the text of ``upgrade_from`` alone, or "" if the class has none."""
+
+
+class Piece(NamedTuple):
+    """A statement of a module, a member of the state machine's class, or a definition inside a function."""
+
+    module: Module
+    node: ast.AST
+    holder: Any = None
+    """The class of a member, or the object of a definition inside a function."""
+
+
+@dataclass
+class Definition:
+    """A piece of code that a class reaches."""
+
+    name: str
+    node: ast.AST
+    """A function, a whole class, or another statement. The state machine and its bases come member by member."""
+    file: str
+    text: str = field(repr=False)
+    """The source of the whole file."""
+    member_of: type | None
+    """The class of the state machine, or the base of it, that has this member."""
+    roots: set[str]
+    """Those of :data:`ROOTS` from which it is reached."""
+    _piece: Piece = field(repr=False)
+    _outline: _Outline = field(repr=False)
+
+    def is_global(self, node: ast.AST) -> bool:
+        """Whether a whole expression such as ``a`` or ``a.b.c`` begins with a global name, or with an imported one."""
+        use = text_of(self.node).uses.get(node)
+        return use is not None and (bool(use.imports) or use.path[0] not in self._outline.around(self._piece.holder))
+
+    def resolve(self, node: ast.AST) -> object:
+        """Returns the present value of such an expression. Returns None for a local variable, and if it is not known."""
+        if (use := text_of(self.node).uses.get(node)) is None:
+            return None
+        module, path = self._piece.module, use.path
+        names = ChainMap(self._outline.around(self._piece.holder), module.names, vars(builtins))
+        if use.imports:
+            home, path = self._outline.program.resolve(module, use, set())[0]
+            if home is None and is_standard(path[0]):
+                with contextlib.suppress(ImportError):
+                    __import__(path[0])
+            names = ChainMap(home.names if home else sys.modules)
+        value = names.get(path[0]) if path else None
+        for name in path[1:]:
+            static = inspect.getattr_static(value, name, None)  # a property of the user must not run
+            is_safe = isinstance(value, type | ModuleType) and not isinstance(static, Declaration)
+            value = getattr(value, name, None) if is_safe else static
+        return value
+
+
+def _functions(value: object) -> Iterator[FunctionType]:
+    """Yields the functions in the body of a class, or behind a decorated function."""
+    for each in [*vars(value).values()] if isinstance(value, type) else [value]:
+        while isinstance(each, Declaration | FunctionType | staticmethod | classmethod | property):
+            if isinstance(each, FunctionType):
+                yield each
+            each = each.fget if isinstance(each, property) else getattr(each, "__wrapped__", None)
+
+
+@cached
+def _head(node: ast.ClassDef) -> ast.ClassDef:
+    """Returns the decorators and the bases of a class."""
+    head = copy.copy(node)
+    vars(head).update(name="", body=[])
+    return head
+
+
+def _names(node: ast.AST) -> list[str]:
+    return [name for name, _ in bindings(node)]
+
+
+class _Outline:
+    """The members of the class of a state machine and of its bases, and the places of other objects in the source."""
+
+    def __init__(self, owner: type) -> None:
+        self.owner, self.program = owner, Program(owner)
+        self._around: dict[object, dict[str, Any]] = {}
+        #: The user's classes among the class and its bases, with their statements.
+        self.classes = {kind: found[-1] for kind in owner.__mro__ if (found := self.locate(kind))}
+        self.others = [kind for kind in owner.__mro__ if kind not in self.classes]
+        #: Each member with its root. It has none if only its name leads to it.
+        self.members: dict[Piece, str] = {}
+        for kind, (module, node, _) in self.classes.items():
+            assert isinstance(node, ast.ClassDef)
+            self.members[Piece(module, _head(node), kind)] = "class"
+            self.members |= {Piece(module, each, kind): self._root(kind, each) for each in in_order(node.body)}
+
+    def _root(self, kind: type, node: ast.stmt) -> str:
+        name, *more = _names(node) or [""]
+        value = vars(kind).get(name)
+        is_inherited = any(name in vars(each) for each in self.others)  # a library may call it
+        if more:
+            return "class"
+        if isinstance(value, Declaration) and not (value.is_query and is_inherited):
+            return "query" if value.is_query else "command"
+        if not isinstance(node, FUNCTIONS):
+            return "" if name.isupper() and not is_inherited and name not in rules_of(self.owner).hints else "class"
+        if name in ("__init__", "__post_init__", CONVERT):
+            return name.replace("post_", "")
+        if is_inherited and not name.endswith("__"):
+            return "hook"
+        return "" if is_plain_method(node) and not name.endswith("__") else "class"
+
+    def locate(self, value: type | FunctionType) -> list[Piece]:
+        """Returns the definition of a class or a function. There may be none, or several with its name."""
+        if isinstance(value, type):
+            name, qualified = value.__module__, value.__qualname__
+        else:
+            name, qualified = value.__globals__.get("__name__", ""), value.__code__.co_qualname
+        is_loaded = name in sys.modules or name in files_at(self.owner)
+        if not is_loaded or (module := self.program.module(name)) is None:
+            return []
+        own = [each for each in _functions(value) if each.__code__.co_qualname.startswith(qualified)]
+        if own and not any(each.__globals__ is module.names for each in own):  # exec has made it
+            return []
+        ways = [way for way in module.find(qualified) if isinstance(way[-1], ast.ClassDef) == isinstance(value, type)]
+        lines = [each.__code__.co_firstlineno for each in own]
+        ways = [way for way in ways if any(line in lines_of(way[-1]) for line in lines)] or ways
+        outer = [each for way in ways for each in way[:-1] if isinstance(each, FUNCTIONS)]
+        around: dict[str, Any] = {name: None for each in outer for name in locals_of(each, {})}
+        for function in own:
+            for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
+                with contextlib.suppress(ValueError):  # the variable has no value yet
+                    if isinstance(cell.cell_contents, type | FunctionType | ModuleType | BuiltinFunctionType):
+                        around[name] = cell.cell_contents
+        self._around[value] = around
+        return [Piece(module, way[-1], value) for way in ways]
+
+    def around(self, value: object) -> dict[str, Any]:
+        """Returns the variables of the functions around a located definition. Those with data are None."""
+        return self._around.get(value, {})
+
+
+_outline: Final = cached(_Outline)
+
+
+class Reach:
+    """All that a class reaches from some of :data:`ROOTS`. Raises ConfigError if a file has changed since its import.
+
+    The order of the search depends on no name of a module. So it can number the definitions that have the same name.
+    """
+
+    def __init__(self, owner: type, roots: Collection[str]) -> None:
+        self.outline = outline = _outline(owner)
+        self.program = outline.program
+        #: The words of each piece, in which labels stand for the global names.
+        self.words: dict[Piece, list[str]] = {}
+        #: The label of each global, and of each object that has no global name.
+        self.labels: dict[object, str] = {kind: f"<{at}>" for at, kind in enumerate(outline.classes)}
+        #: The pieces that define or change the thing with each label. Code without source has none.
+        self.pieces: dict[str, list[Piece]] = {}
+        self.trail: Trail = set()
+        self._taken: Counter[str] = Counter()
+        self._waiting: deque[Piece] = deque()
+        self._modules: dict[Module, None] = {}
+        self._whole: set[Module] = set()
+        self._of_self: set[str] = set()
+        self._attributes: set[str] = set()
+        # Nobody knows what an unknown base does with the object.
+        unknown = [each for each in outline.others if not is_standard(each.__module__) and not is_foreign(each)]
+        self._gives_self = self._reflects = bool(unknown) and "class" in roots
+
+        self._add(piece for piece, root in outline.members.items() if root in roots)
+        if "class" in roots:
+            self._settle()
+            for kind in (owner, *unknown):
+                self._object(kind)
+            for kind, (module, _, _) in outline.classes.items():
+                if module.names.get(kind.__name__) is kind:
+                    self._global(module, kind.__name__)
+            rules = rules_of(owner)
+            for kind in sorted((rules.known if "query" in roots else rules.stored).classes, key=type_name):
+                if self.program.is_own(kind.__module__):
+                    self._object(kind)
+        self._settle()
+
+    def _add(self, pieces: Iterable[Piece]) -> None:
+        for piece in pieces:
+            if piece not in self.words:
+                self.words[piece] = []
+                self._modules[piece.module] = None
+                self._waiting.append(piece)
+
+    def _settle(self) -> None:
+        while True:
+            while self._waiting:
+                self._read(self._waiting.popleft())
+            # `self.accounts.get` is not the query `get`, unless other variables may hold the state machine.
+            names = self._of_self | self._attributes if self._gives_self else self._of_self
+            everything = self._gives_self and self._reflects
+            self._add(each for each in self.outline.members if everything or names.intersection(_names(each.node)))
+            for target in [each for each in self.labels if isinstance(each, Target)]:
+                self._add_changes(target)
+            if not self._waiting:
+                return
+
+    def _read(self, piece: Piece) -> None:
+        text = text_of(piece.node)
+        self.words[piece] = [each if isinstance(each, str) else self._use(piece, each) for each in text.words]
+        for name in text.quoted:
+            if is_type(piece.module.names.get(name)):
+                self._use(piece, Use((name,), at_import=True))
+        self._attributes |= text.attributes
+        self._reflects |= text.reflects
+        if piece in self.outline.members:
+            self._of_self |= text.of_self
+            # A decorator gets the object, too. So does a function that is assigned in the class body.
+            is_method = any(hasattr(vars(piece.holder).get(name), "__get__") for name in _names(piece.node))
+            is_wrapped = (
+                is_method and not is_plain_method(piece.node) and getattr(piece.node, "value", True) is not None
+            )
+            self._gives_self |= text.gives_self or is_wrapped
+
+    def _use(self, piece: Piece, use: Use) -> str:
+        """Follows a name, and returns the word for it."""
+        around = self.outline.around(piece.holder)
+        if use.path[0] in around and not use.imports:
+            value = around[use.path[0]]
+            if use.at_import and isinstance(piece.holder, type):  # no cell has the bases
+                value = next((each for each in piece.holder.__bases__ if each.__name__ == use.path[0]), value)
+            label = self._object(value) if isinstance(value, type | FunctionType) else use.path[0]
+            return self._word(label, use.path[1:], use)
+        if use.path in (("globals",), ("eval",), ("exec",)):
+            self._add_module(piece.module)
+        words = []
+        for module, path in self.program.resolve(piece.module, use, self.trail):
+            if module is None:
+                words.append(":" + ".".join(path))
+            elif not path:
+                words.append("a module")
+                self._add_module(module)
+            elif (
+                path[0] in module.bound or module is not piece.module or self._changes(Target(module, path[:1]), module)
+            ):
+                words.append(self._word(self._global(module, path[0]), path[1:], use))
+                if use.at_import and module is piece.module:  # a later statement may give the name another value
+                    statements = {*module.defining(path[0]), *self._changes(Target(module, path[:1]), module)}
+                    if len(statements) > 1:
+                        words.append(str(sum(each.lineno < lines_of(piece.node).start for each in statements)))
+            else:
+                words.append(".".join(path))  # built in
+        return "|".join(dict.fromkeys(words))
+
+    def _word(self, label: str, attributes: tuple[str, ...], use: Use) -> str:
+        if label.startswith("<"):  # the class of the state machine
+            self._of_self.update(attributes[:1])
+            self._gives_self |= attributes[:1] == ("__dict__",) or not (attributes or use.at_import)
+        return ".".join([label, *attributes])
+
+    def _label(self, key: object, name: str, pieces: list[Piece]) -> None:
+        self._taken[name] += 1
+        self.labels[key] = label = f"{name}#{self._taken[name]}"
+        self.pieces[label] = pieces
+        self._add(pieces)
+
+    def _global(self, module: Module, name: str) -> str:
+        if (key := Target(module, (name,))) not in self.labels:
+            statements = module.defining(name)
+            for kind, (home, node, _) in self.outline.classes.items():
+                if (
+                    home is module
+                    and kind.__qualname__ == name
+                    and (node in statements or module.names.get(name) is kind)
+                ):
+                    self.labels[key] = self.labels[kind]
+                    break
+            else:
+                self._label(key, name, [Piece(module, each) for each in statements])
+            self._modules |= dict.fromkeys([module, *self.program.may_fill(module, name)])
+        return self.labels[key]
+
+    def _add_module(self, module: Module) -> None:
+        if module not in self._whole:
+            self._whole.add(module)
+            for name in sorted(module.bound.keys() - {"*"}):
+                self._use(Piece(module, module.body[0]), Use((name,)))
+
+    def _object(self, value: type | FunctionType) -> str:
+        """Follows a class or a function to which no global name has led, and returns its label."""
+        if value not in self.labels:
+            pieces = self.outline.locate(value)
+            first = value.__qualname__.partition(".")[0]
+            module = self.program.module(value.__module__) if value.__module__ in sys.modules else None
+            module = pieces[0].module if pieces else module
+            is_global = module and module.defining(first) and (pieces or module.names.get(first) is value)
+            if module and is_global and "<" not in value.__qualname__:
+                return self._global(module, first)
+            self._label(value, value.__name__.strip("<>"), pieces)
+            for each in (*getattr(value, "__bases__", ()), *(() if pieces else _functions(value))):
+                if self.outline.locate(each):
+                    self._object(each)
+        return self.labels[value]
+
+    def _changes(self, target: Target, module: Module) -> list[ast.stmt]:
+        return self.program.changes(module).get(target, [])
+
+    def _add_changes(self, target: Target) -> None:
+        """Adds the statements that fill a global at the import, and the subclasses that a class keeps track of."""
+        home, (name,), label = target.module, target.path, self.labels[target]
+        assert home is not None
+        value, is_machine = home.names.get(name), label.startswith("<")
+        found = [Piece(module, each) for module in [*self._modules] for each in self._changes(target, module)]
+        if isinstance(value, type) and not is_machine and self.program.is_own(value.__module__):
+            registers = "__init_subclass__" in vars(value) or self.program.is_own(type(value).__module__)
+            for kind in subclasses(value) if registers or "__subclasses__" in self._attributes else ():
+                found += [Piece(at, node) for at, node, _ in self.outline.locate(kind) if node in at.body]
+        for kind, (module, node, _) in self.outline.classes.items():
+            if Piece(module, node) in found:  # a decorator registers methods
+                found.remove(Piece(module, node))
+                self._add(
+                    each for each in self.outline.members if each.holder is kind and not is_plain_method(each.node)
+                )
+        if found:
+            self._gives_self |= is_machine
+            pieces = {*self.pieces.get(label, ()), *found}
+            order = {each: at for at, each in enumerate(self.program.loaded())}
+            order[home.file] = -1
+            self.pieces[label] = sorted(
+                pieces, key=lambda each: (order.get(each.module.file, len(order)), _start(each.node))
+            )
+            self._add(self.pieces[label])
+
+    def named(self) -> Iterator[tuple[str, str, list[Piece]]]:
+        """Yields the label, the name for people, and the pieces of all that was reached."""
+        for piece in self.outline.members:
+            if piece in self.words:
+                name = ".".join(filter(None, [piece.holder.__name__, *_names(piece.node)[:1]]))
+                yield self.labels[piece.holder], name, [piece]
+        classes = {self.labels[kind]: kind.__name__ for kind in self.outline.classes}
+        for label, pieces in sorted(self.pieces.items()):
+            yield label, classes.get(label, label.partition("#")[0]), pieces
+
+
+def _start(node: Any) -> tuple[int, int]:
+    return node.lineno, node.col_offset
+
+
+def _checksum(words: Iterable[str]) -> str:
+    return hashlib.sha256("\n".join(words).encode()).hexdigest()[:16]
+
+
+def _conversion(owner: type, reach: Reach) -> str:
+    """Only the body counts, because a new checksum makes the method run again."""
+    kind = next((each for each in owner.__mro__ if CONVERT in vars(each)), None)
+    if kind is None or vars(kind)[CONVERT] is None:
+        return ""
+    pieces = [each for each in reach.outline.members if each.holder is kind and CONVERT in _names(each.node)]
+    if not pieces or not isinstance(pieces[-1].node, FUNCTIONS):
+        pieces = [piece for each in _functions(vars(kind)[CONVERT]) for piece in reach.outline.locate(each)]
+    if not pieces:
+        return _checksum([kind.__name__])
+    function: Any = copy.copy(pieces[-1].node)
+    vars(function).update(name="", decorator_list=[], returns=None, args=copy.deepcopy(function.args))
+    for each in ast.walk(function.args):
+        vars(each).pop("annotation", None)
+
+    def word(use: Use) -> str:
+        first, *rest = reach.program.resolve(pieces[-1].module, use, set())[0].path or ("",)
+        return ".".join(["" if first == kind.__name__ else first, *rest])
+
+    return _checksum(each if isinstance(each, str) else word(each) for each in text_of(function).words)
+
+
+@cached
+def source_of(owner: type) -> Source:
+    """Returns the identity of the code that decides what a class does with a value.
+
+    Raises TypeError if the class has a mistake, and ConfigError if one of its files has changed since the import.
+    """
+    reach = Reach(owner, ROOTS[:-1])
+    whole: list[str] = []
+    parts: dict[str, list[str]] = {}
+    for label, name, pieces in reach.named():
+        checksum = _checksum(word for piece in pieces for word in reach.words[piece])
+        whole += label, checksum
+        parts.setdefault(name, []).append(checksum)
+    short = {name: _checksum(each)[:8] for name, each in parts.items()}
+    return Source(_checksum(whole), short, _conversion(owner, reach))
+
+
+@cached
+def reached(owner: type) -> Sequence[Definition]:
+    """Returns the code that a class reaches, also from its queries. Raises the errors of :func:`source_of`."""
+    outline = _outline(owner)
+    found: dict[Piece, Definition] = {}
+    for root in ROOTS:
+        for _, name, pieces in Reach(owner, [root]).named():
+            for piece in pieces:
+                module, kind = piece.module, piece.holder if piece in outline.members else None
+                new = Definition(name, piece.node, module.file.path, module.text, kind, set(), piece, outline)
+                found.setdefault(piece, new).roots.add(root)
+    return [*found.values()]

@@ -1,0 +1,352 @@
+"""What a piece of source says, which names it uses, and which it changes. Nothing here looks at a running program.
+
+The checksums of code are made of these words. So a change of the words makes all frozen copies useless.
+"""
+
+from __future__ import annotations
+
+import ast
+import itertools
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any, Final, Literal, NamedTuple, TypeGuard
+
+from paxos.codec.caching import cached
+
+__all__ = [
+    "FUNCTIONS", "Import", "Use", "bindings", "effects_of", "in_order", "is_plain_method", "lines_of", "locals_of", "text_of",
+]  # fmt: skip
+
+FUNCTIONS: Final = (ast.FunctionDef, ast.AsyncFunctionDef, ast.Lambda)
+_COMPREHENSIONS: Final = (ast.ListComp, ast.SetComp, ast.DictComp, ast.GeneratorExp)
+_WITHOUT_MEANING: Final = frozenset({"ctx", "kind", "type_comment", "simple", "str"})
+_NAME: Final = re.compile(r"\w+")
+_PLAIN_DECORATORS: Final = frozenset({
+    "abstractmethod", "cache", "cached_property", "classmethod", "command", "contextmanager", "deleter", "final", "lru_cache",
+    "overload", "override", "property", "query", "setter", "staticmethod",
+})  # fmt: skip
+#: With these, code finds attributes that it does not name.
+_REFLECTION: Final = frozenset({
+    "getattr", "hasattr", "dir", "vars", "eval", "exec", "attrgetter", "methodcaller", "getmembers",
+    "__getattribute__", "__dict__",
+})  # fmt: skip
+#: Methods that change their object although their result is used, and functions that change their first argument.
+_CHANGING_METHODS: Final = frozenset({"add", "append", "pop", "popitem", "popleft", "register", "setdefault", "update"})
+_CHANGING_FUNCTIONS: Final = frozenset(
+    {"delattr", "heapify", "heappush", "insort", "next", "setattr", "setitem", "shuffle"}
+)
+
+
+class Import(NamedTuple):
+    """One name of an import statement."""
+
+    statement: ast.Import | ast.ImportFrom
+    alias: ast.alias
+
+
+#: The local names of a function, each with the imports that bind it.
+Scope = Mapping[str, tuple[Import, ...]]
+
+
+class Use(NamedTuple):
+    """A name that is no local variable, with the attributes after it, as in ``fees.TABLE.get``."""
+
+    path: tuple[str, ...]
+    imports: tuple[Import, ...] = ()
+    """The imports in a function that bind the name."""
+    at_import: bool = False
+
+
+def path_of(node: ast.AST) -> tuple[str, ...]:
+    """Returns the names in an expression such as ``a.b.c``, or () for any other."""
+    if isinstance(node, ast.Attribute):
+        return (*start, node.attr) if (start := path_of(node.value)) else ()
+    return (node.id,) if isinstance(node, ast.Name) else ()
+
+
+def lines_of(node: Any) -> range:
+    """Returns the numbers of the lines of a statement, with its decorators."""
+    return range(min(each.lineno for each in (node, *getattr(node, "decorator_list", ()))), node.end_lineno + 1)
+
+
+def _use(path: tuple[str, ...], scope: Scope, at_import: bool = False) -> Use | None:
+    return Use(path, scope.get(path[0], ()), at_import) if path and scope.get(path[0]) != () else None
+
+
+def _is_skipped(node: ast.If) -> bool:
+    """Whether an import never runs the body of an ``if``."""
+    if isinstance(node.test, ast.Compare) and isinstance(node.test.ops[0], ast.Eq | ast.In):
+        return ("__name__",) in map(path_of, (node.test.left, *node.test.comparators))
+    return path_of(node.test)[-1:] == ("TYPE_CHECKING",)
+
+
+def _body(node: Any) -> list[ast.AST]:
+    return node.body if isinstance(node.body, list) else [node.body]
+
+
+def _running(nodes: Iterable[ast.AST], *, classes: bool) -> Iterator[ast.AST]:
+    """Yields the nodes that run with these, so not the bodies of functions."""
+    waiting = [*nodes][::-1]
+    while waiting:
+        yield (node := waiting.pop())
+        if isinstance(node, ast.If) and _is_skipped(node):
+            waiting += node.orelse[::-1]
+        elif isinstance(node, ast.comprehension):
+            waiting += [node.iter, *node.ifs]
+        elif not isinstance(node, FUNCTIONS) and (classes or not isinstance(node, ast.ClassDef)):
+            waiting += [*ast.iter_child_nodes(node)][::-1]
+
+
+@cached
+def bindings(statement: ast.AST) -> list[tuple[str, Import | None]]:
+    """Returns the names that a statement binds in its scope."""
+    found: list[tuple[str, Import | None]] = []
+    for node in _running([statement], classes=False):
+        if isinstance(node, ast.Import | ast.ImportFrom):
+            found += [(each.asname or each.name.partition(".")[0], Import(node, each)) for each in node.names]
+        elif isinstance(node, ast.Name) and not isinstance(node.ctx, ast.Load):
+            found.append((node.id, None))
+        elif not isinstance(node, ast.alias) and isinstance(
+            name := getattr(node, "name", getattr(node, "rest", 0)), str
+        ):
+            found.append((name, None))  # def, class, except, case
+    return found
+
+
+def _declared_global(function: ast.AST) -> set[str]:
+    nodes = _running(_body(function), classes=False)
+    return {name for node in nodes if isinstance(node, ast.Global) for name in node.names}
+
+
+def locals_of(function: Any, outer: Scope) -> Scope:
+    """Returns the scope inside a function."""
+    own: dict[str, tuple[Import, ...]] = {
+        each.arg: () for each in ast.iter_child_nodes(function.args) if isinstance(each, ast.arg)
+    }
+    for name, how in itertools.chain(*map(bindings, _body(function))):
+        own[name] = own.get(name, ()) + ((how,) if how else ())
+    declared = _declared_global(function)
+    return {name: how for name, how in {**outer, **own}.items() if how or name not in declared}
+
+
+# -- the words
+
+
+class _Place(NamedTuple):
+    scope: Scope
+    at_import: bool = True
+    in_annotation: bool = False
+
+
+def says_nothing(node: object) -> bool:
+    """Whether a statement has no words. An import shows where its names are used."""
+    is_docstring = isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant)
+    return is_docstring or isinstance(node, ast.Pass | ast.Import | ast.ImportFrom)
+
+
+def in_order(body: Iterable[ast.stmt]) -> list[ast.stmt]:
+    """Sorts the methods of a class. Fields keep their order, and so do methods that a decorator may register."""
+    members = [each for each in body if not says_nothing(each)]
+    assigned = {name for each in members if not is_plain_method(each) for name, _ in bindings(each)}
+    return sorted(members, key=lambda each: each.name if is_plain_method(each) and each.name not in assigned else "")
+
+
+def is_plain_method(node: ast.AST) -> TypeGuard[ast.FunctionDef | ast.AsyncFunctionDef]:
+    """Whether a statement defines a function that only its name leads to."""
+    return isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef) and all(
+        "".join(path_of(getattr(each, "func", each))[-1:]) in _PLAIN_DECORATORS for each in node.decorator_list
+    )
+
+
+def _quoted(text: str) -> ast.expr | None:
+    try:
+        return ast.parse(text.strip(), mode="eval").body
+    except (SyntaxError, ValueError):
+        return None
+
+
+class Text:
+    """The words of a definition. They depend neither on its comments and its layout, nor on the release of Python."""
+
+    def __init__(self, node: ast.AST) -> None:
+        self.words: list[str | Use] = []
+        #: The expressions that the uses come from.
+        self.uses: dict[ast.AST, Use] = {}
+        #: All names of attributes, and all strings that may be one.
+        self.attributes: set[str] = set()
+        #: The names in strings that may be types, as in ``Tree = list["Leaf"]``.
+        self.quoted: list[str] = []
+        #: Whether it finds attributes by computed names.
+        self.reflects = False
+        #: Of a method: the attributes of ``self``, and whether other code gets ``self``.
+        self.of_self: set[str] = set()
+        self.gives_self = False
+        self._self = ""
+        if isinstance(node, FUNCTIONS) and ("staticmethod",) not in map(path_of, getattr(node, "decorator_list", ())):
+            first = [*node.args.posonlyargs, *node.args.args, node.args.vararg][0]
+            self._self = first.arg if first else ""
+        # A long chain of `elif` would be too deep for a recursion.
+        waiting: list[tuple[object, _Place]] = [(node, _Place({}))]
+        while waiting:
+            value, place = waiting.pop()
+            if isinstance(value, ast.AST):
+                waiting += [*self._parts(value, place)][::-1]
+            else:
+                self.words.append(value if isinstance(value, Use) else str(value))
+
+    def _parts(self, node: ast.AST, place: _Place) -> Iterator[tuple[object, _Place]]:
+        if path := path_of(node):
+            yield self._name(node, path, place), place
+        elif isinstance(node, ast.Constant):
+            yield self._constant(node.value, place), place
+        elif isinstance(node, ast.JoinedStr):  # each Python cuts the text in other places
+            for is_text, parts in itertools.groupby(node.values, lambda each: isinstance(each, ast.Constant)):
+                if not is_text:
+                    yield from ((each, place) for each in parts)
+                elif text := "".join(vars(each)["value"] for each in parts):
+                    yield ascii(text), place
+        else:
+            self._note(node, place)
+            yield f"({type(node).__name__}", place
+            for field, value, inner in _fields(node, place):
+                # Later Pythons add fields, which are empty in older code.
+                values = value if isinstance(value, list) else [] if value is None else [value]
+                for each in itertools.filterfalse(says_nothing, values):
+                    yield f"{field}=", place
+                    yield each, inner
+            yield ")", place
+
+    def _name(self, node: ast.AST, path: tuple[str, ...], place: _Place) -> str | Use:
+        self.attributes.update(path[1:])
+        self.reflects |= not _REFLECTION.isdisjoint(path)
+        if place.at_import:  # the body of a class sees its members
+            self.of_self.add(path[0])
+        elif path[0] == self._self:
+            self.of_self.update(path[1:2])
+            self.gives_self |= len(path) == 1 or path[1] in ("__class__", "__getattribute__")
+        if use := _use(path, place.scope, place.at_import):
+            self.uses[node] = use
+        return use or ".".join(path)
+
+    def _constant(self, value: object, place: _Place) -> object:
+        if isinstance(value, str):
+            if place.in_annotation and (meant := _quoted(value)):
+                return meant
+            self.attributes.update(_NAME.findall(value) if "{" in value else [value])  # "{0.total}".format(self)
+        return hex(value) if type(value) is int else ascii(value)
+
+    def _note(self, node: ast.AST, place: _Place) -> None:
+        if isinstance(node, ast.Attribute):
+            self.attributes.add(node.attr)
+            self.reflects |= node.attr in _REFLECTION
+            if isinstance(node.value, ast.Call) and path_of(node.value.func) == ("super",):
+                self.of_self.add(node.attr)
+        elif isinstance(node, ast.MatchClass):
+            self.attributes.update(node.kwd_attrs)
+        elif place.at_import and (isinstance(node, ast.Subscript) or getattr(node, "arg", "") == "bound"):
+            texts = [each.value for each in ast.walk(node) if isinstance(each, ast.Constant)]
+            self.quoted += [name for each in texts if isinstance(each, str) for name in _NAME.findall(each)]
+
+
+def _takes_values(node: ast.AST) -> bool:
+    """Whether the strings in this part of an annotation are no types."""
+    if isinstance(node, ast.Subscript):
+        return path_of(node.value)[-1:] in (("Literal",), ("Annotated",))
+    return isinstance(node, ast.Call)
+
+
+def _fields(node: ast.AST, place: _Place) -> Iterator[tuple[str, object, _Place]]:
+    """Yields the fields of a node, each with the place in which its names are looked up."""
+    if isinstance(node, _COMPREHENSIONS):
+        yield "over", node.generators[0].iter, place
+        names = {name: () for each in node.generators for name, _ in bindings(each.target)}
+        place = place._replace(scope={**place.scope, **names})
+    for field in sorted({*node._fields} - _WITHOUT_MEANING):
+        value, inner = getattr(node, field, None), place
+        if field == "body" and isinstance(node, FUNCTIONS):
+            inner = _Place(locals_of(node, place.scope), at_import=False)
+        elif field == "body" and isinstance(node, ast.ClassDef):
+            value = in_order(node.body)
+        elif field == "body" and isinstance(node, ast.If) and place.at_import and _is_skipped(node):
+            continue
+        elif field in ("annotation", "returns"):
+            inner = place._replace(in_annotation=True)
+        elif place.in_annotation and _takes_values(node):
+            inner = place._replace(in_annotation=False)
+        elif isinstance(node, ast.Delete):  # formatters add and remove brackets
+            value = [each for target in node.targets for each in getattr(target, "elts", [target])]
+        yield field, value, inner
+
+
+text_of: Final = cached(Text)
+
+
+# -- what a statement changes
+
+
+class Effect(NamedTuple):
+    """Something that a statement does to a global name."""
+
+    verb: Literal["assigns", "may change", "calls", "calls the result of"]
+    use: Use
+    arguments: tuple[Use, ...] = ()
+    """The globals that a call may fill, because nothing uses its result."""
+
+
+def _holder(node: ast.AST) -> tuple[str, ...]:
+    """Returns ``a.b`` for an expression such as ``a.b[c].get(d).e``."""
+    while not path_of(node) and isinstance(node, ast.Attribute | ast.Subscript | ast.Call):
+        node = node.func if isinstance(node, ast.Call) else node.value
+    return path_of(node)
+
+
+@cached
+def effects_of(node: ast.AST, calls: int = 0) -> list[Effect]:
+    """Returns the effects of a statement. With ``calls=1``, those of a call of this function; with 2, also of its result."""
+    return [*(_of_call(node, {}, calls) if calls else _effects([node], {}))]
+
+
+def _of_call(function: ast.AST, outer: Scope, calls: int) -> Iterator[Effect]:
+    scope = locals_of(function, outer)
+    yield from (Effect("assigns", Use((name,))) for name in sorted(_declared_global(function)))
+    yield from _effects(_body(function), scope)
+    nodes = [*_running(_body(function), classes=True)]
+    called = {path_of(each.func) for each in nodes if isinstance(each, ast.Call)}
+    for node in nodes:
+        if isinstance(node, FUNCTIONS) and (calls > 1 or (getattr(node, "name", ""),) in called):
+            yield from _of_call(node, scope, 1)
+        elif calls > 1 and (use := _use(path_of(node), scope)):  # return partial(add, name)
+            yield Effect("calls", use)
+
+
+def _effects(statements: Iterable[ast.AST], scope: Scope) -> Iterator[Effect]:
+    def effect(verb: Any, target: ast.AST, arguments: Iterable[ast.AST] = ()) -> Iterator[Effect]:
+        if use := _use(_holder(target), scope):
+            yield Effect(verb, use, tuple(filter(None, [_use(path_of(each), scope) for each in arguments])))
+
+    def call(function: ast.AST, arguments: list[ast.expr], for_effect: bool) -> Iterator[Effect]:
+        verb = "calls"
+        if isinstance(function, ast.Call):
+            arguments = [*_arguments(function), *arguments]
+            verb, function = "calls the result of", function.func
+        yield from effect(verb, function, arguments if for_effect else ())
+        if isinstance(function, ast.Attribute) and (for_effect or function.attr in _CHANGING_METHODS):
+            yield from effect("may change", function.value)
+        if arguments and _CHANGING_FUNCTIONS.intersection(path_of(function)[-1:]):
+            yield from effect("assigns", arguments[0])
+
+    for node in _running(statements, classes=True):
+        if isinstance(node, ast.Attribute | ast.Subscript) and not isinstance(node.ctx, ast.Load):
+            yield from effect("assigns", node)
+        elif isinstance(node, ast.AugAssign):
+            yield from effect("may change", node.target)
+        elif isinstance(node, ast.Expr) and isinstance(node.value, ast.Call):
+            yield from call(node.value.func, _arguments(node.value), True)
+        elif isinstance(node, ast.Call):
+            yield from call(node.func, _arguments(node), False)
+        for decorator in getattr(node, "decorator_list", ()):
+            yield from call(decorator, [], True)
+
+
+def _arguments(call: ast.Call) -> list[ast.expr]:
+    return [*call.args, *(each.value for each in call.keywords)]
