@@ -101,7 +101,9 @@ cdef bint group_stamp(Host *h, Group *g) noexcept nogil:
     if h.wall_known:
         r.stamp.kind = STAMP_KIND
         r.stamp.version = g.version
-        r.stamp.clock = (r.inc_lo + (<uint64_t>h.options.node << 32) + r.restart_count) | <uint64_t>1 << 63
+        # Each group has another name for this clock, because the name seeds the random numbers of its state machines.
+        r.stamp.clock = r.inc_lo + (<uint64_t>h.options.node << 32) + r.restart_count + g.id * 0x9E3779B97F4A7C15ULL
+        r.stamp.clock |= <uint64_t>1 << 63
         r.stamp.reading = clock_now(&h.queues.clock)    # h.now may be older than the proposals in the queue
         r.stamp.learned = g.learned
         r.stamp.learned_at = g.learned_at

@@ -23,6 +23,8 @@ class Timeline:
         """The time that the wall clocks of a majority had reached at the last timestamp."""
     def take(self, instance: int, record: bytes) -> int:
         """Takes the timestamp of an instance. Returns the version that the timestamp names."""
+    def last_stamp(self) -> bytes:
+        """Returns the name and the reading of the clock in the last timestamp. Random numbers depend on these bytes."""
     def reset_time(self) -> None:
         """Sets the agreed time back to ``wall``."""
     def save(self) -> bytes: ...

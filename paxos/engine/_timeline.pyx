@@ -60,6 +60,9 @@ cdef class Timeline:
         self.advance(instance, &stamp)
         return stamp.version
 
+    def last_stamp(self):
+        return b"%d %d" % (self.clock, self.mark)
+
     def reset_time(self):
         self.time = self.wall
         self.publish()

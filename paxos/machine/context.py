@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+import uuid
 import weakref
+from collections.abc import Callable, Mapping
+from operator import attrgetter
 from typing import Any, Final
 
+from paxos.machine.agreed_random import AgreedRandom, rewind
 from paxos.machine.inspection import known_versions
 
-__all__ = ["COUNTER_BITS", "Context", "attach", "context_of", "read_without_node"]
+__all__ = ["COUNTER_BITS", "Context", "GroupContext", "attach", "context_of", "read_without_node"]
 
 #: The numbers of an epoch begin at ``epoch << COUNTER_BITS``. No group gives out so many numbers in a millisecond.
 COUNTER_BITS: Final = 22
+_FACTS: Final = "emitted", "epoch", "instance", "now", "steady", "version"
 
 
 class Context:
@@ -20,7 +25,7 @@ class Context:
     changes them. In a unit test without a node, set them yourself: ``seats.paxos.steady = 100.0``.
     """
 
-    __slots__ = ("emitted", "epoch", "instance", "now", "steady", "version")
+    __slots__ = (*_FACTS, "_random")
 
     instance: int
     """The number of the present instance; -1 before the first one. Several values may share an instance, and a number may come
@@ -47,6 +52,25 @@ class Context:
         self.version = version
         self.epoch = epoch
         self.emitted = []
+        self._random: AgreedRandom | None = None
+
+    @property
+    def random(self) -> AgreedRandom:
+        """Random numbers that are the same on all nodes, on all Pythons and in each replay. They are **not for secrets**.
+
+        Each instance has new ones. A query gets numbers that may repeat, and ``validate`` gets TypeError. Without a node, they
+        follow from ``instance`` and ``epoch``.
+        """
+        if self._random is None:
+            self._random = AgreedRandom(self._seed)
+        return self._random
+
+    def uuid4(self) -> uuid.UUID:
+        """Returns a new id from :attr:`random`. No other command gets it, in any group or cluster. It is no secret."""
+        return uuid.UUID(bytes=self.random.randbytes(16), version=4)
+
+    def _seed(self) -> bytes:
+        return b"%d %d" % (self.epoch, self.instance)
 
     def next_number(self, last: int) -> int:
         """Returns the number after ``last``, for a fencing token, an id or a cursor. Keep it as the next ``last``.
@@ -55,6 +79,42 @@ class Context:
         a signed 64-bit integer.
         """
         return max(last, self.epoch << COUNTER_BITS) + 1
+
+
+class GroupContext(Context):
+    """The context that a node keeps up to date for the state machines of a group."""
+
+    __slots__ = ("_stamp", "_views")
+
+    def share(self, machines: Mapping[int, object], stamp: Callable[[], bytes]) -> None:
+        """Gives each state machine its context. ``stamp`` names the last timestamp, which no other group has."""
+        self._stamp = stamp
+        self._views = [attach(machine, _View(self, id_) if id_ else self) for id_, machine in machines.items()]
+
+    def rewind(self) -> None:
+        """Call this at a restore. The last instance may come again, and must then get the same random numbers."""
+        for each in self._views:
+            if each._random is not None:
+                rewind(each._random)
+
+    def _seed(self) -> bytes:
+        return b"%d %d %b" % (self.epoch, self.instance, self._stamp())
+
+
+class _View(Context):
+    """The facts of a group, with other random numbers. A replay leaves out a state on disk, so no two may share them."""
+
+    __slots__ = ("_group", "_machine")
+
+    def __init__(self, group: Context, machine: int) -> None:
+        self._group, self._machine, self._random = group, machine, None
+
+    def _seed(self) -> bytes:
+        return b"%b %d" % (self._group._seed(), self._machine)
+
+
+for _name in _FACTS:
+    setattr(_View, _name, property(attrgetter(f"_group.{_name}")))
 
 
 class _WithoutNode(Context):

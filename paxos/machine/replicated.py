@@ -64,7 +64,8 @@ class Replicated(StateMachine):
     >>> Bank().deposit("alice", 10)
     10
 
-    All nodes call the same commands in the same order. So a command must not use clocks or random numbers.
+    All nodes call the same commands in the same order. So a command takes the time, random numbers and ids from
+    ``self.paxos``; see :class:`Context`.
 
     **Hooks.** To replace a method of this class, such as ``validate`` or ``after_restore``, mark yours with
     ``typing_extensions.override`` or ``typing.override``. Otherwise the definition of the class raises TypeError.

@@ -24,7 +24,7 @@ from paxos.machine._checksums import checksum_of
 from paxos.machine.replicated import Replicated, serving, states_of
 from paxos.machine.statemachine import StateMachine, has_marks
 
-__all__ = ["LARGEST", "choose", "take"]
+__all__ = ["LARGEST", "choose", "is_small", "take"]
 
 #: The largest number of bytes that name a sample.
 LARGEST: Final = 64 << 10
@@ -97,6 +97,12 @@ def take(machine: StateMachine, chosen: bytes) -> int | None:
         return _Taker(root).checksum(root, _decode(chosen) if chosen else None, 0) & 0xFFFFFFFF
     except (TooLarge, Malformed, Unavailable):
         return None
+
+
+def is_small(machine: StateMachine) -> bool:
+    """Whether the library writes the snapshots of a state machine, and its state is no larger than a sample."""
+    root = serving(machine)
+    return _is_in_attributes(machine, root) and Walk(root, _SAMPLE, exact=True).cost(root, _SAMPLE) is not None
 
 
 def _has_own_digest(root: StateMachine) -> bool:

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Sequence
 
 from paxos.alarm import ends_process
 from paxos.errors import InvalidValue, VersionRefused, error_text
+from paxos.machine.agreed_random import VALIDATING
 from paxos.machine.commands import Command
 from paxos.machine.methods import name_in
 from paxos.machine.statemachine import StateMachine, command_check
@@ -18,6 +20,14 @@ def validated(machine: StateMachine, values: Sequence[bytes]) -> list[bytes]:
 
     Raises InvalidValue for the first value that is refused, or whose replacement cannot take its place.
     """
+    VALIDATING.add(thread := threading.get_ident())
+    try:
+        return _validated(machine, values)
+    finally:
+        VALIDATING.discard(thread)
+
+
+def _validated(machine: StateMachine, values: Sequence[bytes]) -> list[bytes]:
     found = []
     for i, value in enumerate(values):
         value = value if type(value) is bytes else memoryview(value).tobytes()

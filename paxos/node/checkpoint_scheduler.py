@@ -10,6 +10,7 @@ from typing import Final
 from paxos.checkpoints.manager import CheckpointManager
 from paxos.engine._node_engine import NodeEngine
 from paxos.group.group import Group
+from paxos.node.trial_snapshots import TrialSnapshots
 
 __all__ = ["CheckpointScheduler"]
 
@@ -42,6 +43,7 @@ class CheckpointScheduler:
         #: The ids of the groups whose checkpoint waits until others are made, and whether it needs a mirror. The
         #: group that has waited longest comes first.
         self.waiting: dict[int, bool] = {}
+        self.trials = TrialSnapshots(running)
 
     def oldest_log_user(self) -> CheckpointManager:
         """Returns the checkpoints of the group that needs the oldest part of the log."""

@@ -235,6 +235,7 @@ class NodeRuntime:
             self.cluster.versions.timestamps.check_clocks(self._active | self._written)
             self._key_alarms.check(self._active | self._written)
             self.reports.check(self._active | self._written)
+            self._scheduler.trials.check(self._active | self._written)
             self.survey.note_log_writes()
             self._scheduler.start_timed()
             self.first.guard(self._scheduler.start_if_due)  # the log may be long although no values arrive

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from paxos.engine import formats
 from paxos.engine._timeline import SAVED_BYTES, Timeline
 from paxos.errors import SchemaDiffers, UnknownVersion, kind_title, listed
-from paxos.machine.context import Context, attach
+from paxos.machine.context import Context, GroupContext
 from paxos.machine.inspection import UNVERSIONED, Span, known_versions, span_text
 from paxos.machine.replicated import convert_files, serving, wake
 from paxos.machine.rules import classes_of
@@ -97,9 +97,7 @@ class Agreed:
         #: The schemas of the code of this process.
         self.code = code_of(bare)
         self._first = first
-        self._context = Context()
-        for machine in bare.values():
-            attach(machine, self._context)
+        self._context = GroupContext()
         self._machines = bare
         self._with_timers = {id_: machine for id_, machine in bare.items() if _has_timers(machine)}
         self._last = last
@@ -114,6 +112,7 @@ class Agreed:
         self.format = formats.OLDEST
         self.in_force = self._next = 1
         self.times = Timeline(self._context)
+        self._context.share(bare, self.times.last_stamp)
         self._resets_time = False
         self.keys = KeyTable()
         self.rows: dict[int, Knows] = {}
@@ -486,6 +485,7 @@ class Agreed:
         self._context.epoch = saved.epoch
         self.ancestors = saved.ancestors
         self._context.instance = saved.instance
+        self._context.rewind()
         self._resets_time = False
         self.keys = KeyTable.restored(take)
         self.news = True

@@ -18,6 +18,22 @@ AGREED: Final[tuple[Mutant, ...]] = (
         hunt="test cluster/test_time.py::test_the_time_follows_a_majority_and_goes_back_only_at_a_reset",
     ),
     Mutant(
+        "machines-share-random-numbers",
+        "37: the random numbers of a state machine depend on whether another one is replayed",
+        "machine/context.py:share",
+        "_View(self, id_) if id_ else self",
+        "self",
+        hunt="test machine/test_agreed_random.py::test_ids_are_equal_on_all_nodes_and_never_repeat",
+    ),
+    Mutant(
+        "random-numbers-not-rewound",
+        "37: an instance that is applied again after a restore gets other random numbers",
+        "system/agreed.py:restore",
+        "self._context.rewind()",
+        "pass",
+        hunt="test machine/test_agreed_random.py::test_an_instance_that_comes_again_gets_the_same_numbers",
+    ),
+    Mutant(
         "one-clock-sets-the-time",
         "37: a stamp has the time of the latest wall clock",
         "engine/_peer_clocks.pyx:peer_clocks_reached",
