@@ -18,6 +18,8 @@ class Layout:
     - ``resets`` names the attributes that a new object gets as None.
     - ``rebuilds`` says whether ``after_restore`` of a new object is called.
     - ``adapt(target, values)`` sets the attributes, if the writer had other fields than this class.
+    - ``places`` has the new index of each item, if the writer had other fields in a named tuple. ``blank(mark)`` returns the
+      items of a new tuple then, with the mark at these places.
     """
 
     def __init__(
@@ -31,6 +33,8 @@ class Layout:
         resets: tuple[str, ...],
         rebuilds: bool,
         adapt: Callable[[Any, dict[str, Any]], None] | None = None,
+        places: tuple[int, ...] | None = None,
+        blank: Callable[[object], list[object]] | None = None,
     ) -> None: ...
 
 def set_attribute(target: object, name: str, setter: object, value: object) -> None:
@@ -55,8 +59,13 @@ class Codec:
         """``compared``: nodes compare this result. It may then begin with :data:`SUMMED`, a checksum, and ``v``."""
 
     def decode_result(self, data: bytes, start: int = 0) -> Any: ...
-    def write_state(self, root: object, write: Callable[[bytes], object]) -> None:
-        """Writes an object in pieces of 1 to 3 MiB. The last piece may be shorter."""
+    def write_state(
+        self, root: object, write: Callable[[bytes], object], replace: Callable[[Any], object] | None = None
+    ) -> None:
+        """Writes an object in pieces of 1 to 3 MiB. The last piece may be shorter.
+
+        ``replace`` returns the object to write for each value that is no scalar, tuple, list, dict or class.
+        """
 
     def read_state(self, root: object, more: Callable[[], bytes]) -> None:
         """Sets the attributes of ``root``. ``more`` returns the next piece, or no bytes after the last one."""

@@ -70,18 +70,19 @@ cdef object TOO_DEEP = f"is nested more than {DEEPEST} levels deep, or contains 
 cdef class Layout:
     """See the stub _values.pyi."""
 
-    cdef object kind, container, adapt
+    cdef object kind, container, adapt, blank
     cdef bytes text
-    cdef tuple names, setters, defaults, resets
+    cdef tuple names, setters, defaults, resets, places
     cdef Py_ssize_t fields_set
     cdef bint rebuilds, is_struct
 
     def __init__(self, kind, container, bytes text not None, tuple names not None, tuple setters not None, tuple defaults,
-                 tuple resets not None, bint rebuilds, adapt=None):
+                 tuple resets not None, bint rebuilds, adapt=None, tuple places=None, blank=None):
         if len(setters) != len(names) or (defaults is not None and len(defaults) != len(names)):
             raise ValueError("a layout needs an entry for each name")
         self.kind, self.container, self.text, self.names, self.setters = kind, container, text, names, setters
         self.defaults, self.resets, self.rebuilds, self.adapt = defaults, resets, rebuilds, adapt
+        self.places, self.blank = places, blank
         self.fields_set = names.index(FIELDS_SET) if FIELDS_SET in names else -1
         self.is_struct = issubclass(kind, msgspec.Struct)
 
@@ -178,9 +179,9 @@ cdef class Codec:
         cdef Reader reader = new_reader(self, RESULT, data, start)
         return reader.whole()
 
-    def write_state(self, root, write):
+    def write_state(self, root, write, replace=None):
         cdef Writer writer = new_writer(self, STATE)
-        writer.sink = write
+        writer.sink, writer.replace = write, replace
         writer.whole(root)
         writer.flush()
 
@@ -247,7 +248,7 @@ cdef class Writer:
     cdef uint8_t *data
     cdef Py_ssize_t size, room
     cdef uint8_t first[256]
-    cdef object sink
+    cdef object sink, replace
     cdef dict numbers           # by address
     cdef list kept              # the objects in `numbers`, so that no other object gets their address
     cdef set repeated           # addresses
@@ -422,6 +423,8 @@ cdef class Writer:
         if isinstance(value, type):
             self.put_byte(CLASS)
             return self.put_sized(self.codec.name_of(value, value))
+        if self.replace is not None:
+            value = self.replace(value)
         return self.other(value, shared and not numbered, depth)
 
     cdef int other(self, object value, bint may_repeat, int depth) except -1:
@@ -818,7 +821,11 @@ cdef class Reader:
             target = object.__new__(layout.kind)
         else:
             count = self.count()
-            if container.kind is tuple:
+            if layout.places is not None:
+                target = tuple.__new__(layout.kind, layout.blank(UNREAD))
+                if count != len(layout.places) or max(layout.places, default=-1) >= tuple.__len__(target):
+                    raise Malformed("an old named tuple has a wrong length")
+            elif container.kind is tuple:
                 target = tuple.__new__(layout.kind, _unread_tuple(count))
                 if len(getattr(layout.kind, "_fields", target)) != count:
                     raise Malformed("a named tuple has a wrong length")
@@ -862,7 +869,7 @@ cdef class Reader:
         return item
 
     cdef int content(self, object target, Py_ssize_t count, Layout layout, int depth) except -1:
-        cdef Py_ssize_t index
+        cdef Py_ssize_t index, place
         cdef PyObject *old
         if depth >= DEEPEST:
             if self.mode == ARGUMENTS:
@@ -884,9 +891,12 @@ cdef class Reader:
             for index in range(count):
                 self.promised -= 1
                 item = self.value(depth + 1)
-                old = PyTuple_GET_ITEM(target, index)
+                place = index
+                if layout is not None and layout.places is not None:
+                    place = layout.places[index]
+                old = PyTuple_GET_ITEM(target, place)
                 Py_INCREF(item)
-                PyTuple_SET_ITEM(target, index, item)
+                PyTuple_SET_ITEM(target, place, item)
                 Py_XDECREF(old)
         elif layout.container is not None and layout.container.fill is not None:
             self.fill_or_wait(target, layout.container, self.items(layout.container, count, depth))

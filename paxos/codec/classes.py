@@ -38,6 +38,7 @@ __all__ = [
     "slots_in",
     "type_name",
     "without_version",
+    "written_defaults",
 ]
 
 T = TypeVar("T")
@@ -247,7 +248,7 @@ def _constant(value: object) -> Callable[[], object]:
     return lambda: value
 
 
-def _written_defaults(kind: Any, fields: Mapping[str, Any]) -> Iterator[tuple[str, Any, Any, object]]:
+def written_defaults(kind: Any, fields: Mapping[str, Any]) -> Iterator[tuple[str, Any, Any, object]]:
     """Yields the name, the default and the factory of each field, and the object that stands for no default."""
     if dataclasses.is_dataclass(kind):
         for field in dataclasses.fields(kind):
@@ -278,7 +279,7 @@ def _pydantic_default(name: str, info: Any) -> tuple[str, Any, Any, object]:
 
 def _defaults(kind: type, fields: Mapping[str, Any]) -> dict[str, Callable[[], object]]:
     found: dict[str, Callable[[], object]] = {}
-    for name, default, factory, nothing in _written_defaults(kind, fields):
+    for name, default, factory, nothing in written_defaults(kind, fields):
         if type(default) in (list, dict) and not default:
             factory = type(default)
         if name in fields and (factory in (list, dict, tuple) or default is not nothing):

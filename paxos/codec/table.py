@@ -26,7 +26,7 @@ from paxos.codec.leaves import leaf_of
 from paxos.codec.ordered_set import FrozenOrderedSet, OrderedSet
 from paxos.codec.texts import brief
 
-__all__ = ["Table", "names_for", "read_layout"]
+__all__ = ["Table", "names_for", "read_layout", "resets_of", "setter_of"]
 
 #: Classes that need no annotation.
 _ALWAYS: Final = (
@@ -59,7 +59,7 @@ def names_for(classes: Iterable[type]) -> dict[type, str]:
     return {kind: name for name, kind in by_name.items()}
 
 
-def _setter(description: Description, name: str) -> object:
+def setter_of(description: Description, name: str) -> object:
     """Returns how an attribute is set; see :class:`Layout`."""
     if name in description.slots:
         return description.slots[name]
@@ -180,9 +180,9 @@ class Table(Codec):
         if skipped := description.skipped.intersection(names).difference(unknown):
             raise Unknown(f"{kind.__name__}.{min(skipped)} is not stored")
         setters = [
-            f"field {kind.__name__}.{each:.80}" if each in unknown else _setter(description, each) for each in names
+            f"field {kind.__name__}.{each:.80}" if each in unknown else setter_of(description, each) for each in names
         ]
-        resets = (_ATTRS_HASH,) if _has_cached_hash(description) else ()
+        resets = resets_of(description)
         rebuilds = bool(description.transient) and kind is not self._root
         adapt = functools.partial(self._adapt, description, missing, changed) if unknown or missing or changed else None
         if issubclass(kind, OrderedSet | FrozenOrderedSet):
@@ -206,7 +206,7 @@ class Table(Codec):
             values[FIELDS_SET] &= {*description.fields, *(values.get("__pydantic_extra__") or ())}
         for name in dict.fromkeys([*description.fields, *values]):
             if name in values:
-                set_attribute(target, name, _setter(description, name), values[name])
+                set_attribute(target, name, setter_of(description, name), values[name])
 
     def _fits(self, kind: type, name: str, value: object) -> bool:
         try:
@@ -216,8 +216,10 @@ class Table(Codec):
         return self._fields[kind][name].misfit(value) is None
 
 
-def _has_cached_hash(description: Description) -> bool:
-    """Whether attrs keeps the hash in each object. It computes the hash again if the attribute is None."""
+def resets_of(description: Description) -> tuple[str, ...]:
+    """Returns the attribute in which attrs keeps the hash, if any. It computes the hash again if the attribute is None."""
     kind = description.kind
     hashing = getattr(getattr(kind, "__attrs_props__", None), "hashability", None)
-    return _ATTRS_HASH in description.slots or getattr(hashing, "name", "") == "HASHABLE_CACHED"
+    return (
+        (_ATTRS_HASH,) if _ATTRS_HASH in description.slots or getattr(hashing, "name", "") == "HASHABLE_CACHED" else ()
+    )

@@ -1,83 +1,248 @@
-"""Converts the state of an old class for the class of the next version."""
+"""Converts the state of old code for new code, by names and defaults. ``upgrade_from`` does the rest.
+
+A serving object is first written as bytes. So a node that has the old code gets the same state as a node that has only a
+checkpoint, and the serving object stays as it is.
+"""
 
 from __future__ import annotations
 
-import types
+import contextlib
+import copy
+import enum
+import inspect
+import io
+from collections.abc import Mapping
+from functools import partial
 from typing import Any
 
+import msgspec
+
 from paxos.codec._objects import attributes
-from paxos.codec.errors import Undeclared
+from paxos.codec.annotations import Place
+from paxos.codec.classes import describe, is_foreign, type_name
+from paxos.codec.errors import Malformed, Undeclared
+from paxos.codec.ordered_set import FrozenOrderedSet, OrderedSet
+from paxos.codec.table import resets_of
 from paxos.codec.texts import path_to
-from paxos.machine.rules import CONVERT
-from paxos.machine.state import State
+from paxos.hints import annotations_of, signature_of
+from paxos.machine.bytecode import named_by, uses_of
+from paxos.machine.changes import ANY, Changes, defaults_of, undeclared
+from paxos.machine.old_state import OldReader, OldWriter, can_hold, fill
+from paxos.machine.rules import CONVERT, rules_of
+from paxos.machine.state import State, next_piece
+from paxos.machine.statemachine import SnapshotReader
 
-__all__ = ["convert", "rehearse"]
-
-
-class _Nowhere:
-    write = staticmethod(len)
-
-
-def _carried(old: State, new: State) -> set[str]:
-    """Returns the attributes that both classes have, with the same annotation or with none."""
-    before, after = old.rules.hints, new.rules.hints
-    same = {name for name, hint in before.items() if name in after and after[name] == hint}
-    return same | (set(old.unannotated) & set(new.unannotated))
+__all__ = ["check_conversion", "convert", "new_like"]
 
 
-def _carry(old: object, machine: object, names: set[str]) -> None:
-    for name in sorted(names):
-        if hasattr(old, name):  # the value may be the default in the class body
-            object.__setattr__(machine, name, getattr(old, name))
+def check_conversion(schema: Mapping[str, str], new_schema: Mapping[str, str], after: State, *, hook: bool) -> None:
+    """Raises TypeError if a state of the old ``schema`` would lose a value, or lack one. ``hook``: ``upgrade_from`` will run."""
+    if (hook or schema != new_schema) and not after.rules.on_disk:
+        _check(Changes(schema, after), after.rules.owner, hook)
 
 
-def convert(old: object, before: State, machine: Any, after: State) -> None:
-    """Gives a new object the state of an old one. Raises an error if the hook does, or if its result cannot be stored."""
-    named = {*before.rules.hints, *before.unannotated}
-    # No schema has the attributes that only a command has set, so the author of the hook may not know them.
-    _carry(old, machine, _carried(before, after) | (attributes(old).keys() - named))
-    getattr(machine, CONVERT)(old)
-    try:
-        after.write(machine, _Nowhere())
-    except TypeError as error:
-        # The schema is bound by now, so the usual advice to change an annotation would not work.
-        cause = error.__context__
-        found = str(error)
-        if isinstance(cause, Undeclared):
-            found = f"{type(machine).__name__}{path_to(cause.value, machine)} needs the class {cause.kind.__name__}"
-            found += ", which the new version does not have"
-        raise TypeError(
-            f"after {type(machine).__name__}.{CONVERT}, {found}. Convert this value in {CONVERT}, and restart the nodes. Do "
-            "not change the annotations, because the new version is in force"
-        ) from None
-
-
-def rehearse(old: object, before: State, machine: Any, after: State) -> None:
-    """Converts the state of a new object of the old class. Raises TypeError if the hook fails, or forgets an attribute."""
-    hook, kind = f"{type(machine).__name__}.{CONVERT}", type(old)
-    carried = _carried(before, after)
-    unused = {name: None for name in (*before.rules.hints, *before.unannotated) if name not in carried}
-
-    def read(self: object, name: str) -> object:
-        for each in list(unused) if name == "__dict__" else [name]:
-            unused.pop(each, None)
-        return kind.__getattribute__(self, name)
-
-    _carry(old, machine, carried)
-    body = {"__slots__": (), "__getattribute__": read, "__module__": kind.__module__}
-    object.__setattr__(
-        old, "__class__", types.new_class(kind.__name__, (kind,), exec_body=lambda space: space.update(body))
+def _hook_uses(owner: type) -> tuple[set[str], set[str]]:
+    """Returns the attributes that ``upgrade_from`` reads from the old object, and all other names in it and its helpers."""
+    function = inspect.unwrap(getattr(owner, CONVERT))
+    is_plain = inspect.isfunction(function) and not (
+        inspect.iscoroutinefunction(function) or inspect.isgeneratorfunction(function)
     )
+    if not is_plain or len(signature_of(function).parameters) != 2:
+        raise TypeError(f"{owner.__name__}.{CONVERT} must be a plain method: `def {CONVERT}(self, old) -> None`")
+    uses = uses_of(function, 1)
+    helpers = [uses_of(each).others for each in named_by(function, owner)[1:] if inspect.isfunction(each)]
+    # Only the method itself can say that it takes all attributes. A helper may be of a library.
+    others = uses.others | (set[str]().union(*helpers) - {"vars", "__dict__"})
+    return uses.reads | (others if uses.passes_on else set()), others
+
+
+def _check(changes: Changes, owner: type, hook: bool) -> None:
+    reads, others = _hook_uses(owner) if hook else (set(), set())
+
+    def has(names: set[str], name: str) -> bool:
+        return not names.isdisjoint((name, "vars", "__dict__"))
+
+    lines: dict[str, str] = {}  # what the method lacks, and why it needs it
+    for name, why in changes.left.items():
+        if name not in changes.attributes:
+            if not has(reads, name):
+                lines[f"self.NEW_NAME = old.{name}  # or give it up: _ = old.{name}"] = why
+        elif not (has(reads, name) and has(others, name)):
+            lines[f"self.{name} = ...  # make it from old.{name}"] = why
+    for name in changes.items:
+        if hasattr(owner, "upgrade_items") and "upgrade_items" not in others:
+            lines[f"self.upgrade_items(lambda item: ...)  # make the new form of an old {name}"] = changes.changed[name]
+        elif not hook:
+            lines[f"...  # replace each old {name} in the attributes of self"] = changes.changed[name]
+    for name in [*changes.items, *changes.changed_in(" | ".join(changes.old[""].fields.values()))]:
+        for field in changes.old[name].fields if name in changes.new else ():
+            if field not in changes.fields(changes.new[name]) and not has(others, field):
+                lines[f"# Use .{field} of each old {name}, or give it up: _ = each.{field}"] = f"{name}.{field} is gone"
+    if lines:
+        raise TypeError(_refusal(owner, hook, lines))
+
+
+def _refusal(owner: type, hook: bool, lines: dict[str, str]) -> str:
+    name = owner.__name__
+    if hook:
+        advice = f"{name}.{CONVERT} does not handle this. Add to it"
+    elif hasattr(owner, CONVERT):
+        advice = f"The present {name}.{CONVERT} is for an earlier change, and does not run again. Replace it"
+    else:
+        advice = f"Give {name} this method"
+    return (
+        f"the stored state does not convert to this code of {name}: {'; '.join(dict.fromkeys(lines.values()))}. {advice}:\n\n"
+        f"    def {CONVERT}(self, old) -> None:" + "".join(f"\n        {line}" for line in lines)
+    )
+
+
+def convert(
+    old: tuple[object, State] | SnapshotReader, schema: Mapping[str, str], machine: Any, after: State, *, hook: bool
+) -> None:
+    """Gives a new object the state of the serving one, or the state that :meth:`State.write` wrote. ``schema`` is the old one.
+
+    Raises TypeError if a value would be lost or cannot be stored, ValueError if the bytes do not fit, and whatever
+    ``upgrade_from`` raises. ``machine`` is of no use then. Otherwise the caller must call its ``after_restore``.
+    """
+    owner = type(machine)
+    if isinstance(old, tuple):
+        writer = OldWriter(old[1])
+        pieces = writer.pieces(old[0])
+        pieces.append(b"")
+        more, schema = partial(pieces.popleft), {**dict(undeclared(writer.undeclared)), **schema}
+    else:
+        more = partial(next_piece, old, owner.__name__)
+    changes, initial, data = Changes(schema, after), attributes(machine), dict[str, Any]()
+
+    def take(target: object, stored: dict[str, Any]) -> None:
+        values = reader.other_defaults(changes.old[""], owner) | stored
+        if target is not machine:  # a further object of this class, within the state
+            fill(target, copy.deepcopy(initial, {id(machine): target}) | values)
+            return
+        data.update(reader.defaults(changes.old[""]) | stored)
+        for name, value in data.items():
+            if why := _surprise(changes, owner, name, value, initial.get(name)):
+                changes.left.setdefault(name, why)
+        names = [each for each in data if each in initial or (each in values and not each.startswith("__pydantic_"))]
+        fill(machine, {name: data[name] for name in names if name not in changes.left})
+
+    reader = OldReader(changes, after, take)
     try:
-        getattr(machine, CONVERT)(old)
-    except Exception as error:
+        reader.read_state(machine, more)
+    except Malformed as error:
+        raise ValueError(f"the stored state does not fit this code of {owner.__name__}: {error}") from error.__cause__
+    _check(changes, owner, hook)
+    if hook:
+        record = reader.record("", owner.__name__)()
+        for name, value in data.items():
+            # A loop that appends the new form of each old item to the same list would never end.
+            is_carried = reader.stand_ins and type(value) is list and name not in changes.left
+            vars(record)[name] = [*value] if is_carried and reader.stand_ins.keys() & map(type, value) else value
+        getattr(machine, "_before_upgrade", lambda: None)()  # recipes have it
+        getattr(machine, CONVERT)(record)
+    if hook or reader.stand_ins or changes.changed:
+        _settle(machine, after, reader.stand_ins, hook)
+
+
+def _surprise(changes: Changes, owner: type, name: str, value: object, initial: object) -> str:
+    """Returns why an attribute does not convert, if only its value shows this. The schema lacks it, or lacks its type."""
+    place, new = f"{owner.__name__}.{name}", changes.attributes.get(name, ANY)
+    if name.startswith("__pydantic_") or changes.old[""].fields.get(name, ANY) != ANY:
+        return ""
+    if not can_hold(owner, name) or isinstance(inspect.getattr_static(owner, name, None), property):
+        return f"{place} is no longer stored"
+    if new == ANY and {type(initial), type(value)} <= {list, dict, OrderedSet}:
+        new = type_name(type(initial))
+    # An annotation also allows these classes under other names, such as that of a TypedDict.
+    is_clear = type(value) in (int, float, str, bytes, list, dict, OrderedSet) and type(value) is not type(initial)
+    return changes.why_not(place, type_name(type(value)), new) if is_clear and initial is not None else ""
+
+
+def _settle(machine: object, after: State, stand_ins: dict[type, str], hook: bool) -> None:
+    """Writes the new state, and reads it again. That finds what is left of the old one, and renews transient fields."""
+    name, written = type(machine).__name__, io.BytesIO()
+    try:
+        after.write(machine, written)
+    except TypeError as error:
+        cause = error.__context__
+        if isinstance(cause, Undeclared) and cause.kind in stand_ins:
+            path = path_to(cause.value, machine)
+            why = f"{name}{path} is still an old value, and {stand_ins[cause.kind]}"
+            line = f"...  # replace self{path}, and all values like it"
+            if hasattr(machine, "upgrade_items"):
+                line += ". For the items of a recipe: self.upgrade_items(lambda item: ...)"
+            raise TypeError(_refusal(type(machine), hook, {line: why})) from None
+        raise TypeError(f"after the conversion, {error}") from None
+    written.seek(0)
+    after.read(machine, written)
+
+
+# -- new objects of a frozen class
+
+
+def new_like(kind: type, args: tuple[Any, ...], kwargs: dict[str, Any]) -> object:
+    """Returns a new object of a frozen class, from those arguments of the live object that it takes. Raises TypeError.
+
+    Only ``kwargs`` can be matched by name, so the caller should name all arguments that can have a name.
+    """
+    init, known = inspect.getattr_static(kind, "__init__"), rules_of(kind).known.copy()
+    signature = signature_of(partial(init, None) if inspect.isfunction(init) else lambda: None)
+    sorts = [each.kind for each in signature.parameters.values()]
+    if inspect.Parameter.VAR_POSITIONAL not in sorts:
+        args = args[: sum(each <= inspect.Parameter.POSITIONAL_OR_KEYWORD for each in sorts)]
+    if inspect.Parameter.VAR_KEYWORD not in sorts:
+        kwargs = {name: value for name, value in kwargs.items() if name in signature.parameters}
+    try:
+        signature.bind(*args, **kwargs)
+    except TypeError as error:
         raise TypeError(
-            f"{hook} fails for a new {kind.__name__}: {type(error).__name__}: {error}. It must work for each state of the old "
-            "class"
-        ) from error
-    for name in unused:
-        why = "has another annotation" if name in after.rules.hints else "does not have it"
-        raise TypeError(
-            f"{hook} does not use old.{name}, and {type(machine).__name__} {why}. So the upgrade would lose its value. "
-            f"Convert it in {CONVERT}, or write `_ = old.{name}` there to give it up"
-        )
+            f"the old code of {kind.__name__} cannot start with the arguments of the new object: {error}. Keep this "
+            "parameter until the new code is in force"
+        ) from None
+    with contextlib.suppress(TypeError):  # an annotation may exist only for type checkers
+        for hint in annotations_of(init, kind).values() if args or kwargs else ():
+            with contextlib.suppress(TypeError):  # such as that of a callback
+                known.shape(hint, Place(kind.__name__, False))
+    found = [
+        each for each in (*named_by(init, kind), *known.classes) if isinstance(each, type) and not is_foreign(each)
+    ]
+    args, kwargs = _translated((args, kwargs), {type_name(each): each for each in found}, {})
+    return kind(*args, **kwargs)
+
+
+def _translated(value: Any, classes: Mapping[str, Any], done: dict[int, Any]) -> Any:
+    """Returns a value with ``classes`` in place of those with the same names. A value without any stays the same object."""
+    if id(value) in done or callable(value):
+        return done.get(id(value), value)
+    done[id(value)] = made = value
+    kind, inner = classes.get(type_name(type(value)), type(value)), partial(_translated, classes=classes, done=done)
+    if kind in (dict, list, tuple, set, frozenset, OrderedSet, FrozenOrderedSet):
+        if any(inner(each) is not each for each in ([*value, *value.values()] if kind is dict else value)):
+            made = {inner(key): inner(each) for key, each in value.items()} if kind is dict else kind(map(inner, value))
+    elif kind is type(value):
+        return value
+    elif isinstance(value, enum.Enum):
+        if not isinstance(value, enum.Flag) and value.name not in kind.__members__:
+            raise TypeError(
+                f"the old code has no {kind.__name__}.{value.name}. Use it only when the new code is in force"
+            )
+        made = kind(value.value) if isinstance(value, enum.Flag) else kind[value.name]
+    elif issubclass(kind, msgspec.Struct) or hasattr(kind, "_fields"):
+        names = getattr(kind, "_fields", describe(kind).fields)
+        made = kind(**{name: inner(getattr(value, name)) for name in names if hasattr(value, name)})
+    elif describe(kind).container is None:
+        done[id(value)] = made = object.__new__(kind)
+        new = describe(type(value)).fields.keys() - describe(kind).fields.keys()
+        values = {
+            name: inner(each) for name, each in attributes(value).items() if name not in new and can_hold(kind, name)
+        }
+        values |= {name: getattr(value, name) for name in describe(kind).transient if hasattr(value, name)}
+        for name in [each for each in describe(kind).fields if each not in values]:
+            if name not in defaults_of(kind):
+                raise TypeError(
+                    f"the old code needs {kind.__name__}.{name}. Keep this field until the new code is in force"
+                )
+            values[name] = defaults_of(kind)[name]()
+        fill(made, values | dict.fromkeys(resets_of(describe(kind))))
+    done[id(value)] = made
+    return made

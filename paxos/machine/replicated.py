@@ -24,12 +24,12 @@ from paxos.machine import outcomes
 from paxos.machine._calls import ANSWERING, Answerer, Emitting
 from paxos.machine.commands import Command, Query, takes_calls_of
 from paxos.machine.context import attach, read_without_node
-from paxos.machine.conversion import convert, rehearse
 from paxos.machine.events import LONGEST_TOPIC, Record, Unfit, encoded, event_value, topic_bytes
 from paxos.machine.hooks import check_attributes, check_hooks
 from paxos.machine.imported import note_files
 from paxos.machine.inspection import Span
 from paxos.machine.methods import Declaration, name_in
+from paxos.machine.old_conversion import convert, rehearse
 from paxos.machine.rules import CONVERT, Rules, rules_of
 from paxos.machine.state import State, state_of
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine, has_marks, read_exactly

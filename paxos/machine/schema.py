@@ -16,6 +16,7 @@ from paxos.codec.caching import cached
 from paxos.codec.classes import describe, is_foreign, type_name
 from paxos.codec.table import names_for
 from paxos.codec.texts import exact
+from paxos.machine.changes import notes
 from paxos.machine.inspection import known_versions
 from paxos.machine.replicated import states_of
 from paxos.machine.state import State
@@ -65,6 +66,7 @@ def _places(state: State) -> Iterator[tuple[str, str]]:
     for kind in state.stored.classes:
         if kind not in state.logged.classes:
             yield from _class_places(f"subclass {type_name(kind)}", kind, state.stored)
+    yield from notes(state)
 
 
 def _class_places(place: str, kind: type, annotations: Annotations) -> Iterator[tuple[str, str]]:

@@ -22,7 +22,7 @@ from paxos.hints import is_type, resolved
 from paxos.machine.rules import Rules, rules_of, subclasses, unnamed_subclasses
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine, read_exactly
 
-__all__ = ["State", "state_of"]
+__all__ = ["State", "next_piece", "state_of"]
 
 _SIZE: Final = struct.Struct("<I")  # of a piece
 _LARGEST_PIECE: Final = 8 << 20  # bytes
@@ -50,7 +50,7 @@ class State:
     """
 
     def __init__(self, rules: Rules, unannotated: tuple[str, ...], shown: tuple[type, ...]) -> None:
-        self.rules, self.unannotated = rules, unannotated
+        self.rules, self.unannotated, self.shown = rules, unannotated, shown
         owner = rules.owner
         #: The annotations that belong to the schema, and those of all classes that may be stored.
         self.logged, self.stored = rules.logged.copy(), rules.stored.copy()
@@ -114,13 +114,6 @@ class State:
     def read(self, machine: Any, reader: SnapshotReader) -> None:
         """Replaces the state. Raises ValueError if the bytes do not fit. Transient attributes stay as they are."""
         name = self.rules.owner.__name__
-
-        def more() -> bytes:
-            (size,) = _SIZE.unpack(read_exactly(reader, _SIZE.size, f"the values of {name}"))
-            if size > _LARGEST_PIECE:
-                raise ValueError(f"the checkpoint has a piece of {size} bytes; the limit is {_LARGEST_PIECE}")
-            return read_exactly(reader, size, f"the values of {name}") if size else b""
-
         description = describe(type(machine))
         for each in (*attributes(machine), *description.cached):
             if each in description.slots:
@@ -128,9 +121,17 @@ class State:
             else:
                 vars(machine).pop(each, None)
         try:
-            self.table.read_state(machine, more)
+            self.table.read_state(machine, lambda: next_piece(reader, name))
         except Malformed as error:
             raise ValueError(f"the state in the checkpoint does not fit {name}: {error}") from error.__cause__
+
+
+def next_piece(reader: SnapshotReader, name: str) -> bytes:
+    """Returns the next piece of the state of the class ``name``, or no bytes after the last one."""
+    (size,) = _SIZE.unpack(read_exactly(reader, _SIZE.size, f"the values of {name}"))
+    if size > _LARGEST_PIECE:
+        raise ValueError(f"the checkpoint has a piece of {size} bytes; the limit is {_LARGEST_PIECE}")
+    return read_exactly(reader, size, f"the values of {name}") if size else b""
 
 
 def _refusal(machine: object, error: Unstorable) -> str:

@@ -99,7 +99,7 @@ STATE: Final = (
     Mutant(
         "converted-state-not-checked",
         "46: the conversion leaves a value that no checkpoint can contain",
-        "machine/conversion.py:convert",
+        "machine/old_conversion.py:convert",
         "after.write(machine, _Nowhere())",
         "pass",
         hunt=_CONVERSION + "test_a_hook_that_leaves_an_old_object_loses_nothing",

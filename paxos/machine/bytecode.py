@@ -1,0 +1,116 @@
+"""Finds the attributes and the objects that a function names. It needs no source, so all nodes find the same."""
+
+from __future__ import annotations
+
+import dis
+import functools
+import inspect
+import types
+from collections.abc import Iterator
+from typing import Any, Final, NamedTuple
+
+from paxos.codec.classes import is_foreign, is_immutable, own_classes, written_defaults
+
+__all__ = ["Uses", "is_deterministic", "named_by", "set_by_constructor", "uses_of"]
+
+_CONSTRUCTORS: Final = ("__init__", "__post_init__", "__attrs_post_init__", "model_post_init")
+#: The classes of these modules make equal objects on all nodes.
+_DETERMINISTIC: Final = ("builtins", "collections", "decimal", "fractions", "functools", "paxos.codec.ordered_set")
+
+
+class Uses(NamedTuple):
+    """What a function does with one of its parameters."""
+
+    reads: set[str]
+    writes: set[str]
+    passes_on: bool
+    """Whether it uses the parameter in another way than for an attribute."""
+    others: set[str]
+    """The attributes of other objects, the global names, and the texts in the function."""
+
+
+def _codes(code: types.CodeType) -> Iterator[types.CodeType]:
+    yield code
+    for each in code.co_consts:
+        if isinstance(each, types.CodeType):
+            yield from _codes(each)
+
+
+def uses_of(function: Any, position: int | None = None) -> Uses:
+    """Returns what a function does with the parameter at a position."""
+    outer = function.__code__
+    parameter = outer.co_varnames[position] if position is not None and position < outer.co_argcount else None
+    reads, writes, others, loads = list[str](), list[str](), set[str](), 0
+    for code in _codes(outer):
+        load = "LOAD_DEREF" if parameter in (*code.co_cellvars, *code.co_freevars) else "LOAD_FAST"
+        on_top = False
+        for step in dis.get_instructions(code):
+            names = step.argval if type(step.argval) is tuple else (step.argval,)  # one step may load two variables
+            if on_top and step.opname in ("LOAD_ATTR", "LOAD_METHOD", "STORE_ATTR"):
+                (writes if step.opname == "STORE_ATTR" else reads).append(step.argval)
+            elif step.opcode in dis.hasname or step.opname == "LOAD_CONST":
+                others.update(each for each in names if type(each) is str)
+            if step.opname != "EXTENDED_ARG":
+                on_top = load in step.opname and names[-1] == parameter
+                loads += names.count(parameter) if load in step.opname else 0
+    return Uses({*reads}, {*writes}, loads > len(reads) + len(writes), others)
+
+
+def _constructors(kind: type) -> list[Any]:
+    """Returns the methods that the user has written to set up an object. Generated ones differ between releases."""
+    found = [
+        inspect.unwrap(vars(base)[name]) for base in own_classes(kind) for name in _CONSTRUCTORS if name in vars(base)
+    ]
+    return [
+        each
+        for each in found
+        if inspect.isfunction(each) and each.__code__.co_qualname.rpartition("<locals>.")[2].count(".")
+    ]
+
+
+def set_by_constructor(kind: type) -> list[str]:
+    """Returns the attributes that the constructor of a class assigns."""
+    names = {name for each in _constructors(kind) for name in uses_of(each, 0).writes}
+    return sorted(name for name in names if not isinstance(inspect.getattr_static(kind, name, None), property))
+
+
+def _named(value: Any, owner: type) -> list[Any]:
+    if isinstance(value, functools.partial):
+        return [value.func, *value.args, *value.keywords.values()]
+    if isinstance(value, type) and not is_foreign(value):
+        factories = [factory for _, _, factory, _ in written_defaults(value, {}) if callable(factory)]
+        return _constructors(value) + factories
+    if not inspect.isfunction(value) or is_foreign(value):  # type: ignore[arg-type]
+        return []
+    names = sorted({name for code in _codes(value.__code__) for name in code.co_names})
+    found = [value.__globals__[name] for name in names if name in value.__globals__]
+    found += [cell.cell_contents for cell in value.__closure__ or () if cell != types.CellType()]
+    spaces = [each for each in (owner, *found) if isinstance(each, type | types.ModuleType)]
+    found += [inspect.getattr_static(space, name, None) for space in spaces for name in names]
+    return [inspect.unwrap(each) if hasattr(type(each), "__get__") else each for each in found]
+
+
+def named_by(value: object, owner: type = object) -> list[Any]:
+    """Returns a function or a class, and all that it names, also through other functions and the methods of ``owner``."""
+    found, seen = [value], {id(value)}
+    for each in found:
+        new = {id(other): other for other in _named(each, owner) if id(other) not in seen}
+        seen.update(new)
+        found += new.values()
+    return found
+
+
+def is_deterministic(factory: object) -> bool:
+    """Whether a default factory surely makes the same value on all nodes: it names only constants and classes for data."""
+
+    def is_harmless(each: Any) -> bool:
+        if isinstance(each, type):
+            return not is_foreign(each) or each.__module__ in _DETERMINISTIC or each.__name__ == "timedelta"
+        if inspect.isfunction(each):
+            steps = {step.opname for step in dis.get_instructions(each)}
+            return not (is_foreign(each) or steps & {"IMPORT_NAME", "STORE_GLOBAL", "STORE_DEREF"})  # type: ignore[arg-type]
+        if inspect.ismodule(each):
+            return each.__name__ in (*_DETERMINISTIC, "paxos")
+        return isinstance(each, functools.partial) or is_immutable(each)
+
+    return all(map(is_harmless, named_by(factory)))

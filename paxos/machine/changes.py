@@ -1,0 +1,318 @@
+"""Compares a stored schema with new code: which parts of the state convert by their names, and which need the user."""
+
+from __future__ import annotations
+
+import ast
+import collections
+import contextlib
+import copy
+import enum
+import inspect
+import re
+from collections import abc
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import partial
+from typing import Any, Final, TypeVar, get_args
+
+from typing_extensions import is_typeddict
+
+from paxos.codec.annotations import Place
+from paxos.codec.caching import cached
+from paxos.codec.classes import FIELDS_SET, describe, is_foreign, is_immutable, type_name, written_defaults
+from paxos.codec.containers import CONTAINERS
+from paxos.codec.errors import Unstorable
+from paxos.codec.ordered_set import FrozenOrderedSet, OrderedSet
+from paxos.codec.texts import exact
+from paxos.machine.bytecode import is_deterministic, set_by_constructor
+from paxos.machine.state import State
+
+__all__ = ["ANY", "MODEL", "Changes", "OldClass", "defaults_of", "literal", "notes", "undeclared"]
+
+ANY: Final = "Any"
+MODEL: Final = "a pydantic model"
+_NOTE: Final = "conversion"
+_QUOTED: Final = re.compile(r"""'(?:\\.|[^'\\])*'|"(?:\\.|[^"\\])*"|<[^<>]*>""")
+_LIMITS: Final = re.compile(r" with \w+=[^ ,\]]+(, \w+=[^ ,\]]+)*")
+_STANDARD: Final[dict[str, type]] = {
+    type_name(kind): kind
+    for kind in (
+        *CONTAINERS, bool, collections.Counter, OrderedSet, FrozenOrderedSet, abc.Iterable, abc.Collection, abc.Sequence,
+        abc.MutableSequence, abc.Mapping, abc.MutableMapping, abc.Set, abc.MutableSet,
+    )
+}  # fmt: skip
+
+
+# -- what a schema keeps for the time when its code is gone
+
+
+def notes(state: State) -> Iterator[tuple[str, str]]:
+    """Yields the places of a schema that only a conversion reads. They are no reason to refuse code."""
+    owner = state.rules.owner
+    if state.rules.on_disk:
+        return
+    hints = [hint for base in owner.__mro__ for each in vars(base).get("__orig_bases__", ()) for hint in get_args(each)]
+    if held := [each for each in (*hints, *state.shown) if not isinstance(each, TypeVar)]:  # as in Queue[Mail]
+        yield f"{_NOTE}/items", " | ".join(state.stored.copy().shape(each, Place("", True)).text for each in held)
+    yield from _class_notes(state.stored.classes)
+    for kind in (owner, *state.stored.in_state):
+        for name, make in () if issubclass(kind, enum.Enum) else describe(kind).defaults.items():
+            if literal(exact(make())) is ...:
+                with contextlib.suppress(Unstorable):  # such a default is code, and never a part of the state
+                    data = state.table.encode_arguments(b"", (make(),), None)
+                    yield f"{_NOTE}/default {'' if kind is owner else type_name(kind)}.{name}", data.hex()
+
+
+def _class_notes(classes: Iterable[type]) -> Iterator[tuple[str, str]]:
+    for kind in classes:
+        if issubclass(kind, enum.Enum) or (name := type_name(kind)) in _STANDARD:
+            continue
+        description = describe(kind)
+        if description.container is not None:
+            yield f"{_NOTE}/base {name}", type_name(description.container.kind)
+        elif description.frozen and kind.__hash__ is not object.__hash__:
+            yield f"{_NOTE}/equality {name}", "by value"
+        if names := _unannotated(kind):
+            yield f"{_NOTE}/attributes {name}", ", ".join(names)
+
+
+def _unannotated(kind: type) -> list[str]:
+    description = describe(kind)
+    names = [*set_by_constructor(kind), *(getattr(kind, "_fields", ()) if issubclass(kind, tuple) else ())]
+    apart = {*description.fields, *description.skipped, *getattr(kind, "__private_attributes__", ())}
+    return [name for name in names if name not in apart]
+
+
+def undeclared(classes: list[type]) -> Iterator[tuple[str, str]]:
+    """Yields the places of classes that a state holds, although its schema lacks them."""
+    yield from _class_notes(classes)
+    for kind in classes:
+        place = f"class {type_name(kind)}"
+        if issubclass(kind, enum.Enum):
+            yield place, "an enum of flags" if issubclass(kind, enum.Flag) else "an enum"
+            yield from ((f"{place}/member {name}", exact(each.value)) for name, each in kind.__members__.items())
+        else:
+            yield place, describe(kind).style
+            yield from ((f"{place}/field {name}", ANY) for name in describe(kind).fields)
+
+
+# -- the texts of a schema
+
+
+def literal(text: str) -> Any:
+    """Returns the value for which :func:`exact` gave a text, or ``...`` if the text does not show it."""
+    try:
+        return ast.literal_eval(text)
+    except (SyntaxError, ValueError):
+        return ...
+
+
+def _masked(text: str) -> str:
+    return _QUOTED.sub(lambda found: "?" * len(found[0]), text)
+
+
+def _split(text: str, separator: str) -> list[str]:
+    """Splits a text, but not within brackets or quotes."""
+    masked = _masked(text)
+    cuts = [each.span() for each in re.finditer(re.escape(separator), masked)]
+    edges = [
+        0,
+        *(at for cut in cuts if masked.count("[", 0, cut[0]) == masked.count("]", 0, cut[0]) for at in cut),
+        None,
+    ]
+    return [text[start:end] for start, end in zip(edges[::2], edges[1::2], strict=True)]
+
+
+def _choices(text: str, aliases: Mapping[str, str]) -> Iterator[tuple[str, list[str]]]:
+    """Yields the name and the arguments of each choice of a union. Limits hold only for calls, so they do not count."""
+    for limits in [*_LIMITS.finditer(_masked(text))][::-1]:
+        text = text[: limits.start()] + text[limits.end() :]
+    for choice in _split(text, " | "):
+        name, _, rest = choice.partition("[")
+        arguments = _split(rest[:-1], ", ") if rest else []
+        if name in aliases and not arguments:
+            yield from _choices(aliases[name], {each: aliases[each] for each in aliases if each != name})
+        elif name == "Literal":
+            yield from ((name, [each]) for each in arguments)
+        else:
+            yield name, arguments
+
+
+class OldClass:
+    """What a schema says about one class."""
+
+    def __init__(self) -> None:
+        self.style, self.bases = "", list[str]()
+        self.container: type | None = None
+        self.by_value = False
+        #: The texts of the types, of the defaults, and of the values of an enum.
+        self.fields, self.defaults, self.members = dict[str, str](), dict[str, str](), dict[str, str]()
+        #: The defaults whose text does not show their value.
+        self.encoded: dict[str, bytes] = {}
+
+    def add(self, name: str, text: str) -> None:
+        self.fields[name], *default = _split(ANY if text == "not annotated" else text, " = ")
+        if default:
+            self.defaults[name] = default[0]
+
+
+@cached
+def defaults_of(kind: Any) -> dict[str, Callable[[], object]]:
+    """Returns a function for each field that gets the same default on all nodes."""
+    if issubclass(kind, tuple):
+        written: Any = [(name, value, None, ...) for name, value in getattr(kind, "_field_defaults", {}).items()]
+    else:
+        written = [*written_defaults(kind, describe(kind).fields)]
+        for name, each in getattr(kind, "__private_attributes__", {}).items():
+            written.append((name, each.default, each.default_factory, type(each)().default))
+    found: dict[str, Callable[[], object]] = {}
+    for name, default, factory, nothing in written:
+        if default is not nothing:
+            found[name] = partial((lambda same: same) if is_immutable(default) else copy.deepcopy, default)
+        elif callable(factory) and is_deterministic(factory):
+            with contextlib.suppress(TypeError):  # attrs and pydantic have factories that need the other fields
+                factory()
+                found[name] = factory
+    return found
+
+
+class Changes:
+    """The differences between the state of a stored schema and that of new code."""
+
+    def __init__(self, schema: Mapping[str, str], after: State) -> None:
+        self._after = after
+        #: The classes by name. The old state machine has the empty name.
+        self.old: dict[str, OldClass] = collections.defaultdict(OldClass)
+        self.new = _STANDARD | {type_name(kind): kind for kind in (*after.stored.classes, *after.stored.fields)}
+        self._aliases: dict[str, str] = {}
+        for place in sorted(schema):
+            self._read(place, schema[place])
+        #: The type of each attribute of the new state machine.
+        self.attributes = dict.fromkeys(after.unannotated, ANY) | {
+            name: each.text for name, each in after.rules.attributes.items()
+        }
+        #: The classes that do not convert by themselves, each with a reason.
+        self.changed = {name: why for name in [*self.old] if name and (why := self._why_changed(name))}
+        #: Those of them that the state holds without an annotation of an attribute, such as the items of a recipe.
+        self.items = self.changed_in(schema.get(f"{_NOTE}/items", ""))
+        #: The old attributes that do not convert by themselves, each with a reason.
+        self.left: dict[str, str] = {}
+        owner = after.rules.owner.__name__
+        for name, text in self.old[""].fields.items():
+            why = self.why_not(f"{owner}.{name}", text, self.attributes.get(name))
+            why = why or next((self.changed[each] for each in self.changed_in(text)), "")
+            if why and not name.startswith("__pydantic_"):
+                self.left[name] = why
+
+    def _read(self, place: str, text: str) -> None:
+        whole, _, part = place.partition("/")
+        (noun, _, name), (sort, _, inner) = whole.partition(" "), part.partition(" ")
+        match noun, sort:
+            case "attribute", "":
+                self.old[""].add(name, text)
+            case "alias", "":
+                self._aliases[name] = text
+            case "class" | "subclass", "":
+                self.old[name].style, *self.old[name].bases = text.split(", derived from ")
+            case "class" | "subclass", "field":
+                self.old[name].add(inner, text)
+            case "class" | "subclass", "member":
+                self.old[name].members[inner] = text
+            case "conversion", "base":
+                self.old[inner].container = _STANDARD[text]
+            case "conversion", "equality":
+                self.old[inner].by_value = True
+            case "conversion", "attributes":
+                self.old[inner].fields.update(dict.fromkeys(text.split(", "), ANY))
+            case "conversion", "default":
+                name, _, field = inner.rpartition(".")
+                self.old[name].encoded[field] = bytes.fromhex(text)
+
+    def fields(self, kind: type) -> dict[str, str]:
+        """Returns the type of each field of a new class."""
+        found = {name: shape.text for name, shape in self._after.stored.fields.get(kind, {}).items()}
+        return (
+            found
+            if is_typeddict(kind) or issubclass(kind, enum.Enum)
+            else found | dict.fromkeys(_unannotated(kind), ANY)
+        )
+
+    def why_not(self, place: str, old: str, new: str | None) -> str:
+        """Returns why the values of an old type have no place in a new one, or an empty text."""
+        if new is None:
+            return f"{place} is gone"
+        return "" if self._fits(old, new, ()) else f"{place} was `{old}`, and is `{new}` now"
+
+    def _why_changed(self, name: str) -> str:
+        old, kind = self.old[name], self.new.get(name)
+        if kind is None:
+            return f"the class {name} is gone"
+        if is_foreign(kind):
+            return ""
+        is_enum, is_dict = issubclass(kind, enum.Enum), is_typeddict(kind)
+        container = None if is_enum or is_dict else describe(kind).container
+        sorts = {
+            "an enum": is_enum,
+            "an enum of flags": issubclass(kind, enum.Flag),
+            "a TypedDict": is_dict,
+            MODEL: hasattr(kind, FIELDS_SET),
+        }
+        if old.container is not (container and container.kind) or any(
+            old.style.startswith(each) != sorts[each] for each in sorts
+        ):
+            return f"{name} was {old.style}, and is another sort of class now"
+        if issubclass(kind, enum.Enum):
+            return next((f"{name}.{each} is gone" for each in old.members if each not in kind.__members__), "")
+        fields = self.fields(kind)
+        for field, text in old.fields.items():
+            if why := self.why_not(f"{name}.{field}", text, fields.get(field)):
+                return why
+        for field in [each for each in fields if each not in old.fields]:
+            if not (fields[field].startswith("NotRequired[") if is_dict else _has_default(kind, field)):
+                return f"{name}.{field} is new, and has no default that is surely the same on all nodes"
+        return ""
+
+    def changed_in(self, text: str) -> list[str]:
+        """Returns the changed classes that a value of an old type may contain."""
+        texts, found = [text], list[str]()
+        for each in texts if self.changed else ():
+            masked = _masked(each)
+            for name in (*self.old, *self._aliases):
+                if name and name not in found and re.search(rf"(?<![\w.]){re.escape(name)}(?![\w.])", masked):
+                    found.append(name)
+                    texts += [self._aliases[name]] if name in self._aliases else self.old[name].fields.values()
+                    texts += [derived for derived, old in self.old.items() if name in old.bases]
+        return [name for name in found if name in self.changed]
+
+    def _fits(self, old: str, new: str, assumed: tuple[tuple[str, str], ...]) -> bool:
+        if (old, new) in assumed:  # an alias may contain itself
+            return True
+        choices = [*_choices(new, self._after.stored.aliases)]
+        fits = partial(self._fits, assumed=(*assumed, (old, new)))
+        if new.startswith("NotRequired[") and not old.startswith("NotRequired["):
+            return fits(old, choices[0][1][0])
+        return all(
+            any(self._is_within(*each, *other, fits) for other in choices) for each in _choices(old, self._aliases)
+        )
+
+    def _is_within(
+        self, old: str, parts: list[str], new: str, wanted: list[str], fits: Callable[[str, str], bool]
+    ) -> bool:
+        if ANY in (old, new) or (old, new) == ("int", "float"):  # a new annotation may say more than the old one did
+            return True
+        if old == "Literal":
+            value = literal(parts[0])
+            kind = parts[0].rpartition(".")[0] if value is ... else "None" if value is None else type(value).__name__
+            return parts == wanted if new == old else kind == new
+        if old != new:
+            base = self.new.get(new)
+            if old not in self.new or base is None or is_typeddict(base) or not issubclass(self.new[old], base):
+                return False
+        if wanted[-1:] == ["..."] or (old == "tuple" != new and wanted):
+            return all(fits(each, wanted[0]) for each in parts if each != "...")
+        return not parts or not wanted or (len(parts) == len(wanted) and all(map(fits, parts, wanted)))
+
+
+def _has_default(kind: type, name: str) -> bool:
+    if name in defaults_of(kind):
+        return True
+    return name not in describe(kind).fields and not hasattr(inspect.getattr_static(kind, name, property), "__get__")

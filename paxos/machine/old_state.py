@@ -1,0 +1,266 @@
+"""Reads the state of old code with the classes of new code. An object whose class does not convert becomes a record."""
+
+from __future__ import annotations
+
+import collections
+import enum
+import functools
+import operator
+from collections.abc import Callable, Hashable
+from typing import Any, Final, cast
+
+from paxos.codec._objects import attributes
+from paxos.codec._values import Layout, set_attribute
+from paxos.codec.classes import FIELDS_SET, describe, is_foreign, type_name
+from paxos.codec.errors import Unstorable
+from paxos.codec.ordered_set import FrozenOrderedSet, OrderedSet
+from paxos.codec.table import Table, read_layout, resets_of, setter_of
+from paxos.codec.texts import exact
+from paxos.machine.changes import MODEL, Changes, OldClass, defaults_of, literal
+from paxos.machine.state import State
+
+__all__ = ["OldReader", "OldWriter", "can_hold", "fill"]
+
+_EXTRA, _PRIVATE = "__pydantic_extra__", "__pydantic_private__"
+
+
+class NoData:
+    """Stands for a value such as a function or an open file."""
+
+
+class OldWriter(Table):
+    """Also writes a state that no checkpoint can hold, because new code is the way out of such a state."""
+
+    def __init__(self, state: State) -> None:
+        super().__init__(state.stored.classes, state.stored.fields, state.rules.owner)
+        #: The classes that the state holds, although no annotation names them.
+        self.undeclared: list[type] = []
+
+    def name_of(self, kind: type, value: object) -> bytes:
+        if kind not in self._names and self._classes.setdefault(type_name(kind), kind) is kind:
+            self._names[kind] = type_name(kind)
+            self.undeclared.append(kind)
+        return super().name_of(kind, value)
+
+    def pieces(self, machine: object) -> collections.deque[bytes]:
+        """Returns the bytes of a state."""
+        found: collections.deque[bytes] = collections.deque()
+        try:
+            self.write_state(machine, found.append)
+        except Unstorable:
+            found.clear()
+            self.write_state(machine, found.append, _storable)
+        return found
+
+
+def _storable(value: object) -> object:
+    if isinstance(value, set | frozenset):
+        return OrderedSet(value) if isinstance(value, set) else FrozenOrderedSet(value)
+    try:
+        attributes(value)
+    except Unstorable:
+        return NoData()
+    return value
+
+
+class _Record:
+    """The data of an old object, without its methods."""
+
+    def __getattr__(self, name: str) -> object:
+        for holder in () if name.startswith("__") else (_EXTRA, _PRIVATE):
+            if name in (values := getattr(self, holder, None) or {}):
+                return values[name]
+        raise AttributeError(
+            f"the old {type(self).__name__} has no attribute {name}. It has only its stored data, and no methods or constants"
+        )
+
+
+class _Value(_Record):
+    """The record of a frozen object, which may be a key."""
+
+    def __eq__(self, other: object) -> bool:
+        return type(other) is type(self) and vars(other) == vars(self)
+
+    def __hash__(self) -> int:
+        return hash(frozenset(each for each in vars(self).values() if isinstance(each, Hashable)))
+
+
+def can_hold(kind: type, name: str) -> bool:
+    """Whether the objects of a class can store an attribute."""
+    description = describe(kind)
+    return name not in description.skipped and (name in description.slots or kind.__dictoffset__ != 0)
+
+
+@functools.lru_cache(4096)
+def _setter(kind: Any, name: str) -> object:
+    return setter_of(describe(kind), name)
+
+
+def fill(target: Any, values: dict[str, Any]) -> None:
+    """Sets attributes without calling code of the class. A pydantic model also gets its new private attributes."""
+    kind: Any = type(target)
+    if FIELDS_SET in values:
+        if kind.model_config.get("extra") == "allow" and values.get(_EXTRA) is None:
+            values[_EXTRA] = {}
+        for name in kind.__private_attributes__:
+            if values.get(_PRIVATE) is None:
+                values[_PRIVATE] = {}
+            if name not in values[_PRIVATE] and name in defaults_of(kind):
+                values[_PRIVATE][name] = defaults_of(kind)[name]()
+    for name, value in values.items():
+        set_attribute(target, name, _setter(kind, name), value)
+
+
+def _fill_record(record: object, values: dict[str, Any]) -> None:
+    del values[FIELDS_SET]  # so vars() of the record has just the fields
+    fill(record, values)
+
+
+class OldReader(Table):
+    """Reads one old state. ``take`` gets the new state machine, and the stored attributes of the old one."""
+
+    def __init__(self, changes: Changes, after: State, take: Callable[[Any, dict[str, Any]], None]) -> None:
+        super().__init__(after.stored.classes, after.stored.fields, after.rules.owner)
+        self._changes, self._new, self._take = changes, after.table, take
+        #: The classes that stand for old classes and members, each with the reason. The new state must hold none of them.
+        self.stand_ins: dict[type, str] = {}
+        self._records: dict[str, type] = {}
+        self._members: dict[tuple[bytes, bytes], enum.Enum] = {}
+
+    def defaults(self, old: OldClass) -> dict[str, object]:
+        """Returns the values in the body of an old class. An object that has never assigned one does not store it."""
+        found = {name: value for name, text in old.defaults.items() if (value := literal(text)) is not ...}
+        return found | {name: self.decode_arguments(data, 0, (None,))[0] for name, data in old.encoded.items()}
+
+    def other_defaults(self, old: OldClass, kind: type) -> dict[str, object]:
+        """Returns those of these values that the body of the new class does not have."""
+        found = self.defaults(old)
+        same = [name for name, make in describe(kind).defaults.items() if exact(make()) == old.defaults.get(name)]
+        return {name: found[name] for name in found if name not in same or name in describe(kind).slots}
+
+    def record(self, name: str, title: str, fields: tuple[str, ...] = ()) -> type:
+        """Returns the class of the records for an old class. ``fields`` are those of a named tuple."""
+        if name not in self._records:
+            old = self._changes.old[name]
+            base = collections.namedtuple("Old", fields, rename=True) if fields else old.container
+            bases = (_Value if old.by_value else _Record, *([base] if base else []))
+            body = {"__slots__": (_EXTRA, _PRIVATE)} if old.style.startswith(MODEL) else {}
+            self._records[name] = type(title, bases, body | self.defaults(old))
+        return self._records[name]
+
+    def _stand_in(self, kind: type, name: str, why: str = "") -> type:
+        if name == NoData.__name__:
+            why = "it is no data, but a function or the like"
+        elif name not in self._classes:
+            why = f"no annotation of the new code names the class {name}"
+        self.stand_ins[kind] = why or self._changes.changed.get(name, "")
+        return kind
+
+    # -- the compiled reader calls these methods
+
+    def class_named(self, name: bytes) -> type:
+        text = name.decode()
+        # A factory of built-in sets would make the state unfit for checkpoints again.
+        kind = {"set": OrderedSet, "frozenset": FrozenOrderedSet}.get(text) or self._classes.get(text)
+        return kind or self._stand_in(type(text, (_Record,), {}), text)
+
+    def member_named(self, name: bytes, member: bytes) -> enum.Enum:
+        if (name, member) not in self._members:
+            is_of_library = is_foreign(self._classes.get(name.decode(), NoData))
+            self._members[name, member] = (
+                self._new.member_named(name, member) if is_of_library else self._member(name.decode(), member.decode())
+            )
+        return self._members[name, member]
+
+    def _member(self, name: str, member: str) -> Any:
+        kind: Any = self._classes.get(name)
+        old, members = self._changes.old[name], getattr(kind, "__members__", {})
+        value = literal(old.members.get(member, ""))
+        if old.style == "an enum of flags":  # the bytes have the bits, and auto() may have moved them
+            value = int(member, 16)
+            bits = {each: bit for each, text in old.members.items() if (bit := literal(text)) is not ...}
+            if (
+                members
+                and issubclass(kind, enum.Flag)
+                and bits.items() <= {each: members[each].value for each in members}.items()
+            ):
+                return kind(value)
+            names = [each for each, bit in bits.items() if bit.bit_count() == 1 and bit & value]
+            if (
+                members
+                and issubclass(kind, enum.Flag)
+                and {*names} <= {*members}
+                and sum({bits[each] for each in names}) == value
+            ):
+                return functools.reduce(operator.or_, [members[each] for each in names], kind(0))
+            member = "|".join(names) or member
+        elif member in members:
+            return members[member]
+        # The members of a StrEnum or an IntEnum were equal to their values.
+        made: Any = cast("Any", enum.Enum)(
+            name, {member: value}, type=type(value) if type(value) in (int, str) else None
+        )
+        self._stand_in(made, name, f"{name}.{member} is gone")
+        return made[member]
+
+    def layout_to_read(self, text: bytes) -> Layout:
+        name, theirs, stored = read_layout(text)
+        names = (*theirs,) if stored is None else stored
+        kind, old = self._classes.get(name), self._changes.old[name]
+        if kind is not None and kind is self._root:
+            return Layout(kind, None, text, names, (None,) * len(names), None, (), False, self._take)
+        if kind is not None and is_foreign(kind):
+            return self._new.layout_to_read(text)
+        why = self._changes.changed.get(name, "")
+        if kind is not None and not why:
+            why = next((f"{name} cannot store {each}" for each in names if not can_hold(kind, each)), "")
+            if not why:
+                return self._converted(kind, old, text, names, (*theirs,))
+        kind = self._stand_in(self.record(name, name, (*theirs,) if old.container is tuple else ()), name, why)
+        setters = tuple(_setter(kind, each) for each in names)
+        return Layout(
+            kind,
+            describe(kind).container,
+            text,
+            names,
+            setters,
+            None,
+            (),
+            False,
+            _fill_record if FIELDS_SET in names else None,
+        )
+
+    def _converted(
+        self, kind: Any, old: OldClass, text: bytes, names: tuple[str, ...], theirs: tuple[str, ...]
+    ) -> Layout:
+        description = describe(kind)
+        # Its after_restore could not work with records. It runs when upgrade_from has replaced them.
+        rebuilds = bool(description.transient) and not self._changes.changed_in(type_name(kind))
+        setters = tuple(_setter(kind, each) for each in names)
+        layout = functools.partial(
+            Layout, kind, description.container, text, names, setters, None, resets_of(description), rebuilds
+        )
+        if issubclass(kind, tuple):
+            fields = getattr(kind, "_fields", ())
+
+            def blank(mark: object) -> list[object]:
+                return [mark if each in theirs else defaults_of(kind)[each]() for each in fields]
+
+            return layout() if fields == theirs else layout(None, tuple(map(fields.index, theirs)), blank)
+        lacking = [each for each in description.fields if each not in names]
+        new = {each: defaults_of(kind)[each] for each in lacking if each not in old.fields}
+        kept = (
+            {each: value for each, value in self.other_defaults(old, kind).items() if each in lacking}
+            if lacking
+            else {}
+        )
+        has_more = FIELDS_SET in names and (kind.__private_attributes__ or kind.model_config.get("extra") == "allow")
+        if not (new or kept or has_more) and theirs == (*description.fields,):
+            return layout()  # the usual case runs no Python for an object
+        order = [each for each in dict.fromkeys([*description.fields, *names]) if each in (*names, *new, *kept)]
+
+        def adapt(target: object, values: dict[str, Any]) -> None:
+            values |= kept
+            fill(target, {each: new[each]() if each in new else values[each] for each in order})
+
+        return layout(adapt)
