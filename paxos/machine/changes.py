@@ -30,7 +30,7 @@ __all__ = ["ANY", "MODEL", "Changes", "OldClass", "defaults_of", "literal", "not
 
 ANY: Final = "Any"
 MODEL: Final = "a pydantic model"
-_NOTE: Final = "conversion"
+_NOTE: Final = "note"
 _QUOTED: Final = re.compile(r"""'(?:\\.|[^'\\])*'|"(?:\\.|[^"\\])*"|<[^<>]*>""")
 _LIMITS: Final = re.compile(r" with \w+=[^ ,\]]+(, \w+=[^ ,\]]+)*")
 _STANDARD: Final[dict[str, type]] = {
@@ -217,13 +217,13 @@ class Changes:
                 self.old[name].add(inner, text)
             case "class" | "subclass", "member":
                 self.old[name].members[inner] = text
-            case "conversion", "base":
+            case "note", "base":
                 self.old[inner].container = _STANDARD[text]
-            case "conversion", "equality":
+            case "note", "equality":
                 self.old[inner].by_value = True
-            case "conversion", "attributes":
+            case "note", "attributes":
                 self.old[inner].fields.update(dict.fromkeys(text.split(", "), ANY))
-            case "conversion", "default":
+            case "note", "default":
                 name, _, field = inner.rpartition(".")
                 self.old[name].encoded[field] = bytes.fromhex(text)
 

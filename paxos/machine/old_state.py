@@ -7,7 +7,7 @@ import enum
 import functools
 import operator
 from collections.abc import Callable, Hashable
-from typing import Any, Final, cast
+from typing import Any, cast
 
 from paxos.codec._objects import attributes
 from paxos.codec._values import Layout, set_attribute
