@@ -49,6 +49,7 @@ Kind = Literal[
     "stuck",
     "time-ahead",
     "unknown-version",
+    "upgrade-overdue",
     "value-skipped",
     "value-too-large",
     "values-differ",
@@ -88,6 +89,7 @@ ADVICE: Final = {
     "stuck": "Correct the code that does not return, and restart the node",
     "time-ahead": "Correct the clocks, and then run `paxos admin reset-time`",
     "unknown-version": "Start the node with the right code; see docs/how-to/change-your-code.md",
+    "upgrade-overdue": "Finish the deployment, or go back to the old code; see docs/how-to/change-your-code.md",
     "value-skipped": "Open the node again",
     "values-differ": "Wait until the wrong node raises the alarm `diverged`",
 }

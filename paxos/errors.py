@@ -200,8 +200,8 @@ class UnknownVersion(ConfigError):
 
 
 class SchemaDiffers(UnknownVersion):
-    """The commands, results or state of a class differ from the schema that the cluster has stored for a version, so the node
-    applies nothing. The message names the places, and says what to write."""
+    """A class differs from the code in force, and cannot take its place, so the node applies nothing. The message names the
+    differences and the way out."""
 
 
 class Diverged(PaxosError):

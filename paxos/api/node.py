@@ -125,6 +125,7 @@ class Node(FirstGroup, AnyNode):
         wait for a leader. If the name of this machine does not resolve yet, the method waits for it, and logs this.
         With the option ``join``, a node without a place waits in the same way until a member answers.
         If all groups in the node's checkpoint were dropped, as after ``paxos recover``, it first applies the node's log.
+        If the code has changed and has no frozen copy, it first asks the other members, for about a second.
 
         :param path: the data directory. No other node may use this directory. It is created if it does not exist.
         :param node_id: the id of this node, which must be in ``cluster``.
@@ -137,6 +138,7 @@ class Node(FirstGroup, AnyNode):
         :param kinds: the kinds of groups that this node knows, as ``{name: state machine}``; see :meth:`create_group`.
         :param options: see :class:`paxos.Options`.
         :raises ConfigError: an option, an address or a port is not usable, or gevent has replaced the threads.
+        :raises SchemaDiffers: the node needs code that it lacks, or the new code would lose a part of the state.
         :raises ChangeRefused: the cluster at ``join`` does not take this node. The message says why.
         :raises StorageError: the directory is in use, belongs to another node, or is damaged.
         """
@@ -203,7 +205,7 @@ class Node(FirstGroup, AnyNode):
             _discard(engine, runtime)  # for example if the event loop cannot watch file descriptors
             raise
         try:
-            while node._runtime.cluster.has_old_groups():
+            while node._runtime.cluster.is_opening():
                 await asyncio.sleep(0.01)
         except BaseException:
             await node.close()

@@ -77,7 +77,7 @@ class SyncNode(SyncFirstGroup, AnyNode):
                     time.sleep(1)
                     waited += 1
                 node = cls(*open_node(path, node_id, cluster, bind, known, checked, exposed=exposed))
-                node._wait_for_new_groups()
+                node._wait_until_open()
             except BaseException:
                 if endpoint is not None:
                     endpoint.close()
@@ -90,9 +90,9 @@ class SyncNode(SyncFirstGroup, AnyNode):
                 node._serving.run(node._server.start())
             return node._opened(checked, metrics)
 
-    def _wait_for_new_groups(self) -> None:
+    def _wait_until_open(self) -> None:
         try:
-            while self._runtime.cluster.has_old_groups() and self._thread.is_alive():
+            while self._runtime.cluster.is_opening() and self._thread.is_alive():
                 time.sleep(0.01)
         except BaseException:
             self.close()

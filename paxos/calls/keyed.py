@@ -12,7 +12,6 @@ from paxos.calls.execute import Sender, checked, limits, outcomes_of
 from paxos.calls.expiry import Expiry, Proposing
 from paxos.errors import (
     Fenced,
-    InvalidValue,
     KeyReused,
     NotAvailable,
     OutcomeUnknown,
@@ -29,7 +28,6 @@ from paxos.group.numbers import Ticket
 from paxos.machine._fingerprints import key_bytes, key_checksum
 from paxos.machine.fingerprints import Request, fingerprints
 from paxos.machine.replicated import misfits, why_refused
-from paxos.machine.statemachine import StateMachine, command_check
 from paxos.node.runtime import NodeRuntime
 from paxos.system.answers import Answer, Verdict
 from paxos.system.outcome import Outcome, required_key
@@ -66,36 +64,16 @@ def _error(verdict: Verdict, key: str | bytes) -> PaxosError:
     return kind(f"key {key_bytes(key).decode(errors='replace')!r:.80}: {text}")
 
 
-def _refusal(machine: StateMachine, version: int, value: bytes) -> PaxosError | None:
-    """Returns the error for a command that a version does not take, or None."""
-    assert machine.commands_of is not None
-    if not misfits(machine.commands_of, version, [value]):
-        return None
-    try:
-        low, high = command_check(machine)(value)
-    except (VersionRefused, InvalidValue) as refusal:
-        return refusal
-    why = why_refused(machine.commands_of, version, value)
-    if version < low:
-        return VersionRefused(
-            f"the command needs version {low} of the rules, but version {version} is in force ({why}). Nothing was changed. "
-            "When all nodes have the new code, call admin.upgrade() at one of them"
-        )
-    return VersionRefused(
-        f"the command needs version {high} of the rules or an earlier one, but version {version} is in force ({why}). "
-        "Nothing was changed. Give the caller the new code"
-    )
-
-
 def _chunk(
     group: Group, machine: int, lifetime_start: int, expiry: int, requests: list[Request], values: list[bytes]
 ) -> list[bytes]:
     """Returns the record of a batch and its values, or a record that contains its only value."""
     # The record names one version, because the node knows the schema of no later one. So a command that gets its key always
     # fits. The key of a command that does not fit is sent all the same: it may have an outcome, or this node may lag.
-    owner = group.proposals.machines[machine].commands_of
-    version = 0 if owner is None else group.agreed.in_force
-    if owner is not None and (wrong := misfits(owner, version, values)):
+    taking = group.agreed.typed.taking
+    owner = taking.classes.get(machine)
+    version = 0 if owner is None else taking.version
+    if owner is not None and (wrong := misfits(owner, values)):
         values = [b"" if at in wrong else value for at, value in enumerate(values)]
     digests = fingerprints(machine, owner, requests)
     if len(values) == 1:
@@ -162,13 +140,14 @@ class _KeyedBatch:
         """Notes the outcomes of an attempt. A call gets none if another version has come into force, and takes its command."""
         group = self._call.group
         machine = group.proposals.machines[self._machine]
+        machine = getattr(machine, "__wrapped__", machine)  # the simulator wraps state machines
         for index, outcome in zip(indexes, outcomes, strict=True):
             if type(outcome) is not Verdict:
                 self._outcomes[index] = outcome
             elif outcome is not Verdict.OTHER_VERSION:
                 self.fail(index, _error(outcome, self._requests[index][0]))
-            elif (refusal := _refusal(machine, group.agreed.in_force, self._values[index])) is not None:
-                self.fail(index, refusal)
+            elif why := why_refused(machine, group.agreed.typed.taking.classes[self._machine], self._values[index]):
+                self.fail(index, VersionRefused(why))
 
     def fail(self, index: int, error: BaseException) -> None:
         """Ends one call."""

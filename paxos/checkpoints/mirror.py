@@ -107,8 +107,8 @@ class MirrorJob(Struct, frozen=True):
     """The epoch of the group at instance 0."""
     check: Check | None = None
     """The checksums of the node at the instance of the checkpoint. None: no results are compared."""
-    node_schemas: schemas.Code | None = None
-    """The schemas of the node's state machines. None: they are not checked."""
+    node_code: schemas.NodeCode | None = None
+    """The code of the node's state machines. None: it is not checked."""
 
     def files(self, folder: DataDir) -> Files:
         """Returns the checkpoint files of the group."""
@@ -392,12 +392,13 @@ def _new_machines(job: MirrorJob, skips: SkipList) -> Machines:
                 "itself. A second copy would overwrite the state of the first. Make its checkpoints in the node's own "
                 "process"
             )
-    if job.node_schemas is not None and not schemas.code_of(machines).fits(
-        job.node_schemas
-    ):  # `main` may choose the class
-        raise OtherCode(f"the schema of {' and '.join(type(machine).__name__ for machine in machines.values())}")
     results = Results(machines, None if job.check is None else job.check.revision)
-    return Machines(machines, {}, skips, results, None if job.group else GroupTable(), job.first_epoch)
+    state = Machines(machines, {}, skips, results, None if job.group else GroupTable(), job.first_epoch)
+    if (node := job.node_code) is not None:
+        if state.agreed.code.name != node.name:  # `main` may choose the class
+            raise OtherCode(f"the schema of {' and '.join(type(machine).__name__ for machine in machines.values())}")
+        state.agreed.follow(node.kind, lambda: node.schemas)
+    return state
 
 
 def _replay(job: MirrorJob, files: Files, state: Machines, first: int, chain: int) -> None:

@@ -20,7 +20,7 @@ from paxos.checkpoints.checkpoint import CheckpointStore, Manifest, StreamWriter
 from paxos.checkpoints.progress import Copy
 from paxos.errors import ConfigError
 from paxos.logs import logger
-from paxos.machine.replicated import Replicated
+from paxos.machine.replicated import Replicated, storing
 from paxos.machine.statemachine import StateMachine, has_snapshot
 from paxos.system.group_table import GroupTable
 from paxos.system.records import SYSTEM
@@ -76,7 +76,7 @@ def _table_of(machine: StateMachine) -> bytes | None:
 def can_be_held(machines: Mapping[int, StateMachine]) -> bool:
     """Returns whether all snapshots are the library's own. Those come in small pieces, and can be broken off at each."""
     own = Replicated.snapshot, SystemMachine.snapshot
-    return all([type(machine).snapshot in own for machine in machines.values()])
+    return all([type(storing(machine)).snapshot in own for machine in machines.values()])
 
 
 class TooLong(Exception):
@@ -99,7 +99,7 @@ class Held:
         """Calls ``snapshot()`` of every state machine. Raises TooLong. :func:`can_be_held` must be true."""
         for id_, machine in machines.items():
             start = self.size
-            machine.snapshot(self)
+            storing(machine).snapshot(self)
             self.parts[id_] = memoryview(self._memory)[start : self.size], _table_of(machine)
 
     def write(self, data: Buffer, /) -> int:
@@ -134,7 +134,7 @@ class Writing:
             if not has_snapshot(machine):
                 raise ConfigError(f"{type(machine).__name__} cannot be put into a checkpoint: it has no snapshot()")
             stream = self._writer.stream(id_)
-            if callable(function := machine.snapshot(stream)):
+            if callable(function := storing(machine).snapshot(stream)):
                 self._functions.append((function, stream))
             else:
                 stream.close()
@@ -220,7 +220,7 @@ def restore_machines(
         if not has_snapshot(machine):
             raise ConfigError(f"{name} has no restore(), but checkpoint {manifest.instance} has its state")
         with store.open_stream(manifest, id_) as stream:
-            machine.restore(stream)
+            storing(machine).restore(stream)
         if isinstance(machine, SystemMachine):
             machine.agreed.check_restored(wanted)
             if machine.table is not None:

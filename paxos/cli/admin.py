@@ -7,6 +7,7 @@ import json
 import math
 from collections import Counter, defaultdict
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any, Final
 
 import click
@@ -23,6 +24,7 @@ from paxos import (
     UnknownGroup,
     VersionRefused,
 )
+from paxos.cli.config_option import config_options, data_directory
 from paxos.cli.member import protect_keys
 from paxos.cli.params import Commands, json_option
 from paxos.cli.target import Operator, RequestFailed, Target, at_option
@@ -41,7 +43,7 @@ RISK: Final = "nodes of the group that are only cut off may still answer reads, 
 
 @click.group("admin", cls=Commands)
 def command() -> None:
-    """Make checkpoints, upgrade, repair and drop groups, at a running node."""
+    """Make checkpoints, upgrade, repair and drop groups."""
 
 
 def _group(client: Operator, name: str) -> Group:
@@ -219,6 +221,36 @@ def _versions(status: NodeStatus) -> dict[str, int]:
 
 def _change(before: int, now: int) -> str:
     return ", as before" if before == now else f" (before: {before})"
+
+
+@command.command(
+    "accept-code",
+    epilog="""\b
+Examples:
+  paxos admin accept-code data/1
+  paxos admin accept-code -c node.toml
+""",
+)
+@click.argument(
+    "directory", metavar="[DIR]", required=False, type=click.Path(exists=True, file_okay=False, path_type=Path)
+)
+@config_options
+def accept(directory: Path | None) -> None:
+    """Let new code apply the last values of a stopped node again.
+
+    Use it for a cluster of one node that was killed before you changed the code. With several nodes, it works only after the code
+    in force has stopped a group, and each node needs it. The values since the last checkpoint may get other effects than their
+    callers were told. `paxos freeze --from` has no such risk. See docs/how-to/change-your-code.md.
+    """
+    from paxos.offline.accept_code import accept_code  # the other commands need not load the log
+
+    for kind, accepted in accept_code(data_directory(directory)).items():
+        checked = "nothing checks this" if accepted.alone else "the node stops if a checksum shows this"
+        click.echo(
+            f"{kind_title(kind)}: at the next start, new code may take the place of version {accepted.version}. It then applies "
+            f"the values since the last checkpoint again. The risk: an acknowledged write may get another effect, and {checked}"
+        )
+    click.echo("To take this back, start the node with the old code")
 
 
 @command.command(

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Final
 
+from paxos.cluster.deployment import Deployment
 from paxos.cluster.drops import Drops
 from paxos.cluster.groups import Groups
 from paxos.cluster.lost_majorities import LostMajorities
@@ -86,6 +87,7 @@ class Cluster:
         self.addresses = addresses
         admit_nodes(first.engine, first.peers, tasks, self.changes, addresses)
         self._drops = Drops(groups, tasks)
+        self.deployment = Deployment(groups, versions, tasks)
         self._reporting: Task | None = None
         self._old_below = (
             0  # until this node has applied the instances below this one, the table may name dropped groups
@@ -98,11 +100,20 @@ class Cluster:
         dropped, chosen = first.engine.node.dropped_up_to(), first.engine.recovered().chosen
         first.tasks.start(keep_copy(first.engine, first.members, first.tasks))
         first.start(self.versions.begin)
+        self.deployment.begin()
         if self._table.outdated(dropped):
             self._old_below = chosen
 
-    def has_old_groups(self) -> bool:
-        """Whether the table may still name groups from before ``paxos recover``. May be called on any thread.
+    def is_opening(self) -> bool:
+        """Whether ``open`` must still wait. Raises the error for which it must fail. May be called on any thread."""
+        if self.deployment.opening:
+            return True
+        if self.deployment.refusal is not None:
+            raise self.deployment.refusal
+        return self._has_old_groups()
+
+    def _has_old_groups(self) -> bool:
+        """Whether the table may still name groups from before ``paxos recover``.
 
         The records that replace these groups are in this node's own log. So a caller that waits needs no other node.
         """
@@ -140,6 +151,7 @@ class Cluster:
         self._groups.free_moved()
         self._drops.follow_table()  # a group may have started since the last events of the first group
         self.versions.admit_learner()
+        self.deployment.tend()
         # The table is out of date while the node starts, and after it has left the cluster.
         if not self.versions.starting and self._first.state.outside is None:
             self.missing_voters.check()

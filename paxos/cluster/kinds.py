@@ -72,6 +72,10 @@ class Kinds:
         self.check_versions(kind, self._factories[kind], machines)
         self.codes[kind], self._spare[kind] = code_of(machines), machines
 
+    def spare(self, kind: str) -> Mapping[int, StateMachine]:
+        """Returns the objects that :meth:`learn` has made, until a group takes them."""
+        return self._spare.get(kind, {})
+
     def _source(self, kind: str) -> StateMachineFactory:
         """Returns the factory from which :meth:`learn` gets an object. The simulator replaces this method."""
         return self._factories[kind]

@@ -1,4 +1,4 @@
-"""Keeps the code of a node from applying or proposing values under a schema that it does not fit (rule 38).
+"""Keeps a node from applying or proposing values under a version whose code it lacks (rule 38).
 
 - The first group of a new cluster has no schema. Its proposals wait until a chosen record has bound one.
 - The first group checks its own state machines; see :mod:`paxos.system.agreed`. This module checks those of the kinds.
@@ -9,23 +9,18 @@
 from __future__ import annotations
 
 import contextlib
-import struct
 from collections.abc import Mapping
-from functools import partial
 from typing import Final
 
-import msgspec
+from msgspec.structs import replace
 
 from paxos.cluster.kinds import Kinds
-from paxos.errors import ConfigError, PaxosError, SchemaDiffers, kind_title
+from paxos.errors import ConfigError, PaxosError, SchemaDiffers, UnknownVersion, kind_title, listed
 from paxos.group.group import Group
-from paxos.log._files import Files
-from paxos.log.quarantine_mark import replace
 from paxos.logs import logger
-from paxos.protocol._codec import checksum
 from paxos.system.agreed import FIRST
 from paxos.system.records import Bind, Knows
-from paxos.system.schemas import FILE, NO_SCHEMAS, Code, Schemas
+from paxos.system.schemas import BYTES, NO_SCHEMAS, Accepted, Code, Schemas, Stop
 from paxos.tasks.completion import nanoseconds
 from paxos.tasks.runner import Tasks
 
@@ -35,23 +30,6 @@ __all__ = ["SchemaChecks"]
 AGAIN: Final = 0.5
 #: Seconds between two attempts.
 PAUSE: Final = 0.02
-_HEAD: Final = struct.Struct("<I16s")  # the checksum of the rest of the file, and the signature of the cluster
-
-
-def _read(files: Files, signature: str) -> Schemas:
-    """Returns the schemas in the file. The log and the checkpoints have them, too, so a damaged file does no harm."""
-    if FILE not in files.names():
-        return NO_SCHEMAS
-    try:
-        with files.open(FILE) as file:
-            data = file.read(0, file.size)
-        crc, cluster = _HEAD.unpack_from(data)
-        if crc != checksum(data[4:]):
-            raise ValueError("its checksum is wrong")
-        return msgspec.json.decode(data[_HEAD.size :], type=Schemas) if cluster.hex() == signature else NO_SCHEMAS
-    except (OSError, ValueError, struct.error) as error:
-        logger.warning("%s/%s is damaged, so this node writes it again: %s", files.path, FILE, error)
-        return NO_SCHEMAS
 
 
 class SchemaChecks:
@@ -66,12 +44,43 @@ class SchemaChecks:
         self._logged = log.chosen
         self._signature = log.signature if log.formed else None
         #: The bound schemas, as far as this node has heard of them. All running groups fit them, or have failed.
-        self._heard = self._written = _read(first.engine.files(), log.signature) if log.formed else NO_SCHEMAS
+        self.heard = self._written = Schemas.read(first.engine.files(), log.signature) if log.formed else NO_SCHEMAS
         self._refusals: dict[tuple[str, Code, bool], SchemaDiffers | None] = {}
         self._sounded: set[str] = set()  # the kinds that have raised the alarm
-        self._newest: dict[str, partial[int]] = {}
+        self._stopped_now: set[str] = set()  # the kinds whose code has stopped a group in this process
+        #: The typed kinds for which this node lacks the code in force, or must not use it.
+        self.lacking: frozenset[str] = frozenset()
+        self._end_needless_leave()
+        first.agreed.follow(FIRST, self._present)
         if first.agreed.unbound:
-            first.proposals.hold()
+            first.proposals.hold(records=True)
+
+    def _present(self) -> Schemas:
+        return self.heard
+
+    def _end_needless_leave(self) -> None:
+        """``accept-code`` is meant for the next start. If that has the code in force, no later code may replace this code."""
+        for kind, accepted in self.heard.accepted.items():
+            if accepted.version == self.heard.newest(kind) and self.is_in_force(kind):
+                earlier = Accepted(accepted.version - 1, None, accepted.alone)
+                self.heard = replace(self.heard, accepted=self.heard.accepted | {kind: earlier})
+
+    def is_in_force(self, kind: str) -> bool:
+        """Returns whether the live code of a typed kind is in force, as far as this node has heard."""
+        code = self.codes.get(kind)
+        return code is not None and kind in self.heard.bound and self.heard.in_force(kind).code == code.name
+
+    def changes(self, kind: str) -> str:
+        """Describes how the live code of a typed kind differs from the code in force."""
+        return self.heard.changes(kind, self.heard.newest(kind), self.codes[kind] or BYTES)
+
+    def _find_lacking(self) -> None:
+        def lacks(kind: str, code: Code) -> bool:
+            version, accepted = self.heard.newest(kind), self.heard.accepted.get(kind)
+            replaced = accepted is not None and accepted.stop is not None and accepted.version == version
+            return self._refusal(kind, code) is None and (replaced or code.lacks(self.heard.schema(kind, version)))
+
+        self.lacking = frozenset(kind for kind, code in self.codes.items() if code is not None and lacks(kind, code))
 
     @property
     def codes(self) -> dict[str, Code | None]:
@@ -80,10 +89,12 @@ class SchemaChecks:
 
     def row(self, node: int, incarnation: str, spans: dict[str, tuple[int, int]]) -> Knows:
         """Returns the row of this node."""
-        codes = {kind: code for kind, code in self.codes.items() if code is None or code.checksums}
-        checksums = {kind: {} if code is None else code.checksums for kind, code in codes.items()}
-        texts = {name: text for code in codes.values() if code is not None for name, text in code.texts.items()}
-        return Knows(node, incarnation, spans, checksums, texts)
+        typed = [code for code in self.codes.values() if code is not None and code.name]
+        names = {
+            kind: "" if code is None else code.name for kind, code in self.codes.items() if code is None or code.name
+        }
+        copies = sorted({copy for code in typed for copy in code.copies()})
+        return Knows(node, incarnation, spans, names, copies, {code.name: code.schema for code in typed})
 
     def check_code(self, row: Knows) -> None:
         """Call this before anything is restored. Raises SchemaDiffers if the code does not fit the schemas in the file.
@@ -101,41 +112,90 @@ class SchemaChecks:
         for kind, code in self.codes.items():
             if code is not None and (refusal := self._refusal(kind, code)) is not None:
                 raise refusal
+            if code is not None and kind in self.heard.bound and not self.is_in_force(kind):
+                self._check_new(kind, code)
+        self._find_lacking()
+
+    def _check_new(self, kind: str, code: Code) -> None:
+        """Raises ConfigError if live code could not follow the code in force, or if the frozen copy of that is unusable."""
+        stored, accepted = self.heard.schema(kind, self.heard.newest(kind)), self.heard.accepted.get(kind)
+        if accepted is None or accepted.stop != Stop(self.heard.newest(kind), converting=True):
+            self.heard.check_upgrade(kind, code)
+        if kind == FIRST:
+            self._first.agreed.typed.check_copies(stored)
+        elif machines := self._kinds.spare(kind):
+            code.check_copies(stored, machines)
 
     def _refusal(self, kind: str, code: Code, used: bool = False) -> SchemaDiffers | None:
         if (key := (kind, code, used)) not in self._refusals:
-            self._refusals[key] = self._heard.refusal(kind, code, used=used)
+            self._refusals[key] = self.heard.refusal(kind, code, used=used)
         return self._refusals[key]
 
     def _hear(self) -> bool:
         """Takes the schemas of the first group. Returns whether they have a new version."""
         schemas = self._first.agreed.schemas
-        if self._heard.reaches(schemas):
+        if self.heard.reaches(schemas):
             return False
-        self._heard, self._refusals = schemas.with_texts({}, ()), {}
+        for kind, versions in schemas.bound.items():
+            if 0 < (before := self.heard.newest(kind)) < (version := max(versions)):
+                changes = listed(
+                    schemas.places(self.heard.in_force(kind).code, versions[version].code) or ["its rules"], "; "
+                )
+                logger.warning(
+                    "version %d of %s is in force. Since version %d: %s", version, kind_title(kind), before, changes
+                )
+        self.heard = replace(schemas.with_texts({}, ()), stopped=self.heard.stopped, accepted=self.heard.accepted)
+        self._refusals = {}
+        self._find_lacking()
         return True
 
     def begin(self) -> None:
         """Call this after the first group has restored its state. Raises SchemaDiffers if a kind does not fit."""
-        self._hear()
-        self._check_open()
+        if self._hear():
+            self._check_open()
 
     def follow(self, formed: bool) -> None:
         """Call this after the agreed state of the first group has changed."""
-        first = self._first
         if self._hear():
             self._check_groups()
-        if formed and self._written is not self._heard:
+        if formed and self._written is not self.heard:
             self._write()
-        if not first.agreed.unbound and first.error is None:
-            first.proposals.release()
+
+    def update(self, group: Group) -> None:
+        """Call this after the agreed state of a group has changed. Holds its values back while this node could not apply them."""
+        agreed = group.agreed
+        if agreed.unbound or group.error is not None:
+            return
+        if group.kind in self.lacking or agreed.waits:
+            group.proposals.hold(records=False)
+        else:
+            group.proposals.release()
+
+    def note_stop(self, group: Group) -> None:
+        """Call this for a group that has failed. If its code is the cause, ``accept-code`` may replace this code."""
+        agreed = group.agreed
+        if agreed.code.name and not (
+            isinstance(group.error, UnknownVersion) or group.state.differs or agreed.typed.stands_in
+        ):
+            stop = Stop(agreed.in_force, agreed.typed.converting)
+            if group.kind not in self._stopped_now or stop < self.heard.stopped[group.kind]:
+                self._stopped_now.add(group.kind)
+                self.heard = replace(self.heard, stopped=self.heard.stopped | {group.kind: stop})
+                self._write()
+
+    def forget_stop(self, kind: str) -> None:
+        """Call this when all groups of a kind have applied their logs."""
+        self._stopped_now.discard(kind)
+        self.heard = replace(
+            self.heard, stopped={each: stop for each, stop in self.heard.stopped.items() if each != kind}
+        )
+        self._write()
 
     def _write(self) -> None:
-        self._written, files = self._heard, self._first.engine.files()
+        self._written, files = self.heard, self._first.engine.files()
         signature = self._signature or self._first.engine.node.signature()
-        data = bytes.fromhex(signature) + msgspec.json.encode(self._heard)
         try:
-            replace(files, FILE, struct.pack("<I", checksum(data)) + data)
+            self.heard.write(files, signature)
         except OSError as error:  # other code is then refused when it hears of the schemas
             logger.warning("the copy of the schemas in %s was not written: %s", files.path, error)
 
@@ -151,7 +211,13 @@ class SchemaChecks:
             elif group.applier.awaited:
                 group.engine.poke()
 
-    def _sound(self, kind: str, refusal: SchemaDiffers) -> None:
+    def stop(self, kind: str, refusal: PaxosError) -> None:
+        """Stops the groups of a kind whose code this node lacks."""
+        for group in [group for group in self._running.values() if group.kind == kind and group.error is None]:
+            self._sound(kind, refusal)
+            group.state.fail(SchemaDiffers(*refusal.args), str(refusal))
+
+    def _sound(self, kind: str, refusal: PaxosError) -> None:
         if kind not in self._sounded:
             self._sounded.add(kind)
             self._first.alarms.sound(
@@ -166,8 +232,7 @@ class SchemaChecks:
             else:
                 self._sound(group.kind, refusal)
             raise SchemaDiffers(*refusal.args)
-        if group.agreed.code.checksums:
-            group.agreed.go_only_to(self._newest.setdefault(group.kind, partial(self._newest_of, group.kind)))
+        group.agreed.follow(group.kind, self._present)
 
     def _replays(self) -> bool:
         return self._first.applied + 1 < self._logged and self._first.error is None
@@ -180,16 +245,15 @@ class SchemaChecks:
         if group in self._running:
             self._sound(kind, refusal)
 
-    def _newest_of(self, kind: str) -> int:
-        return self._heard.newest(kind)
-
     async def bind(self) -> None:
         """Gives the first group its first schema, if it has none. Start this after the node has caught up."""
         first = self._first
         if not first.leads():
             await self._tasks.sleep(AGAIN)  # one record is enough
         while first.agreed.unbound and first.error is None:
-            record = Bind(first.applied + 1, first.agreed.code.checksums, first.agreed.code.texts).encode()
+            record = Bind(
+                first.applied + 1, first.agreed.code.name, first.agreed.known[1], first.agreed.code.schema
+            ).encode()
             with contextlib.suppress(PaxosError):  # the next round tries again
                 await first.proposals.commit_unheld(record, self._tasks.now() + nanoseconds(AGAIN))
             await self._tasks.sleep(PAUSE)

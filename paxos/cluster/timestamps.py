@@ -14,6 +14,7 @@ from paxos.errors import PaxosError, how_to_name
 from paxos.group.group import Group
 from paxos.machine.inspection import UNVERSIONED
 from paxos.members.known_leader import Leader
+from paxos.system.agreed import PAUSED
 from paxos.system.records import EMPTY
 from paxos.tasks.completion import NOBODY
 from paxos.tasks.runner import Tasks
@@ -52,6 +53,7 @@ class Rules(Protocol):
     formed: bool
 
     def wanted(self, kind: str) -> int: ...
+    def lacks(self, kind: str) -> bool: ...
 
 
 class Timestamps:
@@ -139,7 +141,7 @@ class Timestamps:
     def update(self, group: Group, least: float = SOON) -> None:
         """Call this after the agreed state of a group has changed. A timer waits at least for ``least`` seconds."""
         agreed, formed = group.agreed, self._versions.formed
-        version = self._versions.wanted(group.kind)
+        version = PAUSED if self._versions.lacks(group.kind) else self._versions.wanted(group.kind)
         timestamps = version if version > agreed.in_force else 0, agreed.known != UNVERSIONED and not formed
         if timestamps != self._told.get(group.id, NO_VERSION):
             self._told[group.id] = timestamps
@@ -156,9 +158,9 @@ class Timestamps:
     def _left(self, group: Group) -> float | None:
         """Returns the seconds until a group needs a timestamp, or None if it needs none."""
         agreed, seen = group.agreed, self._seen.get(group.id)
-        if group.closed or group.error is not None:
+        if group.closed or group.error is not None or self._versions.lacks(group.kind):
             return None
-        if self._versions.wanted(group.kind) > agreed.in_force:
+        if self._versions.wanted(group.kind) > agreed.in_force or (agreed.waits and not agreed.begun and group.id):
             return 0
         if agreed.due is None or seen is None:
             return None
@@ -181,5 +183,5 @@ class Timestamps:
             return
         if left <= 0 and group.leads() and not group.applier.suspended:  # else the timestamp would not be applied
             with contextlib.suppress(PaxosError):  # the next timer tries again
-                group.proposals.submit_record(NOBODY, EMPTY, 1)
+                group.proposals.submit_cluster_record(NOBODY, EMPTY, 1)
         self.update(group, AGAIN if left <= 0 else SOON)

@@ -1,6 +1,6 @@
 """The versions of the rules, and the format of the cluster, as one node sees them (rule 38).
 
-A node reports the versions that its code knows with a chosen record, its *row*. Another record raises the versions, as far as
+A node reports its code with a chosen record, its *row*. Another record raises the versions, as far as
 the rows allow: see :mod:`paxos.system.agreed`. A node may have gone back to an older release since its last report. So
 the format is raised only after each member has just said that it knows the new format.
 """
@@ -23,6 +23,8 @@ from paxos.errors import (
     PaxosError,
     Refused,
     VersionRefused,
+    error_repr,
+    group_title,
     kind_title,
     listed,
 )
@@ -37,7 +39,7 @@ from paxos.tasks.messages import AskReport, Report
 from paxos.tasks.retry import in_doubt
 from paxos.tasks.runner import Task, Tasks
 
-__all__ = ["Versions"]
+__all__ = ["AGAIN", "PATIENCE", "Versions"]
 
 
 #: Seconds until a row that was not chosen is proposed again, and between two attempts of the option auto_upgrade.
@@ -46,6 +48,8 @@ AGAIN: Final = 0.5
 PAUSE: Final = 0.05
 #: An upgrade waits at most this many ns for members that have just started, or that apply slowly.
 PATIENCE: Final = 5 * 10**9
+#: After a conversion has failed its trial, the option auto_upgrade waits for this many ns.
+NEXT_TRIAL: Final = 60 * 10**9
 #: No node has this id.
 NO_NODE: Final = 0xFFFF_FFFF
 
@@ -81,11 +85,16 @@ class Versions:
         self._incarnation: str = self._engine.node.incarnation
         self._founds = not self.formed  # whether this process forms the cluster, and no value was chosen since
         self._goal: int | None = None  # after this many instances, the node has caught up
-        self._schemas = SchemaChecks(first, running, tasks, kinds)
-        self._row = self._schemas.row(first.node_id, self._incarnation, self.known)
+        self.schemas = SchemaChecks(first, running, tasks, kinds)
+        self._row = self.schemas.row(first.node_id, self._incarnation, self.known)
         self._seen: object = None
         self._admitted = 0
         self._reporting: Task | None = None
+        self._running = running
+        self._is_ready: Callable[[str], bool] = lambda kind: False
+        self._failed_trials: dict[str, tuple[int, VersionRefused]] = {}  # by kind, with the time of the trial
+        #: The ids of the groups that have no checkpoint since other code has taken over.
+        self.upgraded: dict[int, None] = {}
         self.timestamps = Timestamps(first, running, tasks, self, wall)
         first.peers.on(AskReport, self._receive)
         first.peers.on(Report, self._receive)
@@ -105,7 +114,7 @@ class Versions:
         return {kind: self._first.agreed.version_of(kind) for kind in sorted(self._all_kinds() - {FIRST})}
 
     def held_back(self, kinds: Iterable[str], reports: Mapping[int, Report] | None = None) -> list[int]:
-        """Returns the members that do not know the highest version that another member knows, for one of these kinds.
+        """Returns the members that lack newer code or rules that another member has, for one of these kinds.
 
         ``reports`` show the code of members whose new rows are not chosen yet.
         """
@@ -116,31 +125,65 @@ class Versions:
             if self._first.agreed.rows or wanted > 1:
                 highs = {node: high for node, (_, high) in self._first.agreed.spans(kind, self.members()).items()}
                 found |= {node for node, high in highs.items() if high < max(wanted, *highs.values())}
+            if in_force := self._first.agreed.rules_of(kind).code:
+                offers = self._first.agreed.offers(kind, self.members())
+                told_codes = [each.codes.get(kind) for each in (reports or {}).values()]
+                if {*offers.values(), *told_codes, self._row.codes.get(kind)} - {in_force, "", None}:
+                    found |= {node for node, code in offers.items() if code == in_force}
         return sorted(found)
 
+    def _in_use(self, kinds: Iterable[str]) -> list[str]:
+        """Leaves out the kinds without groups. Their next group begins with the newest code."""
+        table = self._first.applier.machines.system.table
+        return [kind for kind in sorted(kinds) if kind == FIRST or (table is not None and table.has_groups(kind))]
+
+    def lacks(self, kind: str) -> bool:
+        """Returns whether this node lacks the code in force."""
+        return kind in self.schemas.lacking
+
     def waits_for(self, kinds: Iterable[str]) -> Iterator[str]:
-        """Yields a sentence for the first group and for each of these kinds, if its newest version is not in force yet."""
+        """Yields a sentence for each of these kinds whose new code is not in force."""
         agreed, members = self._first.agreed, self.members()
-        for kind in sorted({FIRST, *kinds}):
-            newest = max((high for _, high in agreed.spans(kind, members).values()), default=0)
-            if newest <= agreed.version_of(kind):
-                continue
+        for kind in sorted(kinds):
+            # Conflicts and errors may quote defaults or the state, and the status page has no login.
             if nodes := self.held_back([kind]):
-                yield f"a new version of {kind_title(kind)} needs the new code on {node_names(nodes)}"
-            elif agreed.conflicts(members, kind):  # its text may quote defaults, and the status page has no login
-                yield f"the nodes have different schemas for a new version of {kind_title(kind)}: give all the same code"
+                why = f"it needs the new code on {node_names(nodes)}"
+            elif agreed.conflicts(members, kind):
+                why = "the nodes have different new code. Give all the same"
+            elif not agreed.possible(members, kind):
+                continue
+            elif kind in self._failed_trials:
+                why = "it cannot convert the state. `paxos admin upgrade` shows the error"
+            elif self.lacks(kind):
+                why = "all members must run, and must have applied their logs"
             else:
-                yield f"all members know version {newest} of {kind_title(kind)}: `paxos admin upgrade` puts it in force for good"
+                why = "all members have it, and `paxos admin upgrade` puts it in force for good"
+            yield f"the new version of {kind_title(kind)} is not in force: {why}"
+
+    # -- the code of this node
+
+    def lacking(self) -> list[str]:
+        """Returns the kinds with groups for which this node lacks the code in force."""
+        return self._in_use(self.schemas.lacking)
+
+    def deployed(self) -> list[str]:
+        """Returns the kinds with groups for which this node has newer code or rules than those in force."""
+        rules = {kind: self._first.agreed.rules_of(kind) for kind in self.known}
+        return self._in_use(
+            kind
+            for kind, now in rules.items()
+            if now.number < self.known[kind][1] or (now.code and self._row.codes.get(kind) not in (now.code, "", None))
+        )
 
     # -- the start
 
     def check_code(self) -> None:
         """Call this before the first group starts. Raises SchemaDiffers if the code does not fit the data directory."""
-        self._schemas.check_code(self._row)
+        self.schemas.check_code(self._row)
 
     def begin(self, first: Group) -> None:
         """Call this after the first group has restored its state, before the engine starts."""
-        self._schemas.begin()
+        self.schemas.begin()
         self.timestamps.check_clocks(())
         self._update(first)
         if self._automatic:
@@ -159,17 +202,17 @@ class Versions:
             self.starting = False
             self._update(first)
             if first.agreed.unbound:
-                self._tasks.start(self._schemas.bind())
+                self._tasks.start(self.schemas.bind())
 
     def admit(self, group: Group) -> None:
         """Call this before a named group starts. Raises SchemaDiffers if its state machines do not fit their kind."""
         if group.error is None:
             self.notice(self._first)
-            self._schemas.admit(group)
+            self.schemas.admit(group)
 
     def add(self, group: Group) -> None:
         """Call this after a named group has restored its state, before it starts."""
-        self.timestamps.update(group)
+        self._update_group(group)
 
     def learn(self, kind: str, group: str) -> None:
         """Calls the factory of a kind again if it has raised an exception. The first ``group`` of a kind needs its schema."""
@@ -181,14 +224,20 @@ class Versions:
             raise ConfigError(
                 f"group {group!r} was not made, because the kind {kind!r} has raised {error!r} on this node. Correct the kind"
             ) from error
-        self._row = self._schemas.row(self._first.node_id, self._incarnation, self.known)
+        self._row = self.schemas.row(self._first.node_id, self._incarnation, self.known)
         self._report_if_due()
 
     # -- changes of the agreed state
 
     def wanted(self, kind: str) -> int:
         """Returns the version that the timestamps for groups of a kind must name."""
-        if kind == FIRST and self._founds and self.formed and self.known[FIRST] != UNVERSIONED:
+        if (
+            kind == FIRST
+            and self._founds
+            and self.formed
+            and self.known[FIRST] != UNVERSIONED
+            and not self._first.agreed.code.name
+        ):
             # A new cluster has no old state, so it begins with the newest rules.
             status = self._engine.status()
             self._founds = (
@@ -205,16 +254,26 @@ class Versions:
         if (group.agreed.news or group.agreed.due is not None) and not group.applier.applying:
             group.agreed.clear_news()
             self._update(group)
+        if group.state.error is not None and self.formed:
+            self.schemas.note_stop(group)
+
+    def _update_group(self, group: Group) -> None:
+        self.timestamps.update(group)
+        self.schemas.update(group)
+        if group.agreed.converted_at >= group.checkpoints.newest:
+            self.upgraded[group.id] = None
 
     def _update(self, group: Group) -> None:
         agreed = self._first.agreed
         seen = self.formed, self.starting, agreed.in_force, agreed.kinds, agreed.rows, agreed.schemas, self._first.error
         if seen == self._seen:
-            self.timestamps.update(group)
+            self._update_group(group)
             return
         self._seen = seen
-        self._schemas.follow(self.formed)
+        self.schemas.follow(self.formed)
         self.timestamps.update_all()  # first: a row promises that this node stamps its batches
+        self._update_group(self._first)
+        self._update_group(group)
         self._follow_members()
 
     def _follow_members(self) -> None:
@@ -231,8 +290,9 @@ class Versions:
         agreed, own = self._first.agreed, self._first.members.now.get(self._first.node_id)
         # The first group gets its first schema without rows. But the leader must know the schemas of a learner.
         learns = bool(agreed.schemas.bound) and own is not None and own.role == "learner"
-        typed_kinds = any(kind != FIRST and each for kind, each in self._row.schemas.items())
-        if not (agreed.rows or learns or typed_kinds) and set(self.known.values()) == {UNVERSIONED}:
+        in_force = agreed.rules_of(FIRST).code
+        is_news = any(code and (kind != FIRST or in_force not in ("", code)) for kind, code in self._row.codes.items())
+        if not (agreed.rows or learns or is_news) and set(self.known.values()) == {UNVERSIONED}:
             return True
         return agreed.rows.get(self._first.node_id) == replace(self._row, texts={})
 
@@ -248,7 +308,7 @@ class Versions:
             await self._tasks.sleep(AGAIN)
 
     def admit_learner(self) -> None:
-        """Lets a learner become a voter only if it knows the versions in force, and fits their schemas. Call this every second.
+        """Lets a learner become a voter only if it knows the versions in force, and has their code. Call this every second.
 
         The engine takes one id. So the learners take turns, and a dead or slow learner holds up no other one.
         """
@@ -259,9 +319,13 @@ class Versions:
                 node
                 for kind in (FIRST, *agreed.kinds)
                 for node, (low, high) in agreed.spans(kind, learners).items()
-                if not low <= agreed.version_of(kind) <= high
+                if not low <= agreed.rules_of(kind).number <= high
             }
-            able = [learner[0] for learner in learners if learner[0] not in unable and agreed.fits(learner)]
+            able = [
+                learner[0]
+                for learner in learners
+                if learner[0] not in unable and agreed.fits(learner, self._in_use(agreed.schemas.bound))
+            ]
             admitted = next((node for node in able if node > self._admitted), min(able, default=NO_NODE))
         if admitted != self._admitted and self.formed:
             self._admitted = admitted
@@ -278,13 +342,10 @@ class Versions:
 
     async def _upgrade_when_possible(self) -> None:
         agreed = self._first.agreed
-        logged: dict[str, str] = {}
         while True:
             await self._tasks.sleep(AGAIN)
-            if self._first.leads() and (conflicts := agreed.conflicts(self.members())) != logged:
-                logged = conflicts
-                for conflict in conflicts.values():
-                    logger.warning("the automatic upgrade waits, because %s", conflict)
+            if any(self._tasks.now() < at + NEXT_TRIAL for at, _ in self._failed_trials.values()):
+                continue
             if self._first.leads() and (agreed.format < agreed.newest_format or agreed.possible(self.members())):
                 try:
                     await self._upgrade(self._tasks.now() + PATIENCE)
@@ -328,16 +389,15 @@ class Versions:
     async def _raise_versions(self, deadline: int, only: str | None) -> None:
         agreed, begun = self._first.agreed, self._tasks.now()
 
-        def reports() -> dict[int, Report]:
-            return {node: report for node, report in self._reports.items() if report.asked >= begun}
-
         def held_back() -> list[int]:
-            return self.held_back(self._all_kinds() if only is None else [only], reports())
+            return self.held_back(self._all_kinds() if only is None else [only], self.reports(begun))
 
         def changed() -> list[int]:
-            """Returns the nodes whose rows have the schemas of earlier code. Those must not be bound."""
-            now = {node: report.schemas for node, report in reports().items()} | {self._row.node: self._row.schemas}
-            return sorted(node for node in now.keys() & agreed.rows.keys() if agreed.rows[node].schemas != now[node])
+            """Returns the nodes whose rows name earlier code. That must not be bound."""
+            now = {node: report.codes for node, report in self.reports(begun).items()} | {
+                self._row.node: self._row.codes
+            }
+            return sorted(node for node in now.keys() & agreed.rows.keys() if agreed.rows[node].codes != now[node])
 
         await self._await_reports(lambda report: report.asked >= begun, deadline)
         await self._poll(lambda: self.reported and not held_back() and not changed(), self._patience(deadline))
@@ -347,11 +407,20 @@ class Versions:
             if not (raised := agreed.possible(members := self.members(), only)):
                 break
             if stale := changed():
-                raise VersionRefused(
-                    f"the nodes {stale} have not reported the schemas of their new code yet. Upgrade again"
-                )
+                raise VersionRefused(f"the nodes {stale} have not reported their new code yet. Upgrade again")
+            for kind in raised:
+                if unready := self._unready(kind, begun):
+                    raise VersionRefused(
+                        f"the nodes {unready} lack the code in force for {kind_title(kind)}, and have not applied their logs. "
+                        "Nothing was upgraded. Follow their alarms, or upgrade again"
+                    )
+                await self.try_conversion(kind)
             await self._commit(Raise(members, kind=only).encode(), deadline)
-            for kind in [kind for kind, version in raised.items() if agreed.version_of(kind) >= version]:
+            for kind in [
+                kind
+                for kind, version in raised.items()
+                if not version.code and agreed.version_of(kind) >= version.number
+            ]:
                 where = f" for the kind {kind!r}" if kind else ""
                 logger.warning("version %d of the rules is in force%s", agreed.version_of(kind), where)
             if agreed.kinds != kinds:
@@ -359,8 +428,8 @@ class Versions:
         if nodes:
             held = [kind for kind in sorted(self._all_kinds()) if only in (None, kind) and self.held_back([kind])]
             raise VersionRefused(
-                f"the nodes {nodes} hold the newest version back for {listed([*map(kind_title, held)])}: their code does not "
-                "know it, or they have not run since it was installed. Start them with the new code, or remove them. Then "
+                f"the nodes {nodes} hold the newest version back for {listed([*map(kind_title, held)])}: they have the old "
+                "code, or they have not run since the new code was installed. Start them with the new code, or remove them. Then "
                 "upgrade again"
             )
         if conflicts := agreed.conflicts(self.members(), only):
@@ -368,6 +437,33 @@ class Versions:
                 f"{'. And '.join(conflicts.values())}. This version is not in force, so you can still correct it. Give all "
                 "nodes the same code. Then upgrade again"
             )
+
+    def _unready(self, kind: str, since: int) -> list[int]:
+        nodes = [node for node, report in self.reports(since).items() if kind in report.unready]
+        return sorted(nodes + [self._first.node_id] * (self.lacks(kind) and not self._is_ready(kind)))
+
+    async def try_conversion(self, kind: str) -> None:
+        """Converts a copy of each state of a kind on this node. Raises VersionRefused, because a failure would stop all nodes."""
+
+        async def attempt(group: Group) -> None:
+            try:
+                if group.error is None and group.agreed.in_force == self._first.agreed.version_of(kind):
+                    group.agreed.typed.try_upgrade(kind, self.schemas.heard)
+            except Exception as error:
+                refusal = VersionRefused(
+                    f"the new code cannot convert the state of {group_title(group.name)}: {error_repr(error)}. Nothing was "
+                    "upgraded. Correct the code, and deploy it"
+                )
+                logger.error("%s", refusal, exc_info=error)
+                self._failed_trials[kind] = self._tasks.now(), refusal
+
+        self._failed_trials.pop(kind, None)
+        for group in [group for group in self._running.values() if group.kind == kind and group.agreed.code.name]:
+            if not group.state.hangs:
+                group.tasks.start(attempt(group), done := self._tasks.future())  # it runs between two instances
+                await done.wait()
+            if kind in self._failed_trials:
+                raise self._failed_trials[kind][1]
 
     async def _wait_for_leaders(self, deadline: int) -> None:
         """Waits until the other nodes know the new versions. Their timestamps bring the versions to the groups that they lead."""
@@ -408,12 +504,20 @@ class Versions:
             if condition():
                 return True
             if ask:
-                self._ask()
+                self.ask()
         return False
 
     # -- messages
 
-    def _ask(self) -> None:
+    def ask_whether_ready(self, is_ready: Callable[[str], bool]) -> None:
+        """``is_ready(kind)`` says whether the groups of a kind whose code this node lacks have applied their logs."""
+        self._is_ready = is_ready
+
+    def reports(self, since: int) -> dict[int, Report]:
+        """Returns the answers of the other members to questions from this time on."""
+        return {node: report for node, report in self._reports.items() if report.asked >= since}
+
+    def ask(self) -> None:
         """Asks all members for a report."""
         for node in self._first.members.now.ids:
             if node != self._first.node_id:
@@ -421,9 +525,12 @@ class Versions:
 
     def _send(self, node: int, kind: type[Report], asked: int) -> None:
         first = self._first
-        first.peers.send(
-            node, kind(asked, first.agreed.newest_format, first.applier.table_applied, self.known, self._row.schemas)
-        )
+        heard, lacking = self.schemas.heard, self.schemas.lacking
+        working = {group.kind for group in self._running.values() if group.error is None} if heard.bound else set()
+        serves = {each: heard.newest(each) for each in sorted(working - lacking) if each not in heard.stopped}
+        unready = [each for each in sorted(lacking) if not self._is_ready(each)]
+        format_, applied = first.agreed.newest_format, first.applier.table_applied
+        first.peers.send(node, kind(asked, format_, applied, self.known, self._row.codes, serves, unready))
 
     def _receive(self, node: int, report: Report) -> None:
         if isinstance(report, AskReport):

@@ -37,7 +37,7 @@ from paxos.system.machines import Machines
 from paxos.system.marks import REPAIRS, MarkedMachines, watched
 from paxos.system.records import Check
 from paxos.system.results import OtherResults, ways_on
-from paxos.system.schemas import Code, SchemaPending
+from paxos.system.schemas import NodeCode, SchemaPending
 from paxos.system.skip_list import ValueId, advice
 from paxos.system.wrong_state import note_wrong, refuse_if_wrong, why_wrong
 
@@ -267,7 +267,7 @@ class Applier(Receiver):
 
     def readable(self) -> int:
         """Returns the number of instances that a read of a group with marks may count on. -1: it must wait."""
-        return -1 if self._lacks_goal() else self.applied + 1
+        return -1 if self._lacks_goal() or self.machines.agreed.waits else self.applied + 1
 
     def _lacks_goal(self) -> bool:
         return self.marked is not None and (self.damage is not None or self.marked.goal >= 0)
@@ -524,9 +524,7 @@ class Applier(Receiver):
     def _is_too_old(self, error: BaseException) -> bool:
         """Returns whether the code of this node lacks newer rules or formats. Then it can use no later checkpoint either."""
         agreed = self.machines.agreed
-        return isinstance(error, SchemaDiffers) or (
-            isinstance(error, UnknownVersion) and agreed.in_force >= agreed.known[0]
-        )
+        return isinstance(error, SchemaDiffers) or (isinstance(error, UnknownVersion) and agreed.too_old)
 
     def restore_failed(self, manifest: Manifest, error: BaseException) -> None:
         """Stops applying values, because the state machines could not restore a fetched checkpoint."""
@@ -636,9 +634,9 @@ class Applier(Receiver):
         return self.machines.machines
 
     @property
-    def code(self) -> Code:
+    def code(self) -> NodeCode:
         """The schemas of the state machines. Those of a mirror must fit them."""
-        return self.machines.agreed.code
+        return self.machines.agreed.for_mirror()
 
     @property
     def first_epoch(self) -> int:
@@ -657,6 +655,8 @@ class Applier(Receiver):
         no other node, so they wait for a leader only for ``GRACE``.
         """
         if self.marked is not None and self._lacks_goal():
+            return True
+        if self.machines.agreed.waits:  # for its code to come into force
             return True
         if (proof := self._proof) is None:
             return False

@@ -71,6 +71,8 @@ class _Held:
 
     proposals: dict[int, _Proposal] = field(default_factory=dict)
     size: int = 0
+    #: Whether the records about the cluster wait, too.
+    records: bool = True
 
 
 class Proposals(Callers):
@@ -283,11 +285,12 @@ class Proposals(Callers):
         self.follow_state()
         return None if rider is None else rider[1]
 
-    # -- a first group without a schema (rule 38)
+    # -- a group that waits for its code to come into force (rule 38)
 
-    def hold(self) -> None:
-        """Keeps all proposals from the engine until :meth:`release`. So none is chosen before the schema is bound."""
-        self._held = _Held()
+    def hold(self, *, records: bool) -> None:
+        """Keeps proposals from the engine until :meth:`release`. With ``records``, also those about the cluster."""
+        self._held = self._held or _Held()
+        self._held.records = records
         self.follow_state()
 
     def _add_held(self, held: _Held, proposal: _Proposal) -> None:
@@ -305,6 +308,10 @@ class Proposals(Callers):
 
     def _too_late(self) -> PaxosError:
         kind, text = SETTLED[1]
+        if (held := self._held) is not None and not held.records:
+            text = (
+                "the new code of this node comes into force only when all members run it; the proposal was not executed"
+            )
         return self._state.explain(kind(text))
 
     def _end_held(self, numbers: Iterable[int] | None, make: Callable[[], PaxosError]) -> None:
@@ -385,7 +392,7 @@ class Proposals(Callers):
 
     def submit_cluster_record(self, completion: Completion, record: bytes, timeout: float) -> None:
         """Like ``submit_record``, for a record about the cluster. A first group that has failed still applies those."""
-        if self._state.follows_cluster:
+        if self._state.follows_cluster or (self._state.serves and self._held is not None and not self._held.records):
             self._submit_unchecked(completion, record, self._engine.now() + nanoseconds(timeout), SYSTEM)
         else:
             self.submit_record(completion, record, timeout)

@@ -7,8 +7,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from paxos.codec.caching import cached
 from paxos.codec.classes import type_name
 from paxos.errors import ConfigError
-from paxos.machine.commands import Command, Query, wrong_machine
-from paxos.machine.rules import classes_of
+from paxos.machine.commands import Command, Query, classes_of, wrong_machine
 from paxos.machine.statemachine import StateMachine
 
 __all__ = ["Choice", "class_names", "machine_id"]
@@ -31,10 +30,14 @@ def _name(owner: type) -> str:
     return type_name(owner)
 
 
-@cached
 def _taken_by(owner: type) -> frozenset[str]:
     """The names of the classes whose calls a class takes: its own, those of its old versions, and those of their bases."""
-    return frozenset(type_name(base) for kind in classes_of(owner) for base in kind.__mro__)
+    return _names_with_bases(*classes_of(owner))
+
+
+@cached
+def _names_with_bases(*classes: type) -> frozenset[str]:
+    return frozenset(type_name(base) for kind in classes for base in kind.__mro__)
 
 
 class Choice:

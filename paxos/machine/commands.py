@@ -7,18 +7,29 @@ commands can call each other, and unit tests need no node.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, ClassVar, Concatenate, Generic, ParamSpec, TypeVar, overload
 
-from paxos.codec.caching import cached
+from paxos.codec.classes import type_name
 from paxos.codec.errors import Malformed, Unavailable
 from paxos.errors import InvalidValue
 from paxos.machine._calls import ANSWERING, MethodOrMaker, Query
+from paxos.machine.frozen import KEPT, copies_of
 from paxos.machine.methods import Declaration, Method
-from paxos.machine.rules import classes_of, rules_of
+from paxos.machine.rules import rules_of
 from paxos.machine.statemachine import NoMachine, StateMachine, command_check
 
-__all__ = ["Command", "Query", "command", "method_for", "query", "takes_calls_of", "value_bytes", "wrong_machine"]
+__all__ = [
+    "Command",
+    "Query",
+    "classes_of",
+    "command",
+    "method_for",
+    "query",
+    "takes_calls_of",
+    "value_bytes",
+    "wrong_machine",
+]
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -41,12 +52,12 @@ class Command(Generic[R_co]):
     def decode(kind: type[StateMachine], data: bytes) -> Command[Any]:
         """Returns the command of the class ``kind`` that has these bytes, for example in :meth:`StateMachine.validate`.
 
-        Raises InvalidValue if they are no command of this class, nor of one of its old classes.
+        Raises InvalidValue if they are no command of this class, nor of one of its frozen copies.
         """
         errors = []
-        for rules in rules_of(kind).chain:
+        for each in _with_copies(kind):
             try:
-                return Command(rules.commands.decode(data)[0].method, data)
+                return Command(rules_of(each).commands.decode(data)[0].method, data)
             except (Malformed, Unavailable) as error:
                 errors.append(error)
         raise InvalidValue(f"{data[:40]!r} is no command of {kind.__name__}: {errors[0]}")
@@ -113,9 +124,20 @@ class QueryMethod(_Descriptor[S, P, R]):
         def __get__(self, machine: Any, owner: type | None = None, /) -> Any: ...
 
 
-@cached
+def _with_copies(owner: type) -> Iterator[type]:
+    yield owner
+    yield from (copy.load() for copy in reversed(copies_of(owner)))
+
+
+def classes_of(owner: type) -> list[type]:
+    """Returns a class, and then its earlier releases that callers in this process may use, as in the simulator."""
+    return [owner, *KEPT.get(owner, ())]
+
+
 def takes_calls_of(owner: type, caller: type) -> bool:
     """Whether calls of the class ``caller`` are meant for the class ``owner``: it is a base, or another version."""
+    if issubclass(owner, caller) or type_name(owner) == type_name(caller):
+        return True
     return any(issubclass(own, other) for own in classes_of(owner) for other in classes_of(caller))
 
 

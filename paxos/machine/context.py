@@ -37,8 +37,8 @@ class Context:
     """The steady time, in seconds since about the creation of the group. Between any two instances it advances no more than
     real time did. It stands still while all nodes are down. Use it for leases, time limits and ``wake_at``."""
     version: int
-    """The version of the rules that is in force. In ``restore`` it is the version of the snapshot. Without a node it is the
-    newest version that the class knows."""
+    """For a state machine of bytes: the one of its ``versions`` that is in force. In ``restore`` it is the version of the
+    snapshot. Without a node it is the newest version that the class knows."""
     epoch: int
     """A number below 2**41 that rises when the group is restored, recovered, or made again after a drop. It follows the wall
     clock in milliseconds, so two restores of one backup differ. The first group of a new cluster has the epoch 0."""

@@ -44,11 +44,6 @@ def check_conversion(schema: Mapping[str, str], new_schema: Mapping[str, str], a
 def _hook_uses(owner: type) -> tuple[set[str], set[str]]:
     """Returns the attributes that ``upgrade_from`` reads from the old object, and all other names in it and its helpers."""
     function = inspect.unwrap(getattr(owner, CONVERT))
-    is_plain = inspect.isfunction(function) and not (
-        inspect.iscoroutinefunction(function) or inspect.isgeneratorfunction(function)
-    )
-    if not is_plain or len(signature_of(function).parameters) != 2:
-        raise TypeError(f"{owner.__name__}.{CONVERT} must be a plain method: `def {CONVERT}(self, old) -> None`")
     uses = uses_of(function, 1)
     helpers = [uses_of(each).others for each in named_by(function, owner)[1:] if inspect.isfunction(each)]
     # Only the method itself can say that it takes all attributes. A helper may be of a library.

@@ -13,7 +13,8 @@ from paxos.codec.errors import Unstorable
 from paxos.codec.table import Table
 from paxos.codec.texts import brief, path_to
 from paxos.machine import outcomes
-from paxos.machine.rules import Rules, classes_of, own_events, rules_of, subclasses
+from paxos.machine.commands import classes_of
+from paxos.machine.rules import Rules, own_events, rules_of, subclasses
 from paxos.machine.statemachine import StateMachine
 
 __all__ = [
@@ -81,13 +82,13 @@ def encoded(rules: Rules, topic: object, event: object) -> tuple[bytes, bytes]:
 
 
 def event_value(owner: type, data: bytes) -> object:
-    """Returns the value of an event of a class, or of one of its old classes. Raises TypeError if it cannot be read."""
+    """Returns the value of an event of a class. Raises TypeError if it cannot be read."""
     return outcomes.of_event(data, _tables(owner))
 
 
 @cached
 def _tables(owner: type) -> list[Table]:
-    return [each.results for each in rules_of(owner).chain]
+    return [rules_of(owner).results]
 
 
 def names_of(owner: type) -> ClassNames:

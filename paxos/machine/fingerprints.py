@@ -5,9 +5,7 @@ It comes from the bytes of a call, and not from its objects. So it is the same a
 
 from __future__ import annotations
 
-import contextlib
 from collections import OrderedDict
-from collections.abc import Sequence
 from functools import lru_cache
 from typing import Final
 
@@ -33,10 +31,10 @@ _Labels = tuple[bytes | None, ...]
 
 
 class _Forms:
-    """Knows the names in the canonical forms of the calls of one class. ``tables`` know the classes of all its versions."""
+    """Knows the names in the canonical forms of the calls of one class."""
 
-    def __init__(self, tables: Sequence[Table]) -> None:
-        self._tables = tables
+    def __init__(self, table: Table) -> None:
+        self._table = table
         self._known_head = lru_cache(_CACHED)(self._head)
         self._known_layout = lru_cache(_CACHED)(self._layout)
 
@@ -62,18 +60,18 @@ class _Forms:
         return _label(equal), self._together(name), labels
 
     def _together(self, name: str) -> int | None:
-        for table in self._tables:
-            with contextlib.suppress(Unknown):  # an older version may have the class
-                kind = table.class_named(name.encode())
-                if (container := describe(kind).container) is None:
-                    return None
-                return 0 if issubclass(kind, OrderedDict) else container.keys
-        return None  # this node applies no such call, but the key may have an outcome. Few classes are containers
+        try:
+            kind = self._table.class_named(name.encode())
+        except Unknown:
+            return None  # this node applies no such call, but the key may have an outcome. Few classes are containers
+        if (container := describe(kind).container) is None:
+            return None
+        return 0 if issubclass(kind, OrderedDict) else container.keys
 
 
 @cached
 def _forms_of(owner: type) -> _Forms:
-    return _Forms([rules.commands.table for rules in rules_of(owner).chain])
+    return _Forms(rules_of(owner).commands.table)
 
 
 def fingerprints(machine: int, owner: type | None, requests: list[Request]) -> bytes:

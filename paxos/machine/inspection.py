@@ -39,6 +39,10 @@ def known_versions(factory: object) -> Span:
     while isinstance(factory, functools.partial):
         factory = factory.func
     versions = getattr(factory, "versions", None)
+    if getattr(factory, "commands_of", None) is not None and isinstance(factory, type):
+        # The cluster numbers the versions of the user's typed classes. Only a base from the library has numbers of its own.
+        own = [vars(base)["versions"] for base in factory.__mro__ if of_library(base) and "versions" in vars(base)]
+        versions = max(own, default=None)
     if versions is None or hasattr(versions, "__get__"):  # a method or property of this name has another purpose
         return UNVERSIONED
     if (

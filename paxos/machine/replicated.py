@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar, cast
 
 from paxos.codec._checksum import Walk
 from paxos.codec.caching import cached
@@ -18,28 +18,50 @@ from paxos.codec.classes import describe
 from paxos.codec.errors import Malformed, Unavailable, Unknown
 from paxos.codec.texts import brief
 from paxos.errors import ConfigError, EventRefused, InvalidValue, VersionRefused
-from paxos.hints import signature_of
+from paxos.hints import annotated_names, signature_of
 from paxos.logs import logger
 from paxos.machine import outcomes
 from paxos.machine._calls import ANSWERING, Answerer, Emitting
 from paxos.machine.commands import Command, Query, takes_calls_of
-from paxos.machine.context import attach, read_without_node
+from paxos.machine.context import attach
+from paxos.machine.conversion import convert, new_like
 from paxos.machine.events import LONGEST_TOPIC, Record, Unfit, encoded, event_value, topic_bytes
 from paxos.machine.hooks import check_attributes, check_hooks
 from paxos.machine.imported import note_files
-from paxos.machine.inspection import Span
+from paxos.machine.inspection import of_library
 from paxos.machine.methods import Declaration, name_in
-from paxos.machine.old_conversion import convert, rehearse
 from paxos.machine.rules import CONVERT, Rules, rules_of
+from paxos.machine.schema import IN_ATTRIBUTES, STORAGE, Schema
 from paxos.machine.state import State, state_of
-from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine, has_marks, read_exactly
+from paxos.machine.statemachine import (
+    SnapshotReader,
+    SnapshotWriter,
+    StateMachine,
+    has_marks,
+    read_exactly,
+    stores_state,
+)
 
-__all__ = ["Replicated", "convert_files", "emit_into", "misfits", "serving", "states_of", "wake", "why_refused"]
+__all__ = [
+    "Replicated",
+    "convert_files",
+    "convert_state",
+    "emit_into",
+    "misfits",
+    "new_object",
+    "serve_new",
+    "serve_with",
+    "serving",
+    "state_in",
+    "storing",
+    "wake",
+    "why_refused",
+]
 
 M = TypeVar("M", bound=StateMachine)
 
-_FORMAT: Final = 2  # of the snapshots
-_HEAD: Final = struct.Struct("<I?")  # the format, and whether the state was ever changed
+_FORMAT: Final = 3  # of the snapshots
+_HEAD: Final = struct.Struct("<I")  # the format
 
 
 class Replicated(StateMachine):
@@ -71,14 +93,12 @@ class Replicated(StateMachine):
     ``typing_extensions.override`` or ``typing.override``. Otherwise the definition of the class raises TypeError.
 
     **State on disk.** With :meth:`open_files`, the attributes are no state, and may hold anything, such as a connection. The
-    class then writes its own snapshots. In a new version, only the newest class opens, commits and restores the files, and
-    the old object shares its attributes. ``open_files`` makes the tables of the oldest version. ``upgrade_from`` changes them,
-    in the transaction of its instance.
+    class then writes its own snapshots. The live class always opens, commits and restores the files, and a frozen copy shares
+    its attributes. ``open_files`` makes the first tables. ``upgrade_from`` changes them, in the transaction of its instance.
 
-    **New versions.** The cluster stores the *schema* of the class: its state, its commands, and all classes in them. To change
-    the schema, keep the old class as ``BankV1``. Give the new class ``versions = (1, 2)``, and a method
-    ``def upgrade_from(self, old: BankV1) -> None``. An object of the old class serves until version 2 is in force. Then each node
-    calls this method on a new object, which already has the attributes whose annotations are the same in both classes.
+    **New code.** The cluster records a checksum of the code, and only the code in force applies values. For a rolling deployment,
+    ``paxos freeze`` keeps a copy of it. The upgrade converts the state by names and defaults. Only a rename, a removal or a new
+    type needs a method ``upgrade_from(self, old)``. See docs/how-to/change-your-code.md.
     """
 
     emits: ClassVar[Any] = ()
@@ -89,11 +109,27 @@ class Replicated(StateMachine):
         # A subclass may also be a pydantic model. Pydantic would take its commands for fields without annotations.
         model_config = MappingProxyType({"ignored_types": (Declaration,)})
 
+        def __new__(cls, /, *args, **kwargs):
+            machine = super().__new__(cls)
+            if args or kwargs:
+                if cls.__init__ is object.__init__:
+                    raise TypeError(f"{cls.__name__}() takes no arguments")
+                _arguments[id(machine)] = args, kwargs
+                weakref.finalize(machine, _arguments.pop, id(machine)).atexit = False
+            return machine
+
     def __init_subclass__(cls, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)
         cls.commands_of = cls
         note_files(cls)
         check_hooks(cls, Replicated)
+        if isinstance(vars(cls).get("versions"), tuple | range) and not (
+            of_library(cls) or "versions" in annotated_names(cast("type", cls))
+        ):
+            raise TypeError(
+                f"{cls.__name__} needs no `versions`, because the cluster notices changed code by itself. Remove the line; see "
+                "docs/how-to/change-your-code.md"
+            )
 
     def emit(self, topic: str, event: object) -> None:
         """Tells the subscribers of a topic about a change; see :meth:`Group.events`. Call it in a command, in ``wake``, or in
@@ -145,67 +181,45 @@ class Replicated(StateMachine):
         if not values:
             return []
         running = _running.get(id(self))
-        if running is not None and running.state.rules.older is None:  # the usual case
-            running.changed = True
+        if running is not None and running.server is None:  # the usual case
             return running.apply(self, self, values)
-        machine = serving(self, changes=True)
+        machine = serving(self)
         return _running_of(machine).apply(self, machine, values)
 
-    def _paxos_refuse(self, value: bytes) -> Span:
-        """Raises an error if no version of this class takes a value. Otherwise returns the versions that take it."""
-        chain = rules_of(type(self)).chain
-        if len(chain) == 1 and _misfit(chain[0], value) is None:  # the usual case
-            return chain[0].versions.start, chain[0].versions[-1]
-        errors = [_misfit(rules, value) for rules in chain]
-        spans: list[Span] = []  # the oldest first
-        for rules, error in zip(chain[::-1], errors[::-1], strict=True):
-            if error is None:
-                joins = spans and spans[-1][1] + 1 == rules.versions.start
-                spans.append((spans.pop()[0] if joins else rules.versions.start, rules.versions[-1]))
-        if spans:
-            return (
-                spans[0]
-                if len(spans) == 1
-                else next((each for each in spans if self.paxos.version <= each[1]), spans[-1])
-            )
+    def _paxos_refuse(self, value: bytes) -> None:
+        """Raises an error if neither this class nor the class in force takes a value."""
+        if (error := _misfit(rules_of(type(self)), value)) is None:
+            return
+        if (in_force := serving(self).commands_of) is not None and _misfit(rules_of(in_force), value) is None:
+            return
         name = type(self).__name__
-        if isinstance(errors[0], Unknown):
+        if isinstance(error, Unknown):
             raise VersionRefused(
-                f"the call of {name_in(value)} does not fit the code of {name} on this node: {errors[0]}. The caller may run "
+                f"the call of {name_in(value)} does not fit the code of {name} on this node: {error}. The caller may run "
                 "the code of another version. Nothing was proposed"
             )
-        raise InvalidValue(
-            f"{value[:40]!r} is no command of {name}: {errors[0]}. Make a command with {name}.method(...)"
-        )
+        raise InvalidValue(f"{value[:40]!r} is no command of {name}: {error}. Make a command with {name}.method(...)")
 
     def read(self, query: Any) -> object:
         return self.read_batch((query,))[0]
 
     def read_batch(self, queries: Sequence[Any]) -> Sequence[object]:
         running = _running.get(id(self))
-        if running is not None and running.state.rules.older is None:  # the usual case
+        if running is not None and running.server is None:  # the usual case
             return running.answerer.answer(self, self, queries)
         machine = serving(self)
         return _running_of(machine).answerer.answer(self, machine, queries)
 
     def snapshot(self, writer: SnapshotWriter) -> Callable[[], object] | None:
-        machine = serving(self)
-        running = _running_of(machine)
+        running = _running_of(self)
         running.state.check_class_values(running.class_values)
-        writer.write(_HEAD.pack(_FORMAT, running.changed))
-        running.state.write(machine, writer)
+        writer.write(_HEAD.pack(_FORMAT))
+        running.state.write(self, writer)
         return None
 
     def restore(self, reader: SnapshotReader) -> None:
-        number, changed = _HEAD.unpack(read_exactly(reader, _HEAD.size, f"the values of {type(self).__name__}"))
-        if number != _FORMAT:
-            raise ValueError(f"the state in the checkpoint has format {number}; this release knows {_FORMAT}")
-        _running_of(self).old = None
-        machine = serving(self)
-        running = _running_of(machine)
-        running.changed = changed
-        running.state.read(machine, reader)
-        machine.after_restore()
+        _running_of(self).state.read(self, _after_head(reader, type(self)))
+        self.after_restore()
 
     def digest(self) -> str:
         """Returns a checksum of the whole state. :func:`paxos.testing.simulate` compares it between the nodes.
@@ -219,12 +233,19 @@ class Replicated(StateMachine):
         return f"{Walk(machine, sys.maxsize, exact=True).whole(machine):016x}"
 
 
+def _after_head(reader: SnapshotReader, kind: type) -> SnapshotReader:
+    (number,) = _HEAD.unpack(read_exactly(reader, _HEAD.size, f"the values of {kind.__name__}"))
+    if number != _FORMAT:
+        raise ValueError(f"the state in the checkpoint has format {number}; this release knows {_FORMAT}")
+    return reader
+
+
 class _Running:
     """The library's own data for one state machine. It is kept apart, because the attributes are the state."""
 
-    __slots__ = ("answerer", "apply", "changed", "class_values", "emitting", "new", "old", "record", "state")
+    __slots__ = ("answerer", "apply", "class_values", "emitting", "record", "server", "state", "used")
 
-    def __init__(self, state: State, new: bytes) -> None:
+    def __init__(self, state: State) -> None:
         self.state = state
         table = state.rules.results
         raised, unsendable = partial(outcomes.raised, table=table), partial(outcomes.of_command, table=table)
@@ -235,16 +256,16 @@ class _Running:
             state.rules.commands.apply, table.encode_result, _unknown_command, raised, unsendable, self.emitting
         )
         self.answerer = Answerer(state.rules.queries, state.rules.results, _check_query, _unknown_query)
-        #: The bytes of the new object, with which a conversion begins. Empty if the class has no older one.
-        self.new = new
         self.class_values = state.class_values()
-        #: Whether a command or ``wake`` has ever run, also in an older version.
-        self.changed = False
-        #: The object of the older class, while it serves.
-        self.old: Replicated | None = None
+        #: The object that has the state in place of this one, or None.
+        self.server: StateMachine | None = None
+        #: Whether this object has had the state of a group, and so is not new any more.
+        self.used = False
 
 
 _running: Final[dict[int, _Running]] = {}  # by the id of the object
+#: By the id of an object: the arguments of its ``__init__``, if it had any. An object of a frozen class gets them, too.
+_arguments: Final[dict[int, tuple[tuple[Any, ...], dict[str, Any]]]] = {}
 
 
 def _start(machine: Replicated, new: Replicated, *, newest: bool) -> _Running:
@@ -253,8 +274,8 @@ def _start(machine: Replicated, new: Replicated, *, newest: bool) -> _Running:
     state = state_of(new, newest=newest)
     if not state.rules.commands.methods:
         raise TypeError(f"{kind.__name__} has no commands: mark the methods that change its state with @paxos.command")
-    if any([rules.on_disk for rules in state.rules.chain]):
-        _check_on_disk(kind, state.rules)
+    if state.rules.on_disk:
+        _check_on_disk(kind)
     else:
         _check_transients(new)
     if state.rules.events and kind.last_applied is not StateMachine.last_applied:
@@ -262,18 +283,8 @@ def _start(machine: Replicated, new: Replicated, *, newest: bool) -> _Running:
             f"{kind.__name__} has last_applied(), so a replay would not bring its events back. Define open_files(), "
             "close_files(), commit_instance() and marks() in its place"
         )
-    written = io.BytesIO()
-    older = None if state.rules.on_disk else state.rules.older  # a conversion of files cannot be tried out
-    if older is not None:
-        state.write(new, written)
-    running = _running[id(machine)] = _Running(state, written.getvalue())
+    running = _running[id(machine)] = _Running(state)
     weakref.finalize(machine, _running.pop, id(machine), None).atexit = False
-    if older is not None:
-        try:
-            _rehearse(machine, running, older)
-        except TypeError:
-            del _running[id(machine)]
-            raise
     return running
 
 
@@ -284,14 +295,11 @@ def _running_of(machine: Replicated) -> _Running:
     return running
 
 
-def _check_on_disk(kind: type[Replicated], rules: Rules) -> None:
-    if not all([each.on_disk for each in rules.chain]):
+def _check_on_disk(kind: type[Replicated]) -> None:
+    if describe(kind).slots and not hasattr(kind, "model_fields"):
         raise TypeError(
-            f"{kind.__name__}.{CONVERT} cannot move a state between memory and disk. Make a group of a new kind, and copy the "
-            "data with commands"
+            f"{kind.__name__} has open_files(), so its frozen copies share its attributes. Remove its __slots__"
         )
-    if any([describe(each.owner).slots for each in rules.chain]) and rules.older is not None:
-        raise TypeError(f"{kind.__name__} shares its attributes with its old class, so neither may have __slots__")
     if kind.snapshot is Replicated.snapshot or kind.restore is Replicated.restore:
         raise TypeError(
             f"{kind.__name__} has open_files(), so its attributes are not its state. Define snapshot() and restore()"
@@ -311,7 +319,7 @@ def _check_transients(machine: Replicated) -> None:
 @cached
 def _needs_no_arguments(kind: type) -> bool:
     try:
-        signature_of(kind).bind()
+        signature_of(kind.__init__).bind(None)  # type: ignore[misc]
     except TypeError:
         return False
     return True
@@ -325,13 +333,13 @@ def emit_into(machine: StateMachine, record: Record) -> None:
     if isinstance(machine, Replicated):
         running = _running_of(machine)
         running.record = record
-        if running.old is not None:
-            emit_into(running.old, record)
+        if running.server is not None:
+            emit_into(running.server, record)
 
 
 def wake(root: StateMachine) -> None:
     """Calls ``wake`` of the object that serves the version in force."""
-    machine = serving(root, changes=True)
+    machine = serving(root)
     if not isinstance(machine, Replicated):
         machine.wake()
         return
@@ -383,135 +391,144 @@ def _emit_without_node(machine: Replicated, topic: str, event: object) -> None:
     machine.paxos.emitted.append((topic, event_value(type(machine), data)))
 
 
-# -- older versions
+# -- the code in force
 
 
-def _new_old(rules: Rules) -> Replicated:
-    """Returns a new object of an older class. Raises TypeError."""
-    name = rules.owner.__name__
-    if not _needs_no_arguments(rules.owner):
-        raise TypeError(
-            f"the node makes the old state machine as {name}(): give the parameters of {name}.__init__ defaults"
-        )
-    old: Replicated = rules.owner()
-    if read_without_node(old):
-        raise TypeError(f"{name}.__init__ reads self.paxos, but the node sets it only afterwards")
-    StateMachine._paxos_check(old)
-    _start(old, old, newest=False)
-    return old
+class _Unread(StateMachine):
+    """Holds a snapshot whose code this node lacks, until a later version converts it."""
+
+    data = b""
+
+    def snapshot(self, writer: SnapshotWriter) -> None:
+        writer.write(self.data)
+
+    def restore(self, reader: SnapshotReader) -> None:
+        self.data = b"".join(iter(partial(reader.read, 1 << 20), b""))
 
 
-_rehearsed: Final[set[State]] = set()
-
-
-def _rehearse(machine: Replicated, running: _Running, older: Rules) -> None:
-    """Tries the conversion on new objects, once for each class. A mistake at the upgrade would stop all nodes."""
-    if running.state in _rehearsed:
-        return
-    old, trial = _new_old(older), object.__new__(type(machine))
-    for name in describe(type(machine)).transient:
-        if hasattr(machine, name):
-            value = getattr(machine, name)
-            object.__setattr__(trial, name, value.copy() if isinstance(value, dict | list | set) else value)
-    running.state.read(trial, io.BytesIO(running.new))
-    rehearse(old, _running_of(old).state, trial, running.state)
-    _rehearsed.add(running.state)
-
-
-def states_of(machine: StateMachine) -> list[State]:
-    """Returns the state of a typed state machine, and then those of its older classes."""
+def state_in(machine: StateMachine) -> State:
+    """Returns the description of the state of a typed state machine."""
     assert isinstance(machine, Replicated)
-    return _states(_running_of(machine).state)
+    return _running_of(machine).state
 
 
-@cached
-def _states(state: State) -> list[State]:
-    older = state.rules.older
-    return [state] if older is None else [state, *states_of(_new_old(older))]
+def serving(machine: M) -> M:
+    """Returns the object that has the state in the version in force. This may be an object of a frozen class."""
+    running = _running.get(id(machine))
+    return machine if running is None or running.server is None else running.server  # type: ignore[return-value]
 
 
-def serving(machine: M, *, changes: bool = False) -> M:
-    """Returns the object that has the state in the version in force. This may be an object of an older class.
+def storing(machine: StateMachine) -> StateMachine:
+    """Returns the object that writes and restores the snapshots of a state machine."""
+    return machine if stores_state(machine) else serving(machine)
 
-    Converts the state if a later class has come into force. ``changes`` says that the caller is going to change the state.
-    """
-    if not isinstance(machine, Replicated):
-        return machine
-    running = _running.get(id(machine)) or _running_of(machine)
-    rules = running.state.rules
-    if rules.older is not None:
-        if machine.paxos.version < rules.versions.start:
-            return serving(_old_of(machine, running), changes=changes)  # type: ignore[return-value]
-        if running.old is not None and not rules.on_disk:
-            _take_over(machine, running, serving(running.old))
-    if changes:
-        running.changed = True
+
+def new_object(root: StateMachine, kind: type) -> Replicated:
+    """Returns a new object of a live or frozen class, with the arguments and callbacks of ``root``. Raises TypeError."""
+    if type(root).last_applied is not StateMachine.last_applied:  # its __init__ would open the storage a second time
+        new: Any = object.__new__(kind)
+        vars(new).update(vars(root))
+    else:
+        new = new_like(kind, *_named_arguments(root))
+    for name in describe(kind).transient:
+        if callable(callback := getattr(root, name, None)) and getattr(new, name, None) is None:
+            object.__setattr__(new, name, callback)
+    _start(new, new, newest=False)
+    return cast("Replicated", new)
+
+
+def _named_arguments(root: StateMachine) -> tuple[tuple[Any, ...], dict[str, Any]]:
+    """Returns the arguments of an object, by name if possible. Another release may have them in another order."""
+    args, kwargs = _arguments.get(id(root), ((), {}))
+    parameters = list(signature_of(type(root).__init__).parameters.values())[1 : len(args) + 1] if args else []
+    if any(each.kind is not each.POSITIONAL_OR_KEYWORD for each in parameters):
+        return args, kwargs
+    return (), {each.name: value for each, value in zip(parameters, args, strict=True)} | kwargs
+
+
+def _object_for(root: Replicated, kind: type, *, new: bool) -> Replicated:
+    """Returns an object for the group of ``root``. That is ``root`` itself if possible, because the program may hold it."""
+    running = _running_of(root)
+    if kind is type(root) and not (new and running.used):
+        running.used = True
+        return root
+    machine = new_object(root, kind)
+    attach(machine, root.paxos)
+    _running_of(machine).record = running.record
+    if stores_state(root):  # only the live object opens the files
+        vars(root).update(vars(machine) | vars(root))
+        object.__setattr__(machine, "__dict__", vars(root))
     return machine
 
 
-def _old_of(machine: Replicated, running: _Running) -> Replicated:
-    """Returns the object of the next older class."""
-    if running.old is None:
-        rules = running.state.rules
-        assert rules.older is not None
-        running.old = old = _new_old(rules.older)
-        attach(old, machine.paxos)
-        _running_of(old).record = running.record
-        if rules.on_disk:  # only the newest object opens the files
-            vars(machine).update(vars(old) | vars(machine))
-            object.__setattr__(old, "__dict__", vars(machine))
-    return running.old
+def serve_with(root: StateMachine, kind: type | None, *, new: bool = False) -> None:
+    """Lets an object of a class serve. Unless it is ``new``, a restore must follow. None: the node lacks the code."""
+    assert isinstance(root, Replicated)
+    machine = _Unread() if kind is None else _object_for(root, kind, new=new and not stores_state(root))
+    _running_of(root).server = None if machine is root else machine
 
 
-def convert_files(machine: StateMachine, before: int) -> None:
-    """Converts a state on disk, in the transaction of the instance that has raised the version from ``before``."""
-    if not isinstance(machine, Replicated):
-        return
-    running = _running_of(machine)
-    rules = running.state.rules
-    if rules.on_disk and rules.older is not None and before < rules.versions.start:
-        convert_files(old := _old_of(machine, running), before)
-        if rules.versions.start <= machine.paxos.version:
-            _call_without_caller(machine, CONVERT, partial(getattr(machine, CONVERT), old))
+def serve_new(root: StateMachine) -> None:
+    """Lets the live object answer the reads of a group that has not begun."""
+    assert isinstance(root, Replicated)
+    _running_of(root).server = None
 
 
-def _take_over(machine: Replicated, running: _Running, old: Replicated) -> None:
-    before = _running_of(old)
-    # The object may not be new, because a checkpoint may have taken this node back to the old version.
-    running.state.read(machine, io.BytesIO(running.new))
-    # Code that has retired the old class begins such a group with a new object. So all nodes must.
-    if before.changed:
-        _call_without_caller(machine, CONVERT, partial(convert, old, before.state, machine, running.state))
-    running.old, running.changed = None, before.changed
+def convert_files(root: StateMachine) -> None:
+    """Calls ``upgrade_from`` of a state on disk, in the transaction of the present instance."""
+    machine = serving(root)
+    assert isinstance(machine, Replicated)
+    _call_without_caller(machine, CONVERT, partial(getattr(machine, CONVERT), machine))
+
+
+def convert_state(root: StateMachine, kind: type, schema: Schema, *, hook: bool, trial: bool = False) -> None:
+    """Gives a state in memory to a new object of a class. ``schema`` is that of the present state.
+
+    ``hook``: whether ``upgrade_from`` runs. A ``trial`` changes nothing, and emits no event.
+    """
+    assert isinstance(root, Replicated)
+    old: StateMachine = serving(root)
+    machine = new_object(root, kind) if trial else _object_for(root, kind, new=True)
+    if trial:
+        for name in ("instance", "now", "steady", "epoch"):
+            setattr(machine.paxos, name, getattr(root.paxos, name))
+        emit_into(machine, lambda topic, data: None)
+    if schema[STORAGE] == IN_ATTRIBUTES:
+        source = _after_head(io.BytesIO(old.data), kind) if isinstance(old, _Unread) else (old, state_in(old))
+        _call_without_caller(machine, CONVERT, partial(convert, source, schema, machine, state_in(machine), hook=hook))
+    else:
+        if callable(write := old.snapshot(written := io.BytesIO())):
+            write()
+        machine.restore(io.BytesIO(written.getvalue()))
+        if hook:
+            _call_without_caller(machine, CONVERT, partial(getattr(machine, CONVERT), machine))
     machine.after_restore()
+    if not trial:
+        _running_of(root).server = None if machine is root else machine
 
 
-def _not_in_force(machine: Replicated, error: Malformed, outcome: str) -> str:
-    version = machine.paxos.version
-    if version < rules_of(type(machine)).versions.start:
-        advice = "When all nodes have the new code, call admin.upgrade() at one of them"
+def _not_in_force(root: StateMachine, error: Exception, outcome: str) -> str:
+    if type(serving(root)) is not type(root):
+        advice = "When all nodes have the new code, `paxos admin upgrade` or admin.upgrade() puts it in force"
     else:
         advice = "The caller may run the code of another version"
-    return f"does not fit version {version} of the rules, which is in force: {error}. {outcome}. {advice}"
+    return f"does not fit the code in force: {error}. {outcome}. {advice}"
 
 
-def why_refused(owner: type, version: int, value: bytes) -> str:
-    """Returns the name of a command, and the part of it that a version of a class does not take."""
-    serves = [rules for rules in rules_of(owner).chain if version in rules.versions]
-    error = _misfit(serves[0], value) if serves else None
-    return name_in(value) if error is None else f"{name_in(value)}: {error}"
+def why_refused(root: StateMachine, kind: type, value: bytes) -> str | None:
+    """Returns why the class in force does not take a command, or None."""
+    error = _misfit(rules_of(kind), value)
+    return None if error is None else f"{name_in(value)} {_not_in_force(root, error, 'Nothing was changed')}"
 
 
-def misfits(owner: type, version: int, values: list[bytes]) -> set[int]:
-    """Returns the indexes of the commands that a version of a class does not take."""
-    for rules in rules_of(owner).chain:
-        if version in rules.versions:
-            try:
-                deque(map(rules.commands.decode, values), 0)  # usually all fit, and this needs no loop in Python
-            except (Malformed, Unavailable):
-                return {at for at, value in enumerate(values) if _misfit(rules, value) is not None}
-            return set()
-    return set(range(len(values)))
+def misfits(kind: type, values: list[bytes]) -> set[int]:
+    """Returns the indexes of the commands that a class does not take."""
+    rules = rules_of(kind)
+    try:
+        deque(map(rules.commands.decode, values), 0)  # usually all fit, and this needs no loop in Python
+    except (Malformed, Unavailable):
+        return {at for at, value in enumerate(values) if _misfit(rules, value) is not None}
+    return set()
 
 
 def _misfit(rules: Rules, value: bytes) -> Exception | None:
@@ -540,6 +557,6 @@ def _unknown_command(root: Replicated, error: Malformed) -> bytes:
 
 
 def _unknown_query(root: Replicated, error: Malformed) -> bytes:
-    if len(rules_of(type(root)).chain) == 1:
+    if serving(root) is root:
         raise TypeError(f"{type(root).__name__} has no such query: {error}") from None
     return outcomes.refused(_not_in_force(root, error, "Nothing was read"))

@@ -1,4 +1,4 @@
-"""The declarations of a typed state machine: its commands, its queries, its state, and its older class."""
+"""The declarations of a typed state machine: its commands, its queries and its state."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ from paxos.machine.inspection import UNVERSIONED, known_versions
 from paxos.machine.methods import Calls, Declaration, Method, Signature
 from paxos.machine.statemachine import StateMachine
 
-__all__ = ["CONVERT", "Rules", "classes_of", "own_events", "rules_of", "subclasses", "unnamed_subclasses"]
+__all__ = ["CONVERT", "Rules", "own_events", "rules_of", "subclasses", "unnamed_subclasses"]
 
-#: The name of the method that converts the state of the older class.
+#: The name of the method that converts the state of the previous version.
 CONVERT: Final = "upgrade_from"
 #: Attributes that configure a state machine.
 _SETTINGS: Final = frozenset({"own_thread", "commands_of", "emits"})
@@ -35,17 +35,9 @@ class Rules:
         self.owner = owner
         #: Whether the state is in files. The attributes are no state then.
         self.on_disk = getattr(owner, "open_files", StateMachine.open_files) is not StateMachine.open_files
-        #: The rules of the class that serves the older versions, or None.
-        self.older = _older_rules(owner)
-        lowest, highest = known_versions(owner)
-        #: The versions that this class serves itself.
-        self.versions: range = range(lowest if self.older is None else self.older.versions.stop, highest + 1)
-        #: These rules, and then all older ones.
-        self.chain: tuple[Rules, ...] = (self, *(self.older.chain if self.older else ()))
         #: The names in the class body that are no state.
-        self.settings = _SETTINGS | (
-            {"versions"} if getattr(owner, "versions", None) in _all(lowest, highest) else set()
-        )
+        self.settings = _SETTINGS | ({"versions"} if known_versions(owner) != UNVERSIONED else set())
+        _check_hook(owner)
         declarations = _declarations(owner)
 
         #: The annotations of the state and of the commands. They are the schema.
@@ -76,10 +68,11 @@ class Rules:
         _declare_subclasses(known, known.classes, owner)
         #: The table for results, exceptions and queries.
         self.results = Table(known.classes, known.fields)
-        tables = [each.results for each in self.chain]
 
         def calls(noun: str, found: dict[str, Declaration], table: Table) -> Calls:
-            methods = {name: Method(owner, name, each, signatures[name], table, tables) for name, each in found.items()}
+            methods = {
+                name: Method(owner, name, each, signatures[name], table, [self.results]) for name, each in found.items()
+            }
             for method in methods.values():
                 _check_defaults(method)
             return Calls(noun, methods, table)
@@ -112,17 +105,6 @@ def rules_of(owner: type) -> Rules:
     return Rules(owner)
 
 
-def classes_of(owner: type) -> list[type]:
-    """Returns a class, and then the classes that serve its older versions."""
-    return [each.owner for each in rules_of(owner).chain]
-
-
-def _all(lowest: int, highest: int) -> tuple[object, ...]:
-    """Returns the ways to write some versions."""
-    versions = range(lowest, highest + 1)
-    return versions, tuple(versions), list(versions)
-
-
 def own_events(owner: type) -> Iterator[type]:
     """Yields the classes of the events that a class declares, without those of its bases."""
     for kind in choices_of(vars(owner).get("emits", ())):
@@ -134,31 +116,14 @@ def own_events(owner: type) -> Iterator[type]:
         yield kind
 
 
-def _older_rules(owner: type) -> Rules | None:
-    convert = getattr(owner, CONVERT, None)
-    if convert is None:
-        return None
-    name, (lowest, highest) = owner.__name__, known_versions(owner)
-    parameters = list(signature_of(convert).parameters) if inspect.isfunction(convert) else []
-    old = annotations_of(inspect.unwrap(convert), owner).get(parameters[1], object) if len(parameters) == 2 else object
-    is_typed = isinstance(old, type) and issubclass(old, StateMachine) and old.commands_of is not None
-    if not is_typed or inspect.iscoroutinefunction(convert):
-        raise TypeError(
-            f"{name}.{CONVERT} must name the old class, which is a paxos.Replicated: "
-            f"`def {CONVERT}(self, old: {type_name(owner)}V1) -> None`"
-        )
-    first, last = known_versions(old)
-    if last >= highest:
-        raise TypeError(
-            f"{name} needs a higher version than {old.__name__}: write `versions = {tuple(range(first, last + 2))}` into the "
-            f"body of {name}"
-        )
-    if lowest > last:  # the old versions are retired
-        return None
-    if lowest < first:
-        known = "only version 1" if (first, last) == UNVERSIONED else f"the versions from {first} on"
-        raise TypeError(f"{name}.versions has version {lowest}, but {old.__name__} knows {known}. Correct one of them")
-    return rules_of(old)
+def _check_hook(owner: type) -> None:
+    if (convert := getattr(owner, CONVERT, None)) is None:
+        return
+    plain = inspect.isfunction(convert) and not (
+        inspect.iscoroutinefunction(convert) or inspect.isgeneratorfunction(convert)
+    )
+    if not plain or len(signature_of(convert).parameters) != 2:
+        raise TypeError(f"{owner.__name__}.{CONVERT} must be a plain method: `def {CONVERT}(self, old: Any) -> None`")
 
 
 def _declarations(owner: type) -> dict[str, Declaration]:

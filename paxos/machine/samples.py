@@ -21,7 +21,7 @@ from paxos.codec._checksum import NO_DEFAULT, UNKNOWN_DEFAULT, Checksum, TooLarg
 from paxos.codec.errors import Malformed, Unavailable, Unstorable
 from paxos.codec.table import Table
 from paxos.machine._checksums import checksum_of
-from paxos.machine.replicated import Replicated, serving, states_of
+from paxos.machine.replicated import Replicated, serving, state_in
 from paxos.machine.statemachine import StateMachine, has_marks
 
 __all__ = ["LARGEST", "choose", "is_small", "take"]
@@ -73,7 +73,7 @@ def choose(machine: StateMachine, seed: int) -> bytes | None:
     root = serving(machine)
     if _has_own_digest(root):
         return b""
-    if not _is_in_attributes(machine, root):
+    if not _is_in_attributes(root):
         return None
     part, _ = _Chooser(root, seed).part(root, _SAMPLE, 0)
     return b"" if part is None else msgspec.msgpack.encode(part)
@@ -89,7 +89,7 @@ def take(machine: StateMachine, chosen: bytes) -> int | None:
     root = serving(machine)
     if _has_own_digest(root):
         return checksum_of(root.digest())  # type: ignore[attr-defined]
-    if not _is_in_attributes(machine, root):
+    if not _is_in_attributes(root):
         return None
     if len(chosen) > LARGEST:
         raise ValueError(f"a sample has {len(chosen)} bytes; the limit is {LARGEST}")
@@ -102,18 +102,17 @@ def take(machine: StateMachine, chosen: bytes) -> int | None:
 def is_small(machine: StateMachine) -> bool:
     """Whether the library writes the snapshots of a state machine, and its state is no larger than a sample."""
     root = serving(machine)
-    return _is_in_attributes(machine, root) and Walk(root, _SAMPLE, exact=True).cost(root, _SAMPLE) is not None
+    return _is_in_attributes(root) and Walk(root, _SAMPLE, exact=True).cost(root, _SAMPLE) is not None
 
 
 def _has_own_digest(root: StateMachine) -> bool:
     return callable(getattr(root, "digest", None)) and getattr(type(root), "digest", None) is not Replicated.digest
 
 
-def _is_in_attributes(*machines: StateMachine) -> bool:
+def _is_in_attributes(root: StateMachine) -> bool:
     """A class with its own checkpoints may have other attributes after a restore, and yet the same state."""
-    return all(
-        type(each).snapshot is Replicated.snapshot and type(each).restore is Replicated.restore and not has_marks(each)
-        for each in machines
+    return (
+        type(root).snapshot is Replicated.snapshot and type(root).restore is Replicated.restore and not has_marks(root)
     )
 
 
@@ -162,7 +161,7 @@ class _Taker:
 
     def __init__(self, root: StateMachine) -> None:
         self._root = root
-        self._table = states_of(root)[0].table
+        self._table = state_in(root).table
         self._walk = Walk(root, _LIMIT, exact=False)
 
     def checksum(self, value: Any, part: _Part | None, depth: int) -> int:
@@ -229,7 +228,7 @@ class _Chooser:
     """Chooses one sample. Its methods get the steps that taking may cost, and return those that it will cost."""
 
     def __init__(self, root: StateMachine, seed: int) -> None:
-        self._table = states_of(root)[0].table
+        self._table = state_in(root).table
         self._walk = Walk(root, _LIMIT, exact=False)
         self._random = random.Random(seed)
         self._room = _ROOM

@@ -1,14 +1,16 @@
-"""The schema of a state machine: its commands, parameters, results, events and state, down to the fields of nested types.
+"""The schema of a state machine: its commands, events and state, down to nested fields, and the checksums of its code.
 
-Queries and declared exceptions are no part of it, because neither the log nor a checkpoint depends on them.
+Queries are no part of it, because neither the log nor a checkpoint depends on them.
 """
 
 from __future__ import annotations
 
 import enum
+import hashlib
 from collections.abc import Iterator, Mapping
-from typing import Final
+from typing import Any, Final
 
+import msgspec
 import typing_extensions
 
 from paxos.codec.annotations import Annotations
@@ -16,35 +18,88 @@ from paxos.codec.caching import cached
 from paxos.codec.classes import describe, is_foreign, type_name
 from paxos.codec.table import names_for
 from paxos.codec.texts import exact
+from paxos.hints import annotated_names
 from paxos.machine.changes import notes
-from paxos.machine.inspection import known_versions
-from paxos.machine.replicated import states_of
+from paxos.machine.inspection import of_library
+from paxos.machine.source import source_of
 from paxos.machine.state import State
 from paxos.machine.statemachine import StateMachine
 
-__all__ = ["Schema", "differences", "schemas_of"]
+__all__ = [
+    "CODE",
+    "HOOK",
+    "IN_ATTRIBUTES",
+    "ON_DISK",
+    "STORAGE",
+    "TIMER",
+    "Schema",
+    "differences",
+    "identity",
+    "schema_of",
+]
 
 #: The type of each place, as text. It is the same on every Python. A place is a noun and a name, such as ``class Order``.
 #: A part of a place follows after ``_PART``, as in ``class Order/field note``.
 Schema = Mapping[str, str]
 
+#: The places with the checksums of the user's code, of its ``upgrade_from``, and of the places that the user has declared.
+CODE, HOOK, _LAYOUT = "code", "conversion", "layout"
+#: A class with ``wake_at`` has this place.
+TIMER: Final = "timer"
+#: The place that says where the state is, and its texts.
+STORAGE, IN_ATTRIBUTES, _IN_SNAPSHOTS, ON_DISK = "state", "in attributes", "in its own snapshots", "on disk"
 _PART: Final = "/"
 _ORDER: Final = "order of the fields"
 _UNANNOTATED: Final = "not annotated"
 
 
-def schemas_of(machine: StateMachine) -> Mapping[int, Schema]:
-    """Returns the schema of each version that a state machine knows. A state machine for bytes has no schemas."""
-    if machine.commands_of is None:
-        return {}
-    return _schemas(*states_of(getattr(machine, "__wrapped__", machine)))  # the simulator wraps state machines
-
-
 @cached
-def _schemas(*states: State) -> dict[int, Schema]:
-    lowest = known_versions(states[0].rules.owner)[0]
-    found = [(state.rules.versions, dict(_places(state))) for state in states[::-1]]
-    return {version: schema for versions, schema in found for version in versions if version >= lowest}
+def schema_of(state: State) -> Schema:
+    """Returns the schema of the class that has this state."""
+    owner: Any = state.rules.owner
+    places, source, apart = dict(_places(state)), source_of(owner), set(_library_places(state))
+    recipes = [base.__name__ for base in owner.__mro__ if of_library(base) and _is_named_base(base, owner)]
+    places |= {STORAGE: _storage(owner), "bases": ", ".join(recipes)}
+    # A subclass that no annotation names may come and go, because it may have nothing to do with the state.
+    # Only a conversion reads the notes.
+    own = {
+        place: text
+        for place, text in places.items()
+        if place.partition(_PART)[0] not in apart and not place.startswith(("subclass ", "note/"))
+    }
+    layout = hashlib.blake2b(msgspec.json.encode(own, order="sorted"), digest_size=8).hexdigest()
+    if owner.wake_at is not StateMachine.wake_at:
+        places[TIMER] = "wake_at"
+    parts = {f"{CODE}{_PART}{name}": checksum for name, checksum in source.parts.items()}
+    return places | {CODE: source.checksum, HOOK: source.conversion, _LAYOUT: layout} | parts
+
+
+def identity(schema: Schema) -> tuple[str, str]:
+    """Returns what two classes must share to serve the same version. A new release of this library does not change it."""
+    return schema[CODE], schema[_LAYOUT]
+
+
+def _is_named_base(base: type, owner: type) -> bool:
+    """Whether the user has chosen a class of the library. A release may change the bases of that class."""
+    return issubclass(base, StateMachine) and (
+        base is owner or any(base in each.__bases__ for each in owner.__mro__ if not of_library(each))
+    )
+
+
+def _storage(owner: Any) -> str:
+    if owner.open_files is not StateMachine.open_files or owner.last_applied is not StateMachine.last_applied:
+        return ON_DISK
+    defining = [next(base for base in owner.__mro__ if name in vars(base)) for name in ("snapshot", "restore")]
+    return IN_ATTRIBUTES if all(map(of_library, defining)) else _IN_SNAPSHOTS
+
+
+def _library_places(state: State) -> Iterator[str]:
+    """Yields the places that a recipe declares. The library changes those with its own ``versions``."""
+    for base in filter(of_library, state.rules.owner.__mro__):
+        yield from (f"attribute {name}" for name in annotated_names(base))
+        yield from (f"command {name}" for name in vars(base))
+    for kind in filter(of_library, state.logged.classes):
+        yield from (f"class {type_name(kind)}", f"event {type_name(kind)}")
 
 
 def _places(state: State) -> Iterator[tuple[str, str]]:
@@ -95,25 +150,24 @@ def _default(kind: type, name: str) -> str:
 
 
 def differences(stored: Schema, own: Schema) -> list[str]:
-    """Returns a sentence for each place in which the code differs from a stored schema. No sentence: the code fits.
-
-    Two differences do not count. The code may annotate an attribute that had no annotation, with any classes. And a subclass
-    that no annotation names may come and go, because it may have nothing to do with the state.
-    """
-    annotated = {place for place, text in stored.items() if text == _UNANNOTATED != own.get(place, text)}
-    found = []
+    """Returns a sentence for each place in which the code differs from a stored schema."""
+    if identity(stored) == identity(own):
+        return []
+    found, code = [], []
     for place in dict.fromkeys([*stored, *own]):
         whole, _, part = place.partition(_PART)
         noun = whole.partition(" ")[0]
         on_both_sides = whole in stored and whole in own
-        is_new_type = annotated and noun in ("class", "alias") and whole not in stored
-        if stored.get(place) == own.get(place) or place in annotated or is_new_type:
+        if stored.get(place) == own.get(place) or place in (CODE, HOOK, _LAYOUT):
+            continue
+        if whole == CODE:
+            code.append(f"{part} {'is new' if place not in stored else 'has changed' if place in own else 'is gone'}")
             continue
         if part == _ORDER and {*stored.get(place, "").split(", ")} != {*own.get(place, "").split(", ")}:
             continue  # other sentences name these fields
         if on_both_sides or not (part or noun == "subclass"):
             found.append(_sentence(whole, part, stored.get(place), own.get(place)))
-    return found
+    return found + code or ["the code has changed"]
 
 
 def _sentence(whole: str, part: str, stored: str | None, own: str | None) -> str:

@@ -345,10 +345,6 @@ def _check_caches(owner: type) -> None:
                     f"{base.__name__}.{name} has a cache, which would be out of date on some nodes. Remove the decorator, or "
                     "keep the results in a Transient attribute"
                 )
-    if type(version := vars(owner).get("version")) is int and "version" not in description.fields:
-        raise TypeError(
-            f"{owner.__name__} has `version = {version}`. List all versions instead, as in `versions = (1, 2)`"
-        )
 
 
 def _class_attributes(kind: type) -> Iterator[tuple[type, str]]:

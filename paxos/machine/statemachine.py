@@ -11,7 +11,7 @@ from weakref import WeakSet
 from paxos.errors import ConfigError
 from paxos.hints import annotated_names, signature_of
 from paxos.machine.context import Context, context_of, read_without_node
-from paxos.machine.inspection import NEWEST, Span, known_versions, of_library
+from paxos.machine.inspection import known_versions, of_library
 
 __all__ = [
     "CONSISTENCIES",
@@ -123,7 +123,8 @@ class StateMachine:
 
     **Versions.** If new code gives a value another effect, it must keep the old rules, too. Write ``versions = (1, 2)`` into the
     class body, and let ``self.paxos.version`` decide. This is the version in force at the present instance. In ``restore`` it is
-    the version of the snapshot. :meth:`paxos.Admin.upgrade` raises it on all nodes at the same instance.
+    the version of the snapshot. :meth:`paxos.Admin.upgrade` raises it on all nodes at the same instance. A
+    :class:`paxos.Replicated` needs no numbers.
 
     **State on disk.** A state that is too large for memory lives in files. See :meth:`open_files`.
 
@@ -266,13 +267,8 @@ class StateMachine:
         """
         return {}, None
 
-    def _paxos_refuse(self, value: bytes) -> Span:
-        """Raises InvalidValue if the class takes only commands, and ``value`` is none of them. Otherwise returns the lowest and
-        the highest version that take the value.
-
-        All versions between these two take the value, too. If the version in force takes it, this version is among them.
-        """
-        return 1, NEWEST
+    def _paxos_refuse(self, value: bytes) -> None:
+        """Raises InvalidValue or VersionRefused if the class takes only commands, and ``value`` is none of them."""
 
     def last_applied(self) -> int:
         """Returns the last instance that this state machine has applied, or -1 if it has applied none.
@@ -389,8 +385,8 @@ def has_snapshot(machine: StateMachine) -> bool:
     return writes
 
 
-def command_check(machine: StateMachine) -> Callable[[bytes], Span]:
-    """Returns the function that refuses a value which is no command, and otherwise returns the versions that take it."""
+def command_check(machine: StateMachine) -> Callable[[bytes], None]:
+    """Returns the function that refuses a value which is no command."""
     return machine._paxos_refuse
 
 
@@ -438,7 +434,7 @@ def make_machines(factory: StateMachineFactory) -> dict[int, StateMachine]:
                 "The node sets it only afterwards, so read it in the methods that the node calls"
             )
         machine._paxos_check()
-    own = [type(machine) for machine in machines.values() if not of_library(type(machine))]
+    own = [type(machine) for machine in machines.values() if not (machine.commands_of or of_library(type(machine)))]
     if len(set(map(known_versions, own))) > 1:
         # If a state machine got its versions later, its new rules would hold at once, and also for old values.
         names = " and ".join(kind.__name__ for kind in own)

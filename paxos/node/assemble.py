@@ -177,7 +177,7 @@ class _GroupBuilder:
         else:
             applier = Applier(*parts)
         if applier.marked is None:
-            readers, known = own, lambda: applier.applied + 1
+            readers, known = own, lambda: -1 if machines.agreed.waits else applier.applied + 1
         else:
             readers, known = {id_: Reader(machine, applier) for id_, machine in own.items()}, applier.readable
         reads = Reads(

@@ -144,7 +144,7 @@ def _take(runtime: NodeRuntime, wait: float, every_group: bool) -> Overview:
     degraded = problems or any(g.problems for g in groups) or any(a.active and a.kind != "insecure" for a in alarms)
     kinds = {row.kind for row in runtime.groups.table.rows.copy().values()}  # a kind without groups needs no upgrade
     waiting = list(waits_for(members, infos, reached)) if members.members else []
-    waiting += runtime.cluster.versions.waits_for(kinds)
+    waiting += runtime.cluster.versions.waits_for({"", *kinds})
     return Overview(
         "down" if outages else "degraded" if degraded else "healthy", own, leader, members.version, members.pending,
         views, problems, alarms, [*map(printable, waiting)],

@@ -37,7 +37,7 @@ FAILED, HANGS = "has failed", "hangs"
 #: These alarms are active until ``Alarms.end`` is called, or the node restarts. Only the overview can end ``clock-wrong``.
 _UNTIL_ENDED: Final[set[Kind]] = {
     "certificate", "clock-wrong", "insecure", "log-too-long", "many-keys", "newer-members", "old-copy", "state-warning",
-    "value-too-large",
+    "upgrade-overdue", "value-too-large",
 }  # fmt: skip
 #: These alarms are active as long as their group is failed.
 _WHILE_FAILED: Final[set[Kind]] = {

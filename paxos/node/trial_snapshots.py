@@ -11,6 +11,7 @@ from weakref import WeakKeyDictionary, WeakSet
 
 from paxos.errors import error_text
 from paxos.group.group import Group
+from paxos.machine.replicated import storing
 from paxos.machine.samples import is_small
 
 __all__ = ["TrialSnapshots"]
@@ -47,7 +48,7 @@ class TrialSnapshots:
         try:
             small = [machine for machine in machines if is_small(machine)]
             for machine in small:
-                machine.snapshot(_NOWHERE)
+                storing(machine).snapshot(_NOWHERE)
         except Exception as error:
             if failures.last is None:
                 self._failed[group] = f"a trial has shown that {error_text(error)}"

@@ -74,7 +74,7 @@ def history(
     kind, schemas = FIRST if source.row is None else source.row.kind, source.schemas
     if machines and (refusal := schemas.refusal(kind, code_of(machines), used=True)) is not None:
         raise refusal
-    typed = {id_ for name in schemas.bound.get(kind, {}).values() for id_ in schemas.texts.get(name, ())}
+    typed = set(schemas.schema(kind, schemas.newest(kind)))
     values, decoder = _Values(), _Decoder(machines, typed, describe)
     for instance, runs in source.instances(max(first, source.first)):
         if instance >= end:
@@ -186,7 +186,7 @@ class _Decoder:
                 command = Command.decode(type(machine), value)
                 return command.name, command.arguments
             except InvalidValue:
-                notes.append("does not fit --app")  # for example, the class has retired the version of the command
+                notes.append("does not fit --app")  # for example, a later version has removed the command
         head, name = value[: value.find(b")") + 1], None
         try:
             name, names = parsed_head(head)

@@ -161,7 +161,7 @@ def _replay(
             raise StorageError(
                 f"the node has deleted instance {copy.next} from its log meanwhile. Try again, or read a backup"
             )
-        copy.state.agreed.check_restored(())  # without a value after it, a schema that differs has raised no error yet
+        copy.state.agreed.check_values(())  # without a value after it, a schema that differs has raised no error yet
         yield copy
 
 
@@ -214,7 +214,8 @@ def _go_on(
 
         with _replay(source, factory, revision, start, None, report) as copy:
             save(copy)
-            if (old := (agreed := copy.state.agreed).in_force) < agreed.known[1]:
+            if (agreed := copy.state.agreed).outdated:
+                old = agreed.in_force
                 begun = time.perf_counter()
                 copy.upgrade()
                 report.upgrade = Upgrade(old, agreed.in_force, time.perf_counter() - begun)

@@ -155,6 +155,8 @@ def replica(
     # The first group has its schemas in its own state, and checks them there.
     if row is not None and (refusal := schemas.refusal(row.kind, state.agreed.code, used=True)) is not None:
         raise refusal
+    if row is not None:
+        state.agreed.follow(row.kind, lambda: schemas)
     with tempfile.TemporaryDirectory(prefix="paxos-replay-") as work, ExitStack() as opened:
         for id_, machine in machines.items():
             if has_marks(machine):

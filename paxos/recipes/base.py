@@ -28,7 +28,7 @@ class Recipe(Replicated):
     """
 
     def __new__(cls, *args: Any, **kwargs: Any) -> Self:
-        machine = super().__new__(cls)
+        machine = super().__new__(cls, *args, **kwargs)
         for recipe in _recipes(cls):
             recipe._set_up(machine)
         return machine

@@ -85,8 +85,8 @@ def _checked(group: Group, values: list[bytes], machine: int) -> tuple[list[byte
         raise refusal
     # Most batches have no bad value, and need no loop in Python.
     if not proposals.validates(machine):
-        owner = proposals.machines[machine].commands_of
-        if owner is None or not misfits(owner, group.agreed.in_force, values):
+        owner = group.agreed.typed.taking.classes.get(machine)
+        if owner is None or not misfits(owner, values):
             with contextlib.suppress(ValueTooLarge):  # the loop finds the value
                 return checked(group, values, machine), {}
     accepted: list[bytes] = []

@@ -86,13 +86,16 @@ class Machines:
         if self.skips.instances and self.skips.voids(instance):
             self.results.void()
         results = self._apply(instance, runs)
+        if self.agreed.typed.unchecked:
+            self.results.void()
         if instance == self.results.tally.stop_at:
             self.results.note(instance + 1, not runs, self._comparable(instance + 1))
         return results
 
     def _comparable(self, end: int) -> bool:
         """Returns whether all correct nodes have this state after the instances below ``end``."""
-        return max(self._last.values()) < end and not self.skips.contains_skipped(end)
+        in_force = self.agreed.begun and not self.agreed.waits
+        return in_force and max(self._last.values()) < end and not self.skips.contains_skipped(end)
 
     def checksums(self, end: int, samples: Samples) -> Checksums:
         """Returns the checksums of the open range. ``end`` is the next instance."""

@@ -267,24 +267,27 @@ class Knows(_Tagged, frozen=True):
     node: int
     incarnation: str
     spans: dict[str, Span]
-    schemas: dict[str, dict[int, str]] = {}
-    """By kind and version: the checksum of the schema. A kind that takes bytes has no entry. A kind whose factory has raised an
-    exception has an empty one."""
+    codes: dict[str, str] = {}
+    """By kind: the name of the live code. A kind that takes bytes has no entry. A kind whose factory has raised an exception has
+    an empty one."""
+    copies: list[str] = []
+    """The checksums of the frozen copies."""
     texts: dict[str, GroupSchema] = {}
-    """The schemas, by checksum."""
+    """The schemas of the live code, by its name."""
 
 
 class Bind(_Tagged, frozen=True):
-    """Gives the first group its first schema (rule 38). ``schemas`` has a checksum for each version that the proposer knows."""
+    """Gives the first group its first code (rule 38)."""
 
     instance: int
     """The record has an effect only in this instance. The proposer has seen that no earlier instance has a value."""
-    schemas: dict[int, str]
-    texts: dict[str, GroupSchema]
+    code: str
+    number: int
+    schema: GroupSchema
 
 
 class Raise(_Tagged, frozen=True):
-    """Raises each version to the highest one that all ``members`` know. Raises the format of the cluster to ``format``."""
+    """Puts in force the newest code that all ``members`` have. Raises the format of the cluster to ``format``."""
 
     members: list[Incarnation]
     format: int = 0

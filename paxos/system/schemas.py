@@ -1,33 +1,57 @@
-"""The schemas that a cluster has bound, and the comparison of code with them (rule 38).
+"""The code that a cluster has put in force for each version, and the comparison of a node's code with it (rule 38).
 
-The first group keeps the schemas of all kinds; see :mod:`paxos.system.agreed`. A schema is stored once, under its checksum.
-The checksum is only a name: code with another checksum may still fit.
+The first group keeps the versions of all typed kinds; see :mod:`paxos.system.agreed`. It stores only schemas and checksums.
+The code itself always comes from the program of the node.
 """
 
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
-from typing import Final
+import struct
+from collections.abc import Container, Iterable, Mapping
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
 
-from paxos.errors import SchemaDiffers, kind_title, listed
-from paxos.machine.inspection import UNVERSIONED, Span, known_versions
-from paxos.machine.schema import differences, schemas_of
+from paxos.errors import ConfigError, SchemaDiffers, kind_title, listed
+from paxos.log import quarantine_mark
+from paxos.log._files import Files
+from paxos.logs import logger
+from paxos.machine.conversion import check_conversion
+from paxos.machine.frozen import copies_of
+from paxos.machine.inspection import NEWEST
+from paxos.machine.replicated import new_object, state_in
+from paxos.machine.rules import CONVERT
+from paxos.machine.schema import CODE, HOOK, IN_ATTRIBUTES, ON_DISK, STORAGE, Schema, differences, identity, schema_of
+from paxos.machine.state import State
 from paxos.machine.statemachine import StateMachine
+from paxos.protocol._codec import checksum
 from paxos.system.records import GroupSchema
 
-__all__ = ["BYTES", "FILE", "NO_SCHEMAS", "Code", "SchemaPending", "Schemas", "code_of"]
+__all__ = [
+    "BYTES",
+    "FILE",
+    "GUIDE",
+    "NO_SCHEMAS",
+    "Accepted",
+    "Code",
+    "NodeCode",
+    "SchemaPending",
+    "Schemas",
+    "Stop",
+    "Version",
+    "code_of",
+]
 
-#: The cluster keeps the schemas of this many versions of a kind, and those of all versions that a member knows.
+#: The cluster keeps the schemas of this many versions of a kind, and those of all versions whose code a member has.
 RETAINED: Final = 32
 #: The file beside the checkpoints with a copy of the bound schemas; see :mod:`paxos.cluster.schema_guard`.
 FILE: Final = "schemas"
+GUIDE: Final = "docs/how-to/change-your-code.md"
 _NEW_DIRECTORY: Final = "While you develop, you can instead keep this directory, and start with a new directory"
-_GUIDE: Final = "docs/how-to/change-your-code.md"
+_HEAD: Final = struct.Struct("<I16s")  # of the file: the checksum of its rest, and the signature of the cluster
 
 
 class SchemaPending(Exception):
@@ -40,150 +64,256 @@ class SchemaPending(Exception):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Code:
-    """The schemas of the state machines of a group on this node. All groups with the same classes share one object."""
+    """The live code of the typed state machines of a group. All groups with the same classes share one object."""
 
-    #: The names of the typed classes, by the id of the state machine.
-    classes: Mapping[int, str]
-    known: Span
-    #: The checksum of the schema of each known version. It is empty if all state machines take bytes.
-    checksums: dict[int, str]
-    texts: dict[str, GroupSchema]
+    #: By the id of the state machine.
+    states: Mapping[int, State] = field(default_factory=dict)
+    schema: GroupSchema = field(default_factory=dict)
+    #: The checksum by which the cluster knows this code. It is empty if all state machines take bytes.
+    name: str = ""
 
-    def fits(self, other: Code) -> bool:
-        """Returns whether this code could take the place of ``other`` in all versions."""
-        return self.checksums.keys() == other.checksums.keys() and not any(
-            _places(other.texts[name], self.texts[self.checksums[version]]) for version, name in other.checksums.items()
-        )
+    @property
+    def title(self) -> str:
+        """The names of the classes, for messages."""
+        return " and ".join(state.rules.owner.__name__ for state in self.states.values())
+
+    def copies(self) -> list[str]:
+        """Returns the checksums of the frozen copies."""
+        return [copy.checksum for state in self.states.values() for copy in copies_of(state.rules.owner)]
+
+    def lacks(self, stored: GroupSchema) -> bool:
+        """Returns whether some stored code is neither this one nor a frozen copy."""
+        other = [each for id_, each in stored.items() if identity(each) != identity(self.schema[id_])]
+        return bool(other) and not {each[CODE] for each in other} <= {*self.copies()}
+
+    def check_copies(self, stored: GroupSchema, machines: Mapping[int, StateMachine]) -> None:
+        """Raises ConfigError if a frozen copy of stored code is there, but cannot be used. ``machines`` are live objects."""
+        for id_, schema in stored.items():
+            if self.class_for(id_, schema, machines[id_]) is None and not self.lacks(stored):
+                raise SchemaDiffers(
+                    f"the frozen copy of {self.title} does not have the schema that the cluster has stored. Give the class the "
+                    f"arguments and the installed libraries that it had before: {listed(_places(stored, self.schema), '; ')}"
+                )
+
+    def class_for(self, id_: int, stored: Schema, root: StateMachine) -> type | None:
+        """Returns the live or frozen class that has a stored schema, or None. ``root`` is an object of the live class.
+
+        Raises ConfigError if the frozen copy cannot be used.
+        """
+        if identity(stored) == identity(self.schema[id_]):
+            return type(root)
+        for kind in [copy.load() for copy in copies_of(type(root)) if copy.checksum == stored[CODE]]:
+            try:
+                if identity(schema_of(state_in(new_object(root, kind)))) == identity(stored):
+                    return kind
+            except TypeError as error:
+                raise ConfigError(f"the frozen copy in {kind.__module__} cannot be used: {error}") from error
+        return None
 
 
-BYTES: Final = Code({}, UNVERSIONED, {}, {})
+BYTES: Final = Code()
 _codes: dict[object, Code] = {}
 
 
 def code_of(machines: Mapping[int, StateMachine]) -> Code:
-    """Returns the schemas of new state machines."""
-    typed = {id_: machine for id_, machine in machines.items() if machine.commands_of is not None}
-    if not typed:
+    """Returns the code of new state machines."""
+    states = {id_: state_in(machines[id_]) for id_ in sorted(machines) if machines[id_].commands_of is not None}
+    if not states:
         return BYTES
-    classes = {id_: type(machine) for id_, machine in machines.items()}
-    own = {id_: schemas_of(typed[id_]) for id_ in sorted(typed)}
-    key = tuple(classes.items()), tuple(map(id, own.values()))  # `schemas_of` keeps its results for ever
-    if (code := _codes.get(key)) is None:
-        low, high = known_versions(classes)
-        code = Code({id_: classes[id_].__name__ for id_ in own}, (low, high), {}, {})
-        for version in range(low, high + 1):
-            # A class of the library may know fewer versions than its group. It then serves all versions alike.
-            schema = {id_: dict(each.get(version, each[max(each)])) for id_, each in own.items()}
-            text = msgspec.json.encode(list(schema.items()), order="sorted")
-            name = hashlib.blake2b(text, digest_size=16).hexdigest()
-            code.checksums[version], code.texts[name] = name, schema
-        code = _codes.setdefault(key, code)
+    if (code := _codes.get(key := tuple(states.items()))) is None:
+        schema = {id_: dict(schema_of(state)) for id_, state in states.items()}
+        text = msgspec.json.encode([(id_, identity(each)) for id_, each in schema.items()])
+        code = _codes.setdefault(key, Code(states, schema, hashlib.blake2b(text, digest_size=16).hexdigest()))
     return code
 
 
-def _places(stored: GroupSchema, own: GroupSchema) -> list[tuple[int, str]]:
-    """Returns each difference between code and a stored schema, with the id of its state machine."""
+def _places(stored: GroupSchema, own: GroupSchema) -> list[str]:
+    """Returns each difference between code and a stored schema."""
     found = []
     for id_ in sorted({*stored, *own}):
         if id_ not in own:
-            found.append((id_, f"state machine {id_} has typed commands in the cluster, but not in this code"))
+            found.append(f"state machine {id_} has typed commands in the cluster, but not in this code")
         elif id_ not in stored:
-            found.append((id_, f"state machine {id_} has typed commands in this code, but not in the cluster"))
+            found.append(f"state machine {id_} has typed commands in this code, but not in the cluster")
         else:
-            found += [(id_, place) for place in differences(stored[id_], own[id_])]
+            found += differences(stored[id_], own[id_])
     return found
 
 
-class Schemas(msgspec.Struct, frozen=True):
-    """The schemas in the first group. Each change makes a new object, so other threads may read an old one."""
+class Version(msgspec.Struct, frozen=True, array_like=True):
+    """One version of a typed kind."""
 
-    #: By kind and version: the checksum of the schema. A kind whose state machines take bytes has no entry.
-    bound: dict[str, dict[int, str]] = {}
-    #: By checksum: the bound schemas, and those in the rows of the members.
+    code: str
+    """The name of its :class:`Code`."""
+    number: int = 1
+    """``self.paxos.version``, for the classes that number their own rules: state machines of bytes, and those of the library."""
+
+
+class Stop(msgspec.Struct, frozen=True, order=True):
+    """The code of this version has stopped a group."""
+
+    version: int
+    converting: bool
+    """Whether the conversion to this version has failed."""
+
+
+class Accepted(msgspec.Struct, frozen=True):
+    """The operator's leave to replay values with newer code: see ``paxos admin accept-code``."""
+
+    version: int
+    """The code that follows this version takes the place of missing code, up to this version."""
+    stop: Stop | None
+    """With a stop, it takes the place of this version even if the node has its code."""
+    alone: bool
+    """Whether the cluster has only this node. The results are not compared then."""
+
+
+class Schemas(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The versions of the typed kinds. Each change makes a new object, so other threads may read an old one."""
+
+    #: By kind and number. A kind whose state machines take bytes has no entry.
+    bound: dict[str, dict[int, Version]] = {}
+    #: By the name of the code: the bound schemas, and those in the rows of the members.
     texts: dict[str, GroupSchema] = {}
-    #: By kind: the highest version whose schema is not kept any more.
-    forgotten: dict[str, int] = {}
+    #: By kind, state machine and checksum: the first version that had this ``upgrade_from``. It runs for no other version.
+    hooks: dict[str, dict[int, dict[str, int]]] = {}
+    #: These two are facts about one node, by kind. Only its file has them.
+    stopped: dict[str, Stop] = {}
+    accepted: dict[str, Accepted] = {}
 
     def newest(self, kind: str) -> int:
-        """Returns the highest version of a kind that has a schema, or 0."""
-        return max(self.bound.get(kind, ()), default=0)
+        """Returns the highest version of a typed kind, or 0."""
+        return next(reversed(self.bound.get(kind, ())), 0)
+
+    def in_force(self, kind: str) -> Version:
+        """Returns the highest version of a typed kind."""
+        return self.bound[kind][self.newest(kind)]
+
+    def schema(self, kind: str, version: int) -> GroupSchema:
+        """Returns the schema of a version. It is empty if the version is not known, or not known any more."""
+        found = self.bound.get(kind, {}).get(version)
+        return {} if found is None else self.texts.get(found.code, {})
+
+    def hook_version(self, kind: str, id_: int, hook: str) -> int:
+        """Returns the version for which an ``upgrade_from`` runs: NEWEST if no version has had it, and 0 without a hook."""
+        return self.hooks.get(kind, {}).get(id_, {}).get(hook, NEWEST) if hook else 0
 
     def reaches(self, other: Schemas) -> bool:
         """Returns whether this object has come at least as far in the log as ``other``."""
         return all(self.newest(kind) >= other.newest(kind) for kind in other.bound)
 
     def with_texts(self, new: Mapping[str, GroupSchema], offered: Iterable[str]) -> Schemas:
-        """Adds texts. Keeps only those that are bound, or whose checksums are ``offered``."""
-        used = {*offered, *(name for versions in self.bound.values() for name in versions.values())}
+        """Adds texts. Keeps only those that are bound, or whose names are ``offered``."""
+        used = {*offered, *(each.code for versions in self.bound.values() for each in versions.values())}
         return replace(self, texts={name: text for name, text in {**new, **self.texts}.items() if name in used})
 
-    def with_bound(self, kind: str, version: int, checksum: str, lowest_known: int = 1) -> Schemas:
-        """Binds a schema. Forgets old versions below ``lowest_known``."""
-        versions, forgotten = self.bound.get(kind, {}) | {version: checksum}, self.forgotten
-        if old := [each for each in versions if each < lowest_known and each <= version - RETAINED]:
-            forgotten = forgotten | {kind: max(old)}
-        kept = {each: name for each, name in versions.items() if each not in old}
-        return replace(self, bound=self.bound | {kind: kept}, forgotten=forgotten)
+    def with_next(self, kind: str, version: Version, copies: Container[str] = ()) -> Schemas:
+        """Binds the next version, whose text must be there. Forgets old versions whose code is not among ``copies``."""
+        number, hooks = self.newest(kind) + 1, dict(self.hooks.get(kind, {}))
+        kept = {
+            old: each
+            for old, each in self.bound.get(kind, {}).items()
+            if old > number - RETAINED or all(schema[CODE] in copies for schema in self.schema(kind, old).values())
+        }
+        for id_, schema in self.texts.get(version.code, {}).items():
+            if hook := schema.get(HOOK):
+                hooks[id_] = {hook: number} | hooks.get(id_, {})
+        return replace(self, bound=self.bound | {kind: kept | {number: version}}, hooks=self.hooks | {kind: hooks})
 
     def places(self, stored: str, own: str) -> list[str]:
-        """Returns the differences between the schemas with these checksums. The empty checksum stands for bytes."""
-        found = [] if stored == own else _places(self.texts.get(stored, {}), self.texts.get(own, {}))
-        return [place for _, place in found]
+        """Returns the differences between the codes with these names. The empty name stands for bytes."""
+        return [] if stored == own else _places(self.texts.get(stored, {}), self.texts.get(own, {}))
 
-    def common(self, offers: Iterable[str]) -> str | None:
-        """Returns the first of these checksums whose schema all others fit, or None."""
-        names = dict.fromkeys(offers)
-        return next((name for name in names if not any(self.places(name, other) for other in names)), None)
+    def changes(self, kind: str, version: int, code: Code) -> str:
+        """Describes how code differs from that of a version."""
+        stored = self.schema(kind, version)
+        return listed(_places(stored, code.schema), "; ") if stored else "the cluster has forgotten this version"
 
     def refusal(self, kind: str, code: Code, *, used: bool = False) -> SchemaDiffers | None:
-        """Returns the error for code that differs from the schemas of a kind, or None.
+        """Returns the error for code that has other state machines than a kind, or None.
 
         ``used``: the kind has a state. If it has no schema all the same, its state machines take bytes.
         """
-        versions, where = self.bound.get(kind, {}), kind_title(kind)
-        if not code.checksums or not versions:
-            if not (versions or (used and code.checksums)):
-                return None
-            stored = self.texts.get(versions[max(versions)], {}) if versions else {}
-            return _other_machines(where, code, _places(stored, {id_: {} for id_ in code.classes}))
-        if code.known[0] <= (forgotten := self.forgotten.get(kind, 0)):
-            return SchemaDiffers(
-                f"{' and '.join(code.classes.values())} knows version {code.known[0]} of {where}, but the cluster has forgotten "
-                f"the schemas up to version {forgotten}, because no member knew them any more. Remove them from `versions`"
-            )
-        for version, name in sorted(versions.items()):
-            own = code.checksums.get(version, name)
-            if own != name and (places := _places(stored := self.texts.get(name, {}), code.texts[own])):
-                if stored.keys() != code.classes.keys():
-                    return _other_machines(where, code, places)
-                return _other_schema(where, code, version, max(versions), places)
-        return None
+        stored = self.schema(kind, self.newest(kind))
+        if stored.keys() == code.schema.keys() or not (stored or used):
+            return None
+        names = f" ({code.title})" if code.name else ""
+        return SchemaDiffers(
+            f"the state machines of {kind_title(kind)}{names} are not those of the cluster: "
+            f"{listed(_places(stored, code.schema), '; ')}. No version can add or remove a state machine, or change it between "
+            f"bytes and typed commands. Restore the old code, and give the new state machine a new kind in kinds=. "
+            f"{_NEW_DIRECTORY}"
+        )
+
+    def check_upgrade(self, kind: str, code: Code) -> None:
+        """Raises SchemaDiffers if the state of a kind could not be converted for this code."""
+        newest = self.newest(kind)
+        for id_, stored in self.schema(kind, newest).items():
+            if identity(stored) == identity(own := code.schema[id_]):
+                continue
+            ran = self.hook_version(kind, id_, own[HOOK])
+            try:
+                _check_storage(stored, own)
+                self._check_passed_over(kind, id_, stored, code)
+                if stored[STORAGE] == IN_ATTRIBUTES:
+                    check_conversion(stored, own, code.states[id_], hook=ran > newest)
+            except TypeError as error:
+                earlier = [number for number, each in self.bound[kind].items() if each.code == code.name]
+                was = f", which is the code of the earlier version {earlier[-1]}," if earlier else ""
+                raise SchemaDiffers(
+                    f"{code.title}{was} cannot follow version {newest} of {kind_title(kind)}, so nothing was changed "
+                    f"(see {GUIDE}): {error}"
+                ) from None
+
+    def _check_passed_over(self, kind: str, id_: int, stored: Schema, code: Code) -> None:
+        """Raises TypeError if a release since the one in force had an ``upgrade_from`` that this code would leave out."""
+        copies = copies_of(code.states[id_].rules.owner)
+        checksums = [copy.checksum for copy in copies]
+        for copy in copies[checksums.index(stored[CODE]) :] if stored[CODE] in checksums else ():
+            if copy.conversion != code.schema[id_][HOOK] and self.hook_version(kind, id_, copy.conversion) == NEWEST:
+                raise TypeError(
+                    f"the frozen copy {copy.name} has an {CONVERT} that has never run in this cluster. Deploy that release "
+                    "first, and upgrade. If this code replaces that conversion, delete that copy"
+                )
+
+    # -- the file
+
+    @staticmethod
+    def read(files: Files, signature: str) -> Schemas:
+        """Returns the schemas in the file. The log and the checkpoints have them, too, so a damaged file does no harm."""
+        if FILE not in files.names():
+            return NO_SCHEMAS
+        try:
+            with files.open(FILE) as file:
+                data = file.read(0, file.size)
+            crc, cluster = _HEAD.unpack_from(data)
+            if crc != checksum(data[4:]):
+                raise ValueError("its checksum is wrong")
+            return msgspec.json.decode(data[_HEAD.size :], type=Schemas) if cluster.hex() == signature else NO_SCHEMAS
+        except (OSError, ValueError, struct.error) as error:
+            logger.warning("%s/%s is damaged, so this node writes it again: %s", files.path, FILE, error)
+            return NO_SCHEMAS
+
+    def write(self, files: Files, signature: str) -> None:
+        """Replaces the file durably. Raises OSError."""
+        data = bytes.fromhex(signature) + msgspec.json.encode(self)
+        quarantine_mark.replace(files, FILE, struct.pack("<I", checksum(data)) + data)
 
 
 NO_SCHEMAS: Final = Schemas()
 
 
-def _other_machines(where: str, code: Code, places: list[tuple[int, str]]) -> SchemaDiffers:
-    names = f" ({' and '.join(code.classes.values())})" if code.classes else ""
-    return SchemaDiffers(
-        f"the state machines of {where}{names} are not those of the cluster: {listed([place for _, place in places], '; ')}. "
-        "No version can add or remove a state machine, or change it between bytes and typed commands. Restore the old code, "
-        f"and give the new state machine a new kind in kinds=. {_NEW_DIRECTORY}"
-    )
+class NodeCode(NamedTuple):
+    """Tells a mirror the name of the live code of its node, the kind of its group, and the versions."""
+
+    name: str
+    kind: str
+    schemas: Schemas
 
 
-def _other_schema(where: str, code: Code, version: int, newest: int, places: list[tuple[int, str]]) -> SchemaDiffers:
-    names = list(dict.fromkeys(code.classes[id_] for id_, _ in places))
-    old = f"{names[0]}V{newest}"
-    new = (
-        f"give the new class `versions = {tuple(range(code.known[0], newest + 2))}` and "
-        f"`def upgrade_from(self, old: {old}) -> None`"
-    )
-    if version == newest == code.known[1]:
-        way = f"Restore the old class. Or make a new version: keep the old class as {old}, and {new}"
-    else:
-        way = f"Restore the class that serves version {version}. The change needs a new version, {newest + 1} or higher"
-    return SchemaDiffers(
-        f"{' and '.join(names)} differs from the schema that the cluster has stored for version {version} of {where}: "
-        f"{listed([place for _, place in places], '; ')}. {way}; see {_GUIDE}. {_NEW_DIRECTORY}"
-    )
+def _check_storage(stored: Schema, own: Schema) -> None:
+    before, after = stored[STORAGE], own[STORAGE]
+    if before != after and (before != IN_ATTRIBUTES or after == ON_DISK):
+        raise TypeError(
+            f"the state is {before}, but this code keeps it {after}. Make a group of a new kind, and copy the data with commands"
+        )

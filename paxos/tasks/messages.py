@@ -208,8 +208,12 @@ class Report(Message, frozen=True):
     applied: Annotated[int, Meta(ge=-1)]  # the last applied instance of the first group
     #: By kind: the lowest and the highest known version.
     spans: Annotated[dict[Text, tuple[U64, U64]], Meta(max_length=1 << 16)]
-    #: By kind and version: the checksum of the schema, as in the row of the sender.
-    schemas: Annotated[dict[Text, Annotated[dict[U32, Text], Meta(max_length=1 << 16)]], Meta(max_length=1 << 16)]
+    #: By typed kind: the name of the live code, as in the row of the sender.
+    codes: Annotated[dict[Text, Text], Meta(max_length=1 << 16)]
+    #: By typed kind with groups: the version whose code the sender runs.
+    serves: Annotated[dict[Text, U32], Meta(max_length=1 << 16)]
+    #: The kinds whose code in force the sender lacks, and for which its groups are not ready for an upgrade.
+    unready: Annotated[list[Text], Meta(max_length=1 << 16)]
 
 
 class AskReport(Report, frozen=True):

@@ -29,8 +29,8 @@ from paxos.engine._node_engine import GroupEngine
 from paxos.engine.engine_status import EngineStatus
 from paxos.errors import DamagedLog, PaxosError, StorageError, error_parts
 from paxos.group.group import Group
-from paxos.machine.inspection import Span
 from paxos.machine.outcomes import compared
+from paxos.machine.replicated import storing
 from paxos.machine.statemachine import (
     Consistency,
     NoMachine,
@@ -153,8 +153,8 @@ class Watched(StateMachine):
     def validate(self, value: bytes) -> object:
         return self.inner.validate(value)
 
-    def _paxos_refuse(self, value: bytes) -> Span:
-        return self.inner._paxos_refuse(value)
+    def _paxos_refuse(self, value: bytes) -> None:
+        self.inner._paxos_refuse(value)
 
     def local_status(self) -> tuple[Mapping[str, float], str | None]:
         return self.inner.local_status()
@@ -167,11 +167,11 @@ class Watched(StateMachine):
 class _WithStream(Watched):
     def snapshot(self, writer: SnapshotWriter) -> Any:
         self._check_snapshot()
-        return self._pinned(self.inner.snapshot(writer))
+        return self._pinned(storing(self.inner).snapshot(writer))
 
     def restore(self, reader: SnapshotReader) -> None:
         self._check_pins()
-        self.inner.restore(reader)  # _Manager then calls ``restored``
+        storing(self.inner).restore(reader)  # _Manager then calls ``restored``
         self._changed()
 
 

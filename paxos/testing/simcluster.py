@@ -10,6 +10,7 @@ the same seed are equal, unless the test itself uses real clocks, threads or soc
 from __future__ import annotations
 
 import asyncio
+import functools
 import random
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -38,8 +39,9 @@ from paxos.errors import (
     error_repr,
 )
 from paxos.machine.commands import Command
+from paxos.machine.frozen import KEPT
 from paxos.machine.inspection import known_versions
-from paxos.machine.replicated import serving
+from paxos.machine.replicated import Replicated, serving
 from paxos.machine.statemachine import NoMachine, StateMachine, StateMachineFactory, make_machines
 from paxos.testing.cluster import MS, SECOND, Cluster, Diverged, Factory, Machines, Replica, Violation, quiet
 from paxos.testing.connections import Connections
@@ -265,6 +267,8 @@ class SimCluster:
         self._processes: dict[int, _Process] = {}
         self._began = 0
         self.closed = False
+        self._releases: dict[tuple[str, int], list[type]] = {}  # by kind and state machine: the classes so far
+        self._kept: list[type] = []  # the classes that this cluster has given copies
         direct, drifts, below = self._below(nodes, options)
         self.cluster = _Cluster(self, nodes=nodes, seed=seed * 0x9E3779B1 + 1, direct=direct, **below)
         self.loop = SimLoop(self.cluster.world)
@@ -367,6 +371,8 @@ class SimCluster:
         self.loop.abandon()
         self._nodes.clear()
         self.cluster.close()
+        for kind in self._kept:
+            del KEPT[kind]
 
     def __enter__(self) -> Self:
         return self
@@ -451,7 +457,7 @@ class SimCluster:
         for replica in holders:
             side = replica.groups.running[group]
             for number, machine in _by_id(replica.machines[group]).items():
-                digest = getattr(machine, "digest", None)
+                digest = getattr(serving(machine), "digest", None)
                 if digest is None:
                     continue
                 state = digest()
@@ -644,7 +650,13 @@ class SimCluster:
                 self._started(replica)
             else:
                 await asyncio.sleep(0.05)
-        return self._nodes[node]
+        started, deployment = self._nodes[node], replica.runtime.cluster.deployment
+        while deployment.opening:
+            await asyncio.sleep(0.01)
+        if deployment.refusal is not None:
+            await started.close()
+            raise deployment.refusal
+        return started
 
     async def deploy(
         self,
@@ -655,14 +667,29 @@ class SimCluster:
     ) -> Node:
         """Restarts a node with other code, and returns it. Use it to test a change of your rules on one node after the other.
 
-        If ``machine`` or ``kinds`` is missing, the node keeps that part of its code.
+        If ``machine`` or ``kinds`` is missing, the node keeps that part of its code. The typed classes that this cluster had
+        before a class count as its frozen copies.
         """
         await self.crash(node)
+        for kind, factory in {"": machine, **(kinds or {})}.items():
+            self._note_release(kind, self._kinds[node].get(kind) if kind else self._factories[node])
+            self._note_release(kind, factory)
         if machine is not None:
             self._factories[node] = machine
         if kinds is not None:
             self._kinds[node] = dict(kinds)
         return await self.start(node)
+
+    def _note_release(self, kind: str, factory: StateMachineFactory | None) -> None:
+        for id_, make in factory.items() if isinstance(factory, Mapping) else [(0, factory)]:
+            while isinstance(make, functools.partial):
+                make = make.func
+            earlier = self._releases.setdefault((kind, id_), [])
+            if isinstance(make, type) and issubclass(make, Replicated) and make not in earlier:
+                if earlier and make not in KEPT:
+                    KEPT[make] = tuple(earlier)
+                    self._kept.append(make)
+                earlier.append(make)
 
     def set_clock(self, node: int, ahead: float) -> None:
         """Sets the wall clock of a node ``ahead`` seconds ahead of the right time. The number may be negative."""

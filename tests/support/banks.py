@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import paxos
+from releases import follows
 
 
 class Bank(paxos.Replicated):
@@ -21,18 +22,15 @@ class Bank(paxos.Replicated):
         return self.total
 
 
+@follows(Bank)
 class FeeBank(Bank):
     """In version 2, each deposit costs 1."""
 
-    versions = (1, 2)
     fees: int
 
     def __init__(self) -> None:
         super().__init__()
         self.fees = 0
-
-    def upgrade_from(self, old: Bank) -> None:
-        """The total stays, and there are no fees yet."""
 
     @paxos.command
     def deposit(self, amount: int) -> int:
@@ -46,5 +44,6 @@ class FeeBank(Bank):
         return fees
 
 
+@follows()
 class OnlyFeeBank(FeeBank):
-    versions = (2,)
+    """The same code, after its frozen copy was pruned."""

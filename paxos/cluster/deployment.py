@@ -1,0 +1,174 @@
+"""Accompanies new code on one node, from ``open`` until the old code is not needed any more (rule 38).
+
+- With a frozen copy, the node serves with that copy. The log says why the new code is not in force, and later an alarm does.
+- Without a copy, the node cannot serve. It gives up if another member still runs the old code, or if it is alone and its log
+  needs that code. Otherwise the leader upgrades as soon as all members are ready.
+- After an upgrade, each group gets a checkpoint. So no later start needs the old code.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import logging
+from typing import Final
+
+from paxos.cluster.groups import Groups
+from paxos.cluster.versions import AGAIN, PATIENCE, Versions
+from paxos.errors import PaxosError, SchemaDiffers, UnknownVersion, VersionRefused, error_repr, kind_title
+from paxos.group.group import Group
+from paxos.logs import logger
+from paxos.system.records import Raise
+from paxos.system.schemas import GUIDE
+from paxos.tasks.completion import NOBODY
+from paxos.tasks.runner import Task, Tasks
+
+__all__ = ["Deployment"]
+
+#: ``open`` waits this many ns for connections to the other members. A node that is alone waits longer, for its own upgrade.
+CONNECTING, ALONE = 10**9, 60 * 10**9
+#: Deployed code that is not in force after this many ns raises an alarm.
+OVERDUE: Final = 3600 * 10**9
+#: The most checkpoints after an upgrade that begin in one second.
+CHECKPOINTS: Final = 20
+
+
+class Deployment:
+    """Use it on the applying thread. Any thread may read the attributes."""
+
+    def __init__(self, groups: Groups, versions: Versions, tasks: Tasks) -> None:
+        self._groups, self._first, self._versions, self._tasks = groups, groups.first, versions, tasks
+        #: Whether ``open`` must wait, and the error that it must raise afterwards.
+        self.opening = False
+        self.refusal: PaxosError | None = None
+        self._without_code: Task | None = None
+        self._logged: list[str] = []
+        self._overdue_at: float | None = None
+        versions.ask_whether_ready(self._is_ready)
+
+    def begin(self) -> None:
+        """Call this after the first group has started."""
+        if self._versions.schemas.lacking:
+            self.opening = True
+            self._without_code = self._tasks.start(self._get_code_in_force())
+
+    def tend(self) -> None:
+        """Call this every second."""
+        if self._versions.lacking() and (self._without_code is None or self._without_code.done()) and not self.refusal:
+            self._without_code = self._tasks.start(self._get_code_in_force())
+        if not self._versions.starting:
+            self._tell_why_not_in_force()
+            self._checkpoint_upgraded()
+            for kind in [*filter(self._is_ready, self._versions.schemas.heard.stopped)]:
+                self._versions.schemas.forget_stop(kind)
+
+    # -- without the code in force
+
+    def _of_kind(self, kind: str) -> list[Group]:
+        return [group for group in self._groups.running.values() if group.kind == kind and not group.state.tombstoned]
+
+    def _is_ready(self, kind: str) -> bool:
+        """Whether the groups of a kind have applied their logs. After the upgrade, the old code could not help them."""
+        version = self._first.agreed.version_of(kind)
+        return not (self._versions.starting or self._groups.starting) and all(
+            group.error is None
+            and group.leadership.settled
+            and group.applied + 1 >= max(group.engine.chosen(), group.engine.backlog()[0])
+            and (group.agreed.in_force == version or not group.agreed.begun)
+            for group in self._of_kind(kind)
+        )
+
+    async def _get_code_in_force(self) -> None:
+        versions, begun, pause = self._versions, self._tasks.now(), 0.005
+        try:
+            while versions.starting or versions.lacking() or (self.opening and self._converts()):
+                versions.ask()
+                await self._tasks.sleep(pause := min(1.3 * pause, AGAIN))
+                for kind in sorted(versions.schemas.lacking):
+                    self._check_others(kind, begun)
+                for kind in versions.lacking():
+                    self._check_own_log(kind)
+                    await self._upgrade_if_ready(kind, self._tasks.now() - PATIENCE)
+                self.opening = self.opening and not self._has_waited(begun)
+        except (UnknownVersion, VersionRefused) as error:
+            self.refusal = error
+            for kind in () if self.opening else versions.lacking():
+                versions.schemas.stop(kind, error)
+        finally:
+            self.opening = False
+
+    def _converts(self) -> bool:
+        return any(group.agreed.waits and group.error is None for group in self._groups.running.values())
+
+    def _others(self) -> set[int]:
+        return {node for node, _ in self._versions.members()} - {self._first.node_id}
+
+    def _has_waited(self, begun: int) -> bool:
+        waited, others = self._tasks.now() - begun, self._others()
+        if not others:
+            return waited > ALONE
+        silent, up = others - self._versions.reports(begun).keys(), self._first.engine.node.peers()
+        return not silent or waited > (PATIENCE if any(map(up.get, silent)) else CONNECTING)
+
+    def _check_others(self, kind: str, since: int) -> None:
+        """Raises SchemaDiffers if another member runs the code in force. Its next value would stop this node."""
+        schemas = self._versions.schemas
+        version = schemas.heard.newest(kind)
+        for node, report in self._versions.reports(since).items():
+            if report.serves.get(kind) == version:
+                raise SchemaDiffers(
+                    f"node {node} runs version {version} of {kind_title(kind)}, but this node has other code, and no frozen copy "
+                    f"of that version: {schemas.changes(kind)}. For a rolling deployment, add the copy with `paxos freeze "
+                    "MODULE:CLASS --from OLD_CHECKOUT`. Or start the old code again, stop all nodes in order, and then start "
+                    f"all with the new code; see {GUIDE}"
+                )
+
+    def _check_own_log(self, kind: str) -> None:
+        """Raises SchemaDiffers if a group has failed, and no other node can have a checkpoint for it."""
+        for group in () if self._others() else self._of_kind(kind):
+            if isinstance(group.error, UnknownVersion):
+                raise SchemaDiffers(
+                    f"{group.error}. The log has values after the last checkpoint, as it does after a kill. If the new code "
+                    "may apply them again, run `paxos admin accept-code DIRECTORY`, which names the risk"
+                )
+            if group.error is not None:
+                raise SchemaDiffers(f"the new code cannot come into force: {error_repr(group.error)}") from group.error
+
+    async def _upgrade_if_ready(self, kind: str, since: int) -> None:
+        first, versions, members = self._first, self._versions, self._versions.members()
+        new, reports = first.agreed.possible(members, kind).get(kind), versions.reports(since)
+        ready = {
+            node
+            for node, report in reports.items()
+            if new is not None and report.codes.get(kind, new.code) == new.code and kind not in report.unready
+        }
+        if new is not None and first.leads() and versions.reported and ready >= self._others() and self._is_ready(kind):
+            await versions.try_conversion(kind)
+            with contextlib.suppress(PaxosError):  # the next round tries again
+                first.proposals.submit_cluster_record(NOBODY, Raise(members, kind=kind).encode(), AGAIN)
+
+    # -- before and after the upgrade
+
+    def _tell_why_not_in_force(self) -> None:
+        reasons, alarms = list(self._versions.waits_for(self._versions.deployed())), self._first.alarms
+        for reason in [reason for reason in reasons if reason not in self._logged]:
+            logger.warning("%s", reason)
+        self._logged = reasons
+        if not reasons:
+            self._overdue_at = None
+            alarms.end("upgrade-overdue")
+        elif self._overdue_at is None:
+            self._overdue_at = self._tasks.now() + OVERDUE
+        elif self._tasks.now() >= self._overdue_at:
+            self._overdue_at = float("inf")
+            alarms.sound("upgrade-overdue", "for an hour, %s", ". And ".join(reasons), level=logging.WARNING)
+
+    def _checkpoint_upgraded(self) -> None:
+        upgraded = self._versions.upgraded
+        for id_ in list(itertools.islice(upgraded, CHECKPOINTS)):
+            del upgraded[id_]
+            group = self._groups.running.get(id_)
+            if group is not None and group.error is None and group.checkpoints.newest <= group.agreed.converted_at:
+                upgraded[id_] = None  # until it has succeeded
+                if group.checkpoints.able and group.checkpoints.may_make():
+                    group.checkpoints.make(lambda manifest, error: None)

@@ -1,0 +1,515 @@
+"""Only the code in force applies a value: with frozen copies, without them, and with the operator's leave (rule 38)."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import shutil
+import sys
+from collections.abc import Callable, Coroutine, Iterator
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import pytest
+from click.testing import CliRunner
+
+import paxos
+from marks import proofs
+from nodes import DEADLINE, book
+from paxos.cli import admin
+from paxos.cluster import deployment
+from paxos.cluster.versions import Versions
+from paxos.machine import schema
+from paxos.machine.replicated import state_in
+from paxos.testing import SimCluster
+from releases import follows
+
+BANK = """
+import paxos
+from typing_extensions import override
+
+class Bank(paxos.Replicated):
+    total: int = 0
+
+    @paxos.command
+    def deposit(self, amount: int) -> int:
+        self.total += amount - {fee}
+        return self.total
+
+    @paxos.query
+    def get(self, name: str = "total") -> int:
+        return getattr(self, name)
+{more}
+"""
+IN_CENTS = """
+    def upgrade_from(self, old):
+        self.total = old.total * 100
+"""
+FAULTY = """
+    def upgrade_from(self, old):
+        self.total = old.total * 100 + 0 // (old.total - 7)
+"""
+TIMER = """
+    ticks: int = 0
+    at: float = 0.0
+
+    def wake_at(self):
+        return self.at
+
+    def wake(self):
+        self.ticks, self.at = self.ticks + 1, self.paxos.steady + 0.02
+"""
+SNAPSHOTS = """
+    @override
+    def snapshot(self, writer):
+        writer.write(b"%d" % self.total)
+
+    @override
+    def restore(self, reader):
+        self.total = int(reader.read(99), 0)
+"""
+Release = Callable[..., Any]
+_numbers = itertools.count()
+both_kinds = pytest.mark.parametrize("kind", ["", "bank"])
+
+
+@pytest.fixture
+def release(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Release]:
+    """Makes a release of the bank in a module of its own. ``copies`` are the releases of which it has frozen copies."""
+    names: list[str] = []
+
+    def make(fee: int = 0, more: str = "", copies: tuple[type, ...] = ()) -> Any:
+        names.append(name := f"bank{next(_numbers)}")
+        (folder := tmp_path / name).mkdir()
+        (folder / f"{name}.py").write_text(BANK.format(fee=fee, more=more))
+        monkeypatch.setattr(sys, "path", [str(folder), *sys.path])
+        return follows(*copies)(__import__(name).Bank)
+
+    yield make
+    for name in names:
+        del sys.modules[name]
+
+
+class Service:
+    """A simulated cluster whose bank is the first group, or the group "a" of a kind."""
+
+    def __init__(self, world: SimCluster, kind: str) -> None:
+        self.world, self.kind = world, kind
+
+    def at(self, node: int) -> Any:
+        return self.world.node(node).group("a") if self.kind else self.world.node(node)
+
+    async def deploy(self, code: Any, *nodes: int) -> None:
+        for node in nodes or (1, 2, 3):
+            await (self.world.deploy(node, kinds={self.kind: code}) if self.kind else self.world.deploy(node, code))
+
+    async def upgrade(self, code: Any) -> int:
+        await self.deploy(code)
+        return await self.world.node(1).admin.upgrade(kind=self.kind, timeout=30)
+
+    async def close(self) -> None:
+        for node in self.world.nodes:
+            await node.close()
+
+    async def everywhere(self, query: Any) -> set[int]:
+        return {await self.at(node + 1).read(query, timeout=30) for node in range(len(self.world.nodes))}
+
+
+def play(story: Callable[[Service], Coroutine[Any, Any, None]], code: Any, kind: str = "", **options: Any) -> None:
+    async def whole(world: SimCluster) -> None:
+        if kind:
+            await world.node(1).create_group("a", kind=kind)
+        await story(Service(world, kind))
+
+    with SimCluster(None if kind else code, kinds={kind: code} if kind else None, **options) as world:
+        world.cluster.may_raise += (paxos.UnknownVersion,)
+        world.run(whole(world))
+
+
+# -- with frozen copies
+
+
+@both_kinds
+@pytest.mark.parametrize("seed", [0, *proofs(*range(1, 6))])
+def test_a_rolling_deployment_under_load_changes_no_acknowledged_result(release: Release, kind: str, seed: int) -> None:
+    old = release()
+    withdrawn = release(5, copies=(old,))
+    new = release(1, "    limit: int = 9", (old, withdrawn))
+    totals = [0]
+
+    async def write(bank: Service) -> None:
+        while totals[-1] - totals[-2:][0] != 9:
+            with contextlib.suppress(paxos.NotAvailable, paxos.OutcomeUnknown, paxos.NodeClosed, paxos.UnknownGroup):
+                node = bank.world.random.randint(1, 3)
+                totals.append(await bank.at(node).execute(new.deposit(10), key=str(len(totals))))
+            await bank.world.sleep(0.1)
+
+    async def story(bank: Service) -> None:
+        writer = asyncio.create_task(write(bank))
+        for code, node in [(withdrawn, 1), (old, 1), *itertools.product((withdrawn, new), (1, 2, 3))]:
+            await bank.world.sleep(0.5)
+            await bank.deploy(code, node)
+        assert len(totals) > 10
+        assert await bank.world.node(2).admin.upgrade(kind=kind, timeout=30) == 2
+        await writer
+        assert totals[:-1] == list(range(0, totals[-1], 10))
+        await bank.deploy(new)
+        assert (await bank.everywhere(new.get()), await bank.everywhere(new.get("limit"))) == ({totals[-1]}, {9})
+
+    play(story, old, kind, seed=seed)
+
+
+@both_kinds
+def test_an_upgrade_from_runs_once_also_if_its_code_returns(release: Release, kind: str) -> None:
+    codes = [release()]
+    for fee, more in (0, IN_CENTS), (1, IN_CENTS), (1, ""), (0, IN_CENTS):
+        codes.append(release(fee, more, tuple(codes)))
+
+    async def story(bank: Service) -> None:
+        await bank.at(1).execute(codes[0].deposit(7))
+        for version, code in enumerate(codes[1:], 2):
+            assert await bank.upgrade(code) == version
+            assert await bank.at(1).execute(code.deposit(int(version in (3, 4)))) == 700
+
+    play(story, codes[0], kind)
+
+
+def test_a_release_must_not_pass_over_the_conversion_of_an_earlier_one(release: Release) -> None:
+    old = release()
+
+    async def story(bank: Service) -> None:
+        await bank.at(1).execute(old.deposit(7))
+        with pytest.raises(paxos.SchemaDiffers, match="has an upgrade_from that has never run"):
+            await bank.deploy(release(1, copies=(old, release(0, IN_CENTS))), 1)
+
+    play(story, old)
+
+
+def test_older_code_drops_nothing_silently(release: Release) -> None:
+    old = release()
+    new = release(0, "    limit: int = 9", (old,))
+
+    async def story(bank: Service) -> None:
+        await bank.at(1).execute(old.deposit(7))
+        await bank.upgrade(new)
+        for code in old, release(copies=(new,)):
+            with pytest.raises(paxos.SchemaDiffers, match=r"(?s)earlier version 1, cannot follow version 2.*limit"):
+                await bank.deploy(code, 1)
+
+    play(story, old)
+
+
+@both_kinds
+def test_a_conversion_that_fails_on_the_real_state_upgrades_nothing(release: Release, kind: str) -> None:
+    old = release()
+
+    async def story(bank: Service) -> None:
+        await bank.at(1).execute(old.deposit(7))
+        await bank.world.sleep(1)
+        with pytest.raises(paxos.VersionRefused, match=r"cannot convert.*ZeroDivisionError"):
+            await bank.upgrade(release(0, FAULTY, (old,)))
+        await bank.world.sleep(3)
+        assert await bank.everywhere(old.get()) == {7}
+        await bank.deploy(release(0, IN_CENTS, (old,)))
+        await bank.world.sleep(5)
+        assert await bank.everywhere(old.get()) == {700}
+
+    play(story, old, kind, auto_upgrade=True)
+
+
+@both_kinds
+def test_soon_after_an_upgrade_no_start_needs_the_old_code(release: Release, kind: str) -> None:
+    old = release()
+
+    async def story(bank: Service) -> None:
+        await bank.at(1).execute(old.deposit(7))
+        await bank.upgrade(release(1, copies=(old,)))
+        await bank.world.sleep(10)
+        await bank.deploy(release(1))
+        assert await bank.everywhere(old.get()) == {7}
+
+    play(story, old, kind)
+
+
+def test_code_that_is_not_in_force_is_logged_and_later_raises_an_alarm(
+    release: Release, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(deployment, "OVERDUE", 5 * 10**9)
+    old = release()
+    new = release(1, copies=(old,))
+
+    async def story(bank: Service) -> None:
+        await bank.at(1).execute(old.deposit(7))
+        await bank.deploy(new, 1)
+        await bank.world.sleep(4)
+        assert "is not in force: it needs the new code on the nodes 2 and 3" in caplog.text
+        status = await bank.at(1).status()
+        assert (status.held_back_by, status.alarms) == ((2, 3), {})
+        await bank.deploy(new, 2, 3)
+        await bank.world.sleep(5)
+        assert "all members have it, and `paxos admin upgrade`" in caplog.text
+        assert (await bank.at(1).status()).alarms == {"upgrade-overdue": 1}
+        await bank.at(1).admin.upgrade()
+        await bank.world.sleep(2)
+        assert "Bank.deposit has changed" in caplog.text
+        assert all(alarm.ended for alarm in bank.at(1)._runtime.first.alarms.raised)
+
+    play(story, old)
+
+
+def test_a_frozen_class_gets_the_arguments_and_keeps_its_timer(release: Release) -> None:
+    init = "    def __init__(self, total):\n        self.total = total\n"
+    old = release(0, init + TIMER)
+    new = release(1, init + TIMER.partition("    def ")[0], (old,))
+
+    async def story(bank: Service) -> None:
+        await bank.at(1).execute(old.deposit(7))
+        await bank.deploy(partial(new, 50))
+        await bank.world.sleep(3)
+        ticks = await bank.at(1).read(old.get("ticks"))
+        await bank.world.sleep(1)
+        assert await bank.at(1).read(old.get("ticks")) > ticks + 10
+        assert await bank.everywhere(old.get()) == {57}
+
+    play(story, partial(old, 50))
+
+
+def test_the_code_in_force_writes_its_own_snapshots(release: Release) -> None:
+    old = release(0, SNAPSHOTS.replace("99), 0", "99)"))
+    new = release(0, SNAPSHOTS.replace("%d", "%#x") + IN_CENTS, (old,))
+
+    async def story(bank: Service) -> None:
+        await bank.at(1).execute(old.deposit(7))
+        await bank.deploy(new, 1)
+        await bank.at(1).read(old.get())
+        await bank.at(1).admin.checkpoint()
+        await bank.deploy(old, 1)
+        await bank.upgrade(new)
+        assert await bank.everywhere(old.get()) == {700}
+
+    play(story, old)
+
+
+def test_a_new_release_of_a_recipe_needs_no_copy_and_its_rules_begin_at_the_upgrade() -> None:
+    def shop(**body: Any) -> Any:
+        recipe: Any = type("Recipe", (paxos.Replicated,), {"__module__": "paxos.recipes", **body})
+
+        class Shop(recipe):
+            @paxos.command
+            def rules(self) -> int:
+                return self.paxos.version
+
+        return follows()(Shop)
+
+    def more(self: object) -> None:
+        pass
+
+    more.__module__ = "paxos.recipes"
+    old, new = shop(), shop(versions=(1, 2), __annotations__={"_more": int}, _more=0, more=paxos.command(more))
+    assert len({schema.identity(schema.schema_of(state_in(each()))) for each in (old, new)}) == 1
+
+    async def story(bank: Service) -> None:
+        for node in (1, 2, 3):
+            assert await bank.at(node).execute(old.rules()) == 1
+            await bank.deploy(new, node)
+        assert await bank.at(1).execute(old.rules()) == 1
+        await bank.at(1).admin.upgrade(timeout=30)
+        assert await bank.at(1).execute(old.rules()) == 2
+
+    play(story, old)
+
+
+# -- without a copy
+
+
+@both_kinds
+@pytest.mark.parametrize("nodes", [1, 3])
+@pytest.mark.parametrize("seed", [0, *proofs(*range(1, 6))])
+def test_edit_stop_and_start_need_nothing_more(release: Release, kind: str, nodes: int, seed: int) -> None:
+    codes = [release(0, TIMER), release(1, TIMER + IN_CENTS), release(2, TIMER + IN_CENTS)]
+
+    async def story(bank: Service) -> None:
+        total = await bank.at(1).execute(codes[0].deposit(7)) * 100
+        for fee in (1, 2):
+            await bank.world.sleep(bank.world.random.random())
+            ticks = await bank.at(1).read(codes[0].get("ticks"))
+            await bank.close()
+            await bank.deploy(codes[fee], *range(1, nodes + 1))
+            await bank.world.sleep(0 if nodes == 1 else 10)
+            assert await bank.everywhere(codes[0].get()) == {total}
+            assert await bank.at(1).execute(codes[0].deposit(10)) == (total := total + 10 - fee)
+            assert await bank.at(1).read(codes[0].get("ticks")) >= ticks
+
+    play(story, codes[0], kind, nodes=nodes, seed=seed)
+
+
+@both_kinds
+def test_calls_wait_until_all_members_have_the_new_code(release: Release, kind: str) -> None:
+    old, new = release(), release(1)
+
+    async def story(bank: Service) -> None:
+        await bank.at(1).execute(old.deposit(7))
+        await bank.world.sleep(1)
+        await bank.close()
+        await bank.deploy(new, 1, 2)
+        await bank.world.sleep(2)
+        write = asyncio.ensure_future(bank.at(1).propose(new.deposit(10), timeout=30))
+        reads = [
+            asyncio.ensure_future(bank.at(2).read(new.get(), consistency=each, timeout=30))
+            for each in ("stale", "linearizable")
+        ]
+        await bank.world.sleep(3)
+        assert not any(each.done() for each in (write, *reads))
+        await bank.deploy(new, 3)
+        assert await write == 16
+        assert {*await asyncio.gather(*reads)} <= {7, 16}
+
+    play(story, old, kind)
+
+
+@both_kinds
+def test_a_node_without_a_copy_does_not_open_beside_the_old_code(release: Release, kind: str) -> None:
+    old = release()
+
+    async def story(bank: Service) -> None:
+        await bank.at(3).execute(old.deposit(7))
+        await bank.world.node(3).close()
+        with pytest.raises(paxos.SchemaDiffers, match=r"runs version 1.*Bank.deposit has changed.*paxos freeze"):
+            await bank.deploy(release(1), 3)
+        await bank.deploy(old, 3)
+        assert await bank.at(3).execute(old.deposit(1)) == 8
+
+    play(story, old, kind)
+
+
+@both_kinds
+@pytest.mark.parametrize("since_checkpoint", ["all", "value", "timer"])
+def test_after_a_kill_new_code_applies_nothing_and_the_old_code_can_return(
+    release: Release, kind: str, since_checkpoint: str
+) -> None:
+    more = TIMER * (since_checkpoint == "timer")
+    old = release(0, more)
+
+    async def story(bank: Service) -> None:
+        total = await bank.at(1).execute(old.deposit(7))
+        for node in () if since_checkpoint == "all" else (1, 2, 3):
+            await bank.at(node).read(old.get())
+            await bank.at(node).admin.checkpoint()
+        if since_checkpoint == "value":
+            total = await bank.at(1).execute(old.deposit(7))
+        await bank.world.sleep(0.1 if more else 0)
+        for node in (1, 2, 3):
+            await bank.world.crash(node)
+        await bank.deploy(release(1, more))
+        await bank.world.sleep(5)
+        with pytest.raises(paxos.NotAvailable, match=r"needs the code of version 1.*paxos freeze"):
+            await bank.at(1).read(old.get())
+        with pytest.raises(paxos.Refused):
+            await bank.world.node(1).admin.upgrade()
+        await bank.deploy(old)
+        assert await bank.everywhere(old.get()) == {total}
+        assert (await bank.at(1).status()).version == 1
+
+    play(story, old, kind, auto_upgrade=True)
+
+
+@both_kinds
+def test_a_killed_node_without_the_code_fetches_a_checkpoint(release: Release, kind: str) -> None:
+    old = release()
+
+    async def story(bank: Service) -> None:
+        await bank.at(3).execute(old.deposit(7))
+        await bank.world.crash(3)
+        await bank.at(1).execute(old.deposit(7))
+        await bank.close()
+        await bank.deploy(release(1))
+        await bank.world.sleep(10)
+        assert await bank.at(3).execute(old.deposit(7)) == 20
+
+    play(story, old, kind)
+
+
+# -- the operator's leave
+
+
+@contextlib.contextmanager
+def opened(path: Path, code: Any, kind: str) -> Iterator[Any]:
+    given: dict[str, Any] = {"kinds": {kind: code}} if kind else {"state_machine": code}
+    with paxos.SyncNode.open(path, node_id=1, cluster=book(1), **given) as node:
+        yield node, node.create_group("a", kind=kind, timeout=DEADLINE) if kind else node
+
+
+def accept(path: Path) -> str:
+    result = CliRunner().invoke(admin.command, ["accept-code", str(path)], catch_exceptions=False)
+    return result.output
+
+
+@both_kinds
+@pytest.mark.parametrize("checkpoint", [False, True])
+def test_one_step_lets_a_killed_single_node_go_on(
+    release: Release, tmp_path: Path, kind: str, checkpoint: bool
+) -> None:
+    old, new, killed = release(), release(1, "    limit: int = 9" + IN_CENTS), tmp_path / "killed"
+    with opened(tmp_path / "node", old, kind) as (_, bank):
+        bank.execute(old.deposit(7), timeout=DEADLINE)
+        if checkpoint:
+            bank.admin.checkpoint()
+        bank.execute(old.deposit(7), timeout=DEADLINE)
+        shutil.copytree(tmp_path / "node", killed)
+    with pytest.raises(paxos.SchemaDiffers, match="paxos admin accept-code"), opened(killed, new, kind):
+        pass
+    assert "an acknowledged write may get another effect" in accept(killed)
+    for _ in range(2):
+        with opened(killed, new, kind) as (_, bank):
+            assert bank.read(new.get(), timeout=DEADLINE) == (706 if checkpoint else 12)
+            assert (bank.status().version, bank.status().alarms) == (2, {})
+
+
+def test_a_start_with_the_old_code_takes_the_leave_back(release: Release, tmp_path: Path) -> None:
+    old = release()
+    for _ in range(2):
+        with opened(tmp_path / "node", old, "") as (node, _):
+            node.execute(old.deposit(7), timeout=DEADLINE)
+            shutil.rmtree(tmp_path / "killed", ignore_errors=True)
+            shutil.copytree(tmp_path / "node", tmp_path / "killed")
+        accept(tmp_path / "node")
+    with pytest.raises(paxos.SchemaDiffers, match="accept-code"), opened(tmp_path / "killed", release(1), ""):
+        pass
+
+
+def test_a_corrected_conversion_replaces_one_that_has_stopped_a_group(
+    release: Release, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def no_trial(*arguments: object) -> None:
+        """A value may change the state between the trial and the upgrade."""
+
+    old = release()
+    faulty = release(0, FAULTY, (old,))
+    with opened(tmp_path / "node", old, "bank") as (node, bank):
+        bank.execute(old.deposit(7), timeout=DEADLINE)
+        node.create_group("b", kind="bank", timeout=DEADLINE).execute(old.deposit(8), timeout=DEADLINE)
+    with monkeypatch.context() as patch, opened(tmp_path / "node", faulty, "bank") as (node, bank):
+        patch.setattr(Versions, "try_conversion", no_trial)
+        node.admin.upgrade(timeout=DEADLINE)
+        assert node.group("b").execute(old.deposit(0), timeout=DEADLINE) == 800
+        with pytest.raises(paxos.PaxosError, match="ZeroDivisionError"):
+            bank.execute(old.deposit(0), timeout=DEADLINE)
+    accept(tmp_path / "node")
+    with opened(tmp_path / "node", release(0, IN_CENTS, (old, faulty)), "bank") as (node, _):
+        assert [node.group(name).read(old.get(), timeout=DEADLINE) for name in "ab"] == [700, 800]
+
+
+def test_a_member_of_a_working_cluster_gets_no_leave(release: Release, tmp_path: Path) -> None:
+    old, addresses = release(), book(2)
+    with contextlib.ExitStack() as stack:
+        nodes = [
+            stack.enter_context(
+                paxos.SyncNode.open(tmp_path / str(each), node_id=each, cluster=addresses, state_machine=old)
+            )
+            for each in addresses
+        ]
+        nodes[0].execute(old.deposit(7), timeout=DEADLINE)
+    with pytest.raises(paxos.ConfigError, match="several nodes"):
+        accept(tmp_path / "1")
