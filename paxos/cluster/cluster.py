@@ -19,7 +19,6 @@ from paxos.cluster.versions import Versions
 from paxos.config import voter_ids
 from paxos.errors import ChangeRefused, ConfigError, NotAvailable, OutcomeUnknown, PaxosError, UnknownGroup
 from paxos.group.group import Group
-from paxos.group.state import State
 from paxos.members.change_requests import MembershipChanges
 from paxos.members.group_members import staying_voters
 from paxos.members.join_requests import admit_nodes
@@ -117,7 +116,7 @@ class Cluster:
 
         The records that replace these groups are in this node's own log. So a caller that waits needs no other node.
         """
-        if not self._old_below or self._first.state.value is not State.RUNNING:
+        if not self._old_below or not self._first.state.serves or self._first.state.needs_checkpoint:
             return False
         return self._first.applied + 1 < self._old_below or self._groups.starting
 

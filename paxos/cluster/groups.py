@@ -18,7 +18,7 @@ from paxos.engine._node_engine import NodeEngine
 from paxos.errors import NotAvailable, PaxosError, SchemaDiffers, UnknownGroup, error_repr
 from paxos.group.applier import Applier
 from paxos.group.group import Group
-from paxos.group.state import State, dropped
+from paxos.group.state import Change, dropped
 from paxos.logs import logger
 from paxos.members.group_members import staying_voters, wanted_everywhere
 from paxos.status import GroupInfo
@@ -203,9 +203,9 @@ class Groups:
         with self._lock:
             self.running[group.id], self.appliers[group.id] = group, group.applier
 
-    def _follow_own_place(self, cause: State) -> None:
+    def _follow_own_place(self, change: Change) -> None:
         """Stops all groups after this node has lost its place in the cluster. It would never hear of a drop or a successor."""
-        if cause is State.OUTSIDE:
+        if change is Change.LEAVE:
             for group in self.snapshot().values():
                 if group.id:
                     _check_place(self.first, group)

@@ -208,7 +208,7 @@ class SchemaChecks:
                 if group.error is None:
                     self._sound(group.kind, refusal)
                     group.state.fail(refusal, str(refusal))
-            elif group.applier.awaited:
+            elif group.recovery.awaited:
                 group.engine.poke()
 
     def stop(self, kind: str, refusal: PaxosError) -> None:

@@ -257,12 +257,12 @@ class Checks:
                 verdict = decide(getattr(own, field), known, voters, votes)
                 undecided = undecided or verdict is Verdict.OPEN
                 if verdict is Verdict.WRONG:
-                    self._applier.diverge(
-                        own.first, self._applier.explain(OtherResults(describe(own, field), own.first))
+                    self._applier.failures.diverge(
+                        own.first, self._applier.failures.explain(OtherResults(describe(own, field), own.first))
                     )
                     return
                 if verdict is Verdict.NOBODY or (verdict is Verdict.OPEN and round_.undecided >= UNDECIDED):
-                    self._applier.diverge(
+                    self._applier.failures.diverge(
                         own.first, self._nobody_is_right(describe(own, field), self._results.revision)
                     )
                     return
@@ -301,7 +301,7 @@ class Checks:
         # Often only the leader has applied the last values. So one of these nodes is enough to show a difference.
         errors = [error for each in sorted(against) if isinstance(error := objections[each], OtherResults)]
         if errors and 2 * len(against) > len(voters) + votes and not self._applier.stopped:
-            self._applier.diverge(errors[0].instance, self._applier.explain(errors[0]))
+            self._applier.failures.diverge(errors[0].instance, self._applier.failures.explain(errors[0]))
         self.follow_objections()
 
     def _is_sent(self, question: AskResults) -> bool:

@@ -34,14 +34,14 @@ from paxos.errors import OutcomeUnknown, PaxosError
 from paxos.group.applier import Applier
 from paxos.group.checks import Checks
 from paxos.group.divergence import Divergence
+from paxos.group.fetcher import Fetcher
 from paxos.group.last_resort import LastResort
 from paxos.group.proposals import LATE, Proposals
 from paxos.group.publisher import Publisher
 from paxos.group.reads import Reads
-from paxos.group.replay import Replay
-from paxos.group.rescue import Rescue
+from paxos.group.recovery import Recovery
 from paxos.group.skip_vote import Skipping
-from paxos.group.state import GroupState, State, dropped, node_closed
+from paxos.group.state import Change, GroupState, dropped, node_closed
 from paxos.logs import logger
 from paxos.members.known import KnownMembers
 from paxos.members.known_leader import Leader, Leadership
@@ -91,8 +91,8 @@ class Group:
     checks: Checks
     skip_vote: Skipping
     last_resort: LastResort
-    rescue: Rescue
-    replay: Replay
+    fetcher: Fetcher
+    recovery: Recovery
     publisher: Publisher
     #: The events that the engine has delivered, but that are not handled yet.
     _events: deque[Event] = field(default_factory=deque, init=False)
@@ -126,7 +126,7 @@ class Group:
     @property
     def error(self) -> BaseException | None:
         """Why the group has stopped applying values, or None."""
-        return self.state.error
+        return self.state.cause.error
 
     @property
     def closed(self) -> bool:
@@ -149,24 +149,23 @@ class Group:
         state on disk restores later, too. The first group restores here in any case: the node needs its table of groups.
         """
         applier = self.applier
-        applier.open_files()
+        self.recovery.open_files()
         log = self.engine.recovered()
         applier.begin_replay(log.chosen)
         restores_later = applier.restores_apart and self.id != 0
-        manifest = self.checkpoints.open(applier.last(), restore=not restores_later)
-        restores_later = restores_later or applier.awaited > 0
+        manifest = self.recovery.open_checkpoints(restore=not restores_later)
+        restores_later = restores_later or self.recovery.awaited > 0
         if manifest is not None and not restores_later:
             applier.restored(manifest)
         restores_later = restores_later and manifest is not None
         if applier.applied + 1 < log.first_instance and not (applier.own_thread or restores_later):
-            while not applier.suspended and self.replay.apply_piece(self._read_records):
+            while not applier.suspended and self.recovery.apply_piece(self._read_records):
                 pass
         first = max(applier.applied + 1, 0 if manifest is None else manifest.instance)
         later = applier.own_thread or applier.suspended or restores_later
         replays = later and first < log.first_instance <= self.checkpoints.unapplied.end(first)
-        self.state.need_checkpoint(
-            restores_later or (first < log.first_instance and not replays and self.error is None)
-        )
+        lacks_state = restores_later or (first < log.first_instance and not replays)
+        self.state.change(Change.LOSE_STATE if lacks_state else Change.RECOVER)
         recovered(self)
         applier.started(self.engine.start(first - 1))
         if applier.marked is not None:
@@ -177,7 +176,7 @@ class Group:
             # The group must still see a tombstone, and the records that skip values.
             self.engine.deliver_after(log.first_instance - 1)
         if restores_later:
-            self.checkpoints.restore_newest()
+            self.recovery.restore_newest()
         self.skip_vote.await_decisions()
         if manifest is not None and log.formed and manifest.instance > log.chosen:
             # An earlier process of this node has installed this checkpoint, but ended before the log recorded the
@@ -205,7 +204,7 @@ class Group:
             only_values = self._handle_events() and bool(new)
             if applier.suspended and not applier.applying:
                 only_values = False
-                self.replay.advance(self._read_records)
+                self.recovery.advance(self._read_records)
             if applier.applying:
                 self._end_late()
                 applier.before_next_instance(partial(self.guard, notify, self), partial(self._continue, notify))
@@ -261,7 +260,7 @@ class Group:
         """Stops the group if an instance has its tombstone (rule 41). No node applies it, so no checkpoint can hide it."""
         for id_, records in runs:
             if id_ == SKIPS and Tombstone(self.id).encode() in records:
-                self.state.tombstone()
+                self.state.change(Change.DROP)
 
     def _continue(self, notify: Notify) -> None:
         """Continues after a method of the state machines has returned on another thread."""
@@ -282,9 +281,9 @@ class Group:
             # Take one event at a time. If an exception such as Ctrl-C ends this method, later events must not be lost.
             event = events.popleft()
             if type(event) is Chosen:
-                if applier.suspended or applier.awaits_schema(event.runs):
+                if applier.suspended or self.recovery.awaits_schema(event.runs):
                     applier.pass_over(event.instance, event.settled)
-                elif not applier.stopped:
+                elif not self.state.stopped:
                     applier.apply(event.instance, event.chain, event.runs, event.settled)
                 else:
                     applier.apply_cluster_records(event.instance, event.runs, event.settled)
@@ -318,7 +317,7 @@ class Group:
             logger.info("the cluster is formed")
             self.members.mark_changed()
             self.reads.again()
-            self.guard(self.checkpoints.formed)
+            self.guard(self.recovery.formed)
         elif type(event) is AppliedAhead:
             self.applier.fail_ahead(event.instance)
         elif type(event) is FellBehind:
@@ -327,9 +326,9 @@ class Group:
             if self.checkpoints.installed and event.first_instance <= min(self.checkpoints.newest, self.applied + 1):
                 return  # this event has waited for a long restore. A second fetch would be followed by a third one
             if self.state.error is None or self.state.hangs:
-                self.guard(self.checkpoints.catch_up)
+                self.guard(self.fetcher.catch_up)
             else:
-                self.rescue.fell_behind(event.first_instance)
+                self.fetcher.fell_behind(event.first_instance)
         elif type(event) is ChainsDiffer:
             self.alarms.sound(
                 "values-differ",
@@ -374,20 +373,21 @@ class Group:
             if self.applier.applying:
                 self.reads.end_late(now)
 
-    def _follow_state(self, cause: State) -> None:
+    def _follow_state(self, change: Change) -> None:
         """Closes the fast paths after a change of the state. Ends the calls that cannot succeed any more."""
         self.applier.close_fast_path()
         self.proposals.follow_state()
-        if cause in (State.FAILED, State.RUNNING):
+        failed = change in (Change.FAIL, Change.DIVERGE)
+        if change not in (Change.LOSE_STATE, Change.DROP, Change.LEAVE, Change.CLOSE):
             self.upkeep.background.soon(self._follow_failure)
-        if cause is State.FAILED:
-            if self.state.diverged:
-                self.checkpoints.withdraw()
+        if failed:
+            if self.state.cause.compared:
+                self.checkpoints.retention.server.withdraw()
             self.proposals.end_all(self.state.failure)
             self._readiness.notify()
-        if cause is State.TOMBSTONED:
+        if change is Change.DROP:
             self.proposals.end_all(lambda: OutcomeUnknown(f"{dropped(self.name)} while the proposal was under way"))
-        if cause in (State.FAILED, State.OUTSIDE, State.TOMBSTONED):
+        if failed or change in (Change.LEAVE, Change.DROP):
             self.reads.end()
             self.publisher.end()
 
@@ -397,7 +397,9 @@ class Group:
         if self.state.error is not None:
             if self.applier.machines.results.objects:
                 self.tasks.start(self._object())
-            self.rescue.begin()
+            self.fetcher.rescue()
+            if self.recovery.repair is not None:
+                self.recovery.repair.follow_failure()
 
     async def _object(self) -> None:
         """The other nodes may be starting, too. They should hear the objection before they have a leader."""
@@ -461,6 +463,7 @@ class Group:
         """Ends the background work. A second call does nothing."""
         self.peers.close()
         self.checkpoints.close()
+        self.fetcher.close()
         self.tasks.background.close()
         self.upkeep.background.close()
 
@@ -479,5 +482,5 @@ class Group:
         self.tasks.close(self.state.gone)
         self.upkeep.close(self.state.gone)
         self.checkpoints.abandon()
-        if self.applier.marked is not None and self.checkpoints.release(self.applier.close_files):
-            self.applier.close_files()
+        if self.applier.marked is not None and self.checkpoints.release(self.applier.marked.close):
+            self.applier.marked.close()

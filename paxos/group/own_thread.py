@@ -8,7 +8,7 @@ Time limits hold meanwhile. Only the applier notices that its state machine is s
 pause the delivery of values.
 
 After ``stuck_limit``, the method *hangs*. The group then does the work of a failed group until the method returns: it leads
-only as a last resort, follows changes of the members, and frees the log. See :mod:`paxos.group.replay` for the way back.
+only as a last resort, follows changes of the members, and frees the log. See :mod:`paxos.group.recovery` for the way back.
 A restore hangs only after ``stuck_limit`` without progress.
 
 A state on disk may take minutes to restore. So its restores run on these threads also without ``own_thread``.
@@ -202,7 +202,7 @@ class ThreadApplier(Applier):
         def call() -> T:
             self.thread = threading.current_thread()
             try:
-                with self.held():
+                with self.machines.held():
                     return work()
             finally:
                 self.thread = None

@@ -1,10 +1,10 @@
-"""Whether a group works on this node. If it does not, the errors for its callers."""
+"""The life cycle of a group on this node. If the group does not work, the errors for its callers."""
 
 from __future__ import annotations
 
 import enum
 from collections.abc import Callable, Collection
-from typing import TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 from paxos.engine._node_engine import GroupEngine
 from paxos.errors import (
@@ -20,24 +20,74 @@ from paxos.errors import (
 )
 from paxos.members.member_table import Table
 
-__all__ = ["GroupState", "State", "dropped", "node_closed"]
+__all__ = ["Change", "GroupState", "State", "dropped", "node_closed"]
 
 E = TypeVar("E", bound=PaxosError)
 
 
 class State(enum.Enum):
-    """The state of a group on one node. If several states apply, the last one in this list counts."""
+    """The state of a group on one node. The node votes in each of them (rule 17)."""
 
-    RUNNING = "running"
-    NEEDS_CHECKPOINT = "needs a checkpoint"
-    """The log lacks the next instance of the state machines. The group takes calls, but does not lead."""
-    FAILED = "failed"
-    """The group applies no more values until it gets a later checkpoint, or the node restarts. The node still votes (rule 17)."""
-    OUTSIDE = "outside"
-    """This node is no member of the group any more."""
-    TOMBSTONED = "tombstoned"
-    """The log has the record that ends a group which is being dropped (rule 41). The node still votes."""
-    CLOSED = "closed"
+    RUNNING = enum.auto()
+    #: The state machines need a checkpoint or a repair. The group takes calls, but does not lead.
+    RECOVERING = enum.auto()
+    #: The group applies only the records of the table of groups, takes no calls, and leads only as a last resort.
+    FAILED = enum.auto()
+    #: Its values or results are not those of the cluster (rules 16 and 19). It never leads, and takes no checkpoint.
+    DIVERGED = enum.auto()
+    #: The log has the tombstone of the group (rule 41). The group applies nothing, and takes no calls.
+    DROPPED = enum.auto()
+
+
+class Change(enum.Enum):
+    """What can happen to a group."""
+
+    LOSE_STATE = enum.auto()
+    RECOVER = enum.auto()
+    FAIL = enum.auto()
+    RETRY = enum.auto()  # a full disk has room again
+    RESUME = enum.auto()  # a checkpoint has replaced the failed state
+    DIVERGE = enum.auto()
+    DROP = enum.auto()
+    # These leave the state as it is; see GroupState.
+    HANG = enum.auto()  # its begin or its end
+    LEAVE = enum.auto()
+    RETURN = enum.auto()
+    CLOSE = enum.auto()
+
+
+_ENDS: Final = {Change.FAIL: State.FAILED, Change.DIVERGE: State.DIVERGED, Change.DROP: State.DROPPED}
+#: For each state: the allowed changes, and the states to which they lead. A change to the same state renews the cause.
+ALLOWED: Final = {
+    State.RUNNING: {Change.LOSE_STATE: State.RECOVERING, **_ENDS},
+    State.RECOVERING: {Change.RECOVER: State.RUNNING, **_ENDS},
+    State.FAILED: {Change.RETRY: State.RECOVERING, Change.RESUME: State.RUNNING, **_ENDS},
+    State.DIVERGED: {Change.FAIL: State.DIVERGED, Change.DIVERGE: State.DIVERGED, Change.DROP: State.DROPPED},
+    State.DROPPED: {Change.FAIL: State.DROPPED, Change.DIVERGE: State.DROPPED, Change.RESUME: State.DROPPED},
+}
+
+
+class Cause(NamedTuple):
+    """Why a group has failed or diverged. Without an ``error``, it has not."""
+
+    error: BaseException | None = None
+    #: For the proposals that were under way.
+    text: str = ""
+    #: The lowest instance of a checkpoint with which the group can continue. None: no checkpoint helps.
+    resumes_from: int | None = None
+    #: Whether the values or results of this node are not those of the cluster.
+    differs: bool = False
+    #: Whether a comparison has shown this. No other node may then get a checkpoint of this node.
+    compared: bool = False
+
+    def then(self, later: Cause) -> Cause:
+        """Returns the cause after a further failure. The first error stays, and so does a difference."""
+        first, differs = later if self.error is None else self, self.differs or later.differs
+        resumes_from = None if differs else later.resumes_from
+        return Cause(first.error, first.text, resumes_from, differs, self.compared or later.compared)
+
+
+_NO_CAUSE: Final = Cause()
 
 
 def node_closed() -> PaxosError:
@@ -51,35 +101,17 @@ def dropped(name: str) -> UnknownGroup:
 
 
 class GroupState:
-    """The state of one group, and the facts from which the state follows. Any thread may read the attributes.
+    """The state of one group, with its cause. Only ``change`` changes them. Any thread may read the attributes.
+
+    Three facts can hold in each state, so they are apart from it. A failed node may be ``outside``, and return. A group may
+    fail while a method ``hangs``. And a ``closed`` group applies its last instances, which may still fail.
 
     The first group has no ``name``. ``machines`` are the ids of the user's state machines.
     """
 
     __slots__ = (
-        "_engine",
-        "_failure",
-        "_last_resort",
-        "_listeners",
-        "_machines",
-        "_may_lead",
-        "closed",
-        "differs",
-        "diverged",
-        "error",
-        "gone",
-        "hangs",
-        "lost_majority",
-        "moved_away",
-        "name",
-        "needs_checkpoint",
-        "node_id",
-        "outside",
-        "serves",
-        "table_at",
-        "tombstoned",
-        "value",
-        "waits_for",
+        "_engine", "_last_resort", "_listeners", "_machines", "_may_lead", "cause", "closed", "gone", "hangs",
+        "lost_majority", "moved_away", "name", "node_id", "outside", "serves", "stopped", "table_at", "value", "waits_for",
     )  # fmt: skip
 
     def __init__(self, engine: GroupEngine, node_id: int, name: str, machines: Collection[int]) -> None:
@@ -87,28 +119,21 @@ class GroupState:
         self.node_id = node_id
         self.name = name
         self._machines = machines
-        self._listeners: tuple[Callable[[State], object], ...] = ()
-        self.value = State.RUNNING
+        self._listeners: tuple[Callable[[Change], object], ...] = ()
+        self.value, self.cause = State.RUNNING, _NO_CAUSE
+        #: Whether the group applies no more values.
+        self.stopped = False
         #: Whether the group takes proposals and reads.
         self.serves = True
-        self.needs_checkpoint = False
-        #: Why the group has stopped applying values. None: the group has not stopped.
-        self.error: BaseException | None = None
-        self._failure = ""
         #: In a first group that has failed: the last instance whose records the table of groups has. None: the table stands
         #: still, or the group has not failed.
         self.table_at: int | None = None
-        #: Whether the values or results of this node differ from those of other nodes (rule 19).
-        self.differs = False
-        #: Whether a comparison has shown this. No other node may then get a checkpoint of this node.
-        self.diverged = False
         #: Why this node is no member any more. None: this node is a member.
         self.outside: str | None = None
         #: Says that the group can never elect a leader again. None: nothing of this kind is known.
         self.lost_majority: str | None = None
         #: Says what the group needs before it applies more values. None: nothing of this kind is known.
         self.waits_for: str | None = None
-        self.tombstoned = False
         self.closed = False
         #: Whether the group is closed here because other nodes hold it. If it returns, this node builds it again.
         self.moved_away = False
@@ -120,28 +145,55 @@ class GroupState:
         self.gone: Callable[[], PaxosError] = node_closed
 
     @property
+    def error(self) -> BaseException | None:
+        return self.cause.error
+
+    @property
+    def differs(self) -> bool:
+        return self.cause.differs
+
+    @property
+    def needs_checkpoint(self) -> bool:
+        return self.value is State.RECOVERING
+
+    @property
+    def tombstoned(self) -> bool:
+        return self.value is State.DROPPED
+
+    @property
     def follows_cluster(self) -> bool:
         """Whether this is a first group that has failed, but still applies the records about the cluster (rule 17)."""
-        return self.table_at is not None and self.value is State.FAILED and not self.differs
+        return self.table_at is not None and self.value is State.FAILED and self.outside is None and not self.closed
 
-    def watch(self, listener: Callable[[State], object]) -> None:
-        """After each new fact, calls ``listener`` with the state that this fact alone would cause."""
+    def watch(self, listener: Callable[[Change], object]) -> None:
+        """Calls ``listener`` after each change."""
         self._listeners += (listener,)
 
-    def _change(self, cause: State) -> None:
-        if self.closed:
-            self.value = State.CLOSED
-        elif self.tombstoned:
-            self.value = State.TOMBSTONED
-        elif self.outside is not None:
-            self.value = State.OUTSIDE
-        elif self.error is not None:
-            self.value = State.FAILED
-        else:
-            self.value = State.NEEDS_CHECKPOINT if self.needs_checkpoint else State.RUNNING
-        self.serves = self.value in (State.RUNNING, State.NEEDS_CHECKPOINT)
+    def change(self, change: Change, cause: Cause = _NO_CAUSE) -> None:
+        """Changes the state as ``ALLOWED`` says, and tells the engine and the listeners.
+
+        Another change has no effect. For example, a restore may end on its thread after the group has failed.
+        """
+        if (value := ALLOWED[self.value].get(change)) is None:
+            return
+        if change in (Change.RETRY, Change.RESUME):
+            assert not self.differs
+            self.cause, self.table_at = _NO_CAUSE, None
+        elif cause.error is not None:
+            self.cause = self.cause.then(cause)
+        self.value, self.stopped = value, value not in (State.RUNNING, State.RECOVERING)
+        self._announce(change)
+
+    def fail(self, error: BaseException, text: str, resumes_from: int | None = None, *, differs: bool = False) -> None:
+        """Stops applying values, and gives up the leadership. For the parameters, see :class:`Cause`."""
+        cause = Cause(error, text, resumes_from, differs, differs and isinstance(error, Diverged))
+        self.change(Change.DIVERGE if differs else Change.FAIL, cause)
+
+    def _announce(self, change: Change) -> None:
+        self.serves = not self.stopped and self.outside is None and not self.closed
+        self._tell_engine()
         for listener in self._listeners:
-            listener(cause)
+            listener(change)
 
     def _tell_engine(self) -> None:
         """Tells the engine whether this node may lead the group."""
@@ -151,13 +203,12 @@ class GroupState:
             self._may_lead = may_lead
             self._engine.allow_leading(may_lead)
 
-    # -- new facts
+    # -- facts beside the state
 
     def set_hanging(self, hangs: bool) -> None:
         """Notes whether a method of a state machine hangs on its own thread. Another node should lead meanwhile."""
         self.hangs = hangs
-        self._tell_engine()
-        self._change(State.RUNNING)
+        self._announce(Change.HANG)
 
     def set_table_at(self, instance: int | None) -> None:
         """Sets ``table_at``."""
@@ -168,37 +219,11 @@ class GroupState:
         self._last_resort = allowed
         self._tell_engine()
 
-    def need_checkpoint(self, needed: bool) -> None:
-        """Notes whether the log lacks the next instance. This node must not lead until it has fetched a checkpoint."""
-        if needed != self.needs_checkpoint:
-            self.needs_checkpoint = needed
-            self._tell_engine()
-            self._change(State.NEEDS_CHECKPOINT if needed else State.RUNNING)
-
-    def fail(self, error: BaseException, text: str, *, differs: bool = False) -> None:
-        """Stops applying values, and gives up the leadership. Waiting proposals end with an error that says ``text``.
-
-        If the group has failed already, its first error stays.
-        """
-        if self.error is None:
-            self._failure, self.error = text, error
-        self.differs |= differs
-        self.diverged |= differs and isinstance(error, Diverged)
-        self._tell_engine()
-        self._change(State.FAILED)
-
-    def resume(self) -> None:
-        """Notes that a checkpoint has replaced the failed state, so that the group applies values again."""
-        assert not self.differs
-        self.error = self.table_at = None
-        self._tell_engine()
-        self._change(State.RUNNING)
-
     def set_outside(self, why: str | None) -> None:
         """Notes why this node is no member any more. None: this node is a member again."""
         if why != self.outside:
             self.outside = why
-            self._change(State.RUNNING if why is None else State.OUTSIDE)
+            self._announce(Change.RETURN if why is None else Change.LEAVE)
 
     def note_lost_majority(self, text: str | None) -> None:
         """Sets ``lost_majority``, for the errors of calls that find no leader."""
@@ -208,12 +233,6 @@ class GroupState:
         """Sets ``waits_for``, for the errors of calls whose time limit ends."""
         self.waits_for = text
 
-    def tombstone(self) -> None:
-        """Stops applying values, and refuses all calls, because the group is being dropped."""
-        if not self.tombstoned:
-            self.tombstoned = True
-            self._change(State.TOMBSTONED)
-
     def move_away(self) -> None:
         """Notes that the group will be closed on this node only."""
         self.moved_away = True
@@ -222,7 +241,7 @@ class GroupState:
         """Refuses all further calls with ``gone()``. May be called on any thread. Only the first call counts."""
         if not self.closed:
             self.gone, self.closed = gone, True
-            self._change(State.CLOSED)
+            self._announce(Change.CLOSE)
             self._listeners = ()  # the listeners and this object would keep each other alive
 
     # -- errors for callers
@@ -234,14 +253,14 @@ class GroupState:
         """
         if self.closed:
             return self.gone()
-        if self.tombstoned:
+        if self.value is State.DROPPED:
             return dropped(self.name)
         if self.outside is not None:
             return NotAvailable(f"{self.outside}, so it is not a member: {do} at another node")
-        if self.error is not None:
+        if self.cause.error is not None:
             why = "differs from others" if isinstance(self.error, Diverged) else "has failed"
             error = NotAvailable(
-                f"the state machine of this node {why} ({error_repr(self.error)}); {do} at another node"
+                f"the state machine of this node {why} ({error_repr(self.cause.error)}); {do} at another node"
             )
             error.__cause__ = self.error
             return self.explain(error)
@@ -251,7 +270,7 @@ class GroupState:
 
     def failure(self) -> PaxosError:
         """Returns the error for a proposal that was under way when the group failed."""
-        error = self.explain(StateMachineFailed(self._failure))
+        error = self.explain(StateMachineFailed(self.cause.text))
         error.__cause__ = self.error
         return error
 

@@ -18,9 +18,10 @@ from paxos.cluster.groups import Groups, TableChanges
 from paxos.cluster.kinds import Kinds
 from paxos.cluster.versions import Versions
 from paxos.config import Options
-from paxos.group.applier import Applier, Reader
+from paxos.group.applier import Applier
 from paxos.group.checks import Checks
 from paxos.group.divergence import Divergence
+from paxos.group.fetcher import Fetcher
 from paxos.group.group import Group
 from paxos.group.large_values import Budget
 from paxos.group.last_resort import LastResort
@@ -28,8 +29,8 @@ from paxos.group.own_thread import StoringApplier, ThreadApplier
 from paxos.group.proposals import Proposals
 from paxos.group.publisher import Publisher
 from paxos.group.reads import Reads
-from paxos.group.replay import Replay
-from paxos.group.rescue import Rescue
+from paxos.group.recovery import Recovery
+from paxos.group.repair import Reader, Repair
 from paxos.group.skip_vote import Skipping
 from paxos.group.slow import SlowCalls
 from paxos.group.state import GroupState
@@ -197,7 +198,11 @@ class _GroupBuilder:
             engine, store, peers, upkeep, applier, platform.policy, maker, directory, alarms,
             partial(self._scheduler.may_begin, id_), platform.free_space, self._sizes,
         )  # fmt: skip
-        diverged = applier.diverge
+        repair = None if applier.marked is None else Repair(engine, tasks, applier, checkpoints, alarms)
+        recovery = Recovery(engine, upkeep.background, applier, checkpoints, repair, directory, alarms)
+        rate = platform.policy.fetch_rate
+        fetcher = Fetcher(engine, peers, upkeep, tasks, applier, checkpoints, recovery, rate, alarms)
+        diverged = applier.failures.diverge
         # Each node has the first group, so its comparison is the one that never rests. An idle named group has no timer.
         divergence = Divergence(engine, peers, tasks, alarms, diverged, heal=options.self_repair, timed=not id_)
         skip_vote = Skipping(engine, peers, tasks, alarms, applier, proposals, members, checkpoints, diverged)
@@ -205,7 +210,6 @@ class _GroupBuilder:
         last_resort = LastResort(engine, state, leadership, upkeep, options.election_timeout)
         return Group(
             id_, kind, engine, state, alarms, guard, tasks, upkeep, peers, proposals, applier, reads, leadership, members,
-            checkpoints, divergence, Checks(engine, peers, applier, proposals), skip_vote, last_resort,
-            Rescue(engine, tasks, applier, checkpoints), Replay(engine, applier, checkpoints),
+            checkpoints, divergence, Checks(engine, peers, applier, proposals), skip_vote, last_resort, fetcher, recovery,
             Publisher(engine, applier, reads, leadership, proposals.choice, tasks.background),
         )  # fmt: skip

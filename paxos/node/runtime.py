@@ -348,8 +348,8 @@ class NodeRuntime:
 
         May be called on any thread between ``stop`` and ``close``. The latter closes what is left.
         """
-        stored = [group for group in self.groups.snapshot().values() if group.applier.marked is not None]
-        self._workers.run_all([group.applier.close_files for group in stored if not group.checkpoints.pinned])
+        stored = [group.applier.marked for group in self.groups.snapshot().values() if not group.checkpoints.pinned]
+        self._workers.run_all([marked.close for marked in stored if marked is not None])
 
     def close(self) -> None:
         """Ends all groups and all waiting calls."""

@@ -10,7 +10,7 @@ from typing import Final
 
 from paxos.engine._receiver import Batch
 from paxos.errors import ConfigError, StateMachineFailed
-from paxos.machine.statemachine import StateMachine
+from paxos.machine.statemachine import StateMachine, stores_state
 from paxos.protocol._codec import checksum
 from paxos.system.agreed import is_stamp
 from paxos.system.answers import DONE, Runs, Step
@@ -18,6 +18,7 @@ from paxos.system.group_table import GroupTable
 from paxos.system.records import CALLS, SKIPS, SYSTEM, Check, Checksums, Samples, decode
 from paxos.system.results import Results
 from paxos.system.skip_list import SkipList, ValueId, skipped_by
+from paxos.system.storage import Storage
 from paxos.system.system_machine import SystemMachine
 
 __all__ = ["Machines"]
@@ -25,7 +26,7 @@ __all__ = ["Machines"]
 _CHECK: Final = Check.BEGINNING
 
 
-class Machines:
+class Machines(Storage):
     """All state machines of a group in a node or a mirror, including the system state machine. Applies whole instances.
 
     ``last`` has the last instance that each state machine has applied. The state machine gets no earlier instances. Only the
@@ -72,6 +73,10 @@ class Machines:
     def machines(self) -> dict[int, StateMachine]:
         """The state machines by id, including the system state machine."""
         return {**self._machines, SYSTEM: self.system}
+
+    def stored(self) -> set[int]:
+        """Returns the ids of the state machines that keep their state on disk."""
+        return {id_ for id_, machine in self._machines.items() if stores_state(machine)}
 
     def apply(self, instance: int, runs: Runs) -> list[Sequence[object]]:
         """Applies all values of an instance. Returns the results for each entry of ``runs``.

@@ -38,7 +38,7 @@ from paxos.system.records import SYSTEM
 from paxos.system.results import Results
 from paxos.system.skip_list import SkipList
 
-__all__ = ["NEVER_COMPARED", "REPAIRS", "MarkedMachines", "watched"]
+__all__ = ["NEVER_COMPARED", "REPAIRS", "MarkedMachines", "apply_watched", "computed", "watched"]
 
 T = TypeVar("T")
 
@@ -195,10 +195,6 @@ class MarkedMachines(Machines):
         self._table = table
         self._new_system = self._system_state(io.BytesIO())
         self._system_to_load = b""
-        #: The state must not be used before this instance is applied. It is not known to be right, or it has gone back.
-        self.goal = -1
-        #: Why the state must be built again, or only opened again after a full disk. None: no repair waits for its begin.
-        self.damage: BaseException | None = None
         #: The times at which the last damages were found.
         self.repairs: tuple[int, ...] = ()
         self._rebuilds = False  # whether the replay is building the state again
@@ -272,7 +268,6 @@ class MarkedMachines(Machines):
             self._alarms.log(logging.ERROR, "cannot note whether %s is ahead of the log: %s", files.folder, error)
 
     def reach_back(self) -> bool:
-        """Returns whether each stored state has the marks that a replay from the present system state needs."""
         first = self._last[SYSTEM] + 1
         return all([first in marks and marks[first].results is not None for marks in self._stored.values() if marks])
 
@@ -327,10 +322,6 @@ class MarkedMachines(Machines):
         )  # fmt: skip
 
     def load_system(self) -> bool:
-        """Gives the system state machine the state with which the replay begins. Returns whether the table has changed.
-
-        Raises SchemaPending, and changes nothing, if the node must first hear of the schema.
-        """
         if not self._system_to_load:
             return False
         self.system.restore(reader := io.BytesIO(self._system_to_load))
@@ -443,7 +434,6 @@ class MarkedMachines(Machines):
         return mark
 
     def check_chain(self, instance: int, chain: int) -> None:
-        """Raises DamagedState if a stored state has other values up to this instance than the cluster has chosen."""
         for id_, marks in self._stored.items():
             if (mark := marks.get(instance)) is not None and mark.chain != chain:
                 raise DamagedState(f"its values up to instance {instance} are not those in the log")
@@ -498,17 +488,14 @@ class MarkedMachines(Machines):
     # -- checkpoints
 
     def freeing_steps(self) -> int:
-        """Returns a number that grows while the node empties a large folder. May be called on any thread."""
         return self._folders.steps
 
     def covered(self, instance: int) -> None:
-        """Notes that a checkpoint has the system state before this instance. May be called on any thread."""
         if self._too_large:
             self._oldest = max(self._oldest, instance - 1)
 
     @contextmanager
     def restoring(self, ids: Container[int], instance: int, chain: int, signature: bytes) -> Iterator[None]:
-        """Surrounds the restore of some state machines from a checkpoint that ends with ``instance``."""
         replaced = {id_: files for id_, files in self._files.items() if id_ in ids}
         with self.held():
             for id_, files in replaced.items():
@@ -535,7 +522,6 @@ class MarkedMachines(Machines):
     # -- a damaged state
 
     def openings(self) -> int:
-        """Returns how often ``open_files`` was called."""
         return sum(files.openings for files in self._files.values())
 
     @property
@@ -597,7 +583,6 @@ class MarkedMachines(Machines):
         return applied if self.table_at is None else self.table_at
 
     def reach_goal(self) -> bool:
-        """Call this when ``goal`` is applied. Returns whether the table of groups has changed."""
         self.goal, self._rebuilds = -1, False
         for marks in self._stored.values():
             marks.clear()
@@ -612,7 +597,6 @@ class MarkedMachines(Machines):
 
     @contextmanager
     def held(self) -> Iterator[None]:
-        """Keeps the files open while another thread uses them. Raises NodeClosed if it is too late for that."""
         with self._lock:
             if self._closed and not self._holders:
                 raise NodeClosed("the state machines have closed their files")
@@ -658,6 +642,16 @@ def watched(method: Callable[..., T], *arguments: object) -> T:
     result = method(*arguments)
     _raise_caught()
     return result
+
+
+def apply_watched(machine: StateMachine, instance: int, values: Sequence[bytes]) -> Sequence[object]:
+    return watched(computed, machine.apply_batch, instance, values)
+
+
+def computed(method: Callable[..., Sequence[object]], *arguments: object) -> list[object]:
+    """Returns the results of a method as a list. Another sequence, or a generator, may run code of the state machine later."""
+    results = method(*arguments)
+    return results if type(results) is list else list(results)
 
 
 def _raise_caught() -> None:

@@ -229,8 +229,8 @@ class _Manager(CheckpointManager):
     """A checkpoint manager for watched state machines. If a checkpoint fails with a Violation, the manager raises this
     error, so that the run fails."""
 
-    def _restore(self, manifest: Manifest, machines: list[int]) -> None:
-        super()._restore(manifest, machines)
+    def restore(self, manifest: Manifest, machines: list[int]) -> None:
+        super().restore(manifest, machines)
         for machine in map(self._state.by_id.__getitem__, machines):
             if isinstance(machine, Watched):
                 machine.restored(manifest.instance - 1)

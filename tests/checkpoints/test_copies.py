@@ -558,7 +558,7 @@ def test_a_restore_hangs_only_without_progress(advances: bool) -> None:
         group = side(sim, 3)
         await sim.until(lambda: group.applier._progress is not None)  # another thread has the state machine
         assert group.state.needs_checkpoint, "another node should lead"
-        catch_up = group.checkpoints.catch_up = Mock(wraps=group.checkpoints.catch_up)
+        catch_up = group.fetcher.catch_up = Mock(wraps=group.fetcher.catch_up)
         for _ in range(7):
             await sim.node(1).execute(b"0")
             await asyncio.sleep(2)

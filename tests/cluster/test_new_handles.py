@@ -13,6 +13,7 @@ import pytest
 import paxos
 from nodes import DEADLINE, book
 from paxos.client import link
+from paxos.group.state import Change
 from paxos.testing import SimCluster
 
 
@@ -158,7 +159,7 @@ def test_a_call_leaves_the_fast_path_if_its_group_ends_before_it_is_sent(call: s
         handle = sim.node(3).group("a")
         result = asyncio.ensure_future(CALLS[call](handle))
         await asyncio.sleep(0)
-        group.state.tombstone()
+        group.state.change(Change.DROP)
         sim.heal()
         assert await result == (await handle.status()).epoch == await CALLS[call](handle) == new
 

@@ -23,7 +23,7 @@ from paxos.tasks.messages import AskOffer, Piece
 @pytest.fixture
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     """A node that found no checkpoint asks again sooner."""
-    monkeypatch.setattr("paxos.checkpoints.manager.FETCH_AGAIN", 0.1)
+    monkeypatch.setattr("paxos.group.fetcher.FETCH_AGAIN", 0.1)
 
 
 @pytest.mark.proof
@@ -459,18 +459,18 @@ def test_a_leader_makes_a_checkpoint_only_at_the_third_request(tmp_path: Path) -
         manager = c.nodes[leader]._calls.group.checkpoints  # type: ignore[attr-defined]
         needed = (await c.nodes[leader].status()).applied
         for number, makes in ((1, False), (2, False), (3, True)):
-            manager._offer(asker, AskOffer(number, needed))
+            c.nodes[leader]._calls.group.fetcher._offer(asker, AskOffer(number, needed))
             assert manager._progress.running == makes, number
         follower = c.nodes[other]._calls.group.checkpoints  # type: ignore[attr-defined]
-        follower._offer(asker, AskOffer(1, needed + 1))
+        c.nodes[other]._calls.group.fetcher._offer(asker, AskOffer(1, needed + 1))
         assert not follower._progress.running, "it has not applied so much itself"
-        follower._offer(asker, AskOffer(1, needed))
+        c.nodes[other]._calls.group.fetcher._offer(asker, AskOffer(1, needed))
         assert follower._progress.running
         await until(
             lambda: all(c.nodes[id_].status().result().checkpoint == needed for id_ in (other, leader)),
             "both have made a checkpoint",
         )
-        manager._offer(asker, AskOffer(3, needed))
+        c.nodes[leader]._calls.group.fetcher._offer(asker, AskOffer(3, needed))
         assert not manager._progress.running, "the leader already has a new enough checkpoint"
 
     run(tmp_path, story)
@@ -516,7 +516,7 @@ def test_proposals_inside_an_installed_checkpoint_have_an_unknown_outcome(tmp_pa
         assert isinstance(passed[0].exception(), paxos.OutcomeUnknown)
         assert (await node.status()).pending == 0
         await node.propose(VALUE, timeout=DEADLINE)
-        assert node._calls.group.checkpoints._in_vain == 0  # type: ignore[attr-defined]
+        assert node._calls.group.fetcher._in_vain == 0  # type: ignore[attr-defined]
 
     run(tmp_path, story)
 
@@ -569,9 +569,9 @@ def test_a_node_that_lacks_deleted_log_counts_its_requests(tmp_path: Path) -> No
         await c.write(10)
         for id_ in (other, leader):  # removes the checkpoints of both
             manager = c.nodes[id_]._calls.group.checkpoints  # type: ignore[attr-defined]
-            manager.withdraw()
-            manager._retention.server._withdrawn = False
-            manager._retention.newest = None
+            manager.retention.server.withdraw()
+            manager.retention.server._withdrawn = False
+            manager.retention.newest = None
         c.nodes[other]._calls.group.checkpoints.able = False  # type: ignore[attr-defined]
         await c.start(lost)
         await until(lambda: c.nodes[lost].status().result().installed == 1, "the leader has made a checkpoint")

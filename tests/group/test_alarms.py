@@ -431,9 +431,11 @@ def test_a_checkpoint_of_another_cluster_raises_an_alarm(tmp_path: Path, quiet: 
         await c.write(10)
         await c.nodes[1].admin.checkpoint()
         manager = c.nodes[1]._calls.group.checkpoints
-        newest = manager._retention.newest
+        newest = manager.retention.newest
         assert newest is not None
-        manager._install(msgspec.structs.replace(newest, signature=bytes(len(newest.signature))))
+        c.nodes[1]._calls.group.fetcher._install(
+            msgspec.structs.replace(newest, signature=bytes(len(newest.signature)))
+        )
         await until(lambda: bool(heard), "the callback has been called")
         assert [(alarm.kind, alarm.instance) for alarm in heard] == [("checkpoint-foreign", newest.instance)]
         assert lines(quiet) == [heard[0].text]

@@ -36,9 +36,23 @@ MODULES = [
         "members/known_leader.py",
     ],
     ["group/group.py", "system/machines.py", "tasks/subscriptions.py", "calls/expiry.py"],
-    ["group/state.py", "group/applier.py", "group/proposals.py", "node/runtime.py", "tasks/runner.py"],
+    [
+        "group/state.py",
+        "group/applier.py",
+        "group/failures.py",
+        "group/proposals.py",
+        "node/runtime.py",
+        "tasks/runner.py",
+    ],
     ["group/reads.py", "members/change_requests.py", "group/skip_vote.py"],
-    ["checkpoints/manager.py", "checkpoints/maker.py", "checkpoints/checkpoint.py", "checkpoints/snapshot.py"],
+    [
+        "checkpoints/manager.py",
+        "group/recovery.py",
+        "group/fetcher.py",
+        "checkpoints/maker.py",
+        "checkpoints/checkpoint.py",
+        "checkpoints/snapshot.py",
+    ],
 ]
 OPTIONS: dict[str, Any] = {
     "node_id": 1,

@@ -52,7 +52,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "copied-values-are-not-offered",
         "liveness: a new node cannot get the values that no log and no checkpoint has",
-        "checkpoints/manager.py:_offer",
+        "group/fetcher.py:_offer",
         "if table and",
         "if False and",
         hunt="test cluster/test_failed_groups.py::test_a_new_node_joins_a_group_that_has_failed_everywhere_after_its_log_was_cut",
@@ -338,7 +338,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "checkpoint-forgotten-at-a-start",
         "liveness: after a restart, the engine never hears of the checkpoint of an idle group",
         "checkpoints/manager.py:_free_log_without_checkpoint",
-        "self._retention.trim_log(covered)",
+        "self.retention.trim_log(covered)",
         "pass",
         hunt="test cluster/test_log_budget.py::test_a_start_knows_the_checkpoint_of_an_idle_group",
     ),
@@ -449,9 +449,9 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "rescued-only-once",
         "17: a node that fails for a second time takes no checkpoint any more",
-        "group/rescue.py:begin",
-        "(self._task is None or self._task.done())",
-        "self._task is None",
+        "group/fetcher.py:rescue",
+        "(self._searching is None or self._searching.done())",
+        "self._searching is None",
         hunt="test cluster/test_rescue.py::test_a_node_is_rescued_each_time_that_it_fails",
     ),
     Mutant(

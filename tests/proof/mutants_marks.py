@@ -36,8 +36,8 @@ MARKS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "wrong-state-is-forgotten",
         "56: a restart forgets that a stored state was found to differ",
-        "group/applier.py:diverge",
-        "self._stores() and",
+        "group/failures.py:diverge",
+        "self._machines.stored() and",
         "False and",
         hunt="test system/test_marks.py::test_a_state_without_marks_that_was_found_to_differ_does_not_go_on",
     ),
@@ -100,15 +100,15 @@ MARKS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "table-goes-back-after-a-full-disk",
         "58: the table of groups goes back when a full disk has room again",
-        "group/applier.py:repair",
-        "max(self.applied, self._engine.chosen() - 1)",
-        "self.applied",
+        "group/repair.py:begin",
+        "max(applier.applied, self._engine.chosen() - 1)",
+        "applier.applied",
         hunt="test system/test_marks.py::test_a_state_goes_on_when_a_full_disk_has_room",
     ),
     Mutant(
         "repairs-never-end",
         "58: a state that is always damaged is built again for ever",
-        "group/applier.py:repair",
+        "group/repair.py:begin",
         "len(marked.repairs) > REPAIRS",
         "len(marked.repairs) > 10 * REPAIRS",
         hunt="test system/test_marks.py::test_repairs_have_an_end",
@@ -140,7 +140,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "state-ahead-is-forgotten",
         "56: a restart forgets that the state was ahead of the cluster",
-        "group/applier.py:fail_ahead",
+        "group/failures.py:ahead",
         "self._note_wrong(why)",
         "pass",
         hunt="test system/test_marks.py::test_a_state_ahead_of_the_cluster_is_never_deleted",
@@ -180,7 +180,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "caught-damage-is-an-answer",
         "58: a query catches DamagedState, and its answer counts",
-        "group/applier.py:read_batch",
+        "group/repair.py:read_batch",
         "(caught := caught_damage()) is None",
         "(caught := None) is None",
         hunt="test system/test_marks.py::test_damage_that_a_lazy_answer_catches_is_no_answer",
@@ -188,7 +188,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "late-damage-is-a-result",
         "58: a generator catches DamagedState after the node has looked",
-        "group/applier.py:_computed",
+        "system/marks.py:computed",
         "results if type(results) is list else list(results)",
         "results",
         hunt="test system/test_marks.py::test_damage_that_a_lazy_answer_catches_is_no_answer",
