@@ -13,7 +13,7 @@ from zlib import crc32
 from msgspec import msgpack
 from typing_extensions import override
 
-from campaign.ledgers import AnyLedger, AnyNewLedger, Code, Entry, LastLedger, Ledger, NewLedger
+from campaign.ledgers import AnyLedger, AnyNewLedger, Entry, releases
 from paxos.errors import DamagedState
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine
 from paxos.testing.cluster import Violation
@@ -37,6 +37,8 @@ _TABLES: Final = """
 
 class DiskLedger(AnyLedger):
     """The old code. It keeps the entries and the timers in a database, in which a transaction is always open."""
+
+    RELEASE = 1
 
     @override
     def open_files(self, directory: Path) -> None:
@@ -100,7 +102,7 @@ class DiskLedger(AnyLedger):
     def note(self, request: str, payload: bytes) -> Entry:
         self._notice("note")
         ((place,),) = self.db.execute("select coalesce(max(place) + 1, 0) from entries")
-        entry = Entry(place, request, crc32(payload), self.paxos.version, self.paxos.now, self.paxos.steady)
+        entry = Entry(place, request, crc32(payload), self.RELEASE, self.paxos.now, self.paxos.steady)
         self.db.execute("insert into entries values (?, ?, ?, ?, ?, ?)", entry)
         return entry
 
@@ -115,9 +117,9 @@ class DiskLedger(AnyLedger):
 class NewDiskLedger(DiskLedger, AnyNewLedger):
     """The new code. Its conversion fails if it runs twice, and its commands fail without it."""
 
-    versions: tuple[int, ...] = (1, 2)
+    RELEASE = 2
 
-    def upgrade_from(self, old: DiskLedger) -> None:
+    def upgrade_from(self, old: object) -> None:
         self.db.execute("create table later (place)")
 
     def note(self, request: str, payload: bytes) -> Entry:
@@ -126,35 +128,7 @@ class NewDiskLedger(DiskLedger, AnyNewLedger):
         return entry
 
 
-class LastDiskLedger(NewDiskLedger):
-    """The code after version 1 was retired."""
-
-    versions = (2,)
-
-    @override
-    def open_files(self, directory: Path) -> None:
-        super().open_files(directory)
-        self.db.execute("create table if not exists later (place)")
-
-
-class ThreadDiskLedger(DiskLedger):
-    own_thread = True
-
-
-class NewThreadDiskLedger(NewDiskLedger):
-    own_thread = True
-
-
-class LastThreadDiskLedger(LastDiskLedger):
-    own_thread = True
-
-
-#: The releases, by their names.
-ON_DISK: Final[dict[type[AnyLedger], Code]] = {
-    Ledger: Code(DiskLedger, ThreadDiskLedger),
-    NewLedger: Code(NewDiskLedger, NewThreadDiskLedger),
-    LastLedger: Code(LastDiskLedger, LastThreadDiskLedger),
-}
+ON_DISK: Final = releases(DiskLedger, NewDiskLedger)
 
 
 def damage_ledger(folder: Path, dice: random.Random) -> None:
@@ -194,5 +168,5 @@ class Companion(StateMachine):
 
 
 def with_companion(ledger: type[AnyLedger]) -> dict[int, type[StateMachine]]:
-    """Returns the state machines of a group with this ledger and a companion, which knows the same versions."""
-    return {0: ledger, 1: type("Companion", (Companion,), {"versions": getattr(ledger, "versions", (1,))})}
+    """Returns the state machines of a group with this ledger and a companion."""
+    return {0: ledger, 1: Companion}

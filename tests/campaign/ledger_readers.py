@@ -10,17 +10,15 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
+from campaign.ledgers import EMITS, TOPIC, AnyLedger
 from campaign.subscribers import Item, Reading, judge_reading
 from paxos.api.group import Group
 from paxos.errors import EventsLost, OutcomeUnknown, Refused
 from paxos.machine.commands import Query
 from paxos.testing.cluster import Violation
 
-__all__ = ["EMITS", "TOPIC", "LedgerReader"]
+__all__ = ["LedgerReader"]
 
-#: A ledger emits the entries of the requests whose names begin so.
-EMITS: Final = "e"
-TOPIC: Final = "entries"
 #: A subscriber must have all events so many simulated seconds after all nodes have them.
 CAUGHT_UP_WITHIN: Final = 30
 
@@ -73,7 +71,7 @@ class LedgerReader:
             self._reading = Reading(self._name, TOPIC, first, cursor=cursor)
             self._first_cursor = cursor
             self._readings.append(self._reading)
-        async with handle.events(TOPIC, after=self._reading.cursor, timeout=1) as events:
+        async with handle.events(TOPIC, machine=AnyLedger, after=self._reading.cursor, timeout=1) as events:
             async for event in events:
                 self._reading.note(event)
                 self._hits["events"] += 1
@@ -97,7 +95,10 @@ class LedgerReader:
             return
         again = Reading(f"{self._name} at {who}", TOPIC, self._reading.first)
         try:
-            async with asyncio.timeout(CAUGHT_UP_WITHIN), handle.events(TOPIC, after=self._first_cursor) as events:
+            async with (
+                asyncio.timeout(CAUGHT_UP_WITHIN),
+                handle.events(TOPIC, machine=AnyLedger, after=self._first_cursor) as events,
+            ):
                 async for event in events:
                     again.note(event)
                     if again.places[-1] >= last:
@@ -113,7 +114,7 @@ class LedgerReader:
         """Checks that a restored group refuses the cursor of this subscriber. Raises Violation, or the errors of a call."""
         if self._reading is not None:
             try:
-                async with handle.events(TOPIC, after=self._readings[0].cursor, timeout=1):
+                async with handle.events(TOPIC, machine=AnyLedger, after=self._readings[0].cursor, timeout=1):
                     raise Violation(f"the cursor of {self._name} still works after a restore")
             except EventsLost:
                 self._hits["cursors ended by a restore"] += 1

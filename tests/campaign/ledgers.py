@@ -4,19 +4,35 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import MutableSequence
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 from zlib import crc32
 
 from typing_extensions import override
 
-from campaign.ledger_readers import EMITS, TOPIC
 from campaign.poisoned_values import Poisoned
 from paxos.codec.classes import Transient
 from paxos.machine.commands import command, query
+from paxos.machine.frozen import KEPT
 from paxos.machine.replicated import Replicated
 
-__all__ = ["IN_MEMORY", "POISON", "AnyLedger", "AnyNewLedger", "Code", "Entry", "LastLedger", "Ledger", "NewLedger"]
+__all__ = [
+    "EMITS",
+    "IN_MEMORY",
+    "POISON",
+    "TOPIC",
+    "AnyLedger",
+    "AnyNewLedger",
+    "Code",
+    "Entry",
+    "LastLedger",
+    "Ledger",
+    "NewLedger",
+    "releases",
+]
 
+#: A ledger emits the entries of the requests whose names begin so.
+EMITS: Final = "e"
+TOPIC: Final = "entries"
 #: The request of the command that no node can apply.
 POISON: Final = "poison"
 #: Seconds from a command until its timer is due.
@@ -123,7 +139,6 @@ class Ledger(AnyLedger):
 class NewLedger(AnyNewLedger):
     """The new code. Version 2 has one more command and another layout, with a shared object and a transient attribute."""
 
-    versions: tuple[int, ...] = (1, 2)
     pages: list[list[Entry]]
     last_page: list[Entry]  # it is also in `pages`
     due: deque[float]
@@ -133,9 +148,9 @@ class NewLedger(AnyNewLedger):
         self.last_page, self.due = [], deque()
         self.pages = [self.last_page]
 
-    def upgrade_from(self, old: Ledger) -> None:
+    def upgrade_from(self, old: Any) -> None:
         self.pages.insert(0, old.listed)
-        self.due.extend(old.due)
+        self.due = deque(old.due)
 
     @override
     def after_restore(self) -> None:
@@ -146,7 +161,7 @@ class NewLedger(AnyNewLedger):
             self.last_page = []
             self.pages.append(self.last_page)
         context = self.paxos
-        self.last_page.append(Entry(self.count, request, crc32(payload), context.version, context.now, context.steady))
+        self.last_page.append(Entry(self.count, request, crc32(payload), 2, context.now, context.steady))
         self.count += 1
         return self.last_page[-1]
 
@@ -158,21 +173,7 @@ class NewLedger(AnyNewLedger):
 
 
 class LastLedger(NewLedger):
-    """The code after version 1 was retired."""
-
-    versions = (2,)
-
-
-class ThreadLedger(Ledger):
-    own_thread = True
-
-
-class NewThreadLedger(NewLedger):
-    own_thread = True
-
-
-class LastThreadLedger(LastLedger):
-    own_thread = True
+    """Names the new code without frozen copies."""
 
 
 class Code(NamedTuple):
@@ -182,9 +183,23 @@ class Code(NamedTuple):
     with_thread: type[AnyLedger]
 
 
-#: The releases. The classes in memory also serve as their names.
-IN_MEMORY: Final[dict[type[AnyLedger], Code]] = {
-    Ledger: Code(Ledger, ThreadLedger),
-    NewLedger: Code(NewLedger, NewThreadLedger),
-    LastLedger: Code(LastLedger, LastThreadLedger),
-}
+def _release(ledger: Any, *copies: Code) -> Code:
+    """Returns new classes with these frozen copies. For a cluster, all classes from the same ``ledger`` are the same code."""
+
+    class Plain(ledger):
+        pass
+
+    class WithThread(Plain):
+        own_thread = True
+
+    KEPT[Plain] = tuple(each.plain for each in copies)
+    KEPT[WithThread] = tuple(each.with_thread for each in copies)
+    return Code(Plain, WithThread)
+
+
+def releases(old: type[AnyLedger], new: type[AnyLedger]) -> dict[type[AnyLedger], Code]:
+    """Returns the releases. The classes in memory serve as their names."""
+    return {Ledger: (first := _release(old)), NewLedger: _release(new, first), LastLedger: _release(new)}
+
+
+IN_MEMORY: Final = releases(Ledger, NewLedger)

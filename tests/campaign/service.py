@@ -24,8 +24,8 @@ from typing import Any, Final, TypeVar, cast
 from zlib import crc32
 
 from campaign.disk_ledgers import ON_DISK, damage_ledger, with_companion
-from campaign.ledger_readers import EMITS, LedgerReader
-from campaign.ledgers import IN_MEMORY, POISON, AnyLedger, AnyNewLedger, Entry, LastLedger, Ledger, NewLedger
+from campaign.ledger_readers import LedgerReader
+from campaign.ledgers import EMITS, IN_MEMORY, POISON, AnyLedger, AnyNewLedger, Entry, LastLedger, Ledger, NewLedger
 from campaign.long_logs import TALLY, THREAD_TALLY, Tally, ThreadTally, TroubledTenant, Troubles, judge_logs
 from campaign.many_groups import Majorities
 from campaign.member_changes import ASKED_FOR
