@@ -20,6 +20,7 @@ from paxos.config import NodeOptions, Options
 from paxos.logs import logs_as
 from paxos.machine.statemachine import StateMachineFactory
 from paxos.network._engine import Engine
+from paxos.node.closing import SETTLE_STEP
 from paxos.node.joining import Sockets
 from paxos.node.real import may_open, open_node
 from paxos.node.runtime import NodeRuntime
@@ -213,8 +214,8 @@ class Node(FirstGroup, AnyNode):
         return node
 
     async def close(self) -> None:
-        """Closes the node. A leader first hands its leadership over. Proposals under way end with OutcomeUnknown. You
-        may call this method again. In a forked child process, it does nothing.
+        """Closes the node. A leader first hands its leadership over. Proposals under way may end with OutcomeUnknown.
+        A small typed state gets a checkpoint. You may call this method again. In a forked child process, it does nothing.
 
         With the option ``stop_delay``, the node first serves for the rest of this delay, and answers the calls under way. If
         you cancel this method meanwhile, the node closes at once.
@@ -230,6 +231,8 @@ class Node(FirstGroup, AnyNode):
             await asyncio.shield(self._closing)
 
     async def _close(self) -> None:
+        while not self._runtime.settle():
+            await asyncio.sleep(SETTLE_STEP)
         self._runtime.refuse_calls()
         if self._server is not None:
             await self._server.stop()

@@ -19,6 +19,7 @@ from paxos.config import NodeOptions, Options
 from paxos.logs import logs_as
 from paxos.machine.statemachine import StateMachineFactory
 from paxos.network._engine import Engine
+from paxos.node.closing import SETTLE, SETTLE_STEP
 from paxos.node.real import may_open, open_node
 from paxos.node.runtime import NodeRuntime
 from paxos.node.stopping import LOOK_EVERY
@@ -49,6 +50,7 @@ class SyncNode(SyncFirstGroup, AnyNode):
         local = LocalNode(runtime, Applying(self._thread, has_callers=False))
         AnyNode.__init__(self, engine, runtime, local)
         SyncFirstGroup.__init__(self, local)
+        self._settling = self._closed = False  # the two steps of `close`
         self._closing = threading.Lock()
         self._tick_at = 0.0
         self._thread.start()
@@ -102,7 +104,8 @@ class SyncNode(SyncFirstGroup, AnyNode):
         poll = select.poll()
         poll.register(self._engine.fileno(), select.POLLIN)
         while not self._runtime.first.closed:
-            poll.poll(1000)  # the groups end late calls, even if the engine reports nothing because its disk hangs
+            # The groups end late calls, even if the engine reports nothing because its disk hangs.
+            poll.poll(1000 * (SETTLE_STEP if self._settling else 1))
             self._runtime.first.alarms.run_callback("the thread that applies values", self._drain)
         self._runtime.first.guard(self._runtime.note_shutdown_checksums)
 
@@ -111,10 +114,13 @@ class SyncNode(SyncFirstGroup, AnyNode):
         if (now := time.monotonic()) >= self._tick_at:
             self._tick_at = now + 1
             self._runtime.do_regular_work()
+        if self._settling and self._runtime.settle():
+            self._runtime.refuse_calls()
 
     def close(self, timeout: float = 30.0) -> None:
-        """Closes the node. If this node is the leader, it first hands over the leadership. Proposals under way end with
-        OutcomeUnknown. You may call this method again. In a forked child process, it does nothing.
+        """Closes the node. If this node is the leader, it first hands over the leadership. Proposals under way may end with
+        OutcomeUnknown. A small typed state gets a checkpoint. You may call this method again. In a forked child process, it does
+        nothing.
 
         With the option ``stop_delay``, the node first serves for the rest of this delay, and answers the calls under way. After
         Ctrl-C meanwhile, the node closes at once.
@@ -134,15 +140,18 @@ class SyncNode(SyncFirstGroup, AnyNode):
 
     def _close(self, timeout: float) -> None:
         with self._closing:
-            if self._runtime.first.closed:
+            if self._closed:
                 return
+            until, self._settling = time.monotonic() + timeout, True
+            self._engine.group(0).poke()
+            self._thread.join(min(timeout, SETTLE))
+            self._closed = True
             self._runtime.refuse_calls()
             server, serving = self._server, self._serving
             if server is not None and serving is not None:
                 serving.run(server.stop())
             self._engine.group(0).poke()
-            until = time.monotonic() + timeout
-            self._thread.join(min(timeout, threading.TIMEOUT_MAX))
+            self._thread.join(min(until - time.monotonic(), threading.TIMEOUT_MAX))
             if self._thread.is_alive():
                 self._runtime.leave_behind(timeout)
             self._runtime.stop(max(until - time.monotonic(), 0))

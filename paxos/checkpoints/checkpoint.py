@@ -42,6 +42,7 @@ from paxos.protocol._codec import checksum
 
 __all__ = ["CheckpointReceiver", "CheckpointStore", "CheckpointWriter", "Manifest", "StreamWriter"]
 
+CLOSES_KEPT: Final = 2  # with the older one, the code of the last run can replay that run
 LEVEL: Final = 3  # compression level of zstd
 WORTH: Final = 0.9  # a stream is compressed only if its first piece shrinks to 90 % or less
 FILLER: Final = struct.pack("<II", 0x184D2A50, PIECE) + bytes(PIECE)  # a frame that a zstd decompressor skips
@@ -223,11 +224,21 @@ class CheckpointStore:
 
     def surplus(self, kept: int, damaged: Iterable[int], needed: Container[int]) -> builtins.list[int]:
         """Returns the instances of the checkpoints to remove: the ``damaged`` ones, and all others except the newest
-        ``kept``, the ``needed`` and the pinned ones."""
-        listed = [each.instance for each in self.list()]
+        ``kept``, the ``needed`` and the pinned ones.
+
+        The checkpoints of closing nodes do not count for ``kept``, so that restarts push out no others.
+        """
+        listed = {each.instance: each.at_close for each in self.list()}
         there = {instance for instance, _ in self.damaged}.union(listed)
         bad = [instance for instance in damaged if instance in there]
-        old = [instance for instance in listed if instance not in bad][kept:]
+        old, regular, closes = [], 0, 0
+        for instance in [instance for instance in listed if instance not in bad]:
+            if regular >= kept or (listed[instance] and closes >= CLOSES_KEPT):
+                old.append(instance)
+            elif listed[instance]:
+                closes += 1
+            else:
+                regular += 1
         spared = [needed, *self._pins.copy().values()]
         return bad + [instance for instance in old if not any(instance in some for some in spared)]
 
@@ -332,7 +343,7 @@ class CheckpointWriter:
         self._streams[machine, path] = stream
         return stream
 
-    def commit(self) -> Manifest:
+    def commit(self, *, at_close: bool = False) -> Manifest:
         """Completes the checkpoint, and makes it durable. After an ``OSError``, call ``abort()``."""
         self._usable()
         open_ = [stream for stream in self._streams.values() if stream.entry is None]
@@ -344,7 +355,7 @@ class CheckpointWriter:
         for stream in self._streams.values():
             stream.make_durable()
         entries = tuple(stream.entry for stream in self._streams.values() if stream.entry is not None)
-        manifest = replace(self._head, entries=entries)
+        manifest = replace(self._head, entries=entries, at_close=at_close)
         write_manifest(self._store.files, manifest)
         self._ended = True
         self._store._busy.discard(manifest.instance)

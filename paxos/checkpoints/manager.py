@@ -180,7 +180,7 @@ class CheckpointManager:
         """Returns why this group cannot make a checkpoint. None: the group can, perhaps after other groups."""
         if self._state.suspended:
             return HUNG if self._state.hangs else SUSPENDED
-        if (why := self._refusal() or self.failures.last or (None if self.able else UNABLE)) is not None:
+        if (why := self.refusal() or self.failures.last or (None if self.able else UNABLE)) is not None:
             return why
         if self.stalls:
             return "its checkpoint makes no progress"
@@ -265,7 +265,7 @@ class CheckpointManager:
             and not self._fetching
             and not self._state.suspended
             and not self._state.unproven()
-            and self._refusal() is None
+            and self.refusal() is None
         )
 
     def make(self, done: Made, *, here: bool = False) -> None:
@@ -304,7 +304,7 @@ class CheckpointManager:
         if self.able and not self._state.stopped and self._state.unproven():
             self._postponed = here
             return
-        if (why := UNABLE if not self.able else self._refusal()) is not None:
+        if (why := UNABLE if not self.able else self.refusal()) is not None:
             self._alarms.log(logging.ERROR, "no checkpoint could be made: %s", why)
             self._answer_callers(None, StorageError(why))
             return
@@ -342,7 +342,7 @@ class CheckpointManager:
         finally:
             returned()
 
-    def _refusal(self) -> str | None:
+    def refusal(self) -> str | None:
         """Returns the reason why no checkpoint is possible now, or None if a checkpoint is possible."""
         if self._state.stopped:
             return "the state machine of this node has failed, perhaps in the middle of an instance"

@@ -163,10 +163,10 @@ class Writing:
             with self._writer.stream(SYSTEM, TABLE_FILE) as stream:
                 stream.write(table)
 
-    def commit(self) -> Manifest:
+    def commit(self, *, at_close: bool = False) -> Manifest:
         """Completes the checkpoint, and makes it durable."""
         self.fill()
-        return self._writer.commit()
+        return self._writer.commit(at_close=at_close)
 
     def abort(self) -> None:
         """Removes everything that was written. Does nothing after ``commit()``."""

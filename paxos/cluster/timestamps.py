@@ -5,18 +5,16 @@ Every node does this for all its groups, so a new leader stamps its first batch 
 
 from __future__ import annotations
 
-import contextlib
 import logging
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final, NamedTuple, Protocol
 
-from paxos.errors import PaxosError, how_to_name
+from paxos.errors import how_to_name
 from paxos.group.group import Group
+from paxos.group.leader_calls import propose_timestamp
 from paxos.machine.inspection import UNVERSIONED
 from paxos.members.known_leader import Leader
 from paxos.system.agreed import PAUSED
-from paxos.system.records import EMPTY
-from paxos.tasks.completion import NOBODY
 from paxos.tasks.runner import Tasks
 
 __all__ = ["Timestamps"]
@@ -27,6 +25,9 @@ SOON: Final = 0.01
 AGAIN: Final = 0.25
 #: The longest wait for a timer, in seconds. A longer one is repeated.
 LONGEST: Final = 3600
+#: Only the clocks of running processes know the time since the last timestamp, so restarts lose it. Therefore a leader writes
+#: it down after this share of the wait for a timer, but after at least so many seconds, and at most ``LONGEST``.
+SHARE, SAVE_AFTER = 1 / 20, 60
 #: Seconds between the instances that bring a new version to idle groups.
 APART: Final = 0.002
 #: The engine is told again if the wall clock has moved by this many ns against the steady clock.
@@ -166,7 +167,9 @@ class Timestamps:
             return None
         if group.leads() and group.leadership.now != seen.leader:
             return 0  # a new leader writes down what it has measured, because a restart would lose that
-        return ((agreed.due - seen.steady) / RATE - (self._tasks.now() - seen.at)) / 1e9
+        wait = (agreed.due - seen.steady) / RATE / 1e9
+        spread = 1 - group.id * 37 % 256 / 1024  # many groups must not wake together
+        return min(wait, min(max(wait * SHARE, SAVE_AFTER), LONGEST) * spread) - (self._tasks.now() - seen.at) / 1e9
 
     def _set_timer(self, group: Group, seconds: float) -> None:
         at = self._tasks.now() + int(seconds * 1e9)
@@ -181,7 +184,6 @@ class Timestamps:
         left = self._left(group)
         if left is None:
             return
-        if left <= 0 and group.leads() and not group.applier.suspended:  # else the timestamp would not be applied
-            with contextlib.suppress(PaxosError):  # the next timer tries again
-                group.proposals.submit_cluster_record(NOBODY, EMPTY, 1)
+        if left <= 0:
+            propose_timestamp(group)
         self.update(group, AGAIN if left <= 0 else SOON)

@@ -63,6 +63,10 @@ cdef class Timeline:
     def last_stamp(self):
         return b"%d %d" % (self.clock, self.mark)
 
+    @property
+    def stamped(self):
+        return self.end
+
     def reset_time(self):
         self.time = self.wall
         self.publish()

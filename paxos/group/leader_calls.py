@@ -1,15 +1,17 @@
-"""Calls that only the leader of a group can answer: the hand-over of its leadership, and the length of leases."""
+"""Calls that only the leader of a group can answer: the hand-over of its leadership, timestamps, and the length of leases."""
 
 from __future__ import annotations
 
+import contextlib
 from functools import partial
 
-from paxos.errors import ConfigError, NotAvailable, OutcomeUnknown
+from paxos.errors import ConfigError, NotAvailable, OutcomeUnknown, PaxosError
 from paxos.group.group import Group
 from paxos.members.known_leader import LEASE_MAX, Leader, Leadership, ask
-from paxos.tasks.completion import Completion
+from paxos.system.records import EMPTY
+from paxos.tasks.completion import NOBODY, Completion
 
-__all__ = ["hand_over", "set_lease"]
+__all__ = ["hand_over", "propose_timestamp", "set_lease"]
 
 
 def hand_over(group: Group, node_id: int, completion: Completion) -> None:
@@ -41,7 +43,18 @@ def hand_over(group: Group, node_id: int, completion: Completion) -> None:
             group.engine.transfer(node_id)
             group.tasks.background.later(pause, partial(ask_core, 2 * pause))
 
-    ask_core(0.05)
+    if group.agreed.due is None:
+        ask_core(0.05)
+    else:  # the other node may just have started, so only this one knows how long the timer has waited
+        propose_timestamp(group)
+        group.upkeep.background.later(0.05, partial(ask_core, 0.05))
+
+
+def propose_timestamp(group: Group) -> None:
+    """Proposes an empty batch if this node leads. Its timestamp has the time that this process has measured."""
+    if group.leads() and not group.applier.suspended:  # else the timestamp would not be applied
+        with contextlib.suppress(PaxosError):  # the next timer tries again
+            group.proposals.submit_cluster_record(NOBODY, EMPTY, 1)
 
 
 def set_lease(group: Group, seconds: float, completion: Completion) -> None:

@@ -20,7 +20,6 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, MutableMapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
@@ -140,12 +139,27 @@ class WorkerThreads:
         for thread in threads:
             thread.join(max(until - time.monotonic(), 0))
 
-    def run_all(self, calls: Sequence[Callable[[], object]]) -> None:
-        """Runs calls at the same time, also after ``close``, and waits for them. Leaves calls out if there is no thread."""
-        # The system may refuse a thread, and Python does so at its exit.
-        with suppress(RuntimeError), ThreadPoolExecutor(MOST, "paxos-state-machine") as pool:
-            for call in calls:
-                pool.submit(copy_context().run, call)
+    def run_all(self, calls: Sequence[Callable[[], object]], seconds: float) -> None:
+        """Runs calls at the same time, also after ``close``. Waits up to ``seconds`` for them, and begins none later."""
+        until, waiting, threads = time.monotonic() + min(seconds, threading.TIMEOUT_MAX), deque(calls), []
+
+        def work() -> None:
+            while time.monotonic() < until:
+                with self._lock:
+                    if not waiting:
+                        return
+                    call = waiting.popleft()
+                call()
+
+        with suppress(RuntimeError):  # the system may refuse a thread, and Python does so at its exit
+            for _ in calls[:MOST]:
+                thread = threading.Thread(target=copy_context().run, args=(work,), name="paxos-close", daemon=True)
+                thread.start()
+                threads.append(thread)
+        if not threads:
+            work()
+        for thread in threads:
+            thread.join(max(until - time.monotonic(), 0))
 
 
 class ThreadApplier(Applier):

@@ -21,7 +21,7 @@ from paxos.group._reads import Read
 from paxos.group.large_values import Budget, InOrder, LargeValues
 from paxos.group.numbers import Numbers
 from paxos.group.slow import Course, SlowCalls, SlowCommand
-from paxos.group.state import GroupState
+from paxos.group.state import GroupState, node_closed
 from paxos.machine.choice import Choice
 from paxos.machine.methods import label_of
 from paxos.machine.statemachine import RESERVED, StateMachine, command_check, stores_state, validates
@@ -51,6 +51,7 @@ SETTLED: Final[dict[int, tuple[type[PaxosError], str]]] = {
 }
 #: If the engine has not ended a proposal this many ns after its deadline, the group ends it.
 LATE: Final = 10**9
+_CLOSING: Final = "this node is closing"
 #: On free-threaded Python, a thread gives up the GIL while it waits for the lock of a dict. So `submit_one` is not atomic there.
 FREE_THREADED: Final = "t" in sys.abiflags
 
@@ -154,12 +155,22 @@ class Proposals(Callers):
 
     def refuse_values(self, why: str | None) -> None:
         """Makes new values fail with DiskFull, but not the records of the library. None: takes values again."""
-        self._no_room = why
+        self._no_room = _CLOSING if self.closing else why
         self.follow_state()
+
+    def begin_close(self) -> None:
+        """Refuses new values and records. Those under way still get their results."""
+        self.refuse_values(_CLOSING)
+
+    @property
+    def closing(self) -> bool:
+        return self._no_room is _CLOSING
 
     def _refusal(self, machine: int | None) -> PaxosError | None:
         """Returns the error for a new value of ``machine``, or for a record of the library, or None."""
         refusal, why = self._state.refusal(machine), self._no_room
+        if refusal is None and why is _CLOSING:  # the tasks of the library still run, and expect no NodeClosed
+            return NotAvailable(_CLOSING) if machine is None else node_closed()
         if refusal is None and machine is not None and why is not None:
             return self._state.explain(DiskFull(why))
         return refusal

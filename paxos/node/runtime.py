@@ -6,6 +6,7 @@ All groups of a node share its log, its connections, its native thread and the t
 from __future__ import annotations
 
 import logging
+import math
 import os
 from collections import deque
 from collections.abc import Hashable
@@ -25,6 +26,7 @@ from paxos.group.group import Group
 from paxos.group.slow import SlowCalls
 from paxos.group.state import node_closed
 from paxos.node.checkpoint_scheduler import CheckpointScheduler
+from paxos.node.closing import Closing
 from paxos.node.comparisons import Comparisons
 from paxos.node.hangs import Hangs
 from paxos.node.key_alarms import KeyAlarms
@@ -103,8 +105,7 @@ class NodeRuntime:
         self.engine = platform.engine
         #: Makes the ids of callers random, so that they differ even if the data directory was copied.
         self.salt = b"" if platform.simulated else os.urandom(16)
-        self._background = platform.background
-        self._workers = platform.workers
+        self._platform = platform
         #: The tasks of the node. Their steps also run while the state machine of a group runs on its own thread.
         self.tasks = tasks
         self.groups = groups
@@ -118,6 +119,7 @@ class NodeRuntime:
         self._log_budget = log_budget
         self._hangs = hangs
         self._shutdown_checksums = shutdown_checksums
+        self._closing = Closing(self.engine.now, platform.workers, platform.policy.kept)
         self._comparisons = Comparisons(groups.running)
         self._key_alarms = KeyAlarms(groups.running)
         self.reports = Reports(groups.running)
@@ -208,7 +210,7 @@ class NodeRuntime:
                 if engine.now() >= until:
                     engine.group(0).poke()  # the next call handles the rest
                     break
-        first.guard(self._background.deliver)
+        first.guard(self._platform.background.deliver)
         first.guard(self._scheduler.start_waiting)
 
     @property
@@ -292,7 +294,11 @@ class NodeRuntime:
             certificate_expires=0 if group.id else self.survey.certificates.expires,
         )  # fmt: skip
 
-    # -- the end: `refuse_calls`, `note_shutdown_checksums`, `stop`, then the owner stops the engine, then `close`
+    # -- the end: `settle`, `refuse_calls`, `note_shutdown_checksums`, `stop`, then the owner stops the engine, then `close`
+
+    def settle(self) -> bool:
+        """Refuses new proposals. Call this on the applying thread, between calls of ``drain``, until it returns True."""
+        return self.first.closed or self._closing.settle(self.groups.running.values())
 
     def refuse_calls(self) -> None:
         """Makes all groups refuse new calls. May be called on any thread."""
@@ -317,22 +323,24 @@ class NodeRuntime:
     def stop(self, seconds: float = 30.0) -> None:
         """Ends all background work, and waits until it has ended. May be called on any thread after ``refuse_calls``.
 
-        Waits up to ``seconds`` for the state machines that run on their own threads.
+        Waits up to ``seconds`` for the state machines that run on their own threads. Then makes the last checkpoints.
         """
         self.first.checkpoints.store.files.hurry()  # a leader hands over only after this method
         groups = self.groups.snapshot().values()
         for group in groups:
             group.stop()
-        ended = self._background.watch(LONG_CLOSE, partial(self._report_wait, seconds))
-        self._workers.close(seconds)
+        ended = self._platform.background.watch(LONG_CLOSE, partial(self._report_wait, seconds))
+        self._platform.workers.close(seconds)
         ended()
         for group in groups:
             if group.applier.thread is not None:
                 group.leave_behind(seconds)
             if group.checkpoints.pinned:
                 group.alarms.log(logging.ERROR, LEFT_BEHIND, PINNING, seconds)
-        self._background.close()
+        self._platform.background.close()
         self._shutdown_checksums.write()
+        if not self._ended:
+            self._closing.make_checkpoints(groups, seconds)
 
     def _report_wait(self, seconds: float) -> None:
         awaited = [
@@ -349,7 +357,7 @@ class NodeRuntime:
         May be called on any thread between ``stop`` and ``close``. The latter closes what is left.
         """
         stored = [group.applier.marked for group in self.groups.snapshot().values() if not group.checkpoints.pinned]
-        self._workers.run_all([marked.close for marked in stored if marked is not None])
+        self._platform.workers.run_all([marked.close for marked in stored if marked is not None], math.inf)
 
     def close(self) -> None:
         """Ends all groups and all waiting calls."""
@@ -361,7 +369,7 @@ class NodeRuntime:
     def abandon(self) -> None:
         """Ends a simulated node whose process was killed. Waiting calls get no answer."""
         self._ended = True
-        self._background.close()
+        self._platform.background.close()
         self.tasks.abandon()
         for group in self.groups.running.values():
             group.state.close()

@@ -62,8 +62,8 @@ class Workers(Protocol):
     def close(self, seconds: float) -> None:
         """Waits up to ``seconds`` for the methods that are running."""
 
-    def run_all(self, calls: Sequence[Callable[[], object]]) -> None:
-        """Runs calls at the same time, also after ``close``, and waits for them. Leaves calls out if there is no thread."""
+    def run_all(self, calls: Sequence[Callable[[], object]], seconds: float) -> None:
+        """Runs calls at the same time, also after ``close``. Waits up to ``seconds`` for them, and begins none later."""
 
 
 class Guard:

@@ -112,7 +112,7 @@ class SimWorkers:
     def close(self, seconds: float) -> None:
         """Does nothing: no simulated method runs while other code does."""
 
-    def run_all(self, calls: Sequence[Callable[[], object]]) -> None:
+    def run_all(self, calls: Sequence[Callable[[], object]], seconds: float) -> None:
         for call in calls:
             call()
 

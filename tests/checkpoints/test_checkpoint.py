@@ -449,7 +449,7 @@ def test_a_manifest_with_wrong_counts_is_damage() -> None:
         (count, 1, "there are bytes after the last entry"),
         (count, 3, "are missing"),
         (count, 1 << 31, "counts are not possible"),
-        (count + 4, 1, "counts are not possible"),
+        (count + 4, 2, "counts are not possible"),
         (count - 4, 1 << 31, "2147483648 bytes are missing"),
         (8, 5, "says 5"),
         (12, 1 << 8 | good[12], "offset 13: bytes that must be zero"),

@@ -165,6 +165,7 @@ def test_values_are_applied_while_a_function_writes_the_pinned_state(tmp_path: P
     play(tmp_path, story, machine)
 
 
+@pytest.mark.usefixtures("replay_after_close")
 def test_a_replicated_class_may_return_a_function(tmp_path: Path) -> None:
     async def story(c: Cluster) -> None:
         await c.nodes[1].execute(Typed.add())

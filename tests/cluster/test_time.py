@@ -262,6 +262,7 @@ async def test_a_restarted_node_does_not_guess_the_expiry_of_a_call(world: SimCl
 
 @pytest.mark.proof
 @pytest.mark.usefixtures("large_states")
+@pytest.mark.usefixtures("replay_after_close")
 def test_real_nodes_keep_the_times_in_groups_and_in_checkpoints_of_a_mirror(tmp_path: Path) -> None:
     async def story(c: Cluster) -> None:
         group = await c.nodes[1].create_group("timer", kind="timer", timeout=DEADLINE)
@@ -302,3 +303,25 @@ async def test_the_third_node_decides_between_two_clocks_that_differ(world: SimC
     await world.start(3)
     await lead(world, 3)
     assert abs(await error_at(world, 1)) < 0.1
+
+
+@pytest.mark.parametrize("how", ["crash", "close", "transfer"])
+def test_restarts_do_not_postpone_the_timer_of_a_quiet_group(how: str) -> None:
+    quiet = 65 if how == "crash" else 30  # only a crash needs the regular timestamps
+
+    async def story() -> None:
+        await lead(world, 1)
+        await world.node(1).execute(Timer.note(1000))
+        begun = (await world.node(1).status()).steady_time
+        await world.sleep(quiet)
+        for node in (3, 2, 1):
+            if node == 1 and how == "transfer":
+                await lead(world, 2)
+            await (world.node(node).close() if how == "close" else world.crash(node))
+            await world.start(node)
+            await world.sleep(1)
+        await world.node(1).execute(Timer.note())
+        assert (await world.node(1).status()).steady_time - begun > quiet - 6
+
+    with SimCluster(Timer) as world:
+        world.run(story())

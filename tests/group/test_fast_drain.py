@@ -26,7 +26,7 @@ class First(Script):
         self.runtime.cluster.versions.starting = False
         self.first.handle((), Mock())
         assert self.first.applier.fast_path
-        self.deliver = self.runtime._background.deliver = Mock()  # type: ignore[method-assign]
+        self.deliver = self.runtime._platform.background.deliver = Mock()  # type: ignore[method-assign]
 
     def now(self) -> int:
         return self.at

@@ -423,6 +423,7 @@ async def test_an_index_stays_right_under_faults(world: SimCluster) -> None:
         await world.sleep(0.1)
 
 
+@pytest.mark.usefixtures("replay_after_close")
 def test_a_node_restarts_from_a_checkpoint_with_shared_objects(load: Load, tmp_path: Path) -> None:
     for expected in ([[1]], [[1, 1]]):
         machine = load(WORKS["one list in two places"])

@@ -676,7 +676,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "checkpoint-of-states-apart",
         "16: a checkpoint is made while the state machines of a group have applied different instances",
-        "checkpoints/manager.py:_refusal",
+        "checkpoints/manager.py:refusal",
         "            if instance > applied:\n",
         "            if False:\n",
     ),

@@ -1,0 +1,158 @@
+"""Gives each small typed state a checkpoint when its node closes. The next start then replays no value, and may have other code.
+
+First the node proposes nothing more, and applies what is under way. So each value is in the checkpoint of the node that has
+proposed it. The checkpoints are written after the last instance. They replace neither the log nor a regular checkpoint.
+Like each checkpoint, they have the checksums that no record has yet. So the comparison goes on after the start (rule 19).
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import Final
+
+from paxos.checkpoints.checkpoint import CheckpointStore
+from paxos.checkpoints.progress import Copy
+from paxos.checkpoints.snapshot import Cut, Writing
+from paxos.errors import CheckpointFailed, error_repr, group_title
+from paxos.group.divergence import electorate
+from paxos.group.group import Group
+from paxos.group.leader_calls import propose_timestamp
+from paxos.logs import logger
+from paxos.members.member_table import true_from
+from paxos.tasks.background import Workers
+
+__all__ = ["SETTLE", "SETTLE_STEP", "Closing"]
+
+#: The longest wait for the values under way, and the time between two looks at them, in seconds.
+SETTLE = 2.0
+SETTLE_STEP: Final = 0.002
+#: The time limit for the checkpoints of all groups, in seconds.
+WRITE = 5.0
+#: A small state has at most this many bytes in a checkpoint, before the compression.
+SMALL = 16 << 20
+
+_LARGE: Final = f"the state has more than {SMALL >> 20} MiB"
+_LATE: Final = "the time for the checkpoints has ended"
+
+
+class _SmallCopy(Copy):
+    def took(self, size: int) -> None:
+        if self.taken + size > SMALL:
+            self.break_off(_LARGE)
+        super().took(size)
+
+
+class Closing:
+    """The close of one node. ``now()`` reads its clock in ns. ``kept`` is the number of regular checkpoints of a group."""
+
+    def __init__(self, now: Callable[[], int], workers: Workers, kept: int) -> None:
+        self._now = now
+        self._workers = workers
+        self._kept = kept
+        self._until: int | None = None
+        self._goals: dict[int, int] = {}  # by group: the instances that were chosen when its own proposals had ended
+
+    def settle(self, groups: Iterable[Group]) -> bool:
+        """Refuses new proposals. Returns whether the node may stop applying. Call this on the applying thread."""
+        if self._until is None:
+            self._until = self._now() + int(SETTLE * 1e9)
+        waits = False
+        for group in groups:
+            if not group.proposals.closing:
+                if group.agreed.due is not None:  # otherwise the timer could lose the time that it has waited
+                    propose_timestamp(group)
+                group.proposals.begin_close()
+            waits = waits or self._waits(group)
+        return not waits or self._now() >= self._until
+
+    def _waits(self, group: Group) -> bool:
+        applier, engine = group.applier, group.engine
+        if not (applier.machines.typed_in_memory or group.agreed.has_timers) or applier.stopped or applier.suspended:
+            return False
+        if (group.proposals.waiting or applier.unproven()) and _has_majority(group):
+            return True
+        # Other nodes may propose for ever, so the goal does not move.
+        return group.applied + 1 < self._goals.setdefault(group.id, engine.chosen())
+
+    def make_checkpoints(self, groups: Iterable[Group], seconds: float) -> None:
+        """Call this on any thread, after all other work of the groups has ended. Takes at most ``seconds``."""
+        due = sorted(filter(_needs_checkpoint, groups), key=lambda group: (group.id > 0, group.checkpoints.size))
+        left_out = {group: _obstacle(group) or _LATE for group in due}
+        copies = {group: _SmallCopy() for group in due if left_out[group] == _LATE}
+
+        def make(group: Group) -> None:
+            try:
+                self._write(group, copies[group])
+                left_out[group] = ""
+            except Exception as error:  # the log still has all values
+                left_out[group] = str(error) if isinstance(error, CheckpointFailed) else error_repr(error)
+
+        self._workers.run_all([partial(make, group) for group in copies], min(seconds, WRITE))
+        for copy in copies.values():
+            copy.break_off(_LATE)
+        _report(left_out)
+
+    def _write(self, group: Group, copy: Copy) -> None:
+        engine, applier = group.engine, group.applier
+        store = CheckpointStore(engine.files())  # that of the group reads nothing any more
+        end, members, older = applier.applied + 1, engine.membership(), store.list()
+        if older and older[0].instance >= end:
+            return  # a regular checkpoint has just been completed
+        if older and older[0].raw_size > SMALL:
+            raise CheckpointFailed(_LARGE)
+        if true_from(members) > end:
+            raise CheckpointFailed("a change of the members is under way")
+        assert applier.chain is not None
+        cut = Cut(end, applier.chain, bytes.fromhex(engine.node.signature()), members)
+        with Writing(store, cut, copy) as writing:
+            writing.take(applier.by_id)
+            manifest = writing.commit(at_close=True)
+        store.prove(manifest, copy.step)
+        # The log may begin at an earlier checkpoint of a close. Without that one, no replay could use the log.
+        first = engine.first_instance()
+        base = [each.instance for each in older if 0 < first <= each.instance][-1:]
+        regular = [each.instance for each in older if not each.at_close]
+        for instance in store.surplus(self._kept, (), base + regular):
+            store.remove(instance)
+
+
+def _has_majority(group: Group) -> bool:
+    if not group.engine.node.formed():
+        return False
+    (others, votes), up = electorate(group.engine), group.engine.node.peers()
+    return 2 * (sum([up.get(node, False) for node in others]) + votes) > len(others) + votes
+
+
+def _needs_checkpoint(group: Group) -> bool:
+    """Only a batch changes a state, and each batch has a timestamp. So an idle group needs nothing after each election."""
+    newest = group.checkpoints.newest
+    changed = group.agreed.times.stamped > newest if newest else group.applied >= 0
+    return changed and group.applier.machines.typed_in_memory and not group.state.tombstoned
+
+
+def _obstacle(group: Group) -> str | None:
+    applier = group.applier
+    if (why := group.checkpoints.refusal()) is not None:
+        return why
+    # A method on its own thread may have applied an instance after the group was closed, which `applied` does not count.
+    if applier.applying or group.checkpoints.pinned or group.agreed.times.stamped > applier.applied + 1:
+        return "a method of the state machine was still running"
+    if applier.suspended or applier.unproven():
+        return "its last results are not checked yet, or its code is not in force"
+    return None
+
+
+def _report(left_out: dict[Group, str]) -> None:
+    """Logs one line for each reason, because there may be thousands of groups."""
+    names: dict[str, list[str]] = {}
+    for group, why in left_out.items():
+        if why:
+            names.setdefault(why, []).append(group.name)
+    for why, (name, *more) in list(names.items())[:10]:
+        logger.log(
+            logging.INFO if why == _LARGE else logging.WARNING,
+            "the node closes without a new checkpoint of %s%s: %s. The next start replays the last values, and needs their code",
+            group_title(name), f" and of {len(more)} more groups" if more else "", why,
+        )  # fmt: skip
