@@ -186,7 +186,7 @@ class Code(NamedTuple):
 def _release(ledger: Any, *copies: Code) -> Code:
     """Returns new classes with these frozen copies. For a cluster, all classes from the same ``ledger`` are the same code."""
 
-    class Plain(ledger):
+    class Plain(ledger):  # type: ignore[misc]
         pass
 
     class WithThread(Plain):
