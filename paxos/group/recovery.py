@@ -117,16 +117,12 @@ class Recovery:
         return chosen
 
     def _no_checkpoint(self, first_instance: int) -> DamagedCheckpoint:
-        damaged = self._retention.damaged
+        damaged, stored = self._retention.damaged, self._machines.stored()
         return DamagedCheckpoint(
             f"the log begins at instance {first_instance}, but no checkpoint with the earlier instances verifies "
             f"({'damaged: ' + ', '.join(map(str, damaged)) if damaged else 'none is damaged'}). No "
             "other node has the data: restore a backup, or repair the disk"
-            + (
-                ". Keep this directory: its stored state may be newer than the backup"
-                if self._machines.stored()
-                else ""
-            )
+            + (". Keep this directory: its stored state may be newer than the backup" if stored else "")
         )
 
     def formed(self) -> None:
@@ -211,11 +207,8 @@ class Recovery:
         """Lets the replay go on with an older checkpoint, with the log, or with a checkpoint of another node."""
         self._retention.refuse(damaged, why)
         first_instance = self._engine.first_instance()
-        if (
-            self._engine.alone
-            and self._checkpoints.unapplied.end(max(self._checkpoints.newest, self._applier.applied + 1))
-            < first_instance
-        ):
+        covered = self._checkpoints.unapplied.end(max(self._checkpoints.newest, self._applier.applied + 1))
+        if self._engine.alone and covered < first_instance:
             self._applier.fail(self._no_checkpoint(first_instance))
         self._applier.suspend()
 

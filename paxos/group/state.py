@@ -176,8 +176,7 @@ class GroupState:
         """
         if (value := ALLOWED[self.value].get(change)) is None:
             return
-        if change in (Change.RETRY, Change.RESUME):
-            assert not self.differs
+        if change in (Change.RETRY, Change.RESUME) and not self.differs:  # a dropped group may differ, too
             self.cause, self.table_at = _NO_CAUSE, None
         elif cause.error is not None:
             self.cause = self.cause.then(cause)

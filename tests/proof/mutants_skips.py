@@ -53,6 +53,14 @@ SKIPS: Final[tuple[Mutant, ...]] = (
         hunt=RESCUE + "test_a_failed_node_continues_under_writes_with_a_checkpoint_of_another_node",
     ),
     Mutant(
+        "late-restore-ends-a-failure",
+        "17: a restore that began before the failure lets the group go on",
+        "group/state.py",
+        "State.FAILED: {Change.RETRY:",
+        "State.FAILED: {Change.RECOVER: State.RUNNING, Change.RETRY:",
+        hunt="test group/test_life_cycle.py::test_no_order_of_changes_lets_a_stopped_group_go_on_by_accident",
+    ),
+    Mutant(
         "differing-node-takes-a-checkpoint",
         "17: a failed node takes a checkpoint although its results differ",
         "group/state.py:fail",

@@ -1,0 +1,36 @@
+"""The life cycle of a group, under each order of changes."""
+
+from __future__ import annotations
+
+from itertools import product
+from types import SimpleNamespace
+from typing import Any
+
+from paxos.group.state import Change, GroupState
+
+FAILURES = Change.FAIL, Change.DIVERGE
+WAYS_BACK = Change.RETRY, Change.RESUME
+
+
+def test_no_order_of_changes_lets_a_stopped_group_go_on_by_accident() -> None:
+    """Rules 17, 19 and 41. A restore or a comparison may end at any time, also after the group has stopped."""
+    for changes in product((*FAILURES, *WAYS_BACK, Change.LOSE_STATE, Change.RECOVER, Change.DROP), repeat=4):
+        may_lead = [True]
+        engine: Any = SimpleNamespace(allow_leading=may_lead.append)
+        state, errors = GroupState(engine, 1, "", [0]), []
+        for count, change in enumerate(changes, 1):
+            diverged, dropped = Change.DIVERGE in changes[:count], Change.DROP in changes[:count]
+            if change in FAILURES:
+                errors.append(ValueError())
+                state.fail(errors[-1], "", count, differs=change is Change.DIVERGE)
+            else:
+                state.change(change)
+            if change in WAYS_BACK and not diverged and not (dropped and change is Change.RETRY):
+                errors.clear()
+            assert state.error is (errors[0] if errors else None), changes
+            assert (state.differs, state.tombstoned) == (diverged, dropped), changes
+            assert state.stopped == (bool(errors) or dropped) == (state.refusal() is not None) != state.serves, changes
+            assert (state.cause.resumes_from is not None) == (bool(errors) and not diverged), changes
+            assert may_lead[-1] == (not errors and not state.needs_checkpoint), changes
+        state.lead_as_last_resort(True)
+        assert may_lead[-1] == (not diverged and not state.needs_checkpoint), changes
