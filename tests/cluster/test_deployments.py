@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
+import logging
 import shutil
 import sys
 from collections.abc import Callable, Coroutine, Iterator
@@ -242,9 +243,10 @@ def test_code_that_is_not_in_force_is_logged_and_later_raises_an_alarm(
 
     async def story(bank: Service) -> None:
         await bank.at(1).execute(old.deposit(7))
+        logging.getLogger("paxos").setLevel(logging.WARNING)  # until the simulation ends
         await bank.deploy(new, 1)
         await bank.world.sleep(4)
-        assert "is not in force: it needs the new code on the nodes 2 and 3" in caplog.text
+        assert "is not in force: it needs the new code on nodes 2, 3" in caplog.text
         status = await bank.at(1).status()
         assert (status.held_back_by, status.alarms) == ((2, 3), {})
         await bank.deploy(new, 2, 3)
