@@ -77,8 +77,11 @@ class Definition:
         use = text_of(self.node).uses.get(node)
         return use is not None and (bool(use.imports) or use.path[0] not in self._outline.around(self._piece.holder))
 
-    def resolve(self, node: ast.AST) -> object:
-        """Returns the present value of such an expression. Returns None for a local variable, and if it is not known."""
+    def resolve(self, node: ast.AST, end: int | None = None) -> object:
+        """Returns the present value of such an expression. Returns None for a local variable, and if it is not known.
+
+        With ``end=-1``, returns the value of ``a.b`` for ``a.b.c``.
+        """
         if (use := text_of(self.node).uses.get(node)) is None:
             return None
         module, path = self._piece.module, use.path
@@ -89,6 +92,7 @@ class Definition:
                 with contextlib.suppress(ImportError):
                     __import__(path[0])
             names = ChainMap(home.names if home else sys.modules)
+        path = path[:end]
         value = names.get(path[0]) if path else None
         for name in path[1:]:
             static = inspect.getattr_static(value, name, None)  # a property of the user must not run
