@@ -57,7 +57,7 @@ RUNS: Counter[int] = Counter()
 
 
 def error_of(number: int) -> BaseException:
-    RUNS[number] += 1
+    RUNS[number] += 1  # paxos: allow
     error: BaseException = KINDS[number % len(KINDS)]("mine")
     return error
 

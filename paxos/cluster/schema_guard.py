@@ -18,6 +18,7 @@ from paxos.cluster.kinds import Kinds
 from paxos.errors import ConfigError, PaxosError, SchemaDiffers, UnknownVersion, kind_title, listed
 from paxos.group.group import Group
 from paxos.logs import logger
+from paxos.machine.mistakes import refusal_of
 from paxos.system.agreed import FIRST
 from paxos.system.records import Bind, Knows
 from paxos.system.schemas import BYTES, NO_SCHEMAS, Accepted, Code, Schemas, Stop
@@ -107,6 +108,20 @@ class SchemaChecks:
                 f"the schemas of the state machines have {size} bytes, but a value may have only {limit}. Raise the option "
                 "max_value on all nodes"
             )
+
+    def check_mistakes(self, *, joins: bool) -> None:
+        """Raises ConfigError if new code has one of the usual mistakes. Code that may be in force gets only a warning."""
+        # A node that joins, or one of a restored cluster, has not heard yet which code is in force.
+        knows = bool(self.heard.bound) or not (joins or self._logged)
+        for kind in self.codes:
+            if (refusal := self.mistakes(kind)) is not None:
+                if knows and not self.is_in_force(kind):
+                    raise refusal
+                logger.warning("%s", refusal)
+
+    def mistakes(self, kind: str) -> ConfigError | None:
+        """Returns the error for the usual mistakes in the live code of a kind, if it has some."""
+        return refusal_of(state.rules.owner for state in (self.codes[kind] or BYTES).states.values())
 
     def _check_open(self) -> None:
         for kind, code in self.codes.items():

@@ -58,6 +58,7 @@ class Versions:
     """The versions of all ``running`` groups of a node. Use it on the applying thread, except where a method says otherwise.
 
     ``kinds`` is the code of this node. ``wall()`` reads the wall clock in ns. ``automatic`` is the option auto_upgrade.
+    ``joins``: whether the node has the option join.
     """
 
     def __init__(
@@ -69,6 +70,7 @@ class Versions:
         wall: Callable[[], int],
         *,
         automatic: bool,
+        joins: bool,
     ) -> None:
         self._engine = first.engine
         self._first = first
@@ -81,6 +83,7 @@ class Versions:
         #: Whether ``continue_start`` must be called after the next events.
         self.starting = True
         self._automatic = automatic
+        self._joins = joins
         self._reports: dict[int, Report] = {}  # the newest answer of each node
         self._incarnation: str = self._engine.node.incarnation
         self._founds = not self.formed  # whether this process forms the cluster, and no value was chosen since
@@ -180,6 +183,7 @@ class Versions:
     def check_code(self) -> None:
         """Call this before the first group starts. Raises SchemaDiffers if the code does not fit the data directory."""
         self.schemas.check_code(self._row)
+        self.schemas.check_mistakes(joins=self._joins)
 
     def begin(self, first: Group) -> None:
         """Call this after the first group has restored its state, before the engine starts."""

@@ -149,8 +149,8 @@ class Flow:
                     }
                     home = homes.pop() if len(homes) == 1 else ""
                     return self._home_of(self, ["", *path]) if home == "state" else home
-                case ast.Attribute():
-                    node, path = node.value, [node.attr, *path]
+                case ast.Attribute(value=node, attr=name):
+                    path = [name, *path]
                 case ast.Subscript() if not (isinstance(node.slice, ast.Slice) and isinstance(node.ctx, ast.Load)):
                     node = node.value
                 case ast.Call(func=ast.Attribute(attr="get" | "setdefault" | "values" | "items") as method):
@@ -266,6 +266,8 @@ class Flow:
             case ast.Call(func=ast.Name(id="min" | "max")):  # the first one wins a tie; a tuple usually breaks ties
                 keys = [each.value for each in parent.keywords if each.arg == "key"]
                 return any(not isinstance(getattr(key, "body", None), ast.Tuple) for key in keys)
+            case ast.Call(func=ast.Name(id="sorted")):  # these keys have ties
+                return any(path_of(each.value)[-1:] in [("len",), ("count",), ("get",)] for each in parent.keywords)
         return called(parent) in _KEEP_ORDER and self._keeps_order(self.parents[node])
 
     def _keeps_order(self, node: ast.AST) -> bool:

@@ -242,7 +242,9 @@ class _Scan:
     # -- what is wrong
 
     def _in_query(self, flow: Flow, node: ast.AST) -> str | None:
-        changed = flow.changed_by(node)
+        changed, path = flow.changed_by(node), path_of(getattr(node, "func", node))
+        if isinstance(node, ast.Call) and len(path) == 3 and self._rules.hints.get(path[1]) is random.Random:
+            changed = None if path[2] == "getstate" else node.func  # a draw changes its generator
         return _QUERY if changed and flow.home(changed) == "state" and not _is_optional(flow, node) else None
 
     def _in_command(self, flow: Flow, node: ast.AST) -> str | None:

@@ -72,7 +72,15 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
     kinds.learn_all()
     first = running[0] = builder.first(table)
     tasks = Tasks(background, engine.now, first.guard.report)
-    versions = Versions(first, running, tasks, kinds, platform.wall_clock, automatic=options.auto_upgrade)
+    versions = Versions(
+        first,
+        running,
+        tasks,
+        kinds,
+        platform.wall_clock,
+        automatic=options.auto_upgrade,
+        joins=options.join is not None,
+    )
     files = DroppedFiles(engine, table, first.tasks, platform.directory)
     groups = Groups(engine, running, table, changes, builder, versions, files)
     cluster = Cluster(groups, versions, tasks, tuple(sorted(kinds.versions)), platform.addresses, platform.wall_clock)

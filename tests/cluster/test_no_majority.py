@@ -22,7 +22,7 @@ class Timestamps(paxos.Replicated):
         self.timestamps = []
 
     def now(self) -> float:
-        return next(CLOCK)
+        return next(CLOCK)  # paxos: allow
 
     @paxos.command
     def stamp(self) -> None:

@@ -1,31 +1,114 @@
-"""The scan refuses the usual mistakes, and nothing that works."""
+"""The scan refuses the usual mistakes in new code, and nothing that works."""
 
 from __future__ import annotations
 
+import ast
 import importlib
 import sys
+from collections.abc import Callable, Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
+import paxos
+from backups import SMALL
+from nodes import DEADLINE, Journal, book
+from paxos import recipes
 from paxos.machine.mistakes import mistakes_in
+from paxos.offline import Recovery, make_cluster
+from test_docs import TOP, examples
 
-PROGRAM = Path(__file__).with_name("mistakes.txt").read_text()
+Load = Callable[[str], Any]
 
 
-def test_exactly_the_marked_lines_are_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    (file := tmp_path / "careless.py").write_text(PROGRAM)
+@pytest.fixture
+def load(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Load]:
+    """Imports a text as a new module."""
+    names: list[str] = []
+
+    def imported(text: str) -> Any:
+        names.append(f"scanned_{len(names)}")
+        (tmp_path / f"{names[-1]}.py").write_text(text)
+        importlib.invalidate_caches()
+        return importlib.import_module(names[-1])
+
     monkeypatch.syspath_prepend(tmp_path)
-    try:
-        mistakes = mistakes_in(importlib.import_module("careless").App)
-    finally:
-        sys.modules.pop("careless", None)
-    wrong = []
-    for number, line in enumerate(PROGRAM.splitlines(), 1):
-        said, advice = (
-            " ".join(each for each in mistakes if each.startswith(f"{file}:{number}: ")),
-            line.partition("#! ")[2],
-        )
+    yield imported
+    for name in names:
+        sys.modules.pop(name, None)
+
+
+def test_exactly_the_marked_lines_are_refused(load: Load) -> None:
+    module, wrong = load(text := Path(__file__).with_name("mistakes.txt").read_text()), []
+    for number, line in enumerate(text.splitlines(), 1):
+        said = " ".join(each for each in mistakes_in(module.App) if each.startswith(f"{module.__file__}:{number}: "))
+        advice = line.partition("#! ")[2]
         if advice not in said or (said and not advice):
             wrong.append(f"{line.strip()}: {said}")
     assert not wrong, "\n".join(wrong)
+
+
+def definitions(text: str) -> str:
+    """Returns a program up to its last class with a base, without the statements that would run nodes."""
+    body = ast.parse(text).body
+    end = max((at + 1 for at, each in enumerate(body) if isinstance(each, ast.ClassDef) and each.bases), default=0)
+    kept = ast.Import | ast.ImportFrom | ast.ClassDef | ast.FunctionDef
+    return "\n".join(
+        ast.unparse(each) for each in body[:end] if isinstance(each, kept) or ast.unparse(each)[0].isupper()
+    )
+
+
+def test_no_class_of_the_pages_the_examples_and_the_recipes_is_refused(load: Load) -> None:
+    texts = [block.code for block in examples() if block.language == "python"]
+    texts += [file.read_text() for file in (TOP / "examples").glob("*.py")]
+    programs = {definitions(text) for text in texts if "Replicated" in text or "recipes" in text}
+    found = [each for module in (recipes, *map(load, programs)) for each in vars(module).values()]
+    classes = {each for each in found if isinstance(each, type) and issubclass(each, paxos.Replicated)}
+    assert len(classes) > 20
+    assert [mistake for each in classes for mistake in mistakes_in(each)] == []
+
+
+CLOCK = """
+import time, paxos
+class Clock(paxos.Replicated):
+    @paxos.command
+    def tick(self) -> bool:
+        return time.time() > 0
+"""
+REFUSAL = r"(?s)scanned_\d\.py:6: `time\.time\(\)` .* self\.paxos\.now.*# paxos: allow"
+
+
+def opened(path: Path, node: int = 1, **options: Any) -> paxos.SyncNode:
+    return paxos.SyncNode.open(path, node_id=node, **{"cluster": {node: book(1)[1]}} | SMALL | options)
+
+
+def test_new_code_is_refused_but_code_in_force_gets_a_warning(
+    load: Load, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    wrong, allowed = load(CLOCK).Clock, load(CLOCK.replace("> 0", "> 0  # paxos: allow")).Clock
+    for given in {"state_machine": wrong}, {"kinds": {"clock": lambda: wrong()}}:
+        with pytest.raises(paxos.ConfigError, match=REFUSAL):
+            opened(tmp_path / "1", **given)
+    with opened(tmp_path / "1", state_machine=allowed) as node:
+        node.execute(allowed.tick(), timeout=DEADLINE)
+    with pytest.raises(paxos.ConfigError, match=REFUSAL):
+        opened(tmp_path / "1", state_machine=load(CLOCK.replace("> 0", "> 1")).Clock)
+    with Recovery([tmp_path / "1"], copies=True) as recovery:
+        make_cluster(recovery, tmp_path / "new", [1])
+    with opened(tmp_path / "new/1", state_machine=wrong) as node:
+        assert node.execute(wrong.tick(), timeout=DEADLINE)
+    with opened(tmp_path / "1", state_machine=wrong, cluster=(at := book(1)), insecure=True):
+        opened(tmp_path / "2", 2, state_machine=wrong, join=at[1], insecure=True).close()
+    assert caplog.text.count("reads the clock") == 3
+
+
+def test_a_kind_that_open_could_not_refuse_gets_no_group(load: Load, tmp_path: Path) -> None:
+    with opened(tmp_path / "1", state_machine=Journal) as node:
+        for _ in range(2):
+            node.execute(b"a", timeout=DEADLINE)
+    with (
+        opened(tmp_path / "1", state_machine=Journal, kinds={"clock": load(CLOCK).Clock}) as node,
+        pytest.raises(paxos.ConfigError, match=REFUSAL),
+    ):
+        node.create_group("a", kind="clock", timeout=DEADLINE)
