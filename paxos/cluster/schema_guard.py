@@ -189,9 +189,7 @@ class SchemaChecks:
     def note_stop(self, group: Group) -> None:
         """Call this for a group that has failed. If its code is the cause, ``accept-code`` may replace this code."""
         agreed = group.agreed
-        if agreed.code.name and not (
-            isinstance(group.error, UnknownVersion) or group.state.differs or agreed.typed.stands_in
-        ):
+        if agreed.code.name and not (isinstance(group.error, UnknownVersion) or agreed.typed.stands_in):
             stop = Stop(agreed.in_force, agreed.typed.converting)
             if group.kind not in self._stopped_now or stop < self.heard.stopped[group.kind]:
                 self._stopped_now.add(group.kind)

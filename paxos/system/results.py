@@ -76,8 +76,8 @@ def _difference(own: Iterable[Checksums], others: Iterable[Checksums]) -> tuple[
 def ways_on(revision: int) -> str:
     """Returns what an operator can do after the code has changed."""
     return (
-        "If the code or its settings have changed, start the node with the old ones, or give the new rules a new version and "
-        f"keep the old rules. If you know that the change is harmless, give each node results_revision={revision + 1} together "
+        "If the code or its settings have changed, start the node with the old ones, and make the change as a new "
+        f"version. If you know that the change is harmless, give each node results_revision={revision + 1} together "
         "with the new code, and keep this option. See docs/how-to/checks.md"
     )
 

@@ -18,7 +18,7 @@ from click.testing import CliRunner
 
 import paxos
 from marks import proofs
-from nodes import DEADLINE, book
+from nodes import DEADLINE, Cluster, book, run, until
 from paxos.cli import admin
 from paxos.cluster import deployment
 from paxos.cluster.versions import Versions
@@ -501,6 +501,21 @@ def test_a_corrected_conversion_replaces_one_that_has_stopped_a_group(
     accept(tmp_path / "node")
     with opened(tmp_path / "node", release(0, IN_CENTS, (old, faulty)), "bank") as (node, _):
         assert [node.group(name).read(old.get(), timeout=DEADLINE) for name in "ab"] == [700, 800]
+
+
+def test_corrected_code_replaces_code_on_which_no_majority_agrees(release: Release, tmp_path: Path) -> None:
+    old, new = release("self.__hash__()"), release()
+
+    async def story(c: Cluster) -> None:
+        await c.nodes[1].execute(old.deposit(7), timeout=DEADLINE)
+        await until(lambda: all("diverged" in each.status().result().alarms for each in c.nodes.values()), "all stop")
+        for node in (1, 2, 3):
+            await c.stop(node)
+            accept(tmp_path / str(node))
+        await asyncio.gather(*[c.start(node, machine=new) for node in (1, 2, 3)])
+        assert await c.nodes[2].execute(new.deposit(1), timeout=DEADLINE) == 8
+
+    run(tmp_path, story, machine=old)
 
 
 def test_a_member_of_a_working_cluster_gets_no_leave(release: Release, tmp_path: Path) -> None:

@@ -13,6 +13,7 @@ from proof.mutants_agreed import AGREED
 from proof.mutants_campaign import CAMPAIGN
 from proof.mutants_clients import CLIENTS
 from proof.mutants_copies import COPIES
+from proof.mutants_deployments import DEPLOYMENTS
 from proof.mutants_dict import DICT
 from proof.mutants_disk import DISK
 from proof.mutants_events import EVENTS
@@ -702,6 +703,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     *SKIPS,
     *AGREED,
     *CLIENTS,
+    *DEPLOYMENTS,
     *DICT,
     *QUEUE,
     *EVENTS,
