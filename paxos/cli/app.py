@@ -14,7 +14,7 @@ from paxos.cli.output import complain
 
 #: Each subcommand is the object ``command`` in the module with its name.
 SUBCOMMANDS: Final = (
-    "admin", "backup", "bench", "certs", "demo", "doctor", "inspect", "member", "recover", "run", "sim",
+    "admin", "backup", "bench", "certs", "demo", "doctor", "freeze", "inspect", "member", "recover", "run", "sim",
     "sql", "status",
 )  # fmt: skip
 
@@ -23,6 +23,7 @@ Examples:
   paxos demo
   paxos doctor -c node.toml --node-id 1
   paxos run node.toml --node-id 1
+  paxos freeze -c node.toml
   paxos status -c node.toml
   paxos sql shop "select count(*) from orders" -c node.toml
   paxos inspect state -c node.toml

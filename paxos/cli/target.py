@@ -134,13 +134,14 @@ class Target:
 def at_option(command: Callable[..., Any]) -> Callable[..., Any]:
     """Adds ``-c``, ``--at`` and the options to log in. The command gets a :class:`Target` as ``at``.
 
-    If the command also has ``--path`` or ``--backup``, and the user gives one of them instead, ``at`` is None.
+    If the command also has ``--path`` or ``--backup``, and the user gives one of them instead, ``at`` is None. The same
+    holds if it has ``--prune``, and the user does not give that.
     """
 
     @functools.wraps(command)
     def run(at: str | None, **given: Any) -> Any:
         login = {name: given.pop(name) for name in _OPTIONS}
-        offline = at is None and (given.get("path") or given.get("backup"))
+        offline = at is None and (given.get("path") or given.get("backup") or given.get("prune") is False)
         return command(at=None if offline else _target(at, **login), **given)
 
     for name, text in reversed(_OPTIONS.items()):

@@ -280,7 +280,9 @@ cdef class Answerer:
             except Unstorable as error:
                 outcome = _outcomes.of_query(result, error, self.results)
         except BaseException as error:
-            if method is not None or ends_process(error) or isinstance(error, DamagedState):
+            if ends_process(error) or isinstance(error, DamagedState):
+                raise
+            if method is not None and isinstance(machine, method.owner):    # a frozen copy has other classes than its caller
                 raise
             outcome = _outcomes.raised_by_query(error, self.results)
         finally:

@@ -14,7 +14,6 @@ from paxos.codec.classes import type_name
 from paxos.codec.errors import Malformed, Unavailable
 from paxos.errors import InvalidValue
 from paxos.machine._calls import ANSWERING, MethodOrMaker, Query
-from paxos.machine.frozen import KEPT, copies_of
 from paxos.machine.methods import Declaration, Method
 from paxos.machine.rules import rules_of
 from paxos.machine.statemachine import NoMachine, StateMachine, command_check
@@ -125,12 +124,16 @@ class QueryMethod(_Descriptor[S, P, R]):
 
 
 def _with_copies(owner: type) -> Iterator[type]:
+    from paxos.machine.frozen import copies_of  # a client need not load the analysis of code
+
     yield owner
     yield from (copy.load() for copy in reversed(copies_of(owner)))
 
 
 def classes_of(owner: type) -> list[type]:
     """Returns a class, and then its earlier releases that callers in this process may use, as in the simulator."""
+    from paxos.machine.frozen import KEPT
+
     return [owner, *KEPT.get(owner, ())]
 
 

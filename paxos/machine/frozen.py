@@ -1,17 +1,44 @@
-"""Finds and loads the frozen copies of a class, which ``paxos freeze`` has written into the user's source tree."""
+"""Finds and loads the frozen copies of a class, which ``paxos freeze`` has written into the user's source tree.
+
+A copy is a package such as ``shop/paxos_frozen/shop_0003``. Its ``__init__.py`` has the :class:`Facts`. Below it are the user's
+modules under their own names, with relative imports. The copies whose names differ only in the number are a *series*.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+import ast
+import functools
+import importlib
+import importlib.abc
+import importlib.util
+import re
+import sys
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final
+from importlib.machinery import ModuleSpec
+from pathlib import Path
+from types import ModuleType
+from typing import Final, cast
 
-from paxos.machine.source import source_of
+import msgspec
 
-__all__ = ["KEPT", "Copy", "copies_of"]
+from paxos.codec.caching import cached
+from paxos.errors import ConfigError, error_text
+from paxos.machine.imported import FROZEN, home_of, is_standard
+from paxos.machine.rules import rules_of
+from paxos.machine.source import checksum_of, source_of
+from paxos.machine.syntax import says_nothing, text_of
+
+__all__ = [
+    "INIT", "KEPT", "Copy", "Facts", "Package", "copies_of", "folder_of", "packages_in", "series_of",
+    "text_checksum",
+]  # fmt: skip
 
 #: Classes in memory that count as copies of a class, the oldest first. The simulator and tests fill it.
 KEPT: Final[dict[type, tuple[type, ...]]] = {}
+INIT: Final = "__init__.py"
+_FOLDER: Final = "paxos_frozen"
+_RESTORE: Final = "Restore it from your version control. Or delete it, and make it again with `paxos freeze --from`"
 
 
 @dataclass(frozen=True)
@@ -25,11 +52,171 @@ class Copy:
     """Returns the class, and always the same one. Raises ConfigError."""
 
 
+class Facts(msgspec.Struct, frozen=True, rename="upper"):
+    """What a node must know of a copy before it loads it."""
+
+    module: str
+    name: str
+    commands: list[str]
+    imports: list[str]
+    """The modules that fill tables of other modules, in the order of their imports."""
+    checksum: str
+    conversion: str
+    text: str
+    """See :func:`text_checksum`."""
+
+
+def text_checksum(files: Mapping[str, bytes]) -> str:
+    """Returns a checksum of all statements of a copy, also of its queries. No formatter changes it."""
+    found = set()
+    for path in files.keys() - {INIT}:
+        tree = ast.parse(files[path], path)
+        for node in ast.walk(tree):
+            if isinstance(node, ast.Import | ast.ImportFrom):
+                origin = getattr(node, "level", 0), getattr(node, "module", "")
+                found |= {ascii((path, origin, each.name, each.asname)) for each in node.names}
+        for node in tree.body:
+            if not says_nothing(node):
+                words = [each if isinstance(each, str) else ".".join(each.path) for each in text_of(node).words]
+                found.add(checksum_of([path, *words]))
+    return checksum_of(sorted(found))
+
+
+class Package(importlib.abc.SourceLoader):
+    """The ``files`` of a copy, by their paths in its ``folder``. Raises ConfigError.
+
+    It imports them from memory, because a deployment may replace the folder while the node runs.
+    """
+
+    def __init__(self, folder: Path, files: Mapping[str, bytes]) -> None:
+        self.folder, self.files = folder, files
+        self.series, _, number = folder.name.rpartition("_")
+        self.number = int(number)
+        self._top = FROZEN + checksum_of([ascii((folder, sorted(files.items())))])
+        try:
+            lines = [each for each in ast.parse(files[INIT]).body if isinstance(each, ast.Assign)]
+            self.facts = msgspec.convert(
+                {ast.unparse(each.targets[0]): ast.literal_eval(each.value) for each in lines}, Facts
+            )
+        except (KeyError, SyntaxError, ValueError) as error:
+            raise ConfigError(f"the frozen copy {folder} has no valid {INIT}: {error}. {_RESTORE}") from None
+
+    def run(self) -> type:
+        """Imports the copy without any check, and returns its class. Raises whatever its code raises."""
+        if self._top not in sys.modules:
+            sys.meta_path.insert(0, self)
+        modules = [importlib.import_module(f"{self._top}.{name}") for name in (*self.facts.imports, self.facts.module)]
+        return cast("type", getattr(modules[-1], self.facts.name))
+
+    @cached
+    def load(self) -> type:
+        """Returns the class. Raises ConfigError."""
+        try:
+            if text_checksum(self.files) == self.facts.text:
+                source = source_of(kind := self.run())
+                if (source.checksum, source.conversion) == (self.facts.checksum, self.facts.conversion):
+                    return kind
+        except Exception as error:
+            advice = "Install the libraries that it needs" if isinstance(error, ImportError) else _RESTORE
+            raise ConfigError(
+                f"the frozen copy {self.folder} cannot be loaded: {error_text(error)}. {advice}"
+            ) from error
+        raise ConfigError(f"the frozen copy {self.folder} was edited, or lacks a file. {_RESTORE}")
+
+    # -- importlib calls these methods
+
+    def _path(self, module: str) -> str | None:
+        top, *parts = module.split(".")
+        paths = ("/".join([*parts, INIT]), "/".join(parts) + ".py") if top == self._top else ()
+        return next((each for each in paths if each in self.files), None)
+
+    def find_spec(self, fullname: str, path: object = None, target: object = None) -> ModuleSpec | None:
+        spec = importlib.util.spec_from_loader(fullname, self) if self._path(fullname) else None
+        if spec is not None and spec.submodule_search_locations:
+            spec.submodule_search_locations.clear()  # no other finder may add a file from the disk
+        return spec
+
+    def get_filename(self, fullname: str) -> str:
+        return f"{self.folder}/{self._path(fullname)}"
+
+    def get_data(self, path: str) -> bytes:
+        return self.files[path.removeprefix(f"{self.folder}/")]
+
+    def exec_module(self, module: ModuleType) -> None:
+        vars(module)["__getattr__"] = functools.partial(self._submodule, module.__name__)
+        super().exec_module(module)
+
+    def _submodule(self, package: str, name: str) -> ModuleType:
+        """``import shop.fees`` has no relative form. So a copy imports only ``shop``, and gets ``fees`` at its first use."""
+        if not self._path(f"{package}.{name}"):
+            raise AttributeError(f"{self.get_filename(package)} has no {name}")
+        return importlib.import_module(f"{package}.{name}")
+
+
+def folder_of(owner: type) -> Path | None:
+    """Returns the folder for the copies of a class: in its top package, or else beside its module."""
+    file = home_of(owner)
+    if not file.path or is_standard(owner.__module__) or file.name.startswith(FROZEN):
+        return None
+    # The folders decide, not the name of the module: a file of a package may run as a script.
+    folders = Path(file.path).absolute().parents
+    depth = max(0, file.name.count(".") + ("__path__" in file.names) - 1)
+    while file.spec is None and all((each / INIT).exists() for each in folders[depth : depth + 2]):
+        depth += 1
+    return folders[min(depth, len(folders) - 1)] / _FOLDER
+
+
+def packages_in(folder: Path) -> list[Package]:
+    """Reads the copies of all classes in a folder, the oldest first. Raises ConfigError."""
+    found = []
+    for each in sorted(folder.glob("*_[0-9][0-9][0-9][0-9]")):
+        try:
+            files = {path.relative_to(each).as_posix(): path.read_bytes() for path in each.rglob("[!.]*.py")}
+        except OSError as error:
+            raise ConfigError(f"the frozen copy {each} cannot be read: {error}") from None
+        if files:  # git leaves a __pycache__ behind
+            found.append(Package(each, files))
+    return found
+
+
+def series_of(owner: type, packages: Sequence[Package]) -> list[Package]:
+    """Returns the copies of a class. After a rename or a move, these are the copies of the most similar class that is gone.
+
+    A wrong choice runs no wrong code, because a node takes a copy only by its checksum.
+    """
+    file, commands = home_of(owner), rules_of(owner).commands.methods.keys()
+
+    def likeness(package: Package) -> float:
+        facts = package.facts
+        place = package.folder.parent.parent.joinpath(*facts.module.split(".")[1:])
+        paths = [place / INIT, place.with_suffix(".py") if "." in facts.module else place / f"{facts.module}.py"]
+        if facts.name == owner.__name__ and (facts.module == file.name or Path(file.path).absolute() in paths):
+            return 3
+        if any(
+            each.is_file() and re.search(rf"(?m)^class {facts.name}\b".encode(), each.read_bytes()) for each in paths
+        ):
+            return 0
+        return (facts.name == owner.__name__) + len(commands & facts.commands) / max(1, len(facts.commands))
+
+    best = max({each.series: each for each in packages}.values(), key=likeness, default=None)
+    return [each for each in packages if each.series == best.series] if best and likeness(best) >= 0.5 else []
+
+
+@cached
+def _on_disk(owner: type) -> list[Copy]:
+    packages = packages_in(folder) if (folder := folder_of(owner)) else []
+    # The nodes may have run a base of this class before.
+    bases = {(home_of(base).name, base.__name__) for base in owner.__mro__[1:]} if packages else set()
+    own = series_of(owner, packages) if packages else []
+    found = [each for each in packages if (each.facts.module, each.facts.name) in bases and each not in own] + own
+    return [Copy(each.folder.name, each.facts.checksum, each.facts.conversion, each.load) for each in found]
+
+
 def _kept(kind: type) -> Copy:
     source = source_of(kind)
     return Copy(kind.__name__, source.checksum, source.conversion, lambda: kind)
 
 
 def copies_of(owner: type) -> Sequence[Copy]:
-    """Returns the copies of a class, the oldest first. It imports none of them."""
-    return [*map(_kept, KEPT.get(owner, ()))]
+    """Returns the copies of a class, the oldest first. The first call reads their files, but imports none. Raises ConfigError."""
+    return [*_on_disk(owner), *map(_kept, KEPT.get(owner, ()))]

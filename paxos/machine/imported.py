@@ -17,7 +17,18 @@ from typing import Any, Final
 
 from paxos.errors import ConfigError
 
-__all__ = ["FROZEN", "File", "file_of", "files_at", "is_installed", "is_standard", "loaded_files", "note_files"]
+__all__ = [
+    "FROZEN",
+    "File",
+    "file_of",
+    "files_at",
+    "home_of",
+    "is_installed",
+    "is_standard",
+    "loaded_files",
+    "note_files",
+    "original",
+]
 
 #: The names of the modules of a frozen copy begin with this. After the first dot follows the name of the original.
 FROZEN: Final = "_paxos_frozen_"
@@ -35,6 +46,8 @@ class File:
         self.name: str = name
         if name in ("__main__", "__mp_main__"):
             self.name = self.spec.name if self.spec else Path(self.path).stem or name
+        #: Whether its import had ended before anybody looked at the file.
+        self.noted_late = self.spec is not None and name == self.name and not getattr(self.spec, "_initializing", True)
         self._stamp = self._present_stamp()
         self._data: bytes | None = None
 
@@ -85,6 +98,11 @@ def file_of(name: str) -> File:
     return file
 
 
+def original(module: str) -> str:
+    """Returns the name that a module of a frozen copy had in the user's code. Any other name stays."""
+    return module.partition(".")[2] if module.startswith(FROZEN) else module
+
+
 def is_standard(module: str) -> bool:
     """Whether a module belongs to Python or to this library."""
     top = module.partition(".")[0]
@@ -118,3 +136,8 @@ def note_files(kind: type) -> None:
 def files_at(kind: type) -> Mapping[str, File]:
     """Returns the files that were noted for a class, by the names of their modules."""
     return _noted.get(kind, {})
+
+
+def home_of(kind: type) -> File:
+    """Returns the file that has defined a class."""
+    return files_at(kind).get(kind.__module__) or file_of(kind.__module__)

@@ -19,6 +19,7 @@ from paxos.codec.errors import Malformed, Unavailable, Unknown, Unstorable
 from paxos.codec.table import Table
 from paxos.codec.texts import path_to
 from paxos.errors import Applied, EventRefused, VersionRefused, error_text
+from paxos.machine.imported import FROZEN, is_standard, original
 
 __all__ = [
     "compared",
@@ -121,7 +122,9 @@ def _parts(error: BaseException, table: Table, levels: int) -> tuple[object, ...
         except Unstorable:
             return table.encode_result(error_text(value) if isinstance(value, BaseException) else _shown(value), False)
 
-    classes = [(kind.__module__, type_name(kind)) for kind in type(error).__mro__ if issubclass(kind, BaseException)]
+    classes = [
+        (original(kind.__module__), type_name(kind)) for kind in type(error).__mro__ if issubclass(kind, BaseException)
+    ]
     attributes = dict(vars(error))
     for name, slot in _slots(type(error)).items():
         if slot.__objclass__ is AttributeError and name == "obj":  # Python puts it there, and it may be the whole state
@@ -229,7 +232,11 @@ def _are_parts(parts: Any, levels: int, seen: set[int]) -> bool:
 def _family(classes: Iterable[type[BaseException]]) -> Iterator[type[BaseException]]:
     for kind in classes:
         yield kind
-        yield from _family(kind.__subclasses__())
+        # A caller gets the classes of the live code, unless it has made its call with a frozen class.
+        is_frozen = str(kind.__module__).startswith(FROZEN)
+        yield from _family(
+            each for each in kind.__subclasses__() if is_frozen or not str(each.__module__).startswith(FROZEN)
+        )
 
 
 def _may_be(kind: type[BaseException], module: str) -> bool:
@@ -237,11 +244,19 @@ def _may_be(kind: type[BaseException], module: str) -> bool:
     if issubclass(kind, SystemExit | KeyboardInterrupt | _NoResult):
         return False
     own = str(kind.__module__)
+    if own.partition(".")[0] == module.partition(".")[0] and not is_standard(own):
+        return True  # another release of the user's package may have the class in another module
     # The script of one process may be a module of the other.
     return own == module or any(
         script in _MAIN and other.partition(".")[0] not in sys.stdlib_module_names - {*_MAIN}
         for script, other in ((own, module), (module, own))
     )
+
+
+def _is_replaced(kind: type) -> bool:
+    """Whether the module of a class is gone, or was imported again and has another class under its name."""
+    module = sys.modules.get(kind.__module__)
+    return module is None or getattr(module, kind.__qualname__, kind) is not kind
 
 
 def _exception(parts: Any, tables: Sequence[Table], declared: Sequence[type[BaseException]] | None) -> BaseException:
@@ -263,7 +278,7 @@ def _exception(parts: Any, tables: Sequence[Table], declared: Sequence[type[Base
     family = [*_family([BaseException] if declared is None else declared)]
     for index, (module, name) in enumerate(classes):
         named = [kind for kind in family if type_name(kind) == name and (declared is not None or _may_be(kind, module))]
-        for kind in sorted(named, key=lambda kind: kind.__module__ != module):
+        for kind in sorted(named, key=lambda kind: (_is_replaced(kind), kind.__module__ != module)):
             try:
                 return _made(
                     kind, arguments if index == 0 else [text], {key: value(each) for key, each in attributes.items()}

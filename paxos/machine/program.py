@@ -3,24 +3,41 @@
 from __future__ import annotations
 
 import ast
+import contextlib
 import importlib
+import importlib.machinery
 import importlib.util
 import inspect
+import itertools
 import json
 import logging
+import re
 import sys
 import urllib.parse
 import warnings
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Final, NamedTuple
+from types import CodeType, FunctionType
+from typing import Any, Final, NamedTuple
 
 from paxos.codec.caching import cached
 from paxos.errors import ConfigError, error_text
-from paxos.machine.imported import FROZEN, File, file_of, files_at, is_installed, is_standard, loaded_files
+from paxos.kernel import process_start
+from paxos.machine.imported import (
+    FROZEN,
+    File,
+    file_of,
+    files_at,
+    home_of,
+    is_installed,
+    is_standard,
+    loaded_files,
+    original,
+)
+from paxos.machine.methods import Declaration
 from paxos.machine.syntax import FUNCTIONS, Import, Use, bindings, effects_of
 
-__all__ = ["Module", "Program", "Target", "Trail"]
+__all__ = ["Module", "Program", "Target", "Trail", "functions_in"]
 
 _CONSTRUCTORS: Final = ("__new__", "__init__", "__post_init__", "__call__")
 
@@ -44,6 +61,32 @@ class Module:
         for statement in self.body:
             for name, how in bindings(statement):
                 self.bound.setdefault(name, []).append((statement, how))
+        is_plain = type(self.names.get("__loader__")) is importlib.machinery.SourceFileLoader
+        if is_plain and data and file.noted_late and _is_young(Path(file.path)) and not self._fits_process():
+            raise file.replaced()
+
+    def _fits_process(self) -> bool:
+        """Whether the source fits what the import has left: the cached bytecode, the functions and the plain constants."""
+        with contextlib.suppress(OSError):  # Python may keep no bytecode
+            head = Path(importlib.util.cache_from_source(self.file.path)).read_bytes()[4:12]
+            has_time = head[:4] == bytes(4) and not sys.dont_write_bytecode
+            if has_time and int.from_bytes(head[4:], "little") != int(Path(self.file.path).stat().st_mtime):
+                return False
+        codes = [compile(ast.Module(self.body, []), self.file.path, "exec", dont_inherit=True)]
+        for code in codes:
+            codes += [each for each in code.co_consts if isinstance(each, CodeType)]
+        for name, value in [*self.names.items()]:
+            if any(
+                each.__code__.co_filename == self.file.path and each.__code__ not in codes
+                for each in functions_in(value)
+            ):
+                return False
+            match self.defining(name):
+                case [ast.Assign([ast.Name()], ast.Constant(written)) | ast.AnnAssign(value=ast.Constant(written))]:
+                    is_constant = len(self.bound[name]) == 1 and not re.search(rf"\bglobal\b.*\b{name}\b", self.text)
+                    if is_constant and type(written) is type(value) and written != value:
+                        return False
+        return True
 
     def defining(self, name: str) -> list[ast.stmt]:
         """Returns the statements that bind a name, without plain imports."""
@@ -63,6 +106,26 @@ class Module:
                 (*way, each) for way in found for part in ast.iter_child_nodes(way[-1]) for each in _named(part, name)
             ]
         return found
+
+
+def _is_young(path: Path) -> bool:
+    """Whether a file, or a link on its path, was written while this process ran."""
+    try:
+        return (
+            max(each.lstat().st_ctime_ns for each in (path, *filter(Path.is_symlink, path.parents))) > process_start()
+        )
+    except OSError:
+        return True
+
+
+def functions_in(value: Any) -> Iterator[FunctionType]:
+    """Yields the functions in the body of a class, or behind a decorated function."""
+    # isinstance() would wake a lazy proxy.
+    for each in [*vars(value).values()] if issubclass(type(value), type) else [value]:
+        while issubclass(type(each), Declaration | FunctionType | staticmethod | classmethod | property):
+            if isinstance(each, FunctionType):
+                yield each
+            each = each.fget if isinstance(each, property) else getattr(each, "__wrapped__", None)
 
 
 def _named(node: ast.AST, name: str) -> list[ast.AST]:
@@ -95,10 +158,11 @@ class Program:
 
     def __init__(self, owner: type) -> None:
         self._noted = files_at(owner)
-        self._home = self._noted.get(owner.__module__) or file_of(owner.__module__)
-        self._own: dict[str, bool] = {}
+        self._home = home_of(owner)
+        self._own = {owner.__module__.partition(".")[0]: not is_standard(owner.__module__)}  # it may be __main__
         self._changes: dict[Module, dict[Target, list[ast.stmt]]] = {}
         self._loaded: list[File] = []
+        self._fillers: dict[tuple[Module, str], list[Module]] = {}
 
     def is_own(self, name: str) -> bool:
         """Whether a module is the user's. The answer is the same in a checkout and after an installation."""
@@ -134,13 +198,27 @@ class Program:
         if self._file(name) is None:
             try:
                 importlib.import_module(name)
+                self._loaded, self._fillers = [], {}
             except ImportError:  # the code may expect that
                 return None
             except Exception as error:
                 raise ConfigError(f"the state machine uses {name}, whose import fails: {error_text(error)}") from error
         return _module(self._file(name) or file_of(name))
 
+    def run_import(self, module: Module, how: Import) -> None:
+        """Imports a module of the user that a function would import later. It may fill a table."""
+        if isinstance(how.statement, ast.Import):
+            self.module(how.alias.name)
+        elif how.alias.name != "*":
+            self._imported(module, how, ("",), set(), ())
+
     # -- names
+
+    def all_names(self, module: Module) -> list[str]:
+        """Returns the global names that the source of a module binds."""
+        stars = [how for _, how in module.bound.get("*", ()) if how]
+        brought = {name for name in [*module.names] for star in stars if self._brings(module, star, name)}
+        return sorted(module.bound.keys() - {"*"} | brought)
 
     def resolve(self, module: Module, use: Use, trail: Trail) -> list[Target]:
         """Returns all that a name may stand for. Adds the imports on the way to ``trail``."""
@@ -170,7 +248,7 @@ class Program:
         else:
             name, path = how.alias.name if how.alias.asname else path[0], path[1:]
         if (inner := self.module(name)) is None:
-            return [Target(None, (*name.split("."), *path))]
+            return [Target(None, (*filter(None, original(name).split(".")), *path))]
         while path:
             if found := self._global(inner, path, trail, way):
                 return found
@@ -199,7 +277,10 @@ class Program:
         seen.add((node, calls))
         for verb, use, arguments in effects_of(node, calls):
             for home, path in self._globals(module, use):
-                if verb == "assigns" or (verb == "may change" and _can_change(home.names.get(path[0]))):
+                value = home.names.get(path[0])
+                if verb != "assigns" and isinstance(inspect.getattr_static(value, path[-1], None), Declaration):
+                    continue  # `Counter.add(1)` only makes a command
+                if verb == "assigns" or (verb == "may change" and _can_change(value, path[1:])):
                     yield Target(home, path[:1])
                 elif verb != "may change":
                     for function in _called(home, path):
@@ -226,11 +307,13 @@ class Program:
         value = module.names.get(name)
         if not _is_table(value) and not (isinstance(value, type) and _has_table(value)):
             return []
-        ways = [value, sys.modules.get(module.name), sys.modules.get(module.name.partition(".")[0])]
+        if (module, name) in self._fillers:
+            return self._fillers[module, name]
+        ways = [value, *map(sys.modules.get, itertools.accumulate(module.name.split("."), "{}.{}".format))]
         ways += [module.names.get(each) for each in _mentioning(module, name)]
         wanted = {id(each) for each in ways if each is not None}
         files = [each for each in self.loaded() if not wanted.isdisjoint(map(id, [*each.names.values()]))]
-        return [found for each in files if (found := self.module(each.name))]
+        return self._fillers.setdefault((module, name), [found for each in files if (found := self.module(each.name))])
 
 
 @cached
@@ -261,7 +344,9 @@ def _mentioning(module: Module, name: str) -> set[str]:
     return found
 
 
-def _can_change(value: object) -> bool:
+def _can_change(value: object, attributes: tuple[str, ...]) -> bool:
+    if isinstance(value, type) or inspect.isfunction(value):
+        return bool(attributes)  # not `Order().save()`
     return not isinstance(value, logging.Logger | str | bytes | int | float | None)
 
 
@@ -274,7 +359,8 @@ def _is_table(value: object) -> bool:
 
 
 def _has_table(kind: type) -> bool:
-    return any(isinstance(each, dict | list | set) and not name.endswith("_") for name, each in vars(kind).items())
+    own = [each for name, each in vars(kind).items() if not name.endswith(("_", "model_config", "_field_defaults"))]
+    return any(isinstance(each, dict | list | set) for each in own)
 
 
 # -- distributions

@@ -21,7 +21,6 @@ from paxos.codec.texts import exact
 from paxos.hints import annotated_names
 from paxos.machine.changes import notes
 from paxos.machine.inspection import of_library
-from paxos.machine.source import source_of
 from paxos.machine.state import State
 from paxos.machine.statemachine import StateMachine
 
@@ -56,6 +55,8 @@ _UNANNOTATED: Final = "not annotated"
 @cached
 def schema_of(state: State) -> Schema:
     """Returns the schema of the class that has this state."""
+    from paxos.machine.source import source_of  # a client need not load the analysis of code
+
     owner: Any = state.rules.owner
     places, source, apart = dict(_places(state)), source_of(owner), set(_library_places(state))
     recipes = [base.__name__ for base in owner.__mro__ if of_library(base) and _is_named_base(base, owner)]

@@ -24,11 +24,11 @@ from paxos.codec.classes import is_foreign, type_name
 from paxos.hints import is_type
 from paxos.machine.imported import files_at, is_standard
 from paxos.machine.methods import Declaration
-from paxos.machine.program import Module, Program, Target, Trail
+from paxos.machine.program import Module, Program, Target, Trail, functions_in
 from paxos.machine.rules import CONVERT, rules_of, subclasses
 from paxos.machine.syntax import FUNCTIONS, Use, bindings, in_order, is_plain_method, lines_of, locals_of, text_of
 
-__all__ = ["ROOTS", "Definition", "Reach", "Source", "reached", "source_of"]
+__all__ = ["ROOTS", "Definition", "Reach", "Source", "checksum_of", "reached", "source_of"]
 
 #: Where the library enters the code. "hook" includes ``wake``. "class" is the rest of the class body, with the classes of the
 #: state, the arguments and the events.
@@ -101,15 +101,6 @@ class Definition:
         return value
 
 
-def _functions(value: object) -> Iterator[FunctionType]:
-    """Yields the functions in the body of a class, or behind a decorated function."""
-    for each in [*vars(value).values()] if isinstance(value, type) else [value]:
-        while isinstance(each, Declaration | FunctionType | staticmethod | classmethod | property):
-            if isinstance(each, FunctionType):
-                yield each
-            each = each.fget if isinstance(each, property) else getattr(each, "__wrapped__", None)
-
-
 @cached
 def _head(node: ast.ClassDef) -> ast.ClassDef:
     """Returns the decorators and the bases of a class."""
@@ -163,7 +154,7 @@ class _Outline:
         is_loaded = name in sys.modules or name in files_at(self.owner)
         if not is_loaded or (module := self.program.module(name)) is None:
             return []
-        own = [each for each in _functions(value) if each.__code__.co_qualname.startswith(qualified)]
+        own = [each for each in functions_in(value) if each.__code__.co_qualname.startswith(qualified)]
         if own and not any(each.__globals__ is module.names for each in own):  # exec has made it
             return []
         ways = [way for way in module.find(qualified) if isinstance(way[-1], ast.ClassDef) == isinstance(value, type)]
@@ -205,8 +196,9 @@ class Reach:
         self.trail: Trail = set()
         self._taken: Counter[str] = Counter()
         self._waiting: deque[Piece] = deque()
-        self._modules: dict[Module, None] = {}
-        self._whole: set[Module] = set()
+        self._modules: set[Module] = set()
+        #: The modules that the code uses as objects.
+        self.whole: set[Module] = set()
         self._of_self: set[str] = set()
         self._attributes: set[str] = set()
         # Nobody knows what an unknown base does with the object.
@@ -231,7 +223,7 @@ class Reach:
         for piece in pieces:
             if piece not in self.words:
                 self.words[piece] = []
-                self._modules[piece.module] = None
+                self._modules.add(piece.module)
                 self._waiting.append(piece)
 
     def _settle(self) -> None:
@@ -249,6 +241,8 @@ class Reach:
 
     def _read(self, piece: Piece) -> None:
         text = text_of(piece.node)
+        for how in text.imports:
+            self.program.run_import(piece.module, how)
         self.words[piece] = [each if isinstance(each, str) else self._use(piece, each) for each in text.words]
         for name in text.quoted:
             if is_type(piece.module.names.get(name)):
@@ -319,13 +313,13 @@ class Reach:
                     break
             else:
                 self._label(key, name, [Piece(module, each) for each in statements])
-            self._modules |= dict.fromkeys([module, *self.program.may_fill(module, name)])
+            self._modules.add(module)
         return self.labels[key]
 
     def _add_module(self, module: Module) -> None:
-        if module not in self._whole:
-            self._whole.add(module)
-            for name in sorted(module.bound.keys() - {"*"}):
+        if module not in self.whole:
+            self.whole.add(module)
+            for name in self.program.all_names(module):
                 self._use(Piece(module, module.body[0]), Use((name,)))
 
     def _object(self, value: type | FunctionType) -> str:
@@ -339,7 +333,7 @@ class Reach:
             if module and is_global and "<" not in value.__qualname__:
                 return self._global(module, first)
             self._label(value, value.__name__.strip("<>"), pieces)
-            for each in (*getattr(value, "__bases__", ()), *(() if pieces else _functions(value))):
+            for each in (*getattr(value, "__bases__", ()), *(() if pieces else functions_in(value))):
                 if self.outline.locate(each):
                     self._object(each)
         return self.labels[value]
@@ -352,7 +346,8 @@ class Reach:
         home, (name,), label = target.module, target.path, self.labels[target]
         assert home is not None
         value, is_machine = home.names.get(name), label.startswith("<")
-        found = [Piece(module, each) for module in [*self._modules] for each in self._changes(target, module)]
+        modules = {*self._modules, *self.program.may_fill(home, name)}
+        found = [Piece(module, each) for module in modules for each in self._changes(target, module)]
         if isinstance(value, type) and not is_machine and self.program.is_own(value.__module__):
             registers = "__init_subclass__" in vars(value) or self.program.is_own(type(value).__module__)
             for kind in subclasses(value) if registers or "__subclasses__" in self._attributes else ():
@@ -388,7 +383,8 @@ def _start(node: Any) -> tuple[int, int]:
     return node.lineno, node.col_offset
 
 
-def _checksum(words: Iterable[str]) -> str:
+def checksum_of(words: Iterable[str]) -> str:
+    """Returns 64 bits as text."""
     return hashlib.sha256("\n".join(words).encode()).hexdigest()[:16]
 
 
@@ -399,9 +395,9 @@ def _conversion(owner: type, reach: Reach) -> str:
         return ""
     pieces = [each for each in reach.outline.members if each.holder is kind and CONVERT in _names(each.node)]
     if not pieces or not isinstance(pieces[-1].node, FUNCTIONS):
-        pieces = [piece for each in _functions(vars(kind)[CONVERT]) for piece in reach.outline.locate(each)]
+        pieces = [piece for each in functions_in(vars(kind)[CONVERT]) for piece in reach.outline.locate(each)]
     if not pieces:
-        return _checksum([kind.__name__])
+        return checksum_of([kind.__name__])
     function: Any = copy.copy(pieces[-1].node)
     vars(function).update(name="", decorator_list=[], returns=None, args=copy.deepcopy(function.args))
     for each in ast.walk(function.args):
@@ -411,7 +407,7 @@ def _conversion(owner: type, reach: Reach) -> str:
         first, *rest = reach.program.resolve(pieces[-1].module, use, set())[0].path or ("",)
         return ".".join(["" if first == kind.__name__ else first, *rest])
 
-    return _checksum(each if isinstance(each, str) else word(each) for each in text_of(function).words)
+    return checksum_of(each if isinstance(each, str) else word(each) for each in text_of(function).words)
 
 
 @cached
@@ -424,11 +420,11 @@ def source_of(owner: type) -> Source:
     whole: list[str] = []
     parts: dict[str, list[str]] = {}
     for label, name, pieces in reach.named():
-        checksum = _checksum(word for piece in pieces for word in reach.words[piece])
+        checksum = checksum_of(word for piece in pieces for word in reach.words[piece])
         whole += label, checksum
         parts.setdefault(name, []).append(checksum)
-    short = {name: _checksum(each)[:8] for name, each in parts.items()}
-    return Source(_checksum(whole), short, _conversion(owner, reach))
+    short = {name: checksum_of(each)[:8] for name, each in parts.items()}
+    return Source(checksum_of(whole), short, _conversion(owner, reach))
 
 
 @cached

@@ -14,7 +14,8 @@ from typing import Any, Final, Literal, NamedTuple, TypeGuard
 from paxos.codec.caching import cached
 
 __all__ = [
-    "FUNCTIONS", "Import", "Use", "bindings", "effects_of", "in_order", "is_plain_method", "lines_of", "locals_of", "text_of",
+    "FUNCTIONS", "Import", "Use", "bindings", "effects_of", "in_order", "is_plain_method", "lines_of", "locals_of",
+    "path_of", "says_nothing", "text_of",
 ]  # fmt: skip
 
 FUNCTIONS: Final = (ast.FunctionDef, ast.AsyncFunctionDef, ast.Lambda)
@@ -176,6 +177,8 @@ class Text:
         self.attributes: set[str] = set()
         #: The names in strings that may be types, as in ``Tree = list["Leaf"]``.
         self.quoted: list[str] = []
+        #: The imports inside the definition.
+        self.imports: list[Import] = []
         #: Whether it finds attributes by computed names.
         self.reflects = False
         #: Of a method: the attributes of ``self``, and whether other code gets ``self``.
@@ -211,6 +214,9 @@ class Text:
             for field, value, inner in _fields(node, place):
                 # Later Pythons add fields, which are empty in older code.
                 values = value if isinstance(value, list) else [] if value is None else [value]
+                for each in values:
+                    if isinstance(each, ast.Import | ast.ImportFrom):
+                        self.imports += [Import(each, alias) for alias in each.names]
                 for each in itertools.filterfalse(says_nothing, values):
                     yield f"{field}=", place
                     yield each, inner
@@ -331,7 +337,7 @@ def _effects(statements: Iterable[ast.AST], scope: Scope) -> Iterator[Effect]:
             verb, function = "calls the result of", function.func
         yield from effect(verb, function, arguments if for_effect else ())
         if isinstance(function, ast.Attribute) and (for_effect or function.attr in _CHANGING_METHODS):
-            yield from effect("may change", function.value)
+            yield from effect("may change", function)
         if arguments and _CHANGING_FUNCTIONS.intersection(path_of(function)[-1:]):
             yield from effect("assigns", arguments[0])
 

@@ -51,6 +51,7 @@ class MemberView(Struct, frozen=True):
     disk_free: int | None = None  #: bytes
     log_write: float | None = None  #: mean seconds of its last log writes; also None after a minute without writes
     certificate_expires: int | None = None  #: seconds since the epoch; also None without a certificate
+    code: list[str] | None = None  #: checksums of the code that its next start may need; also None if it cannot tell
 
 
 class GroupView(Struct, frozen=True):
@@ -168,7 +169,7 @@ def _member(member: Member, configured: str, connected: bool, facts: Facts | Non
         return MemberView(*known, False)
     return MemberView(
         *known, True, printable(facts.release), facts.lag, facts.leads, facts.disk_free, facts.log_write,
-        facts.certificate_expires or None,
+        facts.certificate_expires or None, facts.code and [*map(printable, facts.code)],
     )  # fmt: skip
 
 

@@ -17,6 +17,7 @@ from paxos.cluster.missing_voters import MissingVoters
 from paxos.cluster.timestamps import FAR_AHEAD
 from paxos.errors import NodeClosed
 from paxos.group.group import Group
+from paxos.machine.schema import CODE
 from paxos.node.certificates import CertificateAlarms
 from paxos.release import __version__
 from paxos.tasks.messages import MOST_FACTS, AlarmFact, AskFacts, Facts
@@ -144,8 +145,28 @@ class Survey:
             asked, self._wall(), __version__, most_lag, leads, free, self._first.engine.status().disk_full,
             self._log_write(), self.certificates.expires,
             sorted(node for node, up in engine.peers().items() if not up), self._alarms(troubles),
-            {id_: troubles[id_] for id_ in worst}, len(troubles), self._slow(),
+            {id_: troubles[id_] for id_ in worst}, len(troubles), self._slow(), self._code(),
         )  # fmt: skip
+
+    def _code(self) -> list[str] | None:
+        """Returns the checksums of the code in force. Older code counts until each group of its kind has a later checkpoint."""
+        schemas = self._first.agreed.schemas
+        newest = {kind: schemas.newest(kind) for kind in schemas.bound}
+        behind = {
+            group.kind
+            for group in self._groups.snapshot().values()
+            if group.agreed.in_force < newest.get(group.kind, 0)
+            or group.agreed.converted_at >= group.checkpoints.newest
+            if group.agreed.begun and group.state.outside is None and not group.state.tombstoned
+        }
+        found = {
+            schema[CODE]
+            for kind, versions in schemas.bound.items()
+            for version in (versions if kind in behind else [newest[kind]])
+            for schema in schemas.schema(kind, version).values()
+        }
+        is_unknown = self._groups.starting or self._groups.failed or self._first.error is not None
+        return None if is_unknown or len(found) > MOST_FACTS else sorted(found)
 
     def _slow(self) -> list[tuple[str, str]]:
         slow = self._first.proposals.slow.recent()

@@ -262,6 +262,8 @@ class Facts(Message, frozen=True):
     troubled: U32  # the number of such groups, also of those that `troubles` has no room for
     #: Its slowest commands and newest slow calls: the longest part of the time, or "" if it is unknown, and a sentence.
     slow: Annotated[list[tuple[Text, Text]], Meta(max_length=MOST_FACTS)]
+    #: The checksums of the user's code that its next start may need. None: it cannot tell.
+    code: Annotated[list[Text], Meta(max_length=MOST_FACTS)] | None
 
 
 ALL: Final = (

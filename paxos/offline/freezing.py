@@ -1,0 +1,218 @@
+"""Adds frozen copies to the user's source tree, proves them, and removes those that nothing needs."""
+
+from __future__ import annotations
+
+import importlib
+import os
+import re
+import shutil
+from collections.abc import Collection, Iterator, Mapping
+from pathlib import Path
+from typing import Any, Final
+
+from paxos.codec.classes import type_name
+from paxos.codec.leaves import leaf_of
+from paxos.errors import ConfigError, error_text, listed
+from paxos.machine.conversion import check_conversion
+from paxos.machine.frozen import INIT, Package, folder_of, packages_in, series_of
+from paxos.machine.imported import is_installed, is_standard
+from paxos.machine.program import Target
+from paxos.machine.replicated import new_object, state_in
+from paxos.machine.rules import CONVERT
+from paxos.machine.schema import CODE, IN_ATTRIBUTES, STORAGE, Schema, differences, identity, schema_of
+from paxos.machine.source import ROOTS, Reach
+from paxos.machine.statemachine import StateMachine, StateMachineFactory, make_machines
+from paxos.offline.copies import group_in_backup
+from paxos.offline.extract import Extract
+
+__all__ = ["Series", "code_in_backup", "proven_files", "typed_machines"]
+
+_ABOUT: Final = (
+    '"""Frozen copies of state machines, written by `paxos freeze`. Deploy them with the rest of the code."""\n'
+)
+
+
+def typed_machines(factory: StateMachineFactory) -> dict[int, StateMachine]:
+    """Returns new objects of the user's own typed classes, by id. Other state machines need no copy. Raises ConfigError."""
+    made = make_machines(factory)
+    return {id_: each for id_, each in made.items() if each.commands_of and not is_standard(type(each).__module__)}
+
+
+def code_in_backup(backup: Path) -> set[str]:
+    """Returns the checksums of the code that is in force in a backup."""
+    with group_in_backup(backup, "") as first:
+        schemas = first.schemas
+    return {each[CODE] for kind in schemas.bound for each in schemas.schema(kind, schemas.newest(kind)).values()}
+
+
+def _schema(machine: StateMachine, kind: type) -> Schema:
+    return schema_of(state_in(new_object(machine, kind)))
+
+
+def _content(value: Any, depth: int = 6) -> object:
+    """Returns what a global of the live code and the same global of a copy must have in common."""
+    if isinstance(value, str | bytes | int | float | None) or leaf_of(type(value)):
+        return repr(value)
+    if depth and isinstance(value, dict | list | tuple | set | frozenset):
+        parts = [_content(each, depth - 1) for each in (value.items() if isinstance(value, dict) else value)]
+        return sorted(parts, key=repr) if isinstance(value, set | frozenset) else parts
+    return type_name(type(value))
+
+
+def proven_files(machine: StateMachine) -> dict[str, bytes]:
+    """Returns the files of a copy of the live class, after it has loaded them and compared them with it. Raises ConfigError."""
+    owner = type(machine)
+    files, live = Extract(owner).files(), schema_of(state_in(machine))
+    try:
+        frozen = _schema(machine, kind := Package(Path(os.devnull, "copy_0"), files).run())
+    except Exception as error:
+        raise ConfigError(
+            f"a copy of {owner.__name__} does not work without the rest of the program: {error_text(error)}. Define all that "
+            "the class needs in .py files, with plain statements and imports"
+        ) from error
+    other = [] if identity(frozen) == identity(live) else differences(live, frozen) or ["the order of its statements"]
+    top = kind.__module__.partition(".")[0]
+    for module, (name,) in [each for each in Reach(owner, ROOTS[:-1]).labels if isinstance(each, Target)]:
+        assert module is not None
+        if _content(module.names.get(name)) != _content(
+            vars(importlib.import_module(f"{top}.{module.name}")).get(name)
+        ):
+            other.append(f"{module.name}.{name} has another value")
+    if other:
+        raise ConfigError(
+            f"a copy of {owner.__name__} would differ from it: {listed(other, '; ')}. Give each global its whole value in the "
+            "module that defines it, and the same value at each import"
+        )
+    return files
+
+
+class Series:
+    """The copies of the class of a new ``machine``. The methods yield lines for the user, and raise ConfigError."""
+
+    def __init__(self, machine: StateMachine) -> None:
+        self._machine, self._owner = machine, type(machine)
+        self._files = proven_files(machine)
+        folder = folder_of(self._owner)
+        assert folder is not None
+        self._folder = folder
+        everything = packages_in(folder)
+        self._copies = series_of(self._owner, everything)
+        self._name = re.sub(r"(?<=[a-z0-9])(?=[A-Z])", "_", self._owner.__name__).lower()
+        if self._copies:
+            self._name = self._copies[0].series
+        elif any(each.series == self._name for each in everything):  # another module has a class of this name
+            self._name = f"{self._owner.__module__.replace('.', '_')}_{self._name}"
+        self._facts = Package(self._next(), self._files).facts
+
+    def _next(self) -> Path:
+        return self._folder / f"{self._name}_{self._copies[-1].number + 1 if self._copies else 1:04}"
+
+    def _has_present_rules(self) -> bool:
+        return bool(self._copies) and self._copies[-1].facts.checksum == self._facts.checksum
+
+    def is_complete(self) -> bool:
+        """Whether the newest copy has the present code, with its queries."""
+        return bool(self._copies) and self._copies[-1].facts == self._facts
+
+    def add_earlier(self, files: Mapping[str, bytes]) -> Iterator[str]:
+        """Adds the copy from an earlier checkout, before that of the present code."""
+        earlier = Package(self._next(), files)
+        if same := [each for each in self._copies if each.facts.checksum == earlier.facts.checksum]:
+            yield f"{_shown(same[-1].folder)} has the earlier code already"
+            return
+        earlier.load()
+        if self._has_present_rules():
+            present = self._copies.pop()
+            moved = self._write(earlier.folder, present.files)
+            self._copies += [earlier := self._write(present.folder, files), moved]
+        else:
+            self._copies.append(self._write(earlier.folder, files))
+        yield f"wrote {_shown(earlier.folder)} with the earlier code"
+
+    def add_present(self, *, write: bool) -> Iterator[str]:
+        """Checks all copies and the conversion to the present code. ``write``: also add or refresh the copy of that code."""
+        for each in self._copies:
+            each.load()
+        earlier = self._copies[:-1] if self._has_present_rules() else self._copies
+        changes = [*self._changes(earlier)] if earlier else []
+        yield from (f"warning: {each}" for each in Extract(self._owner).warnings())
+        if self.is_complete():
+            yield f"{_shown(self._copies[-1].folder)} has the present code"
+            return
+        if self._has_present_rules():
+            folder, changes = (
+                self._copies[-1].folder,
+                ["only queries, names or imports have changed: no upgrade is needed"],
+            )
+        else:
+            folder = self._next()
+        if write:
+            self._copies = [*earlier, self._write(folder, self._files)]
+        yield f"wrote {_shown(folder)}" if write else "no copy has the present code"
+        yield from changes
+
+    def _changes(self, earlier: list[Package]) -> Iterator[str]:
+        last, state, hook = earlier[-1], state_in(self._machine), self._facts.conversion
+        ran = [each.folder.name for each in earlier if each.facts.conversion == hook]
+        try:
+            before = _schema(self._machine, last.load())
+            if before[STORAGE] == IN_ATTRIBUTES:
+                check_conversion(before, schema_of(state), state, hook=bool(hook and not ran))
+        except TypeError as error:
+            used = f". The present {CONVERT} came with {ran[0]}, and does not run again" if hook and ran else ""
+            raise ConfigError(
+                f"{self._owner.__name__} cannot follow {_shown(last.folder)}: {error}{used}. If no node has ever run the code "
+                "of that copy, you can delete the copy instead"
+            ) from None
+        yield f"changes since {last.folder.name}:"
+        yield from (f"- {each}" for each in differences(before, schema_of(state)))
+        if hook:
+            yield f"{CONVERT} came with {ran[0]}, and does not run again" if ran else f"{CONVERT} runs at the upgrade"
+
+    def prune(self, in_cluster: Collection[str], backups: Mapping[Path, Collection[str]]) -> Iterator[str]:
+        """Removes the copies before the oldest one whose checksum the cluster or a backup needs."""
+
+        def oldest(needed: Collection[str]) -> int | None:
+            return next((at for at, each in enumerate(self._copies) if each.facts.checksum in needed), None)
+
+        if (count := oldest(in_cluster)) is None:
+            yield "the cluster runs none of the copies, so all stay"
+            return
+        yield f"the cluster needs the copies from {self._copies[count].folder.name} on"
+        for backup, needed in backups.items():
+            if (first := oldest(needed)) is None:
+                yield f"no copy has the code of {backup}, so it may need all copies"
+            else:
+                yield f"{backup} needs the copies from {self._copies[first].folder.name} on"
+            count = min(count, first or 0)
+        for each in self._copies[:count]:
+            self._check_folder()
+            shutil.rmtree(each.folder)
+            yield f"removed {_shown(each.folder)}"
+        if count:
+            yield (
+                f"backups from before the upgrade to {self._copies[count].folder.name} need the removed copies, and so do "
+                "other clusters that have not had that upgrade. For those, take the copies from your version control"
+            )
+
+    def _check_folder(self) -> None:
+        if is_installed(str(self._folder)):
+            raise ConfigError(f"{self._folder} is in an installed package. Run this command in your source tree")
+
+    def _write(self, folder: Path, files: Mapping[str, bytes]) -> Package:
+        self._check_folder()
+        draft = self._folder / ".unfinished"  # no node may see half of a copy
+        if draft.exists():
+            shutil.rmtree(draft)
+        for path, data in files.items():
+            (draft / path).parent.mkdir(parents=True, exist_ok=True)
+            (draft / path).write_bytes(data)
+        if not (self._folder / INIT).exists():  # packaging tools take only such folders
+            (self._folder / INIT).write_text(_ABOUT, encoding="utf-8")
+        if folder.exists():
+            shutil.rmtree(folder)
+        return Package(draft.rename(folder), files)
+
+
+def _shown(folder: Path) -> str:
+    return str(folder.relative_to(Path.cwd()) if folder.is_relative_to(Path.cwd()) else folder)

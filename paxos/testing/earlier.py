@@ -1,0 +1,21 @@
+"""The earlier releases of a class, for tests of deployments."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from paxos.machine.frozen import copies_of
+from paxos.machine.replicated import Replicated
+from paxos.machine.source import source_of
+
+__all__ = ["frozen_copies"]
+
+
+def frozen_copies(machine: type[Replicated]) -> list[type[Any]]:
+    """Returns the classes that ``paxos freeze`` has copied from a class, the oldest first, without that of the present code.
+
+    Start a simulated cluster with the last one, and give the live class to :meth:`SimCluster.deploy`.
+
+    :raises ConfigError: a copy was edited, or cannot be imported.
+    """
+    return [each.load() for each in copies_of(machine) if each.checksum != source_of(machine).checksum]

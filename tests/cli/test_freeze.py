@@ -1,0 +1,214 @@
+"""``paxos freeze``, and nodes that serve with its copies (rule 38)."""
+
+from __future__ import annotations
+
+import ast
+import shutil
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+
+import paxos
+from nodes import book
+from paxos.cli.app import run
+from paxos.machine.frozen import copies_of
+from paxos.testing import SimCluster, frozen_copies
+from projects import MART, Project, project_in
+
+Freeze = Callable[..., str]
+COPIES = Path("mart/paxos_frozen")
+HOOK = "    def upgrade_from(self, old) -> None:\n        self.spent = old.paid\n\n    def _shown"
+
+
+@pytest.fixture
+def project(tmp_path: Path) -> Iterator[Project]:
+    with project_in(tmp_path / "repo/src", MART) as made:
+        yield made
+
+
+@pytest.fixture
+def freeze(project: Project, capsys: pytest.CaptureFixture[str]) -> Freeze:
+    def call(*words: str, status: int = 0, name: str = "mart.state:Shop") -> str:
+        project.forget()
+        found, told = run(["freeze", *name.split(), *words]), "".join(capsys.readouterr())
+        assert found == status, told
+        return told
+
+    return call
+
+
+def written() -> list[str]:
+    return sorted(each.name for each in COPIES.glob("*_0*"))
+
+
+def test_a_copy_works_without_the_live_modules(
+    project: Project, freeze: Freeze, capsys: pytest.CaptureFixture[str]
+) -> None:
+    told = freeze()
+    assert "wrote mart/paxos_frozen/shop_0001" in told
+    assert "warning" not in told
+    text = "".join(each.read_text() for each in COPIES.glob("*/mart/*.py"))
+    assert [number for number in range(901, 914) if str(number) in text] == [906, 908, 909, 910]  # of the queries
+    assert "# The sum of all fees.\n@logged\n" in text
+    for each in COPIES.rglob("*.py"):  # a ruthless formatter
+        each.write_text(ast.unparse(ast.parse(each.read_text())))
+    assert "shop_0001 has the present code" in freeze("--check")
+
+    shop = project.load()
+    expected, (copy,) = shop().buy("ann"), copies_of(shop)
+    project.forget()
+    shutil.rmtree("mart")
+    capsys.readouterr()
+    assert copy.load()().buy("ann") == expected
+    assert not capsys.readouterr().out
+    assert not {"mart", "mart_taxes"} & {*sys.modules}
+
+
+def test_each_change_of_the_rules_gets_a_copy(project: Project, freeze: Freeze) -> None:
+    assert "Run `paxos freeze mart.state:Shop`" in freeze("--check", status=1)
+    assert not COPIES.exists()
+    freeze()
+    project.edit("909", "809")
+    freeze("--check", status=1)
+    assert "no upgrade is needed" in freeze()
+    assert "809" in (COPIES / "shop_0001/mart/state.py").read_text()
+    project.edit("paid", "spent")
+    assert "upgrade_from" in freeze(status=1)
+    assert written() == ["shop_0001"]
+    project.edit("    def _shown", HOOK)
+    assert "upgrade_from runs at the upgrade" in freeze()
+    project.edit("101", "201")
+    told = freeze()
+    assert "FEE" in told
+    assert "came with shop_0002, and does not run again" in told
+    freeze()
+    assert written() == ["shop_0001", "shop_0002", "shop_0003"]
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        ("124", "224"),
+        ("909", "809"),
+        ("from ..mart.late", "from mart.late"),
+        ("DEFAULT = 117", "DEFAULT = 117\nRATES.update(d=116)"),
+    ],
+)
+def test_an_edited_copy_is_refused(project: Project, freeze: Freeze, old: str, new: str) -> None:
+    freeze()
+    path = COPIES / "shop_0001/mart/state.py"
+    path.write_text(path.read_text().replace(old, new))
+    with pytest.raises(paxos.ConfigError, match="shop_0001 was edited"):
+        copies_of(project.load())[0].load()
+    assert "was edited" in freeze("--check", status=1)
+
+
+def test_copies_follow_a_class_that_is_renamed_and_moved(project: Project, freeze: Freeze) -> None:
+    other = "import paxos\nclass Shop(paxos.Replicated):\n @paxos.command\n def add(self) -> None: ..."
+    settings = 'state_machine = "mart.state:Shop"\n[kinds]\nb = "mart.other:Shop"\nc = "paxos.recipes:Counter"'
+    project.write({"mart/other.py": other, "node.toml": settings})
+    assert "paxos.recipes:Counter needs no copy" in freeze("-c", "node.toml", name="")
+    Path("mart/moved.py").write_text(Path("mart/state.py").read_text().replace("Shop", "Store").replace("124", "224"))
+    Path("mart/state.py").unlink()
+    assert [each.name for each in copies_of(project.load("mart.moved:Store"))] == ["shop_0001"]
+    freeze(name="mart.moved:Store")
+    assert written() == ["mart_other_shop_0001", "shop_0001", "shop_0002"]
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "status", "words"),
+    [
+        ("module.gold()", "__import__('mart')", 1, "uses __import__"),
+        ("RATES.update(d=116)", "alias = RATES\nalias['d'] = 1", 1, "mart.fees.RATES has another value"),
+        ("DEFAULT = 117", "globals()['DEFAULT'] = 1", 1, "does not work without the rest"),
+        (
+            "print(913)",
+            "pass\nShop = type('Made', (Shop,), {'__module__': __name__})",
+            1,
+            "not defined at the top level",
+        ),
+        ("print(913)", "LIMIT = 5", 0, "may change LIMIT"),
+        ("print(913)", "pass\ndef main():\n    RATES.clear()", 0, "may change RATES"),
+    ],
+)
+def test_what_a_copy_would_miss(project: Project, freeze: Freeze, old: str, new: str, status: int, words: str) -> None:
+    project.edit(old, new)
+    assert words in freeze(status=status)
+    assert COPIES.exists() == (not status)
+
+
+@pytest.mark.parametrize("checkout", ["HEAD", pytest.param("../../old", marks=pytest.mark.proof)])
+def test_a_copy_from_an_earlier_checkout(project: Project, freeze: Freeze, checkout: str) -> None:
+    shutil.copytree("..", "../../old")
+    for words in ("init", "add .", "-c user.name=a -c user.email=a@b -c commit.gpgsign=false commit -m first"):
+        subprocess.run(["git", *words.split()], cwd="..", check=True, capture_output=True)
+    project.edit("101", "201")
+    freeze()
+    assert "no revision of git" in freeze("--from", "v9", status=1)
+    assert "shop_0001 with the earlier code" in freeze("--from", checkout)
+    (old,) = frozen_copies(new := project.load())
+    assert new().buy("ann") == old().buy("ann") + 100
+    assert "shop_0002 has the present code" in freeze("--check")
+
+
+def test_callers_get_the_classes_of_the_live_code(project: Project, freeze: Freeze) -> None:
+    freeze()
+    project.edit("101", "201")
+    project.edit("class Missing(KeyError):\n    code = 906", "from .errors import Missing")
+    project.write({"mart/errors.py": "class Missing(KeyError): ..."})
+    live = project.load("mart.state")
+    shop, price = live.Shop, live.Shop().buy("ann")
+
+    async def deployment(cluster: SimCluster) -> None:
+        assert await cluster.node(1).execute(shop.buy("ann")) == price - 100
+        for id_ in (1, 2, 3):
+            node = await cluster.deploy(id_, shop)
+        for who, caller in (("bob", node), ("eve", await cluster.connect())):
+            assert await caller.execute(shop.buy(who)) == price - 100
+            assert type(await caller.read(shop.get(who))) is live.Line
+            with pytest.raises(live.SoldOut):
+                await caller.execute(shop.buy(who, 1000))
+            with pytest.raises(live.Missing):
+                await caller.read(shop.get("nobody"))
+        await node.admin.upgrade()
+        assert await node.execute(shop.buy("ann")) == 2 * price - 100
+
+    with SimCluster(frozen_copies(shop)[-1]) as cluster:
+        cluster.run(deployment(cluster))
+
+
+def test_pruning_keeps_what_the_cluster_and_a_backup_need(
+    project: Project, freeze: Freeze, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    addresses = book(2)
+    prune = "--prune", "--at", addresses[2]
+    monkeypatch.setattr("paxos.cluster.deployment.CHECKPOINTS", 0)  # the test decides when the checkpoint comes
+
+    def opened(shop: type[paxos.Replicated]) -> paxos.SyncNode:
+        return paxos.SyncNode.open(
+            tmp_path / "1", node_id=1, cluster={1: addresses[1]}, state_machine=shop, serve=addresses[2]
+        )
+
+    freeze()
+    with opened(shop := project.load()) as node:
+        node.execute(shop.buy("ann"))
+        node.admin.backup("monday")
+    project.edit("101", "201")
+    freeze()
+    with opened(shop := project.load()) as node:
+        node.execute(shop.buy("ann"))
+        assert "the cluster needs the copies from shop_0001 on" in freeze(*prune)
+        node.admin.upgrade()
+        node.execute(shop.buy("ann"))
+        assert "the cluster needs the copies from shop_0001 on" in freeze(*prune)
+        node.admin.checkpoint()
+        assert "monday needs the copies from shop_0001 on" in freeze(*prune, "--keep-for", "monday")
+        assert written() == ["shop_0001", "shop_0002"]
+        assert "backups from before the upgrade to shop_0002" in freeze(*prune)
+        assert written() == ["shop_0002"]
+        paid = node.execute(shop.buy("ann"))
+    with opened(shop := project.load()) as node:
+        assert node.execute(shop.buy("ann")) == paid + shop().buy("ann")
