@@ -65,7 +65,7 @@ SKIPS: Final[tuple[Mutant, ...]] = (
         "17: a failed node takes a checkpoint although its results differ",
         "group/state.py:fail",
         "        cause = Cause(",
-        "        differs = differs and self.error is None\n        cause = Cause(",
+        "        if self.error is not None:\n            return\n        cause = Cause(",
         hunt=RESCUE + "test_a_failed_node_takes_no_checkpoint_that_it_must_not_use",
     ),
     Mutant(
