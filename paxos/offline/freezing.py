@@ -16,6 +16,7 @@ from paxos.errors import ConfigError, error_text, listed
 from paxos.machine.conversion import check_conversion
 from paxos.machine.frozen import INIT, Package, folder_of, packages_in, series_of
 from paxos.machine.imported import is_installed, is_standard
+from paxos.machine.mistakes import refusal_of
 from paxos.machine.program import Target
 from paxos.machine.replicated import new_object, state_in
 from paxos.machine.rules import CONVERT
@@ -133,6 +134,10 @@ class Series:
         """Checks all copies and the conversion to the present code. ``write``: also add or refresh the copy of that code."""
         for each in self._copies:
             each.load()
+        if (refusal := refusal_of([self._owner])) is not None:
+            if not self._has_present_rules():
+                raise refusal
+            yield f"warning: {refusal}"  # this code may be in force
         earlier = self._copies[:-1] if self._has_present_rules() else self._copies
         changes = [*self._changes(earlier)] if earlier else []
         yield from (f"warning: {each}" for each in Extract(self._owner).warnings())

@@ -67,6 +67,16 @@ def test_a_copy_works_without_the_live_modules(
     assert not {"mart", "mart_taxes"} & {*sys.modules}
 
 
+def test_new_code_with_a_mistake_gets_no_copy(project: Project, freeze: Freeze) -> None:
+    project.edit("103, 104", "hash('a'), 104")
+    assert "fees.py" in freeze(status=1)
+    assert not COPIES.exists()
+    project.edit("), 104", "), 104  # paxos: allow")
+    assert "warning" not in freeze()
+    project.edit("104  # paxos: allow", "104")
+    assert "differs between processes" in freeze("--check")
+
+
 def test_each_change_of_the_rules_gets_a_copy(project: Project, freeze: Freeze) -> None:
     assert "Run `paxos freeze mart.state:Shop`" in freeze("--check", status=1)
     assert not COPIES.exists()

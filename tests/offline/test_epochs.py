@@ -32,7 +32,7 @@ class Epochs(paxos.Replicated):
     @paxos.command
     def note(self, padding: int = 0) -> list[int]:
         self.seen.append(self.paxos.epoch)
-        self.padding += bytes(padding)
+        self.padding += bytes(padding) + self.paxos.uuid4().bytes  # a mirror must get this id, too
         return self.seen[:]
 
 
