@@ -47,3 +47,12 @@ def test_against_one_group(compare: Compare, start_nodes: Callable[..., Nodes], 
     compare({
         f"{count} groups": partial(nodes.window, "execute(command)", clients=1000) for count, nodes in clusters.items()
     })  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    ("clients", "call"), [(1000, "1 % fail"), (1, "failing command")], ids=["1,000 tasks", "one task"]
+)
+def test_with_failing_calls(compare: Compare, start_nodes: Callable[..., Nodes], clients: int, call: str) -> None:
+    """An undeclared exception waits for its verdict, and so do the calls after it."""
+    nodes = start_nodes(Store)
+    compare({each: partial(nodes.steady_window, f"execute({each})", clients=clients) for each in ("command", call)})

@@ -71,6 +71,7 @@ __all__ = [
     "ChangeRefused",
     "Client",
     "Command",
+    "CommandFailed",
     "ConfigError",
     "Consistency",
     "Context",

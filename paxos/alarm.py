@@ -24,6 +24,7 @@ Kind = Literal[
     "checkpoint-failed",
     "checkpoint-foreign",
     "clock-wrong",
+    "command-failed",
     "disk-full",
     "diverged",
     "few-voters",
@@ -57,7 +58,7 @@ Kind = Literal[
 
 #: The short advice for each kind. ``paxos status`` shows this below the text of an alarm.
 ADVICE: Final = {
-    "apply-failed": "Correct the state machine, and restart the node; see docs/how-to/repair.md",
+    "apply-failed": "Remove the cause and restart the node, or skip the value; see docs/how-to/repair.md",
     "bug": "Report the bug, with the log of the node",
     "callback-failed": "Correct the function that has raised the exception",
     "certificate": "Replace the files that the alarm names; see docs/how-to/security.md",
@@ -65,6 +66,7 @@ ADVICE: Final = {
     "checkpoint-failed": "Correct the cause. The alarm lasts until a checkpoint succeeds; `paxos admin checkpoint` makes one",
     "checkpoint-foreign": "Find the node that runs with the data directory of another cluster",
     "clock-wrong": "Correct the clock of this machine",
+    "command-failed": "Check what the call has left half done, and deploy a correction; see docs/how-to/repair.md",
     "disk-full": "Make room on the volume, but delete nothing in the data directory; see docs/how-to/repair.md",
     "diverged": "Follow the text of the alarm; see docs/how-to/repair.md",
     "few-voters": "Add a node, or change the voters of the group with `paxos member voters`",

@@ -18,6 +18,7 @@ __all__ = [
     "AccessDenied",
     "Applied",
     "ChangeRefused",
+    "CommandFailed",
     "ConfigError",
     "DamagedState",
     "DiskFull",
@@ -161,6 +162,14 @@ class ResultNotKept(Applied):
     - The result was not of type ``bytes``.
     - The result of a key has made room for newer results.
     - The state machine has ``last_applied``, and was restarted after it had executed the proposal.
+    """
+
+
+class CommandFailed(Applied):
+    """A command has raised an exception that it does not declare. A copy of the exception is in ``__cause__``.
+
+    The command may be half done, because its changes before the exception stay. The nodes continue. Their alarm
+    ``command-failed`` has the traceback.
     """
 
 

@@ -6,6 +6,7 @@ The clients of a ``Node`` are tasks, and the clients of a ``SyncNode`` are threa
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import itertools
 import math
 import os
@@ -52,7 +53,14 @@ def caller(
     from .store import KEYS, Store
 
     numbers, prefix, keys = itertools.count(), os.urandom(8).hex(), KEYS // groups
+
+    async def failing() -> None:
+        with contextlib.suppress(paxos.CommandFailed):
+            await method(Store.fail(0), **options)
+
     return {
+        "failing command": failing,
+        "1 % fail": lambda: method(Store.put(n % keys, value), **options) if (n := next(numbers)) % 100 else failing(),
         "command": lambda: method(Store.put(next(numbers) % keys, value), **options),
         "command, key": lambda: method(Store.put((n := next(numbers)) % keys, value), key=f"{prefix}{n}", **options),
         "query": lambda: method(Store.get(next(numbers) % keys), **options),

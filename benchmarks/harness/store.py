@@ -19,6 +19,10 @@ class Store(paxos.Replicated):
         self.items[key] = value
         return len(value)
 
+    @paxos.command
+    def fail(self, key: int) -> None:
+        raise KeyError(key)
+
     @paxos.query
     def get(self, key: int) -> bytes | None:
         return self.items.get(key)

@@ -236,6 +236,7 @@ class Maker:
                 str(self._directory.parent if self._engine.id else self._directory), status.node_id,
                 status.incarnation, cut, factory, self._rate, self._engine.id, self._code,
                 self._applied.machines.first_epoch, check, self._applied.machines.agreed.for_mirror(),
+                list(self._applied.machines.system.failed_calls.open.values()),
             )
         )  # fmt: skip
 

@@ -264,7 +264,8 @@ class CheckpointManager:
             and self.retention.proven
             and not self._fetching
             and not self._state.suspended
-            and not self._state.unproven()
+            # A stream of failing calls ends its doubt only for moments. A postponed checkpoint begins in one of them.
+            and (not self._state.unproven() or self._state.machines.system.failed_calls.doubt is not None)
             and self.refusal() is None
         )
 

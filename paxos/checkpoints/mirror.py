@@ -54,7 +54,7 @@ from paxos.machine.statemachine import StateMachineFactory, make_machines
 from paxos.system import schemas
 from paxos.system.group_table import GroupTable, files_of_group
 from paxos.system.machines import Machines
-from paxos.system.records import Check
+from paxos.system.records import Check, Failure, Verdict
 from paxos.system.results import OtherResults, Results
 from paxos.system.skip_list import SkipList
 
@@ -109,6 +109,8 @@ class MirrorJob(Struct, frozen=True):
     """The checksums of the node at the instance of the checkpoint. None: no results are compared."""
     node_code: schemas.NodeCode | None = None
     """The code of the node's state machines. None: it is not checked."""
+    failures: list[Failure] | None = None
+    """The failed calls of the node whose verdict comes after the checkpoint. None: they are not checked."""
 
     def files(self, folder: DataDir) -> Files:
         """Returns the checkpoint files of the group."""
@@ -357,6 +359,8 @@ def _make_checkpoint(job: MirrorJob) -> Manifest:
     with Writing(store, job.cut, Copy(job.rate)) as writing:
         state, first, chain = _restore_newest(job, store, SkipList(files))
         _replay(job, files, state, first, chain)
+        if job.failures is not None:
+            state.system.failed_calls.compare(Verdict(first, job.cut.instance, job.failures), job.cut.instance)
         if job.check is not None:
             state.compare(job.cut.instance, job.check)
         writing.take(state.machines)

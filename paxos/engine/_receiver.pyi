@@ -63,7 +63,7 @@ class Callers:
 class Receiver:
     """Applies chosen values without calls of Python code of this library. This is the native part of ``Applier``.
 
-    Only the applying thread may change the fields.
+    Only the applying thread may change the fields. With ``typed``, the subclass needs ``failed_calls`` and ``withhold``.
     """
 
     def __init__(

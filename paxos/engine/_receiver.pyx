@@ -36,6 +36,7 @@ from paxos.errors import PaxosError
 from paxos.machine import statemachine
 
 cdef uint32_t RESERVED = statemachine.RESERVED
+cdef uint32_t JSON_KIND = 0x1101    # the first bytes of a rare record; see system/records.py
 cdef Meter UNUSED = Meter()         # compiled code needs no check for None then
 cdef bytes STAMP_PREFIX = int(STAMP_KIND).to_bytes(4, "little")
 
@@ -316,6 +317,9 @@ cdef class Receiver:
         meter.ran(begun, now)
         if meter.counts or now - begun >= meter.notable:
             self.callers.applied(begun, now, len(values), meter.command_timer)
+        if self.typed and self.failed_calls.doubt is not None:
+            _withhold(self, d, e, end, entries, results, places, answers)
+            return 0
         if own:
             meter.moment = e.b if e.b > 1 else 0
             meter.taken, meter.begun, meter.ended, meter.now = begun, begun, now, now
@@ -355,6 +359,47 @@ cdef class Receiver:
                     values += entries[first:at + head.count]
             at += head.count
         return values
+
+
+cdef list _takers(const Event *e):
+    """Returns the nodes that have taken the calls of an instance. Timestamps and the records in JSON are no calls."""
+    cdef list takers = []
+    cdef ChunkHead head
+    cdef size_t at = 0
+    cdef uint32_t kind
+    while e.value != NULL and e.value.kind == VALUE_BATCH and at + sizeof(ChunkHead) <= e.value.size:
+        memcpy(&head, e.value.data + at, sizeof(ChunkHead))
+        at += sizeof(ChunkHead)
+        kind = 0
+        if head.machine >= RESERVED and at + 8 <= e.value.size:
+            memcpy(&kind, e.value.data + at + 4, 4)
+        if kind != STAMP_KIND and kind != JSON_KIND and head.origin not in takers:
+            takers.append(head.origin)
+        at += head.size
+    return takers
+
+
+cdef int _withhold(Receiver receiver, const Queues *d, const Event *e, const uint8_t *end, list entries, list results,
+                   list places, list answers) except -1:
+    """Takes the place of the end of `Receiver.take` after a call has failed. The answers must wait (rule 64)."""
+    cdef const uint8_t *p = e.value.data
+    cdef list settled = []
+    cdef ChunkHead head
+    cdef Py_ssize_t start = 0, chunk = 0, answered = 0
+    receiver.fast_path = False
+    while p < end:
+        memcpy(&head, p, sizeof(ChunkHead))
+        p += sizeof(ChunkHead) + head.size
+        if own_chunk(d, &head) and head.machine == receiver.machine:
+            settled.append((head.seq, 0, start if places is None else places[chunk][0], head.count))
+        elif own_chunk(d, &head):
+            settled.append((head.seq, 1, answered, 1))
+        start += head.count
+        answered += head.machine != receiver.machine
+        chunk += 1
+    receiver.failed_calls.locate(e.instance, entries, lambda _, index: index if places is None else _place(places, index))
+    receiver.withhold(e.instance, _takers(e), [results, answers], settled)
+    return 0
 
 
 cdef list _own_chunks(const Queues *d, const uint8_t *p, const uint8_t *end):
@@ -441,6 +486,8 @@ cdef int receive_events(Queues *d, Py_ssize_t max_values, dict parts, dict recei
             item = to_python(d, e)
             if item is None:
                 continue
+            if e.type == EVENT_CHOSEN and group in receivers:
+                item.takers = _takers(e)
             if (e.type == EVENT_CHOSEN or e.type == EVENT_READ_INDEX) and e.b > 1:
                 _note_moment(d, e, item, receivers.get(group))
             if part is None:

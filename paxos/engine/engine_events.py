@@ -32,6 +32,8 @@ class Chosen(GroupEvent):
     #: One tuple (machine, values) for each series of adjacent chunks of one state machine. The list may be empty.
     runs: list[tuple[int, list[bytes]]]
     settled: Settled
+    #: The nodes that have taken the calls in the instance. Only the events for a running group have them.
+    takers: Sequence[int] = ()
 
 
 class ChunkFailed(GroupEvent):

@@ -20,8 +20,10 @@ from paxos.group.failures import FailureHandler
 from paxos.group.proposals import SKIPPED, Proposals
 from paxos.group.reads import GRACE
 from paxos.group.state import Change, GroupState
+from paxos.group.withheld import ANY_NODE, Withheld
 from paxos.machine.statemachine import StateMachine
 from paxos.system.answers import Runs
+from paxos.system.failed_calls import OtherOutcome
 from paxos.system.machines import Machines
 from paxos.system.marks import MarkedMachines, apply_watched, watched
 from paxos.system.records import Check
@@ -55,7 +57,7 @@ class Applier(Receiver):
     # A node may have thousands of groups. With slots, the attributes share few cache lines.
     __slots__ = (
         "_alarms", "_claimed", "_engine", "_proof", "_proposals", "_rewinding", "_unanswered",
-        "failures", "machines", "marked", "restores", "state", "suspended", "thread",
+        "failed_calls", "failures", "machines", "marked", "restores", "state", "suspended", "thread", "withheld",
     )  # fmt: skip
 
     def __init__(
@@ -78,6 +80,8 @@ class Applier(Receiver):
         self._proposals = proposals
         self._alarms = alarms
         self.failures = FailureHandler(engine, state, machines, alarms)
+        self.failed_calls = machines.system.failed_calls
+        self.withheld = Withheld(proposals)
         # The highest instance that a state machine claims to have applied before this process started.
         self._claimed = max(last.values())
         self.applied = min(last.values())
@@ -166,8 +170,9 @@ class Applier(Receiver):
             self.restores += 1
 
     def readable(self) -> int:
-        """Returns the number of instances that a read of a group with marks may count on. -1: it must wait."""
-        return -1 if self._lacks_goal() or self.machines.agreed.waits else self.applied + 1
+        """Returns the number of instances that a read may count on. -1: it must wait."""
+        waits = self.failed_calls.doubt is not None or self.machines.agreed.waits
+        return -1 if waits or (self.marked is not None and self._lacks_goal()) else self.applied + 1
 
     def _lacks_goal(self) -> bool:
         return self.machines.damage is not None or self.machines.goal >= 0
@@ -274,8 +279,29 @@ class Applier(Receiver):
         if instance in self.machines.skips.instances:
             # A skipped value has no result, and `results` does not have the places that `settled` names (rule 34).
             self._end_without_results(settled, SKIPPED)
+        elif self.failed_calls.doubt is not None and self._has_calls(instance):
+            self.withheld.add(instance, results, settled)
         else:
             self._proposals.answer_all(results, settled, self)
+
+    # -- calls that wait for a verdict (rule 64); see :mod:`paxos.group.verdicts`
+
+    @property
+    def sure(self) -> int:
+        """The number of instances whose outcomes may leave this node."""
+        return self.failed_calls.sure(self.applied + 1)
+
+    def _has_calls(self, instance: int) -> bool:
+        """Returns False if only records of the library wait for an instance. A repair may need their answers."""
+        return bool(self.withheld.takers_since(instance) & {ANY_NODE, self.state.node_id})
+
+    def withhold(
+        self, instance: int, takers: Sequence[int], results: Sequence[Sequence[object]], settled: Settled
+    ) -> None:
+        """Ends an instance on the fast path in which a call has failed."""
+        self.withheld.note_takers(instance, takers)
+        self.withheld.add(instance, results, settled)
+        self._engine.poke()
 
     # -- failures
 
@@ -300,6 +326,8 @@ class Applier(Receiver):
     def _not_applied(self, instance: int, error: BaseException, settled: Settled) -> None:
         if self.damaged(error):
             self.pass_over(instance, settled)
+        elif isinstance(error, OtherOutcome):
+            self.failures.overruled(self.applied, error)
         else:
             self.failures.apply_failed(instance, error)
 
@@ -339,12 +367,12 @@ class Applier(Receiver):
         return self.checksum if self.chained else None
 
     def unproven(self) -> bool:
-        """Returns whether the replay may still reach checksums that prove its state wrong (rule 19). Any thread may ask.
+        """Returns whether checksums or a verdict may still prove the state wrong (rules 19, 64). Any thread may ask.
 
         After a crash, the log may not say that its last record was chosen. A leader knows. But stale reads and checkpoints need
         no other node, so they wait for a leader only for ``GRACE``.
         """
-        if self.marked is not None and self._lacks_goal():
+        if self.failed_calls.doubt is not None or (self.marked is not None and self._lacks_goal()):
             return True
         if self.machines.agreed.waits:  # for its code to come into force
             return True
@@ -408,6 +436,7 @@ class Applier(Receiver):
             self.applied, self.checksum, self.chained = last, manifest.chain, True
         for instance in [instance for instance in self._unanswered if instance <= self.applied]:
             self._end_without_results(self._unanswered.pop(instance))
+        self.withheld.discard()
         self.machines.results.jump_to(self.applied + 1)
         self.restores += 1
         self.state.change(Change.RECOVER)

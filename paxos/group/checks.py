@@ -29,7 +29,7 @@ from paxos.tasks.messages import AskResults, Objection, ResultChecksums
 from paxos.tasks.peers import Peers
 from paxos.tasks.runner import Future
 
-__all__ = ["Checks"]
+__all__ = ["OVERHEAD", "TIMEOUT", "Checks"]
 
 #: A group is idle after this many ns without an instance.
 IDLE: Final = 1_900_000_000
@@ -98,6 +98,11 @@ class Checks:
             self._round = _Round(self._results.first, self._applier.applied, self._engine.now())
         return self._round
 
+    def _computed(self) -> list[Checksums]:
+        """Returns the checksums that may count. Nodes that wait for a verdict must not outvote another one (rule 64)."""
+        doubt = self._applier.failed_calls.doubt
+        return [each for each in self._results.computed() if doubt is None or each.end <= doubt]
+
     # -- the leader
 
     def step(self, leads: bool) -> bool:
@@ -128,7 +133,7 @@ class Checks:
             due = round_.asked is not None or self._may_sample(IDLE_SPACING)
         else:
             due = round_.moved == now and now - round_.begun >= BUSY
-        if due and not applier.suspended:
+        if due and not applier.suspended and applier.failed_calls.sure(results.first) >= results.first:
             self._ask(round_, idle)
         return True
 
@@ -151,7 +156,7 @@ class Checks:
 
     def _send_question(self, round_: _Round, question: AskResults) -> None:
         if round_.asked is question:
-            own = [each for each in self._results.computed() if each.end in (round_.first, question.end)]
+            own = [each for each in self._computed() if each.end in (round_.first, question.end)]
             round_.asked = AskResults(question.revision, list(own), question.end, question.samples)
             if own:
                 self._tell_all(round_.asked)
@@ -214,7 +219,7 @@ class Checks:
     def _answer(self, question: AskResults) -> None:
         """Sends the checksums for the ranges of a question. Leaves out those that this node may still compute."""
         same = question.revision == self._results.revision
-        own = {each.key: each for each in self._results.computed()} if same else {}
+        own = {each.key: each for each in self._computed()} if same else {}
         asked = list(map(Checksums._make, question.checksums))
         never = self._applier.stopped or not same
         answers = [
@@ -248,7 +253,7 @@ class Checks:
             return
         voters, votes = electorate(self._engine)
         undecided = False
-        for own in self._results.computed():
+        for own in self._computed():
             answers = self._answers(round_, own, voters)
             for field in _FIELDS:
                 known = {node: value for node, each in answers.items() if (value := getattr(each, field)) is not None}

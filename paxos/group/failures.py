@@ -8,6 +8,7 @@ from paxos.alarm import Alarms, ends_process
 from paxos.engine._node_engine import GroupEngine
 from paxos.errors import ConfigError, Diverged, SchemaDiffers, UnknownVersion, WrongDirectory, error_repr
 from paxos.group.state import GroupState
+from paxos.system.failed_calls import OtherOutcome
 from paxos.system.folders import SET_ASIDE, is_full_disk
 from paxos.system.machines import Machines
 from paxos.system.marks import MarkedMachines
@@ -41,6 +42,19 @@ class FailureHandler:
         if ends_process(error):
             raise error
 
+    def overruled(self, applied: int, error: OtherOutcome | None = None) -> None:
+        """Stops a node that differs from a verdict (rule 64). Without ``error``, no majority can confirm its failed call."""
+        calls = self._machines.system.failed_calls
+        if error is not None and error.instance < calls.sure(applied + 1):  # its outcome may have left the node
+            self.diverge(error.instance, self.explain(error))
+            return
+        assert calls.doubt is not None
+        instance = error.instance if error is not None and error.instance in calls.raised else calls.doubt
+        what, raised = self._machines.blame_raised(instance, applied)
+        why = f". {what}, but " + ("no majority has the same outcome" if error is None else f"{error.what} differ")
+        self._state.set_table_at(self._machines.table_at)
+        self.fail(instance, raised, applied + 1, self._machines.failed, why)
+
     def restore_failed(self, applied: int, checkpoint: int, error: BaseException) -> None:
         """Takes the error with which the restore of the checkpoint of this instance has ended."""
         self._state.set_table_at(None)  # the table may be restored in part
@@ -60,7 +74,12 @@ class FailureHandler:
         return isinstance(error, SchemaDiffers) or (isinstance(error, UnknownVersion) and agreed.too_old)
 
     def fail(
-        self, instance: int, error: BaseException, resumes_from: int | None = None, value: ValueId | None = None
+        self,
+        instance: int,
+        error: BaseException,
+        resumes_from: int | None = None,
+        value: ValueId | None = None,
+        why: str = "",
     ) -> None:
         """Raises the alarm, and stops before ``instance``. ``value`` is the value that has failed, if it is known."""
         if isinstance(error, SchemaDiffers):
@@ -96,10 +115,10 @@ class FailureHandler:
         self._alarms.sound(
             "apply-failed",
             "the state machine raised at instance %d%s. This node stops applying and gives up the leadership, but "
-            "still votes. Correct the state machine (or give the node the memory or disk space that it lacks), and restart the "
+            "still votes. Give the node what it lacks, such as memory or a module (see docs/how-to/repair.md), and restart the "
             "node: it continues with instance %d. If another node has a later checkpoint, this node continues with that "
             "checkpoint by itself%s",
-            instance, which, instance, way_out, instance=instance, index=value.index if value else None,
+            instance, which + why, instance, way_out, instance=instance, index=value.index if value else None,
             checksum=value.checksum if value else None, error=error,
         )  # fmt: skip
         text = f"the state machine of this node raised at instance {instance}: {error_repr(error)}"

@@ -36,12 +36,13 @@ from paxos.group.checks import Checks
 from paxos.group.divergence import Divergence
 from paxos.group.fetcher import Fetcher
 from paxos.group.last_resort import LastResort
-from paxos.group.proposals import LATE, Proposals
+from paxos.group.proposals import Proposals
 from paxos.group.publisher import Publisher
 from paxos.group.reads import Reads
 from paxos.group.recovery import Recovery
 from paxos.group.skip_vote import Skipping
 from paxos.group.state import Change, GroupState, dropped, node_closed
+from paxos.group.verdicts import Verdicts
 from paxos.logs import logger
 from paxos.members.known import KnownMembers
 from paxos.members.known_leader import Leader, Leadership
@@ -94,12 +95,11 @@ class Group:
     fetcher: Fetcher
     recovery: Recovery
     publisher: Publisher
+    verdicts: Verdicts
     #: The events that the engine has delivered, but that are not handled yet.
     _events: deque[Event] = field(default_factory=deque, init=False)
     #: Notified when a leader has taken over, or the group has failed.
     _readiness: Signal = field(default_factory=Signal, init=False)
-    #: The time of the next search for proposals that are late.
-    _late_at: int = field(default=0, init=False)
 
     def __post_init__(self) -> None:
         self.state.watch(self._follow_state)
@@ -213,7 +213,7 @@ class Group:
                 self._do_due_work()
             self.guard(notify, self)
             # A pending change of the members takes effect at a certain instance, which `_do_due_work` must see.
-            if not (self._events or self.reads.ready() or self.members.now.pending):
+            if not (self._events or self.verdicts.busy or self.reads.ready() or self.members.now.pending):
                 applier.open_fast_path()
         except MemoryError as error:
             self.out_of_memory(error)
@@ -227,6 +227,7 @@ class Group:
             if type(event) is Chosen:
                 if self.id:
                     self._find_tombstone(event.runs)
+                self.applier.withheld.note_takers(event.instance, event.takers)
                 self.checkpoints.unapplied.take(event.instance, event.chain, event.runs)
                 if self.applier.suspended:
                     self.applier.pass_over(event.instance, event.settled)
@@ -277,9 +278,9 @@ class Group:
     def _handle_events(self) -> bool:
         """Returns whether the events have only brought values and ended proposals."""
         events, applier, only_values = self._events, self.applier, True
-        while events and not applier.applying:  # `apply` may still run on its own thread
-            # Take one event at a time. If an exception such as Ctrl-C ends this method, later events must not be lost.
-            event = events.popleft()
+        # Take one event at a time. If an exception such as Ctrl-C ends this method, later events must not be lost.
+        # `apply` may still run on its own thread.
+        while not applier.applying and (event := self.verdicts.next_event(events)) is not None:
             if type(event) is Chosen:
                 if applier.suspended or self.recovery.awaits_schema(event.runs):
                     applier.pass_over(event.instance, event.settled)
@@ -367,8 +368,7 @@ class Group:
 
     def _end_late(self) -> None:
         now = self.engine.now()
-        if now >= self._late_at:
-            self._late_at = now + LATE
+        if self.proposals.begins_search(now):
             self.proposals.end_late(now)
             if self.applier.applying:
                 self.reads.end_late(now)

@@ -88,6 +88,7 @@ class Proposals(Callers):
         "_background",
         "_engine",
         "_held",
+        "_late_at",
         "_no_room",
         "_numbers",
         "_options",
@@ -124,6 +125,7 @@ class Proposals(Callers):
         self.machines, self.choice = machines, Choice(machines)
         self._options = options
         self._held: _Held | None = None
+        self._late_at = 0  # the time of the next search for proposals that are late
         self._no_room: str | None = None  # why this node takes no values for the user's state machines
         self._rider: tuple[Completion, bytes] | None = None  # a record that waits for the next proposal
         self.max_value = options.max_value
@@ -354,7 +356,7 @@ class Proposals(Callers):
     async def commit_unheld(self, record: bytes, deadline: int) -> None:
         """Proposes a record for a task, although other proposals are held."""
         answer: Future[Any] = Future()
-        self._submit_unchecked(answer, record, deadline, SYSTEM)
+        self.submit_unchecked(answer, record, deadline, SYSTEM)
         await answer
 
     def validate(self, values: Sequence[bytes], machine: int, head: int = 0) -> Sequence[bytes]:
@@ -404,7 +406,7 @@ class Proposals(Callers):
     def submit_cluster_record(self, completion: Completion, record: bytes, timeout: float) -> None:
         """Like ``submit_record``, for a record about the cluster. A first group that has failed still applies those."""
         if self._state.follows_cluster or (self._state.serves and self._held is not None and not self._held.records):
-            self._submit_unchecked(completion, record, self._engine.now() + nanoseconds(timeout), SYSTEM)
+            self.submit_unchecked(completion, record, self._engine.now() + nanoseconds(timeout), SYSTEM)
         else:
             self.submit_record(completion, record, timeout)
 
@@ -424,12 +426,19 @@ class Proposals(Callers):
 
     def propose_unapplied(self, completion: Completion, record: bytes, deadline: int) -> None:
         """Proposes a skip or a tombstone. Nodes read these records without applying, so a failed node may propose them, too."""
-        self._submit_unchecked(completion, record, deadline, SKIPS)
+        self.submit_unchecked(completion, record, deadline, SKIPS)
 
-    def _submit_unchecked(self, completion: Completion, record: bytes, deadline: int, into: int) -> None:
+    def submit_unchecked(self, completion: Completion, record: bytes, deadline: int, into: int) -> None:
+        """Proposes a record in any state of the group, also while the node closes."""
         with self.lock:
             seq = self._engine.submit(into, (record,), deadline)
             self.waiting[seq] = completion, deadline, None
+
+    def begins_search(self, now: int) -> bool:
+        """Returns whether it is time for :meth:`end_late`. If so, plans the next search."""
+        if due := now >= self._late_at:
+            self._late_at = now + LATE
+        return due
 
     def end_late(self, now: int) -> None:
         """Ends proposals whose time limit has passed long ago. The engine does this in time, unless its disk hangs."""

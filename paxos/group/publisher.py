@@ -61,6 +61,7 @@ class Publisher:
         "_choice",
         "_engine",
         "_history",
+        "_in_doubt",
         "_late",
         "_leadership",
         "_lengths",
@@ -98,6 +99,7 @@ class Publisher:
         self._lengths: dict[int, int] = {}  # how many of these prefixes have each length
         # The feeds that wait for a slice. None: `_run_slice` will not be called.
         self._late: deque[tuple[Feed, Future[None]]] | None = None
+        self._in_doubt = False  # whether `_run_slice` waits for a verdict
         self._history: object = None  # what `_origin` was made of
         self._origin = ""
         self._seen = -1  # the last applied instance at the last check
@@ -179,7 +181,16 @@ class Publisher:
         number = feed.reached()
         return self._log.end - number if feed.origin and self._log.begin <= number <= self._log.end else 0
 
+    def go_on(self) -> None:
+        """Does the work that has waited for a verdict (rule 64)."""
+        self._publish()
+        if self._in_doubt:
+            self._run_slice()
+
     def _run_slice(self) -> None:
+        self._in_doubt = self._applier.failed_calls.doubt is not None
+        if self._in_doubt:
+            return
         if not self._late:
             self._late = None
             return
@@ -280,6 +291,8 @@ class Publisher:
     def _publish(self) -> None:
         """Gives the new events to the feeds of their topics. The work for an event does not grow with the other feeds."""
         if not self.feeds or not self._state.serves:  # after a failure, the log may have a part of an instance
+            return
+        if self._applier.failed_calls.doubt is not None:
             return
         news = self._log.take_news()
         if news is None or next(iter(self.feeds)).origin != self.origin():

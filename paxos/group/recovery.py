@@ -27,6 +27,7 @@ from paxos.errors import DamagedCheckpoint, WrongDirectory
 from paxos.group.applier import Applier
 from paxos.group.repair import Repair
 from paxos.group.state import Change
+from paxos.group.withheld import ANY_NODE
 from paxos.system.answers import Runs
 from paxos.system.folders import STATE
 from paxos.system.records import SYSTEM
@@ -291,6 +292,7 @@ class Recovery:
             self._next = instance + 1
             read_records(instance, runs)
             if not applier.stopped:
+                applier.withheld.note_takers(instance, [ANY_NODE])
                 applier.apply(instance, chain, runs, ())
             else:
                 applier.apply_cluster_records(instance, runs, ())

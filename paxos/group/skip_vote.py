@@ -205,7 +205,7 @@ class Skipping:
         if self._is_skipped(value):
             return Reply.FAILED
         # After a failure, a checkpoint beyond the value comes from another node. This node no longer has the log before it.
-        there = max(self._applier.applied + 1, self._checkpoints.newest)
+        there = max(self._applier.sure, self._checkpoints.newest)
         if value != self._applier.machines.failed or value.instance < there:
             return Reply.APPLIED if value.instance < there else Reply.ELSEWHERE
         if agree:
@@ -245,7 +245,8 @@ class Skipping:
         if not self._is_skipped(value):
             # A repeated call may add a second record. The checkpoint of this node may have the first one.
             earlier = self._applier.machines.system.skipped
-            applied = value.instance <= self._applier.applied and value not in earlier
+            failed = value == self._applier.machines.failed  # a verdict stops a node after the instance (rule 64)
+            applied = value.instance <= self._applier.applied and value not in earlier and not failed
             instance = earlier.get(value, instance)
             self._applier.machines.skips.decide(value, instance, applied)
             what = f"the cluster has skipped the value at index {value.index} of instance {value.instance}"

@@ -84,7 +84,7 @@ class Decoder:
         self,
         encode: Callable[[object, bool], bytes],
         refused: Callable[[Any, Malformed], bytes],
-        raised: Callable[[BaseException], bytes],
+        raised: Callable[..., bytes],
         unsendable: Callable[[object, Unstorable], bytes],
         emitting: Emitting,
         root: object,

@@ -16,6 +16,7 @@ from paxos.codec._shapes import first_misfit
 from paxos.codec.errors import Malformed, Unavailable, Unstorable
 from paxos.errors import DamagedState
 from paxos.machine import outcomes as _outcomes
+from paxos.machine.undeclared import fails_call, is_declared
 
 cdef extern from "Python.h":
     object PyObject_GenericGetDict(object value, void *context)
@@ -193,10 +194,11 @@ cdef class Decoder:
             emitting.refusal = None
             try:
                 result = plan.run(*values)
-            except plan.method.raises as error:
-                if isinstance(error, DamagedState):     # only this node has it
+            except BaseException as error:
+                declared = is_declared(error, plan.method.raises)
+                if not declared and not fails_call(root, machine, plan.method.name, len(outcomes), error):
                     raise
-                outcomes.append(raised(error))
+                outcomes.append(raised(error, declared=declared))
                 continue
             if emitting.refusal is not None:
                 outcomes.append(emitting.refusal)

@@ -192,7 +192,9 @@ def command(function: Any = None, /, *, raises: Any = ()) -> Any:
     :class:`StateMachine`. It gets exact copies of the arguments, but a built-in set arrives as an :class:`OrderedSet`.
 
     :param raises: exceptions of your domain. If the command raises one of them, the caller gets it, and the nodes continue.
-        The changes that the command has made before stay. Any other exception stops the nodes; see :class:`StateMachine`.
+        The changes that the command has made before stay. For any other exception, the caller gets
+        :exc:`CommandFailed`, and the nodes raise an alarm. ``MemoryError``, ``RecursionError``, ``ImportError``, ``OSError``
+        and ``SystemError`` stop their node unless they are named here; ``raises=Exception`` does not name them.
     """
     declared = raises if isinstance(raises, tuple) else (raises,)
     if not all(isinstance(each, type) and issubclass(each, BaseException) for each in declared):

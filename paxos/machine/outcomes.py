@@ -1,10 +1,11 @@
-"""The outcome of a command in bytes: its result, an exception that it declares, or the reason why it did not run.
+"""The outcome of a command in bytes: its result, its exception, or the reason why it did not run.
 
 A plain result is a value of the codec. Any other outcome begins with ``SUMMED``, four bytes that nodes compare, and a letter.
 """
 
 from __future__ import annotations
 
+import builtins
 import contextlib
 import itertools
 import sys
@@ -18,7 +19,7 @@ from paxos.codec.classes import slots_in, type_name
 from paxos.codec.errors import Malformed, Unavailable, Unknown, Unstorable
 from paxos.codec.table import Table
 from paxos.codec.texts import path_to
-from paxos.errors import Applied, EventRefused, VersionRefused, error_text
+from paxos.errors import Applied, CommandFailed, EventRefused, VersionRefused, error_text
 from paxos.machine.imported import FROZEN, is_standard, original
 
 __all__ = [
@@ -33,11 +34,13 @@ __all__ = [
     "refused",
 ]
 
-_VALUE, _RAISED, _REFUSED, _UNSENDABLE, _EVENT_REFUSED = b"v", b"e", b"r", b"u", b"n"
+_VALUE, _RAISED, _REFUSED, _UNSENDABLE, _EVENT_REFUSED, _FAILED = b"v", b"e", b"r", b"u", b"n", b"f"
 _HEAD: Final = 6  # bytes
 _GROUPS: Final = 8  # levels of exception groups
 _LARGEST_ERROR: Final = 1 << 20  # bytes; the exception of a query may have the whole state in it
+_LARGEST_FAILURE: Final = 4000  # bytes; the outcome must be kept for a repeated call
 _MAIN: Final = "__main__", "__mp_main__"
+_BUILT_IN: Final = {name: kind for name, kind in vars(builtins).items() if name.endswith("Error")}
 _ITERATOR: Final = b"i"
 _MOST_YIELDED: Final = 10_000_000  # items; a generator may have no end
 #: Results that only show other data, by their letter: the class, what is sent, and what the caller makes of that.
@@ -98,19 +101,26 @@ def _unsendable(result: object, error: Unstorable) -> bytes:
     return _outcome(_UNSENDABLE, "", f"its result{path_to(error.value, result)} {error}".encode("utf-8", "replace"))
 
 
-def raised(error: BaseException, table: Table) -> bytes:
+def raised(error: BaseException, table: Table, declared: bool = True) -> bytes:
     """Returns the outcome of a command that has raised an exception. Nodes compare only the class."""
+    if not declared:
+        return _bounded(_FAILED, error, table, _LARGEST_FAILURE, 300)
     return _outcome(_RAISED, type_name(type(error)), table.encode_result(_parts(error, table, _GROUPS), False))
 
 
 def raised_by_query(error: BaseException, table: Table) -> bytes:
-    """Is :func:`raised`, for the query of a client. Of a huge exception, only the classes and the start of the text are sent."""
+    """Is :func:`raised`, for the query of a client."""
+    return _bounded(_RAISED, error, table, _LARGEST_ERROR, 1000)
+
+
+def _bounded(letter: bytes, error: BaseException, table: Table, largest: int, characters: int) -> bytes:
+    """Of an exception above ``largest`` bytes, only the classes and the first ``characters`` of the text are sent."""
     parts = _parts(error, table, _GROUPS)
     data = table.encode_result(parts, False)
-    if len(data) > _LARGEST_ERROR:
-        text = error_text(error)[:1000]
+    if len(data) > largest:
+        text = error_text(error)[:characters]
         data = table.encode_result((parts[0], text, [table.encode_result(text, False)], {}, None), False)
-    return _outcome(_RAISED, type_name(type(error)), data)
+    return _outcome(letter, type_name(type(error)), data)
 
 
 def _parts(error: BaseException, table: Table, levels: int) -> tuple[object, ...]:
@@ -187,11 +197,11 @@ def _decoded(data: bytes, what: str, tables: Sequence[Table], declared: Sequence
         return (each for each in _value(data, _HEAD, tables))
     if letter in _VIEWS:
         return _VIEWS[letter][2](_value(data, _HEAD, tables))
-    if letter == _RAISED:
+    if letter in (_RAISED, _FAILED):
         parts = _value(data, _HEAD, tables)
         if not _are_parts(parts, _GROUPS, set()):
             raise _NoResult("this process cannot read its exception")
-        raise _exception(parts, tables, declared)
+        raise _exception(parts, tables, declared) if letter == _RAISED else _failure(parts, what, tables)
     text = data[_HEAD:].decode("utf-8", "replace")
     if letter == _REFUSED:
         raise VersionRefused(f"{what} {text}")
@@ -286,6 +296,16 @@ def _exception(parts: Any, tables: Sequence[Table], declared: Sequence[type[Base
             except (TypeError, ValueError, AttributeError, OverflowError):
                 continue  # a compiled class may need more than its arguments
     raise _NoResult(f"it has raised {classes[0][1]}: {text}. This process does not know that class")
+
+
+def _failure(parts: Any, what: str, tables: Sequence[Table]) -> CommandFailed:
+    """Returns the error for an undeclared exception."""
+    (module, name), text = parts[0][0], parts[1]
+    error = CommandFailed(f"{what} has raised {name}: {text}. Its changes before the exception stay")
+    known = _BUILT_IN.get(name, Exception) if module == "builtins" else Exception  # a search of all classes is slow
+    with contextlib.suppress(_NoResult):  # the text names the exception
+        error.__cause__ = _exception(parts, tables, [known])
+    return error
 
 
 def _made(kind: type[BaseException], arguments: list[Any], attributes: dict[str, Any]) -> BaseException:

@@ -105,6 +105,10 @@ class Replicated(StateMachine):
     """The classes of the events that :meth:`emit` takes, as in ``emits = Booked | Cancelled``. They belong to the schema. A class
     also has the events of its bases. In a pydantic model, write ``emits: ClassVar = Booked``."""
 
+    stop_on_error: ClassVar[bool] = False
+    """With True, an undeclared exception stops the node, and does not only fail its call with :exc:`CommandFailed`. So nobody
+    sees a command that is half done. A group with a state on disk always stops."""
+
     if not TYPE_CHECKING:
         # A subclass may also be a pydantic model. Pydantic would take its commands for fields without annotations.
         model_config = MappingProxyType({"ignored_types": (Declaration,)})
@@ -337,13 +341,13 @@ def emit_into(machine: StateMachine, record: Record) -> None:
             emit_into(running.server, record)
 
 
-def wake(root: StateMachine) -> None:
-    """Calls ``wake`` of the object that serves the version in force."""
+def wake(root: StateMachine, call: Callable[[], object] | None = None) -> None:
+    """Calls ``wake`` of the object that serves the version in force, or ``call`` in its place."""
     machine = serving(root)
     if not isinstance(machine, Replicated):
         machine.wake()
         return
-    _call_without_caller(machine, "wake", machine.wake)
+    _call_without_caller(machine, "wake", call or machine.wake)
 
 
 def _call_without_caller(machine: Replicated, name: str, call: Callable[[], object]) -> None:

@@ -131,7 +131,7 @@ class StateMachine:
     **Errors.** If your application rejects a value, return the error as the result. If ``apply`` raises an exception,
     this node stops applying values until it is restarted. The value may have been applied in part. The same exception
     would occur on every node, so a single value would stop the whole cluster. :meth:`validate` can refuse such values
-    earlier.
+    earlier. In a :class:`Replicated`, an exception only fails its call; see :exc:`CommandFailed`.
     """
 
     # Without ClassVar, pydantic would make fields of these settings in a subclass that is a model.
@@ -254,6 +254,9 @@ class StateMachine:
         All nodes call this method at the same instance, before ``apply_batch``. If nobody proposes a value, the leader
         proposes an empty instance. The rules for ``apply`` hold for this method, too. Its changes belong to the
         transaction of the instance, which :meth:`commit_instance` ends.
+
+        In a :class:`Replicated`, an exception here or in ``wake_at`` counts like that of a command. The next call then comes
+        after a pause that doubles, from 1 s to 5 minutes.
         """
 
     def local_status(self) -> tuple[Mapping[str, float], str | None]:

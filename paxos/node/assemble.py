@@ -34,6 +34,7 @@ from paxos.group.repair import Reader, Repair
 from paxos.group.skip_vote import Skipping
 from paxos.group.slow import SlowCalls
 from paxos.group.state import GroupState
+from paxos.group.verdicts import Verdicts
 from paxos.machine.statemachine import StateMachineFactory, has_marks, stores_state
 from paxos.members.known import KnownMembers
 from paxos.members.known_leader import Leadership
@@ -185,13 +186,10 @@ class _GroupBuilder:
             applier = StoringApplier(*parts, platform.workers, guard, options.stuck_limit)
         else:
             applier = Applier(*parts)
-        if applier.marked is None:
-            readers, known = own, lambda: -1 if machines.agreed.waits else applier.applied + 1
-        else:
-            readers, known = {id_: Reader(machine, applier) for id_, machine in own.items()}, applier.readable
+        readers = own if applier.marked is None else {id_: Reader(machine, applier) for id_, machine in own.items()}
         reads = Reads(
-            engine, state, readers, known, platform.background, self._read_tokens, proposals, proposals.call_failed,
-            applier.unproven,
+            engine, state, readers, applier.readable, platform.background, self._read_tokens, proposals,
+            proposals.call_failed, applier.unproven,
         )  # fmt: skip
 
         # Most other parts use the state machines. So their callbacks wait while a method of a state machine runs.
@@ -216,8 +214,10 @@ class _GroupBuilder:
         skip_vote = Skipping(engine, peers, tasks, alarms, applier, proposals, members, checkpoints, diverged)
         leadership = Leadership(alarms)
         last_resort = LastResort(engine, state, leadership, upkeep, options.election_timeout)
+        publisher = Publisher(engine, applier, reads, leadership, proposals.choice, tasks.background)
+        released = reads.answer, partial(guard, publisher.go_on), partial(guard, checkpoints.start_postponed)
         return Group(
             id_, kind, engine, state, alarms, guard, tasks, upkeep, peers, proposals, applier, reads, leadership, members,
             checkpoints, divergence, Checks(engine, peers, applier, proposals), skip_vote, last_resort, fetcher, recovery,
-            Publisher(engine, applier, reads, leadership, proposals.choice, tasks.background),
+            publisher, Verdicts(engine, peers, tasks.background, alarms, applier, proposals, leadership, released),
         )  # fmt: skip

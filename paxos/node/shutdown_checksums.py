@@ -67,6 +67,7 @@ class ShutdownChecksums:
             if (
                 applier.applying
                 or applier.stopped
+                or applier.failed_calls.doubt is not None  # the checksums would say that no call has failed (rule 64)
                 or (id_ in shutdown_checksums and shutdown_checksums[id_].checksums[-1].end > end)
             ):
                 continue  # the old checksums still count for the next replay

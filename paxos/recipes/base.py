@@ -17,7 +17,7 @@ from paxos.hints import annotated_names, choices_of
 __all__ = ["Recipe", "named_classes"]
 
 #: Private names that several bases of a class may have.
-_SHARED: Final = frozenset({"_abc_impl", "_became_ready", "_set_up", "_upgrade_items"})
+_SHARED: Final = frozenset({"_abc_impl", "_became_ready", "_paxos_timers", "_set_up", "_upgrade_items"})
 
 
 class Recipe(Replicated):
@@ -36,6 +36,8 @@ class Recipe(Replicated):
     def __init_subclass__(cls, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)
         _check_names(cls)
+        # These go on while the timer of the whole class pauses after an exception; see system/timers.py.
+        cls._paxos_timers = tuple(_recipes(cls, "wake_at"))  # type: ignore[attr-defined]
         if len(cls.__bases__) > 1 or {"wake_at", "wake"} & vars(cls).keys():
             _share_timer(cls)
         if len(cls.__bases__) > 1 or "after_restore" in vars(cls):

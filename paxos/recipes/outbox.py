@@ -97,7 +97,7 @@ class Outbox(JobMachine[T]):
         if any(type(item) in choices_of(vars(base).get("emits", ())) for base in type(self).__mro__):
             self._add_job(_NAME, copy.deepcopy(item), delay)
         else:
-            self.emit(_TOPIC, item)  # an exception would stop all nodes, and the item would break each checkpoint
+            self.emit(_TOPIC, item)  # an exception would leave half a change, and the item would break each checkpoint
 
     def _became_ready(self) -> None:
         self.emit(_TOPIC, JobReady())

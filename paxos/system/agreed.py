@@ -20,7 +20,7 @@ from paxos.engine._timeline import SAVED_BYTES, Timeline
 from paxos.errors import SchemaDiffers, UnknownVersion, kind_title, listed
 from paxos.machine.context import Context, GroupContext
 from paxos.machine.inspection import NEWEST, UNVERSIONED, Span, known_versions, span_text
-from paxos.machine.replicated import serving, wake
+from paxos.machine.replicated import serving
 from paxos.machine.rules import CONVERT
 from paxos.machine.schema import CODE, identity
 from paxos.machine.statemachine import StateMachine, has_marks
@@ -41,6 +41,7 @@ from paxos.system.records import (
     Stamp,
 )
 from paxos.system.schemas import NO_SCHEMAS, NodeCode, SchemaPending, Schemas, Version, code_of
+from paxos.system.timers import NEVER, Pauses, Timers
 
 __all__ = ["FIRST", "PAUSED", "Agreed", "is_stamp"]
 
@@ -48,7 +49,6 @@ __all__ = ["FIRST", "PAUSED", "Agreed", "is_stamp"]
 FIRST: Final = ""
 #: A timestamp with this version wakes no state machine. Its leader lacks the code in force, and waits for the upgrade.
 PAUSED: Final = NEWEST
-_NEVER: Final = 9e9  # seconds; later times do not fit into a timestamp
 _SIZE: Final = struct.Struct("<I")  # bytes of the JSON text in a snapshot
 _LONGEST: Final = 1 << 28  # bytes of this text
 
@@ -67,6 +67,7 @@ class _Saved(msgspec.Struct, omit_defaults=True):
     ancestors: tuple[str, ...] = ()
     begun: bool = True
     due: int | None = None
+    pauses: Pauses = {}
 
 
 def is_stamp(record: bytes) -> bool:
@@ -76,15 +77,6 @@ def is_stamp(record: bytes) -> bool:
 
 def _has_timers(machine: StateMachine) -> bool:
     return type(machine).wake_at is not StateMachine.wake_at
-
-
-def _wake_at(machine: StateMachine) -> float:
-    at = serving(machine).wake_at()
-    if not isinstance(at, int | float | None):
-        raise TypeError(
-            f"{type(machine).__name__}.wake_at() must return a steady time in seconds, or None, but not {at!r:.80}"
-        )
-    return _NEVER if at is None else at
 
 
 class Agreed:
@@ -107,6 +99,7 @@ class Agreed:
         self._machines = bare
         self._with_timers = {id_: machine for id_, machine in bare.items() if _has_timers(machine)}
         self._live_timers = bool(self._with_timers)
+        self._timers = Timers(self._context, self.check_values, {})
         self._last = last
         self._instance = -1
         #: Whether the state has changed since the last call of :meth:`clear_news`.
@@ -251,9 +244,8 @@ class Agreed:
         self._instance = self._context.instance  # the fast path does not call `begin`
         self.keys.forget(steady)
         for id_, machine in self._with_timers.items():
-            if self._applies(id_) and not self.unbound and _wake_at(machine) <= self._context.steady:
-                self.check_values([id_])
-                wake(machine)
+            if self._applies(id_) and not self.unbound:
+                self._timers.run(id_, machine)
 
     def _put_in_force(self) -> None:
         self.news, what = True, f"since instance {self._instance}, the cluster uses"
@@ -271,6 +263,7 @@ class Agreed:
             if self._context.version > self.known[1]:
                 raise self._unknown(what)
             self.typed.move_to(self.kind, versions, version)
+            self._timers.pauses.clear()  # the new code may have the correction
             self.converted_at = self._instance if self.begun else -1
         self.begun = True
         self._note_code()
@@ -375,11 +368,11 @@ class Agreed:
 
     def plan_wake(self, *_instance: object) -> None:
         """Sets ``due``. Call this after each instance of a group with timers. It needs no arguments."""
-        first = _NEVER
-        for machine in self._with_timers.values():
-            if (at := _wake_at(machine)) < first:
+        first = NEVER
+        for id_, machine in self._with_timers.items():
+            if (at := self._timers.due(id_, machine)) < first:
                 first = at
-        due = int(max(first, 0) * 1e9) if first < _NEVER else None
+        due = int(max(first, 0) * 1e9) if first < NEVER else None
         if due != self.due and not self.typed.lacking:  # else only the checkpoint knows the timer
             self.due, self.news = due, True
 
@@ -560,6 +553,7 @@ class Agreed:
             self.ancestors,
             self.begun,
             self.due if self.code.name else None,
+            self._timers.pauses,
         )
         text = msgspec.json.encode(saved)
         write(_SIZE.pack(len(text)) + text + self.times.save())
@@ -586,6 +580,7 @@ class Agreed:
         self.times.restore(take(SAVED_BYTES))
         self._context.epoch = saved.epoch
         self.ancestors = saved.ancestors
+        self._timers = Timers(self._context, self.check_values, saved.pauses)
         self._context.instance = saved.instance
         self._context.rewind()
         self._resets_time = False

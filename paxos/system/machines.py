@@ -6,7 +6,6 @@ Nodes and mirrors use the same code, so that both get the same state.
 from __future__ import annotations
 
 from collections.abc import Mapping, MutableMapping, Sequence
-from typing import Final
 
 from paxos.engine._receiver import Batch
 from paxos.errors import ConfigError, StateMachineFailed
@@ -14,16 +13,15 @@ from paxos.machine.statemachine import StateMachine, stores_state
 from paxos.protocol._codec import checksum
 from paxos.system.agreed import is_stamp
 from paxos.system.answers import DONE, Runs, Step
+from paxos.system.failed_calls import OtherOutcome, comparisons_in
 from paxos.system.group_table import GroupTable
-from paxos.system.records import CALLS, SKIPS, SYSTEM, Check, Checksums, Samples, decode
+from paxos.system.records import CALLS, SKIPS, SYSTEM, Check, Checksums, Samples
 from paxos.system.results import Results
 from paxos.system.skip_list import SkipList, ValueId, skipped_by
 from paxos.system.storage import Storage
 from paxos.system.system_machine import SystemMachine
 
 __all__ = ["Machines"]
-
-_CHECK: Final = Check.BEGINNING
 
 
 class Machines(Storage):
@@ -87,11 +85,14 @@ class Machines(Storage):
 
         Raises OtherResults if this execution differs from an earlier one.
         """
-        for id_, records in runs:
-            if id_ == SYSTEM:
-                for data in [data for data in records if data.startswith(_CHECK)]:
-                    if isinstance(record := decode(data), Check):
-                        self.results.apply(instance, record, self._comparable(instance))
+        for record in comparisons_in(runs):
+            try:
+                self.system.failed_calls.apply(instance, record)
+            except OtherOutcome:
+                self.complete_table(instance, runs)
+                raise
+            if isinstance(record, Check):
+                self.results.apply(instance, record, self._comparable(instance))
         if self.skips.instances and self.skips.voids(instance):
             self.results.void()
         results = self._apply(instance, runs)
@@ -143,6 +144,8 @@ class Machines(Storage):
             else:
                 results = self._apply_runs(instance, values)
             agreed.end()
+            if instance in (calls := self.system.failed_calls).raised:
+                calls.locate(instance, [value for _, run in runs for value in run], (step or Step.of(runs)).place)
             if step is not None:
                 return step.wrap(results, self._machines)
             return [*results, [DONE]] if stamped else results
@@ -168,6 +171,14 @@ class Machines(Storage):
     def blame(self, instance: int, index: int, value: bytes) -> None:
         """Notes the value that a state machine could not apply."""
         self.failed = ValueId(instance, index, f"{checksum(value):08x}")
+
+    def blame_raised(self, instance: int, applied: int) -> tuple[str, Exception]:
+        """Treats the first failed call of an instance as a value that could not be applied. Returns its text and exception."""
+        raised = self.system.failed_calls.raised[instance]
+        self.failed = raised.value
+        if self.table_at is None:
+            self.complete_table(applied, ())
+        return next(iter(raised.errors.items()))
 
     def forget_failure(self) -> None:
         """Call this after a checkpoint has replaced the state in which a value has failed."""

@@ -39,6 +39,7 @@ __all__ = [
     "CreateGroup",
     "DropGroup",
     "EventLimit",
+    "Failure",
     "GroupSchema",
     "Incarnation",
     "JoinParts",
@@ -62,6 +63,7 @@ __all__ = [
     "TableRecord",
     "Tombstone",
     "ValuePart",
+    "Verdict",
     "decode",
 ]
 
@@ -108,6 +110,16 @@ class Checksums(NamedTuple):
     def unknown(self) -> Checksums:
         """Returns the same range without checksums."""
         return self._replace(results=None, state=None)
+
+
+class Failure(NamedTuple):
+    """The calls of one instance that have raised an undeclared exception; see :mod:`paxos.system.failed_calls`."""
+
+    instance: int
+    checksum: _Unsigned32
+    """Of the places of these calls, and the classes of their exceptions."""
+    what: str
+    """Names the first call and its exception, for alarms."""
 
 
 def _prefix(kind: int) -> bytes:
@@ -340,6 +352,21 @@ class Check(_Tagged, frozen=True):
     """For the range before this one, for this one, or for both."""
 
 
+class Verdict(_Tagged, frozen=True, omit_defaults=True):
+    """Decides that below ``end``, no calls have failed but ``failures`` and those of earlier verdicts (rule 64)."""
+
+    BEGINNING: ClassVar[bytes] = _JSON + b'{"type":"Verdict",'
+
+    first: int
+    """If this instance has a verdict already, the record has no effect."""
+    end: int
+    failures: list[Failure] = []
+    revision: _Unsigned32 | None = None
+    """As in :class:`Check`, like the next fields. None: the proposer compares no results."""
+    samples: Samples = []
+    checksums: Checksums | None = None
+
+
 class Skip(_Tagged, frozen=True):
     """Decides that all nodes skip a value (rule 33). The fields are those of :class:`paxos.system.skip_list.ValueId`."""
 
@@ -452,7 +479,7 @@ class ReportVoters(TableRecord, frozen=True):
 _Rare = (
     Knows | Raise | Lifetime | ResetTime | Skip | Tombstone | BeginDrop | NewEpoch
     | CreateGroup | DropGroup | KnownKinds | NodeLeaving | SetHosts | SetVoters | NodeJoining | ReportVoters | Check
-    | Bind | KeyLimit | EventLimit | NodeRemoved
+    | Bind | KeyLimit | EventLimit | NodeRemoved | Verdict
 )  # fmt: skip
 Record = Stamp | KeyedCalls | Calls | ValuePart | JoinParts | AbandonKey | _Rare
 

@@ -26,7 +26,7 @@ from paxos.machine._checksums import Tally, checksum_of
 from paxos.machine.statemachine import StateMachine, has_marks
 from paxos.system.records import Check, Checksums, Samples
 
-__all__ = ["NO_SAMPLE", "OtherResults", "Results", "describe", "ways_on"]
+__all__ = ["NO_SAMPLE", "OtherResults", "Results", "describe", "difference", "ways_on"]
 
 #: The field ``sample`` of the checksums of a range whose state is not compared.
 NO_SAMPLE: Final = checksum_of([])
@@ -62,7 +62,7 @@ def describe(checksums: Checksums, field: str) -> str:
     return f"the results of {instances}" if field == "results" else f"the contents of the state after {instances}"
 
 
-def _difference(own: Iterable[Checksums], others: Iterable[Checksums]) -> tuple[str, int] | None:
+def difference(own: Iterable[Checksums], others: Iterable[Checksums]) -> tuple[str, int] | None:
     """Returns the first checksum that both sides know and that differs: its name, and the first instance of its range."""
     by_key = {each.key: each for each in others}
     for mine in own:
@@ -208,7 +208,7 @@ class Results:
     def compare(self, end: int, check: Check, comparable: bool, *, own: bool = False) -> None:
         """Raises OtherResults if ``check`` has other checksums. For ``end`` and ``comparable``, see :meth:`until`."""
         self.until(end, check.samples, comparable)
-        if check.revision == self.revision and (found := _difference(self.computed(), check.checksums)) is not None:
+        if check.revision == self.revision and (found := difference(self.computed(), check.checksums)) is not None:
             raise OtherResults(*found, own=own)
 
     def apply(self, instance: int, record: Check, comparable: bool) -> None:
@@ -267,7 +267,7 @@ class Results:
     def _compare_tail(self) -> None:
         if self.tail is None or self.tail.revision != self.revision:
             return
-        if (found := _difference(self.computed(), self.tail.checksums)) is not None:
+        if (found := difference(self.computed(), self.tail.checksums)) is not None:
             self.objects = True
             self.closed = self._newest = None  # they must not become the checksums of a majority
             raise OtherResults(*found, own=True)

@@ -20,6 +20,7 @@ from paxos.system.agreed import Agreed, is_stamp
 from paxos.system.answers import DONE, LOST, MALFORMED, TAKEN, Answer, Given, GivenMany, Runs, Step
 from paxos.system.callers import CallerTable
 from paxos.system.event_log import EventLog
+from paxos.system.failed_calls import FailedCalls
 from paxos.system.group_table import GroupTable
 from paxos.system.parts import PartTable
 from paxos.system.results import Results
@@ -28,7 +29,7 @@ from paxos.system.skip_list import ValueId
 __all__ = ["SystemMachine"]
 
 #: The version of the snapshot.
-VERSION: Final = 5
+VERSION: Final = 6
 _VERSION: Final = struct.Struct("<I")
 _COUNT: Final = struct.Struct("<I")
 _SKIPPED: Final = struct.Struct("<QIIQ")  # instance, index, checksum, instance of the record
@@ -50,6 +51,7 @@ class SystemMachine(StateMachine):
     ) -> None:
         self.agreed = Agreed(machines, last, first=table is not None)
         self.results = results or Results(machines)
+        self.failed_calls = FailedCalls(machines, self.agreed, self.results.revision)
         self.events = EventLog(self.agreed.context, self.results.tally)
         for id_, machine in machines.items():  # the simulator wraps state machines
             emit_into(getattr(machine, "__wrapped__", machine), partial(self.events.add, id_))
@@ -144,7 +146,7 @@ class SystemMachine(StateMachine):
             case r.EventLimit():
                 self.events.set_limit(record.size)
                 return DONE
-            case r.Check():
+            case r.Check() | r.Verdict():
                 return DONE  # Machines.apply has applied it, because it concerns the state before the instance
             case r.Bind() if self.table is not None:
                 self.agreed.bind(instance, record)
@@ -178,6 +180,7 @@ class SystemMachine(StateMachine):
         self.callers.snapshot(writer.write)
         self.parts.snapshot(writer.write)
         self.results.snapshot(writer.write)
+        self.failed_calls.snapshot(writer.write)
         self.events.snapshot(writer.write)
 
     def restore(self, reader: SnapshotReader) -> None:
@@ -197,5 +200,6 @@ class SystemMachine(StateMachine):
         self.callers = CallerTable.restored(take)
         self.parts = PartTable.restored(take)
         self.results.restore(take)
+        self.failed_calls.restore(take)
         self.events.restore(take)
         self.torn = False

@@ -109,23 +109,50 @@ class Chain(Message, frozen=True):
 
 # -- the comparison of results and states: group/checks.py
 
+_Checksums = tuple[U64, U64, U32, U32 | None, U32 | None]
+_Samples = Annotated[list[tuple[U32, Annotated[bytes, Meta(max_length=1 << 16)]]], Meta(max_length=1 << 13)]
+
 
 class ResultChecksums(Message, frozen=True):
     """The checksums of the sender for some ranges. The fields of each entry are those of ``records.Checksums``."""
 
     revision: U32  # the option results_revision of the leader
-    checksums: Annotated[list[tuple[U64, U64, U32, U32 | None, U32 | None]], Meta(max_length=2)]
+    checksums: Annotated[list[_Checksums], Meta(max_length=2)]
 
 
 class AskResults(ResultChecksums, frozen=True):
     """Has the checksums of the leader, and asks each member to send its own to all members."""
 
     end: U64  # not 0: the group is idle, and a node that has applied exactly the instances below this one takes the samples
-    samples: Annotated[list[tuple[U32, Annotated[bytes, Meta(max_length=1 << 16)]]], Meta(max_length=1 << 13)]
+    samples: _Samples
 
 
 class Objection(AskResults, frozen=True):
     """The replay of the sender has not computed the checksums that the sender had before its restart. These are the old ones."""
+
+
+# -- the verdict on failed calls: group/verdicts.py
+
+#: The largest number of instances with failed calls in an answer.
+MOST_FAILURES: Final = 1024
+
+
+class AskFailures(Message, frozen=True):
+    """A call of the instance ``first`` has failed at the sender. It has applied the instances below ``end``."""
+
+    first: U64
+    end: U64
+    samples: _Samples
+
+
+class Failures(Message, frozen=True):
+    first: U64  # as in the question
+    sure: U64  # the sender may have acknowledged the instances below this one
+    end: U64  # it has applied the instances below this one
+    failures: Annotated[list[tuple[U64, U32]], Meta(max_length=MOST_FAILURES)]  # from `first` on; see `records.Failure`
+    stopped: bool  # whether it applies no more values
+    revision: U32 | None  # its option results_revision
+    checksums: _Checksums | None  # for the end and the samples of the question
 
 
 # -- skipping a value: group/skip_vote.py
@@ -269,7 +296,7 @@ class Facts(Message, frozen=True):
 ALL: Final = (
     AskOffer, Offer, AskManifestPart, ManifestPart, AskPiece, Piece, AskChain, Chain, ResultChecksums, AskSkip, SkipReply,
     RequestChange, ChangeDone, ChangeDenied, AskMembers, MemberTable, AskReport, Report, SpareMe, AskCopy, CopyPart,
-    AskResults, Objection, AskToJoin, JoinAnswer, AskFacts, Facts,
+    AskResults, Objection, AskToJoin, JoinAnswer, AskFacts, Facts, AskFailures, Failures,
 )  # fmt: skip
 #: The messages that need no state machine. A group handles them also while a method of its state machines hangs.
 WITHOUT_STATE: Final = (

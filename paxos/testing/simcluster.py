@@ -426,6 +426,10 @@ class SimCluster:
         ) in replica.runtime.groups.running.values():  # a plain loop, because each turn of the event loop runs it
             if (error := group.error) is not None and not isinstance(error, self.cluster.may_raise):
                 break
+            # The group would go on, but a test that does not listen to alarms would miss the bug.
+            if self.cluster.on_alarm is None and (calls := group.applier.failed_calls).doubt is not None:
+                error = next(iter(calls.raised[calls.doubt].errors.values()))
+                break
         else:
             return
         if isinstance(error, AssertionError):

@@ -10,6 +10,7 @@ from zlib import crc32
 from typing_extensions import override
 
 from campaign.poisoned_values import Poisoned
+from campaign.stumbling_calls import Stumble
 from paxos.codec.classes import Transient
 from paxos.machine.commands import command, query
 from paxos.machine.frozen import KEPT
@@ -85,6 +86,11 @@ class AnyLedger(Replicated):
         """Fails on every node, after it has changed the state. ``judge`` finds the entry if a node keeps this state."""
         self.emit(TOPIC, self.note(POISON, b""))
         raise Poisoned
+
+    @command
+    def stumble(self, request: str, payload: bytes) -> None:
+        """Fails its call on every node. Its entry stays."""
+        raise Stumble(self.announce(self.note(request, payload)))
 
     @query
     def length(self) -> int:

@@ -19,8 +19,8 @@ from paxos.testing.simcluster import SimCluster
 __all__ = ["Poisoned", "SkippingOperator"]
 
 
-class Poisoned(Exception):
-    """The bug of a state machine that fails at a value on every node."""
+class Poisoned(SystemError):
+    """The bug of a state machine that fails at a value on every node. Its base class stops the node (rule 64)."""
 
 
 class SkippingOperator:

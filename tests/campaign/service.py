@@ -33,6 +33,7 @@ from campaign.poisoned_values import Poisoned, SkippingOperator
 from campaign.procedures import SlowOperator
 from campaign.reused_names import WITNESS, ReusedNames, Witness
 from campaign.state_faults import StateFaults
+from campaign.stumbling_calls import DIARY, Stumble, StumblingTenant, diary_of
 from paxos import Tuning
 from paxos.alarm import Alarm
 from paxos.api.client import Client
@@ -40,6 +41,7 @@ from paxos.api.group import Group
 from paxos.api.node import Node
 from paxos.config import NodeOptions
 from paxos.errors import (
+    CommandFailed,
     KeyReused,
     NotAvailable,
     OutcomeUnknown,
@@ -169,6 +171,8 @@ class ServiceCluster(SimCluster):
         self._disks = disks
         self._first = first
         self.troubles = Troubles()
+        #: The nodes on which some calls of the diary raise.
+        self.odd: set[int] = set()
         self.alarms: Counter[str] = Counter()
         self._first_has_thread = dice.random() < 0.25
         #: The operator follows this procedure after the last fault, if the state of the cluster allows it.
@@ -210,6 +214,10 @@ class ServiceCluster(SimCluster):
 
     def _reopen_if_asked(self, alarm: Alarm) -> None:
         """Opens a node again if its alarm asks for it, as ``paxos run`` does."""
+        if alarm.group == DIARY and alarm.kind in ("apply-failed", "diverged"):
+            return  # its tenant judges these
+        if alarm.kind == "diverged" or (alarm.kind == "apply-failed" and isinstance(alarm.error, Stumble)):
+            raise Violation(f"node {alarm.node_id} has stopped: {alarm.text}")
         self.skipping.hear(alarm)
         self.alarms[alarm.kind] += 1
         if alarm.kind == "place-taken":
@@ -217,6 +225,7 @@ class ServiceCluster(SimCluster):
 
     def _below(self, nodes: int, options: NodeOptions) -> tuple[list[bool], list[int], dict[str, Any]]:
         for node, kinds in self._kinds.items():
+            kinds[DIARY] = partial(diary_of, self.seed, self.odd, node)
             kinds[TALLY] = partial(Tally, self.troubles, node)
             kinds[THREAD_TALLY] = partial(ThreadTally, self.troubles, node)
         direct, drifts, below = super()._below(nodes, options)
@@ -262,11 +271,13 @@ class Service:
         skipping = asyncio.create_task(self._skip_poisoned_values())
         skipping.add_done_callback(lambda task: task.cancelled() or task.result())  # an error ends the run at once
         troubled = TroubledTenant(self._sim, self._sim.troubles, self._voters_for_tenant, self.hits)
+        stumbling = StumblingTenant(self._sim, self._sim.odd, self.real_time, self.hits)
         await asyncio.gather(
             self._end_faults(), self._change_tenants(), self._roll_out(), self._set_clocks(), self._reuse_names(),
             self._move_tenants(), self._set_one_clock(), self._close_a_node(), *([troubled.run()] if self._tenants else []),
             *(self._client(clients / self._rate) for _ in range(clients)),
-            *([self.state_faults.run()] if self._sim.on_disk else []),
+            *([self.state_faults.run()] if self._sim.on_disk else [self._stumble()]),
+            *([stumbling.run(self._changing)] if self._tenants and not self._sim.on_disk else []),
         )  # fmt: skip
         if self._changing:
             await asyncio.sleep(ASKED_FOR + 1)  # until then, the last requests may still change the members
@@ -460,6 +471,27 @@ class Service:
             else:
                 self._note(group, request, payload, cast("Entry", outcome))
                 self.hits["answered in batches"] += 1
+
+    async def _stumble(self) -> None:
+        """In a third of the runs, makes calls that raise an undeclared exception on all nodes."""
+        sim, dice = self._sim, random.Random(f"stumble {self._sim.seed}")
+        if dice.random() >= 1 / 3:
+            return
+        while sim.now + (pause := dice.expovariate(20 / sim.seconds)) < sim.seconds:
+            await asyncio.sleep(pause)
+            group, (request, payload) = dice.choice(self.groups), self._new_request()
+            try:
+                handle, code = await self._caller(self._any_node(), group)
+                await handle.execute(code.stumble(request, payload), key=dice.choice([None, request]), timeout=1)
+            except CommandFailed as error:
+                self._note(group, request, payload, cast("Stumble", error.__cause__).args[0])
+                self.hits["failed calls"] += 1
+            except Refused:
+                self.answers[group].refused.append(request)
+            except OutcomeUnknown:
+                self.hits["unknown"] += 1
+            else:
+                raise Violation(f"request {request} in group {group!r} has raised, but its caller got a result")
 
     async def _new_command(self, group: str) -> None:
         """Calls the command of version 2. Before the upgrade, the command must be refused and have no effect."""

@@ -151,13 +151,13 @@ class Cured(Board):
     def say_and_fail(self) -> None:
         self.say()
         if not self.able:
-            raise ZeroDivisionError
+            raise SystemError
 
 
 @everywhere
 def test_no_subscriber_gets_a_part_of_a_failed_instance(where: str) -> None:
     async def story(sim: SimCluster) -> None:
-        sim.cluster.may_raise = (ZeroDivisionError,)
+        sim.cluster.may_raise = (SystemError,)
         writer, group = await handles(sim, where)
         async with group.events() as events:
             with pytest.raises(paxos.OutcomeUnknown):
@@ -173,7 +173,7 @@ def test_a_skipped_value_ends_all_cursors() -> None:
     """One node has applied the value, so its subscriber has an event whose number then goes to another event."""
 
     async def story(sim: SimCluster) -> None:
-        sim.cluster.may_raise = (ZeroDivisionError, paxos.StateMachineFailed, paxos.Diverged)
+        sim.cluster.may_raise = (SystemError, paxos.StateMachineFailed, paxos.Diverged)
         sim.cluster.compare = lambda *_: None  # type: ignore[method-assign, assignment]
         sim.machine(3).able = True
         events = await sim.node(3).events().__aenter__()

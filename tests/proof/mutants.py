@@ -31,6 +31,7 @@ from proof.mutants_segments import SEGMENTS
 from proof.mutants_skips import SKIPS
 from proof.mutants_state import STATE
 from proof.mutants_tls import TLS
+from proof.mutants_verdicts import VERDICTS
 from proof.mutants_vfs import VFS
 
 __all__ = ["MUTANTS", "Mutant"]
@@ -714,6 +715,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     *EXPIRY,
     *LOCK,
     *PAGES,
+    *VERDICTS,
     *VFS,
     *TLS,
     *GROUPS,

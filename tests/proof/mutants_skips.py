@@ -96,7 +96,7 @@ SKIPS: Final[tuple[Mutant, ...]] = (
         "agrees-without-the-log",
         "33: a node agrees to skip a value, although it has deleted the log before the value",
         "group/skip_vote.py:_reply",
-        "max(self._applier.applied + 1, self._checkpoints.newest)",
+        "max(self._applier.sure, self._checkpoints.newest)",
         "self._applier.applied + 1",
         hunt="test cluster/test_groups_simulated.py::test_nodes_that_gave_up_their_log_do_not_agree_to_skip_a_value",
     ),

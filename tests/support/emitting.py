@@ -49,7 +49,7 @@ class Board(paxos.Replicated):
     @paxos.command
     def say_and_fail(self) -> None:
         self.say()
-        raise ZeroDivisionError
+        raise SystemError  # stops the node
 
     @paxos.command
     def say_later(self, seconds: float) -> None:

@@ -149,3 +149,19 @@ class Rounding(paxos.StateMachine):
 
     def restore(self, reader: paxos.SnapshotReader) -> None:
         self.total = int(reader.read(100))
+
+
+class Prices(paxos.Replicated):
+    """Needs a table that the processes ``without`` lack: "node", "mirror", both or none."""
+
+    sold: int = 0
+    lacks: paxos.Transient[bool] = False
+
+    def __init__(self, node: int = 0, without: tuple[str, ...] = ()) -> None:
+        self.lacks = ("node" if os.getpid() == node else "mirror") in without
+
+    @paxos.command
+    def sell(self) -> None:
+        self.sold += 1
+        if self.lacks:
+            raise KeyError

@@ -1,0 +1,519 @@
+"""An undeclared exception fails its call, after the nodes have agreed on it (rule 64)."""
+
+from __future__ import annotations
+
+import asyncio
+import builtins
+import itertools
+import os
+import traceback
+from collections.abc import Awaitable, Callable
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import pytest
+from typing_extensions import override
+
+import paxos
+from failing import Failing
+from mirror_machines import Prices
+from nodes import DEADLINE, Cluster
+from paxos.checkpoints import maker
+from paxos.machine.frozen import KEPT
+from paxos.node import closing
+from paxos.recipes import Dict
+from paxos.system.failed_calls import as_verdict
+from paxos.system.records import Verdict
+from paxos.testing import SimCluster, Violation
+
+
+class SoldOut(Exception):
+    pass
+
+
+class Bank(paxos.Replicated):
+    emits = int
+    ada: int = 100
+    bob: int = 0
+    #: Stands for a difference between the machines: the name of an exception, or "late" for a KeyError at another place.
+    lacks: paxos.Transient[str] = ""
+
+    def __init__(self, lacks: str = "") -> None:
+        self.lacks = lacks
+
+    @paxos.command
+    def transfer(self, amount: int) -> int:
+        self.ada -= amount
+        self.emit("moved", amount)
+        if self.lacks not in ("", "late"):
+            raise getattr(builtins, self.lacks)("zone")
+        self.bob += amount
+        if self.lacks:
+            raise KeyError("zone")
+        return self.bob
+
+    @paxos.command(raises=Exception)
+    def broad(self) -> int:
+        return self.transfer(1)
+
+    @paxos.command(raises=OSError)
+    def named(self) -> int:
+        return self.transfer(1)
+
+    @paxos.command(raises=SoldOut)
+    def take(self, name: str) -> None:
+        raise SoldOut(name)
+
+    @paxos.command
+    def order(self, name: str) -> None:
+        self.take(name)
+
+    @paxos.command
+    def gift(self) -> int:
+        self.bob += 1
+        return self.bob
+
+    @paxos.query
+    def view(self) -> tuple[int, int]:
+        return self.ada, self.bob
+
+
+class ThreadBank(Bank):
+    own_thread = True
+
+
+class StrictBank(Bank):
+    stop_on_error = True
+
+
+class Banks(Failing):
+    """Each node ``lacks`` something. The simulator does not compare their results."""
+
+    def __init__(self, *lacks: str, code: Any = Bank, name: str = "", first: int = 0, **options: Any) -> None:
+        self.lacks, self.code, self.name = dict(enumerate(lacks, 1)), code, name
+        super().__init__(code, nodes=len(lacks), first=first or len(lacks), **options)
+        self.cluster.compare = lambda *anything: None  # type: ignore[method-assign]
+        self.cluster.may_raise = KeyError, ValueError, OSError, MemoryError, ImportError, paxos.Diverged
+
+    def _below(self, nodes: int, options: Any) -> Any:
+        for node in self.lacks:
+            self._factories[node] = self._kinds[node]["shop"] = partial(lambda at: self.code(self.lacks[at]), node)
+        return super()._below(nodes, options)
+
+    def play(self, story: Callable[[], Awaitable[None]]) -> None:
+        async def main() -> None:
+            if self.name:
+                await self.node(1).create_group(self.name, kind="shop")
+            await self.sleep(5)  # a named group falls asleep
+            await story()
+
+        with self:
+            self.run(main(), limit=300)
+        assert not self.alarmed("bug")
+
+    def __getitem__(self, node: int) -> Any:
+        return self.at(node, self.name)
+
+    def alarmed(self, kind: str) -> dict[int, paxos.Alarm]:
+        return {alarm.node_id: alarm for alarm in self.alarms if alarm.kind == kind}
+
+    async def stopped(self) -> list[int]:
+        await self.sleep(15)
+        return [each.id for each in self.cluster.replicas if each.up and self.failed(each.id, self.name)]
+
+    async def views(self, *nodes: int) -> set[tuple[int, int]]:
+        return {await self[node].read(Bank.view(), timeout=20) for node in nodes or self.lacks}
+
+    def deafen(self, *nodes: int, deaf: bool = True) -> None:
+        """These nodes vote and apply, but hear no question about a failed call, and no answer."""
+        for node in nodes:
+            for group in self.cluster.replicas[node - 1].groups.running.values():
+                handlers: Any = group.peers._handlers
+                for kind in paxos.tasks.messages.AskFailures, paxos.tasks.messages.Failures:
+                    old, new = (kind, kind.__name__) if deaf else (kind.__name__, kind)
+                    handlers[new] = handlers.pop(old)
+
+
+ALL = ("KeyError",) * 3
+KINDS = pytest.mark.parametrize(
+    "options", [{}, {"name": "shop"}, {"code": ThreadBank}, {"check_results": False}], ids=lambda each: "".join(each)
+)
+
+
+@KINDS
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_the_call_fails_and_the_group_goes_on(options: dict[str, Any], nodes: int) -> None:
+    sim = Banks(*ALL[:nodes], **options)
+
+    async def story() -> None:
+        client = await sim.connect()
+        for handle in [*map(sim.__getitem__, sim.lacks), client.group(sim.name) if sim.name else client]:
+            begun = sim.now
+            with pytest.raises(paxos.CommandFailed, match=r"Bank\.transfer has raised KeyError: 'zone'") as failed:
+                await handle.execute(Bank.transfer(30), key="once")
+            assert repr(failed.value.__cause__) == "KeyError('zone')"
+            assert sim.now - begun < 0.2
+        await sim[1].admin.checkpoint()
+        calls = [sim[1].propose(Bank.gift()), sim[1].execute(Bank.transfer(5)), sim[1].execute(Bank.gift())]
+        first, second, third = await asyncio.gather(*calls, return_exceptions=True)
+        assert ({first, third}, type(second)) == ({1, 2}, paxos.CommandFailed)
+        assert await sim.stopped() == []
+        await sim.restart(*sim.lacks)
+        assert await sim.views() == {(65, 2)}
+        assert [alarm.kind for alarm in sim.alarms] == ["command-failed"] * nodes
+        alarm = sim.alarms[0]
+        assert f"KeyError at instance {alarm.instance}. The group goes on, but the call may be half done" in alarm.text
+        assert "in transfer" in "".join(traceback.format_exception(alarm.error))
+
+    sim.play(story)
+
+
+def test_the_error_of_a_nested_command_fails_the_call_and_is_kept_however_large() -> None:
+    sim = Banks("")
+
+    async def story() -> None:
+        for _ in range(2):
+            with pytest.raises(paxos.CommandFailed) as failed:
+                await sim[1].execute(Bank.order("é" * 5000), key="once")
+            assert type(failed.value.__cause__) is SoldOut
+
+    sim.play(story)
+
+
+@KINDS
+def test_nothing_leaves_a_node_before_the_verdict(options: dict[str, Any]) -> None:
+    sim = Banks(*ALL, **options)
+
+    async def story() -> None:
+        _, cursor = await sim[1].read(Bank.view(), with_cursor=True)
+        event = asyncio.ensure_future(anext(sim[1].events("", after=cursor, timeout=30)))
+        await sim[1].execute(Bank.gift())
+        await sim.sleep(0.5)
+        sim.deafen(1, 2, 3)
+        failing = asyncio.ensure_future(sim[1].execute(Bank.transfer(30), timeout=30))
+        await sim.sleep(0.5)
+        later = [sim[2].execute(Bank.gift(), key="k", timeout=30), sim[1].admin.checkpoint()]
+        for node, consistency in itertools.product(sim.lacks, ("linearizable", "lease", "stale")):
+            later.append(sim[node].read(Bank.view(), consistency=consistency, timeout=30))
+        waiting = [event, *map(asyncio.ensure_future, later)]
+        done, _ = await asyncio.wait([failing, *waiting], timeout=12)
+        assert not done
+        assert "only heard the nodes [2]" in sim.alarmed("command-failed")[2].text
+        sim.deafen(1, 2, 3, deaf=False)
+        assert (await asyncio.gather(*waiting))[-1] == (70, 2)
+        with pytest.raises(paxos.CommandFailed):
+            await failing
+
+    sim.play(story)
+
+
+@KINDS
+@pytest.mark.parametrize("taker", [1, 3])
+def test_a_node_that_raises_alone_stops_alone(options: dict[str, Any], taker: int) -> None:
+    sim = Banks("", "", "KeyError", **options)
+
+    async def story() -> None:
+        (outcome,) = await asyncio.gather(sim[taker].execute(Bank.transfer(30)), return_exceptions=True)
+        assert outcome == 30 if taker == 1 else isinstance(outcome, paxos.OutcomeUnknown)
+        assert await sim.stopped() == [3]
+        assert "Bank.transfer has raised KeyError" in sim.alarmed("apply-failed")[3].text
+        await sim[1].admin.checkpoint()
+        assert await sim.stopped() == []
+        assert await sim.views() == {(70, 30)}
+
+    sim.play(story)
+
+
+@pytest.mark.parametrize("odd", [1, 2, 3])  # one of them leads
+@pytest.mark.parametrize(
+    ("lacks", "kind"), [("", "diverged"), ("ValueError", "apply-failed"), ("late", "apply-failed")]
+)
+def test_a_node_that_differs_from_the_verdict_stops_alone(odd: int, lacks: str, kind: str) -> None:
+    sim = Banks(*[lacks if node == odd else "KeyError" for node in (1, 2, 3)], check_results=lacks == "late")
+
+    async def story() -> None:
+        with pytest.raises(paxos.CommandFailed):
+            await sim[odd % 3 + 1].execute(Bank.transfer(30))
+        assert await sim.stopped() == [odd]
+        assert "Bank.transfer has raised" in sim.alarmed(kind)[odd].text
+        assert await sim.views(*{1, 2, 3} - {odd}) == {(70, 0)}
+
+    sim.play(story)
+
+
+def test_without_a_majority_for_one_outcome_all_stop() -> None:
+    sim = Banks("KeyError", "ValueError", "late")
+
+    async def story() -> None:
+        with pytest.raises(paxos.OutcomeUnknown):
+            await sim[1].execute(Bank.transfer(30))
+        assert await sim.stopped() == [1, 2, 3]
+
+    sim.play(story)
+
+
+@pytest.mark.parametrize("way", ["repair", "skip", "skip a key", "observer"])
+def test_an_acknowledged_call_stops_the_majority_that_has_raised(way: str) -> None:
+    sim = Banks(*ALL, "", first=3) if way == "observer" else Banks(*ALL[:2], "")
+    *others, taker = sim.lacks
+
+    async def story() -> None:
+        if way == "observer":
+            await sim[1].admin.add(4, "node4:7000", observer=True)
+        assert await sim[taker].execute(Bank.gift(), timeout=30) == 1
+        sim.deafen(taker)
+        if way == "skip a key":
+            assert await sim[taker].execute(Bank.transfer(30), key="k") == 31
+        else:
+            assert await sim[taker].execute_many([Bank.gift(), Bank.transfer(29)]) == [2, 31]
+        await sim.sleep(2)
+        sim.deafen(taker, deaf=False)
+        assert await sim.stopped() == others
+        await sim.crash(taker)
+        await sim.restart(*others)
+        assert await sim.stopped() == others, "the verdict is final, although the taker is silent now"
+        if way.startswith("skip"):
+            first = next(alarm for alarm in sim.alarms if alarm.node_id == 1)
+            await sim[1].admin.skip(first.instance, first.index, first.checksum)
+            await sim.sleep(1)
+        else:
+            sim.lacks = dict.fromkeys(sim.lacks, "")
+        await sim.restart(*others)
+        assert await sim.views(*others) == {{"skip": (100, 2), "skip a key": (100, 1)}.get(way, (71, 31))}
+
+    sim.play(story)
+
+
+def test_nodes_in_doubt_outvote_nobody_in_the_regular_comparison() -> None:
+    sim = Banks(*ALL[:2], "")
+
+    async def story() -> None:
+        sim.deafen(1, 2, 3)
+        assert await sim[3].execute(Bank.transfer(30)) == 30
+        assert await sim.stopped() == []
+
+    sim.play(story)
+
+
+@pytest.mark.parametrize("lost", [(1,), (2,), (3,), (1, 2, 3)], ids=str)
+def test_a_verdict_comes_after_the_loss_of_the_taker_or_the_leader(lost: tuple[int, ...]) -> None:
+    sim = Banks(*ALL)
+
+    async def story() -> None:
+        sim.deafen(1, 2, 3)
+        with pytest.raises(paxos.OutcomeUnknown):
+            await sim[lost[0]].execute(Bank.transfer(30), key="k", timeout=0.5)
+        await sim.crash(lost[0])
+        others = sorted({1, 2, 3} - {lost[0]})
+        sim.deafen(*others, deaf=False)
+        await sim.restart(*lost[1:])
+        with pytest.raises(paxos.CommandFailed):
+            await sim[others[0]].execute(Bank.transfer(30), key="k", timeout=20)
+        await sim.start(lost[0])
+        assert await sim.views() == {(70, 0)}
+
+    sim.play(story)
+
+
+def test_only_the_first_verdict_on_an_instance_counts() -> None:
+    assert [as_verdict(Verdict(5, 9), judged) for judged in (5, 6)] == [Verdict(5, 9), None]
+
+
+def test_a_call_that_fails_only_in_the_replay_is_not_undone() -> None:
+    sim = Banks("", "", "")
+
+    async def story() -> None:
+        assert await sim[1].execute(Bank.transfer(30)) == 30
+        await sim.sleep(5)
+        for lacks, stopped in ("KeyError", [1, 2, 3]), ("", []):
+            sim.lacks = dict.fromkeys(sim.lacks, lacks)
+            await sim.restart(1, 2, 3)
+            assert await sim.stopped() == stopped
+        assert await sim.views() == {(70, 30)}
+
+    sim.play(story)
+
+
+@KINDS
+def test_a_stream_of_failing_calls_starves_nothing(options: dict[str, Any]) -> None:
+    sim = Banks(*ALL, **options)
+
+    async def story() -> None:
+        calls = []
+
+        async def stream() -> None:
+            for node in itertools.cycle(sim.lacks):
+                calls.append(asyncio.ensure_future(sim[node].execute(Bank.transfer(1))))
+                await sim.sleep(0.005 if sim.code.own_thread else 0.0005)  # a simulated thread is slow
+
+        streaming = asyncio.create_task(stream())
+        await sim.sleep(0.02)
+        async with asyncio.timeout(0.5):
+            await asyncio.gather(sim.views(), *[sim[node].admin.checkpoint() for node in sim.lacks])
+        streaming.cancel()
+        assert {*map(type, await asyncio.gather(*calls, return_exceptions=True))} == {paxos.CommandFailed}
+        assert len(sim.alarms) == 3
+        await sim.restart(1, 2, 3)
+        assert await sim.views() == {(100 - len(calls), 0)}
+
+    sim.play(story)
+
+
+@pytest.mark.parametrize(
+    ("code", "lacks", "call", "error"),
+    [
+        (Bank, "ImportError", Bank.transfer(1), paxos.OutcomeUnknown),
+        (Bank, "MemoryError", Bank.broad(), paxos.OutcomeUnknown),
+        (Bank, "KeyError", Bank.broad(), KeyError),
+        (Bank, "PermissionError", Bank.named(), PermissionError),
+        (StrictBank, "KeyError", Bank.transfer(1), paxos.OutcomeUnknown),
+    ],
+)
+def test_some_exceptions_stop_the_node(code: Any, lacks: str, call: Any, error: type[Exception]) -> None:
+    sim = Banks(lacks, code=code)
+
+    async def story() -> None:
+        with pytest.raises(error):
+            await sim[1].execute(call)
+        await sim.sleep(1)
+        assert [alarm.kind for alarm in sim.alarms] == ["apply-failed"] * (error is paxos.OutcomeUnknown)
+
+    sim.play(story)
+
+
+class Sleeper(Dict[int]):
+    bug: str = ""
+    woken: tuple[float, ...] = ()
+
+    def __init__(self, lacks: str = "") -> None:
+        pass
+
+    @paxos.command
+    def plant(self, bug: str) -> None:
+        self.bug = bug
+
+    @override
+    def wake_at(self) -> float | None:
+        return {"": None, "wake": 0}[self.bug]
+
+    @override
+    def wake(self) -> None:
+        self.woken += (self.paxos.steady,)
+        raise KeyError
+
+
+@pytest.mark.parametrize("bug", ["wake", "wake_at"])
+def test_a_timer_that_raises_pauses_and_those_of_recipes_go_on(bug: str) -> None:
+    sim = Banks("", "", "", code=Sleeper)
+
+    async def story() -> None:
+        await sim[1].execute(Sleeper.plant(bug))
+        await sim.sleep(8)
+        follower = next(node for node in sim.lacks if sim[node] is not sim.leader)
+        await sim[follower].admin.checkpoint()
+        await sim.restart(follower)
+        await Sleeper.on(sim[1]).set("key", 1, ttl=1)
+        assert Dict.wake_at(sim.machine(1)) is not None
+        await sim.sleep(1.5)
+        assert Dict.wake_at(sim.machine(1)) is None
+        assert await sim.stopped() == []
+        pauses = [round(after - before) for before, after in itertools.pairwise(sim.machine(follower).woken)]
+        assert pauses == ([1, 2, 4, 8] if bug == "wake" else [])
+        assert f"Sleeper.{bug} has raised KeyError" in sim.alarmed("command-failed")[1].text
+        assert (await sim[1].status()).chosen < 40
+
+    sim.play(story)
+
+
+def test_a_fetched_checkpoint_releases_no_answer_of_the_old_state() -> None:
+    sim = Banks("", "", "KeyError", check_results=False)
+
+    async def story() -> None:
+        await sim[1].create_group("busy", kind="sum")
+        sim.deafen(3)
+        call = asyncio.ensure_future(sim[3].propose(Bank.transfer(30), timeout=200))
+        await sim.sleep(1)
+        sim.partition([1, 2], [3])
+        await sim[1].execute(Bank.gift(), timeout=30)
+        await sim.cut_log("", (await sim[1].status()).applied - 1, 1, 2)
+        sim.heal()
+        with pytest.raises(paxos.OutcomeUnknown):
+            await call
+        assert await sim.views() == {(70, 31)}
+
+    sim.play(story)
+
+
+def test_the_last_calls_before_a_close_are_not_undone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(closing, "SMALL", 0)  # the close makes no checkpoint
+    without: list[str] = []
+
+    async def main() -> None:
+        async with Cluster(tmp_path, lambda: Prices(os.getpid(), tuple(without)), 1) as c:
+            await c.nodes[1].execute(Prices.sell())
+            await c.stop()
+            without.append("node")
+            await c.start(1)
+            with pytest.raises(paxos.NotAvailable, match=r"KeyError|before its restart"):
+                await c.nodes[1].read_many((), timeout=DEADLINE)
+            await c.stop()
+            without.clear()
+            await c.start(1)
+            await c.nodes[1].execute(Prices.sell(), timeout=DEADLINE)
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize(
+    ("without", "kind"),
+    [(("mirror",), "mirror-differs"), (("node", "mirror"), "command-failed")],
+    ids=["alone", "both"],
+)
+def test_a_mirror_must_have_the_failed_calls_of_its_node(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, without: tuple[str, ...], kind: str
+) -> None:
+    monkeypatch.setattr(maker, "SMALL_IN_MEMORY", 0)
+    alarms: list[paxos.Alarm] = []
+
+    async def main() -> None:
+        code = partial(Prices, os.getpid(), without)
+        async with Cluster(tmp_path, code, 1, on_alarm=alarms.append, check_results=False) as c:
+            await asyncio.gather(c.nodes[1].execute(Prices.sell()), return_exceptions=True)
+            await c.nodes[1].admin.checkpoint()
+
+    asyncio.run(main())
+    assert [alarm.kind for alarm in alarms] == [kind]
+
+
+class Corrected(Bank):
+    stop_on_error = True
+
+    @paxos.command
+    def order(self, name: str) -> None:
+        self.bob += 1
+
+
+def test_a_correction_begins_with_its_upgrade(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(KEPT, Corrected, (Bank,))
+    sim = Banks("", "", "")
+
+    async def story() -> None:
+        for node in sim.lacks:
+            await sim.deploy(node, Corrected)
+            with pytest.raises(paxos.CommandFailed):
+                await sim[node].execute(Corrected.order("tea"), timeout=20)
+        await sim[1].admin.upgrade()
+        await sim[1].execute(Corrected.order("tea"))
+        await sim.restart(1, 2, 3)
+        assert await sim.views() == {(100, 1)}
+
+    sim.play(story)
+
+
+def test_a_simulated_test_still_shows_the_bug() -> None:
+    async def story() -> None:
+        await asyncio.gather(sim.execute(Bank.order("tea")), return_exceptions=True)
+
+    with SimCluster(Bank) as sim, pytest.raises(Violation, match=r"raised: SoldOut\('tea'\)"):
+        sim.run(story())
