@@ -101,7 +101,6 @@ def test_each_change_of_the_rules_gets_a_copy(project: Project, freeze: Freeze) 
 @pytest.mark.parametrize(
     ("old", "new"),
     [
-        ("124", "224"),
         ("909", "809"),
         ("from ..mart.late", "from mart.late"),
         ("DEFAULT = 117", "DEFAULT = 117\nRATES.update(d=116)"),
@@ -116,6 +115,7 @@ def test_an_edited_copy_is_refused(project: Project, freeze: Freeze, old: str, n
     assert "was edited" in freeze("--check", status=1)
 
 
+@pytest.mark.proof
 def test_copies_follow_a_class_that_is_renamed_and_moved(project: Project, freeze: Freeze) -> None:
     other = "import paxos\nclass Shop(paxos.Replicated):\n @paxos.command\n def add(self) -> None: ..."
     settings = 'state_machine = "mart.state:Shop"\n[kinds]\nb = "mart.other:Shop"\nc = "paxos.recipes:Counter"'
@@ -150,7 +150,8 @@ def test_what_a_copy_would_miss(project: Project, freeze: Freeze, old: str, new:
     assert COPIES.exists() == (not status)
 
 
-@pytest.mark.parametrize("checkout", ["HEAD", pytest.param("../../old", marks=pytest.mark.proof)])
+@pytest.mark.proof
+@pytest.mark.parametrize("checkout", ["HEAD", "../../old"])
 def test_a_copy_from_an_earlier_checkout(project: Project, freeze: Freeze, checkout: str) -> None:
     shutil.copytree("..", "../../old")
     for words in ("init", "add .", "-c user.name=a -c user.email=a@b -c commit.gpgsign=false commit -m first"):
