@@ -21,8 +21,9 @@ import paxos
 from large_states import SHAPES, Box, Color, Holder, Key, Model, Name, Numbered, Ticket, chain, graph, holding, numbers
 from marks import proofs
 from other_pythons import OTHERS, output_of
-from paxos.machine.replicated import states_of
+from paxos.machine.replicated import convert_state, serve_with, serving, state_in
 from paxos.machine.samples import LARGEST, choose, take
+from paxos.machine.schema import schema_of
 from paxos.system.results import Results
 from paxos.testing import check_determinism
 
@@ -176,7 +177,7 @@ def test_the_length_counts_in_each_sample() -> None:
 @pytest.mark.parametrize("shape", ["dict", "first deleted", "last deleted"])
 def test_all_keys_are_named_about_equally_often(shape: str) -> None:
     machine = holding(SHAPES[shape](1_000_000))
-    keys, table, tenths = list(machine.data), states_of(machine)[0].table, Counter[int]()
+    keys, table, tenths = list(machine.data), state_in(machine).table, Counter[int]()
     for seed in range(300):
         for name in msgspec.msgpack.decode(choose(machine, seed) or b"")[0]["data"][1]:
             tenths[(table.decode_result(name) - keys[0]) * 10 // len(keys)] += 1
@@ -263,26 +264,26 @@ def test_any_sample_fits_any_state() -> None:
 
 def test_a_sample_follows_the_class_in_force() -> None:
     class Next(Holder):
-        versions = (1, 2)
         more: int
 
         def __init__(self) -> None:
             super().__init__()
             self.more = 0
 
-        def upgrade_from(self, old: Holder) -> None:
+        def upgrade_from(self, old: Any) -> None:
             self.more = len(old.data or ())
 
     old, one, other = holding({Key(Color.RED, number): number for number in range(2000)}), Next(), Next()
     old.apply_batch(0, [Holder.put(1, 1).data])
     for machine in (one, other):
-        machine.paxos.version = 1
-        machine.restore(io.BytesIO(saved(old)))
+        serve_with(machine, Holder)
+        serving(machine).restore(io.BytesIO(saved(old)))
     assert agree(old, one)
     chosen = choose(old, 0) or b""
-    one.paxos.version = other.paxos.version = 2
+    for machine in (one, other):
+        convert_state(machine, Next, schema_of(state_in(old)), hook=True)
     assert take(one, chosen) == take(other, chosen) is not None
-    other.more += 1
+    serving(other).more += 1
     assert not agree(one, other)
 
 
@@ -316,7 +317,7 @@ def test_hostile_bytes_do_no_harm() -> None:
         return msgspec.msgpack.encode([{"data": part}])
 
     repeated = b"\x8f\x88\x02" * 60 + b"\x00\x00" + b"".join([bytes([0x90, level]) for level in range(59, 0, -1)])
-    assert len(states_of(machine)[0].table.decode_result(repeated)) == 2
+    assert len(state_in(machine).table.decode_result(repeated)) == 2
     assert take(machine, of_data([{}, {repeated: None}])) is None
     assert take(holding([0] * 10 * SIZE), of_data([{}, {}, 0, 1 << 48])) is None
     with pytest.raises(Exception, match="contains itself"):

@@ -37,7 +37,6 @@ __all__ = [
     "own_classes",
     "slots_in",
     "type_name",
-    "without_version",
     "written_defaults",
 ]
 
@@ -59,7 +58,6 @@ _UNCHANGING: Final = (
     struct.Struct, logging.Logger,
 )  # fmt: skip
 _HEAP_TYPE, _IMMUTABLE_TYPE = 1 << 9, 1 << 8  # flags of classes
-_VERSION_SUFFIX: Final = re.compile(r"(?<=\w)V\d+\b")
 #: Python 3.13 has renamed these members of HTTPStatus. Bytes and checksums have the old names, which every Python knows.
 OLD_MEMBER_NAMES: Final = {
     "CONTENT_TOO_LARGE": "REQUEST_ENTITY_TOO_LARGE",
@@ -108,11 +106,6 @@ def is_foreign(kind: type) -> bool:
     return package in ("pydantic", "pydantic_core", "msgspec") or kind.__module__ == "paxos.codec.ordered_set"
 
 
-def without_version(name: str) -> str:
-    """Removes a suffix such as that of ``OrderV1``. New code keeps an old class under such a name."""
-    return _VERSION_SUFFIX.sub("", name)
-
-
 @cached
 def type_name(kind: type) -> str:
     """Returns the name by which schemas and bytes know a class. It does not depend on the module of a user's class."""
@@ -121,7 +114,7 @@ def type_name(kind: type) -> str:
     if is_foreign(kind):
         package = kind.__module__.partition(".")[0].lstrip("_")
         return kind.__name__ if package == "builtins" else f"{package}.{kind.__name__}"
-    return without_version(kind.__qualname__.rpartition("<locals>.")[2])
+    return kind.__qualname__.rpartition("<locals>.")[2]
 
 
 def name_of_member(member: enum.Enum) -> str:

@@ -20,7 +20,7 @@ import msgspec
 from paxos.codec._objects import attributes
 from paxos.codec._shapes import Shape
 from paxos.codec._values import Codec, Layout, set_attribute
-from paxos.codec.classes import FIELDS_SET, Description, describe, name_of_member, type_name, without_version
+from paxos.codec.classes import FIELDS_SET, Description, describe, name_of_member, type_name
 from paxos.codec.errors import Malformed, Undeclared, Unknown, Unstorable
 from paxos.codec.leaves import leaf_of
 from paxos.codec.ordered_set import FrozenOrderedSet, OrderedSet
@@ -45,12 +45,9 @@ read_layout: Final = msgspec.msgpack.Decoder(tuple[str, dict[str, int], tuple[st
 
 def names_for(classes: Iterable[type]) -> dict[type, str]:
     """Returns a name for each class. Raises TypeError if two classes have one name."""
-    type_names = {kind: type_name(kind) for kind in classes}
-    taken = collections.Counter(type_names.values())
     by_name: dict[str, type] = {}
-    for kind, name in type_names.items():
-        if taken[name] > 1:  # AddressV4 and AddressV6
-            name = kind.__qualname__.rpartition("<locals>.")[2]
+    for kind in classes:
+        name = type_name(kind)
         if (other := by_name.setdefault(name, kind)) is not kind:
             raise TypeError(
                 f"two classes have the name {name}, in the modules {other.__module__} and {kind.__module__}. The log and the "
@@ -139,7 +136,7 @@ class Table(Codec):
 
     def class_named(self, name: bytes) -> type:
         text = name.decode()
-        kind = self._classes.get(text) or self._classes.get(without_version(text))
+        kind = self._classes.get(text)
         if kind is None:
             raise Unknown(f"there is no class {text!r:.80}")
         return kind

@@ -50,9 +50,10 @@ def notes(state: State) -> Iterator[tuple[str, str]]:
     owner = state.rules.owner
     if state.rules.on_disk:
         return
-    hints = [hint for base in owner.__mro__ for each in vars(base).get("__orig_bases__", ()) for hint in get_args(each)]
-    if held := [each for each in (*hints, *state.shown) if not isinstance(each, TypeVar)]:  # as in Queue[Mail]
-        yield f"{_NOTE}/items", " | ".join(state.stored.copy().shape(each, Place("", True)).text for each in held)
+    if items := _items(state):
+        yield f"{_NOTE}/items", items
+    if state.shown:
+        yield f"{_NOTE}/shown", " | ".join(map(type_name, state.shown))
     yield from _class_notes(state.stored.classes)
     for kind in (owner, *state.stored.in_state):
         for name, make in () if issubclass(kind, enum.Enum) else describe(kind).defaults.items():
@@ -60,6 +61,13 @@ def notes(state: State) -> Iterator[tuple[str, str]]:
                 with contextlib.suppress(Unstorable):  # such a default is code, and never a part of the state
                     data = state.table.encode_arguments(b"", (make(),), None)
                     yield f"{_NOTE}/default {'' if kind is owner else type_name(kind)}.{name}", data.hex()
+
+
+def _items(state: State) -> str:
+    """Returns the types in the brackets of the bases, as in ``Queue[Mail]``."""
+    bases = [each for base in state.rules.owner.__mro__ for each in vars(base).get("__orig_bases__", ())]
+    hints = [hint for base in bases for hint in get_args(base) if not isinstance(hint, TypeVar)]
+    return " | ".join(state.stored.copy().shape(hint, Place("", True)).text for hint in hints)
 
 
 def _class_notes(classes: Iterable[type]) -> Iterator[tuple[str, str]]:
@@ -192,14 +200,18 @@ class Changes:
         }
         #: The classes that do not convert by themselves, each with a reason.
         self.changed = {name: why for name in [*self.old] if name and (why := self._why_changed(name))}
-        #: Those of them that the state holds without an annotation of an attribute, such as the items of a recipe.
-        self.items = self.changed_in(schema.get(f"{_NOTE}/items", ""))
+        items = schema.get(f"{_NOTE}/items", ANY)
+        #: Those of them that the state is known to hold.
+        self.held = self.changed_in(
+            " | ".join([items, schema.get(f"{_NOTE}/shown", ANY), *self.old[""].fields.values()])
+        )
+        #: Why the items of a recipe do not convert by themselves, or an empty text.
+        self.items = self._why_left("each item", items, _items(after) or ANY)
         #: The old attributes that do not convert by themselves, each with a reason.
         self.left: dict[str, str] = {}
         owner = after.rules.owner.__name__
         for name, text in self.old[""].fields.items():
-            why = self.why_not(f"{owner}.{name}", text, self.attributes.get(name))
-            why = why or next((self.changed[each] for each in self.changed_in(text)), "")
+            why = self._why_left(f"{owner}.{name}", text, self.attributes.get(name))
             if why and not name.startswith("__pydantic_"):
                 self.left[name] = why
 
@@ -241,6 +253,9 @@ class Changes:
         if new is None:
             return f"{place} is gone"
         return "" if self._fits(old, new, ()) else f"{place} was `{old}`, and is `{new}` now"
+
+    def _why_left(self, place: str, old: str, new: str | None) -> str:
+        return self.why_not(place, old, new) or next((self.changed[each] for each in self.changed_in(old)), "")
 
     def _why_changed(self, name: str) -> str:
         old, kind = self.old[name], self.new.get(name)

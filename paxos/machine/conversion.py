@@ -64,12 +64,13 @@ def _check(changes: Changes, owner: type, hook: bool) -> None:
                 lines[f"self.NEW_NAME = old.{name}  # or give it up: _ = old.{name}"] = why
         elif not (has(reads, name) and has(others, name)):
             lines[f"self.{name} = ...  # make it from old.{name}"] = why
-    for name in changes.items:
-        if hasattr(owner, "upgrade_items") and "upgrade_items" not in others:
-            lines[f"self.upgrade_items(lambda item: ...)  # make the new form of an old {name}"] = changes.changed[name]
-        elif not hook:
-            lines[f"...  # replace each old {name} in the attributes of self"] = changes.changed[name]
-    for name in [*changes.items, *changes.changed_in(" | ".join(changes.old[""].fields.values()))]:
+    if changes.items and hasattr(owner, "upgrade_items") and "upgrade_items" not in others:
+        lines["self.upgrade_items(lambda item: ...)  # return the new form of an item"] = changes.items
+    if (changes.items or changes.held) and not hook and not lines:
+        lines["...  # replace these values in the attributes of self"] = (
+            changes.items or changes.changed[changes.held[0]]
+        )
+    for name in changes.held:
         for field in changes.old[name].fields if name in changes.new else ():
             if field not in changes.fields(changes.new[name]) and not has(others, field):
                 lines[f"# Use .{field} of each old {name}, or give it up: _ = each.{field}"] = f"{name}.{field} is gone"

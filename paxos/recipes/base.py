@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import functools
 import inspect
 import math
 import typing
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any, Final, Self
 
 from typing_extensions import override
@@ -42,14 +41,22 @@ class Recipe(Replicated):
             _share_timer(cls)
         if len(cls.__bases__) > 1 or "after_restore" in vars(cls):
             _share_restore(cls)
-        if inspect.isfunction(vars(cls).get("upgrade_from")):
-            _share_upgrade(cls)
 
     def _set_up(self) -> None:
         """Sets the attributes of one recipe in a new object."""
 
-    def _upgrade_items(self) -> None:
-        """Calls ``upgrade_item`` for each item of one recipe."""
+    def upgrade_items(self, convert: Callable[[Any], object]) -> None:
+        """Replaces each stored value, job and effect with ``convert(item)``. Call it in ``upgrade_from``.
+
+        Only a rename, a removal or a new type in the class of the items needs it. No watch hears of the change.
+        """
+        for recipe in _recipes(type(self), "_upgrade_items"):
+            recipe._upgrade_items(self, convert)
+
+    def _before_upgrade(self) -> None:
+        """Builds the indexes, because ``upgrade_from`` may call commands."""
+        for recipe in _recipes(type(self), "after_restore"):
+            recipe.after_restore(self)
 
     def _item_bytes(self, value: object) -> float:
         """Returns about the bytes that a value takes in an event or in an answer."""
@@ -63,17 +70,16 @@ class Recipe(Replicated):
         """Does nothing. A call of it has the bytes of a value."""
 
     def _paxos_check(self) -> None:
-        """Also raises ConfigError if a subclass replaces the data of a recipe, or if an upgrade would lose a class of items."""
+        """Also raises ConfigError if a subclass replaces the data of a recipe."""
         new = Recipe.__new__(type(self))
         for recipe in _recipes(type(self)):
             for name in inspect.get_annotations(recipe):
                 if name.startswith("_") and type(getattr(self, name, None)) is not type(getattr(new, name)):
                     raise ConfigError(_in_use(type(self), name, recipe))
         super()._paxos_check()
-        _check_items(type(self))
 
 
-def named_classes(owner: type, recipe: type = Recipe) -> Iterator[type]:
+def named_classes(owner: type, recipe: type) -> Iterator[type]:
     """Yields the classes that a class names in the brackets of a ``recipe``, as in ``class Mails(Queue[Mail | Sms])``."""
     for each in owner.__mro__:
         for base in vars(each).get("__orig_bases__", ()):
@@ -121,23 +127,6 @@ def _in_use(kind: type, name: str, recipe: type) -> str:
     return f"{kind.__name__} has {name}, which {recipe.__name__} needs for itself. Use another name"
 
 
-def _check_items(owner: type) -> None:
-    kind = next((each for each in owner.__mro__ if "upgrade_from" in vars(each)), None)
-    if kind is None or "upgrade_item" in vars(kind):
-        return
-    try:
-        hints = typing.get_type_hints(vars(kind)["upgrade_from"])
-    except NameError:  # a local class; the upgrade itself then names such an item
-        return
-    old = next(hint for name, hint in hints.items() if name not in ("self", "return"))
-    for recipe in _recipes(owner, "_upgrade_items"):
-        if lost := [each for each in named_classes(old, recipe) if each not in [*named_classes(owner)]]:
-            raise ConfigError(
-                f"{old.__name__} may hold items of the class {lost[0].__name__}, which {kind.__name__} does not name. Give "
-                f"{kind.__name__} a method `upgrade_item(self, old)` that returns the new form of an item"
-            )
-
-
 def _share_timer(kind: Any) -> None:
     timers = [(each.wake_at, each.wake) for each in _recipes(kind, "wake_at")]
     own_at, own_wake = _own(kind, "wake_at"), _own(kind, "wake")
@@ -168,18 +157,3 @@ def _share_restore(kind: Any) -> None:
             step(self)
 
     kind.after_restore = override(after_restore)
-
-
-def _share_upgrade(kind: Any) -> None:
-    convert = kind.upgrade_from
-
-    @functools.wraps(convert)
-    def upgrade_from(self: Recipe, old: object) -> None:
-        if "upgrade_item" in vars(kind):  # an inherited one is meant for an earlier upgrade
-            for recipe in _recipes(kind, "_upgrade_items"):
-                recipe._upgrade_items(self)
-        for recipe in _recipes(kind, "after_restore"):  # the conversion may call commands, which need the indexes
-            recipe.after_restore(self)
-        convert(self, old)
-
-    kind.upgrade_from = upgrade_from

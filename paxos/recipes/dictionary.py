@@ -6,6 +6,7 @@ import base64
 import math
 import zlib
 from collections import deque
+from collections.abc import Callable
 from dataclasses import dataclass
 from itertools import islice
 from typing import Annotated, Any, ClassVar, Final, Generic, Literal, Self, TypeAlias, cast, overload
@@ -105,13 +106,9 @@ class Dict(Recipe, Generic[V]):
         self._keys = SortedList(self._entries)
         self._by_deadline = SortedList(zip(self._deadlines.values(), self._deadlines, strict=True))
 
-    def upgrade_item(self, old: Any) -> V:
-        """Converts one stored value at an upgrade, before ``upgrade_from``. Override it if the class of the values changes."""
-        return cast("V", old)
-
-    def _upgrade_items(self) -> None:
+    def _upgrade_items(self, convert: Callable[[Any], object]) -> None:
         for key, (number, value) in self._entries.items():
-            self._entries[key] = number, self.upgrade_item(value)
+            self._entries[key] = number, convert(value)
 
     @command
     def set(self, key: Key, value: Any, ttl: Seconds | None = None) -> None:

@@ -8,7 +8,6 @@ If the job stays, more and more tickets are called.
 from __future__ import annotations
 
 import itertools
-import typing
 from collections import OrderedDict
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -159,13 +158,9 @@ class JobMachine(Recipe, Generic[T]):
     def _set_up(self) -> None:
         self._jobs = _JobStore()
 
-    def upgrade_item(self, old: Any) -> T:
-        """Converts one stored item at an upgrade, before ``upgrade_from``. Override it if the class of the items changes."""
-        return typing.cast("T", old)
-
-    def _upgrade_items(self) -> None:
+    def _upgrade_items(self, convert: Callable[[Any], object]) -> None:
         for job in self._jobs.jobs.values():
-            job.item = self.upgrade_item(job.item)
+            job.item = convert(job.item)
 
     # -- the calls of workers
 

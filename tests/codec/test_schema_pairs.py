@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 import enum
+import io
 from dataclasses import dataclass, field
 from random import Random
 from typing import Any
@@ -13,10 +14,11 @@ from hypothesis import HealthCheck, given, note, settings
 from hypothesis import strategies as st
 
 import paxos
-from drawn_values import module_of, restored, rounds, snapshot_of
+from drawn_values import module_of, rounds, snapshot_of
 from paxos.machine import outcomes
-from paxos.machine.replicated import serving
-from paxos.machine.schema import differences, schemas_of
+from paxos.machine.conversion import check_conversion
+from paxos.machine.replicated import convert_state, serve_with, serving, state_in
+from paxos.machine.schema import differences, schema_of
 from paxos.testing import SimCluster
 
 #: The values of each plain type. The first two may be defaults.
@@ -25,11 +27,11 @@ VALUES: dict[str, list[object]] = {
     "tuple[int, ...]": [(), (1,), (1, 2)],
 }  # fmt: skip
 STYLES = {
-    "dataclass": "@dataclasses.dataclass(kw_only=True)\nclass Order{0}:",
-    "slots": "@dataclasses.dataclass(kw_only=True, slots=True)\nclass Order{0}:",
-    "attrs": "@attrs.define(kw_only=True)\nclass Order{0}:",
-    "struct": "class Order{0}(msgspec.Struct, kw_only=True):",
-    "pydantic": "class Order{0}(pydantic.BaseModel):",
+    "dataclass": "@dataclasses.dataclass(kw_only=True)\nclass Order:",
+    "slots": "@dataclasses.dataclass(kw_only=True, slots=True)\nclass Order:",
+    "attrs": "@attrs.define(kw_only=True)\nclass Order:",
+    "struct": "class Order(msgspec.Struct, kw_only=True):",
+    "pydantic": "class Order(pydantic.BaseModel):",
 }
 TOP = "import dataclasses, enum\nfrom typing import Any\nimport attrs, msgspec, pydantic\nimport paxos\n"
 Entry = tuple[str, int | None]  # a type, and the index of the default in VALUES
@@ -46,24 +48,23 @@ class Plan:
     commands: dict[str, dict[str, Entry]]
     extra: str = ""
 
-    def source(self, suffix: str = "", body: str = "") -> str:
+    def source(self, body: str = "") -> str:
         def typed(name: str, entry: Entry) -> str:
-            hint = entry[0] + suffix * (entry[0] not in VALUES)
-            return f"{name}: {hint}" + ("" if entry[1] is None else f" = {VALUES[entry[0]][entry[1]]!r}")
+            return f"{name}: {entry[0]}" + ("" if entry[1] is None else f" = {VALUES[entry[0]][entry[1]]!r}")
 
-        lines = [f"class Color{suffix}(enum.Enum):", *[f"    {name} = {value}" for name, value in self.members.items()]]
-        lines += [STYLES[self.style].format(suffix), *[f"    {typed(*each)}" for each in self.fields.items()]]
-        lines += [f"class Shop{suffix}(paxos.Replicated):", body, self.extra, "    log: list[Any]"]
-        lines += [f"    orders: list[Order{suffix}]", f"    color: Color{suffix} | None = None"]
+        lines = ["class Color(enum.Enum):", *[f"    {name} = {value}" for name, value in self.members.items()]]
+        lines += [STYLES[self.style], *[f"    {typed(*each)}" for each in self.fields.items()]]
+        lines += ["class Shop(paxos.Replicated):", body, self.extra, "    log: list[Any]"]
+        lines += ["    orders: list[Order]", "    color: Color | None = None"]
         lines += [f"    {typed(*each)}" for each in self.attributes.items()]
         lines += ["    def __init__(self):", "        self.log, self.orders = [], []"]
         made = ", ".join(
-            f"{name}={repr(VALUES[hint][2]) if hint in VALUES else f'Color{suffix}.{min(self.members)}'}"
+            f"{name}={repr(VALUES[hint][2]) if hint in VALUES else f'Color.{min(self.members)}'}"
             for name, (hint, _) in self.fields.items()
         )
         for command, parameters in self.commands.items():
             written = ", ".join(typed(*each) for each in parameters.items())
-            lines += ["    @paxos.command", f"    def {command}(self, *, {written}) -> Order{suffix}:"]
+            lines += ["    @paxos.command", f"    def {command}(self, *, {written}) -> Order:"]
             lines += [f"        self.log.append({{{', '.join(f'{name!r}: {name}' for name in sorted(parameters))}}})"]
             for name, (hint, _) in sorted(parameters.items()):
                 lines += [
@@ -71,7 +72,7 @@ class Plan:
                     for each in sorted(self.attributes)
                     if self.attributes[each][0] == hint
                 ]
-            lines += [f"        self.orders.append(Order{suffix}({made}))", "        return self.orders[-1]"]
+            lines += [f"        self.orders.append(Order({made}))", "        return self.orders[-1]"]
         return "\n".join(lines) + "\n"
 
 
@@ -148,20 +149,20 @@ def plain(value: Any) -> Any:
 class Code:
     plan: Plan
     module: Any
-    suffix: str = ""
     shop: Any = field(init=False)
 
     def __post_init__(self) -> None:
-        self.shop = getattr(self.module, f"Shop{self.suffix}")
+        self.shop = self.module.Shop
+        self.schema = schema_of(state_in(self.shop()))
 
     def values(self, entries: dict[str, Entry], dice: Random) -> dict[str, Any]:
         """Draws values for some parameters or fields. Some of those with a default are left out."""
         found = {}
         for name, (hint, default) in entries.items():
             if hint == "Order":
-                found[name] = getattr(self.module, hint + self.suffix)(**self.values(self.plan.fields, dice))
+                found[name] = getattr(self.module, hint)(**self.values(self.plan.fields, dice))
             elif hint == "Color":
-                found[name] = getattr(self.module, hint + self.suffix)[dice.choice(sorted(self.plan.members))]
+                found[name] = getattr(self.module, hint)[dice.choice(sorted(self.plan.members))]
             elif default is None or dice.randrange(3):
                 found[name] = dice.choice(VALUES[hint])
         return found
@@ -177,7 +178,7 @@ def one_version(plan: Plan) -> Code:
     return Code(plan, module_of(source))
 
 
-def two_versions(old: Plan, new: Plan) -> Code:
+def with_hook(old: Plan, new: Plan) -> Code:
     """The hook converts the orders, and keeps the rest of the state as text."""
     kept = [name for name, (hint, _) in new.fields.items() if hint in VALUES and old.fields.get(name, [0])[0] == hint]
     fields = {
@@ -186,13 +187,22 @@ def two_versions(old: Plan, new: Plan) -> Code:
     }
     made = ", ".join(f"{name}={f'each.{name}' if name in kept else value}" for name, value in fields.items())
     hook = f"""
-    versions = (1, 2)
-    def upgrade_from(self, old: ShopV1) -> None:
+    def upgrade_from(self, old) -> None:
         self.log = [len(old.log), old.color, {", ".join(f"old.{name}" for name in old.attributes)}]
-        self.orders = [Order({made}) for each in old.orders]
+        self.orders, self.color = [Order({made}) for each in old.orders], None
+        _ = [({", ".join(f"each.{name}" for name in old.fields)}) for each in old.orders]
+        {"; ".join(f"self.{name} = {VALUES[hint][0]!r}" for name, (hint, _) in new.attributes.items())}
 """
-    note(source := TOP + old.source("V1") + new.source("", hook))
+    note(source := TOP + new.source(hook))
     return Code(new, module_of(source))
+
+
+def refusal(old: Code, new: Code) -> str:
+    try:
+        check_conversion(old.schema, new.schema, state_in(new.shop()), hook=False)
+    except TypeError as error:
+        return str(error)
+    return ""
 
 
 def assert_arrived(given: dict[str, Any], logged: dict[str, Any], entries: dict[str, Entry], plan: Plan) -> None:
@@ -212,23 +222,35 @@ class Nodes:
     """Three state machines that apply the same calls, without a cluster."""
 
     def __init__(self, code: Code, dice: Random) -> None:
-        self.dice, self.version, self.in_force = dice, 1, code.plan
+        self.dice, self.codes, self.in_force = dice, [code], code.plan
         self.machines = [code.shop() for _ in range(3)]
         self.log: list[tuple[int, bytes, bytes]] = []
-        self.snapshots = [(0, 1, snapshot_of(self.machines[0]))]
+        self.snapshots = [(0, 0, snapshot_of(self.machines[0]))]
 
-    def restart(self, index: int, code: Code) -> None:
+    def restart(self, index: int, code: Code, *, frozen: bool = True) -> None:
         """The node starts from any checkpoint of any node, and applies the rest of the log."""
         start, version, snapshot = self.dice.choice(self.snapshots)
-        machine = self.machines[index] = restored(code.shop, snapshot, version)
-        for machine.paxos.version, data, outcome in self.log[start:]:
+        machine = self.machines[index] = code.shop()
+        serve_with(machine, (self.codes[version] if frozen else code).shop)
+        serving(machine).restore(io.BytesIO(snapshot))
+        for in_force, data, outcome in self.log[start:]:
+            if in_force > version:
+                self.convert(machine)
+                version = in_force
             assert outcomes.compared(machine.apply_batch(0, [data])[0]) == outcome
-        machine.paxos.version = self.version
 
-    def upgrade(self, plan: Plan) -> None:
-        self.version, self.in_force = 2, plan
+    def convert(self, machine: Any) -> None:
+        old, new = self.codes
+        convert_state(machine, new.shop, old.schema, hook=hasattr(new.shop, "upgrade_from"))
+
+    def upgrade(self, code: Code) -> None:
+        """The first node has only the bytes of a checkpoint."""
+        self.codes.append(code)
+        self.in_force = code.plan
+        serve_with(self.machines[0], None)
+        serving(self.machines[0]).restore(io.BytesIO(self.snapshots[-1][2]))
         for machine in self.machines:
-            machine.paxos.version = 2
+            self.convert(machine)
 
     def work(self, *callers: Code) -> None:
         for code in callers * 3:
@@ -236,10 +258,10 @@ class Nodes:
             before = plain(serving(self.machines[0]))
             results = [machine.apply_batch(0, [call.data])[0] for machine in self.machines]
             (outcome,) = {*map(outcomes.compared, results)}
-            self.log.append((self.version, call.data, outcome))
+            self.log.append((len(self.codes) - 1, call.data, outcome))
             state, *others = (plain(serving(machine)) for machine in self.machines)
             assert others == [state, state]
-            assert len({machine.digest() for machine in self.machines}) == 1
+            assert len({serving(machine).digest() for machine in self.machines}) == 1
             if results[0][5:6] == b"r" and outcome != results[0]:
                 assert code.plan is not self.in_force
                 assert state == before
@@ -247,7 +269,9 @@ class Nodes:
                 assert_arrived(plain(given), state["log"][-1], entries, code.plan)
                 if code.plan is self.in_force:
                     assert plain(call.method.result(results[0])) == state["orders"][-1]
-        self.snapshots.append((len(self.log), self.version, snapshot_of(self.dice.choice(self.machines))))
+        self.snapshots.append(
+            (len(self.log), len(self.codes) - 1, snapshot_of(serving(self.dice.choice(self.machines))))
+        )
 
 
 def for_each_change(examples: int, test: Any) -> None:
@@ -268,7 +292,7 @@ def for_each_change(examples: int, test: Any) -> None:
 def test_under_one_version_a_change_is_refused_or_harmless(examples: int) -> None:
     def test(old_plan: Plan, new_plan: Plan, name: str, dice: Random) -> None:
         old, new = one_version(old_plan), one_version(new_plan)
-        stored, own = (schemas_of(code.shop())[1] for code in (old, new))
+        stored, own = (code.schema for code in (old, new))
         if found := differences(stored, own):
             assert name in " ".join(found)
             assert name in " ".join(differences(own, stored))
@@ -277,7 +301,7 @@ def test_under_one_version_a_change_is_refused_or_harmless(examples: int) -> Non
         nodes = Nodes(old, dice)
         for index, code in ((0, new), (1, new), (0, old)):
             nodes.work(old, new)
-            nodes.restart(index, code)
+            nodes.restart(index, code, frozen=False)
         nodes.work(old, new)
         assert all(outcome[:1] != b"\xc1" for _, _, outcome in nodes.log), "a call was refused"
 
@@ -287,15 +311,17 @@ def test_under_one_version_a_change_is_refused_or_harmless(examples: int) -> Non
 @pytest.mark.proof
 @rounds(30, 150)
 def test_with_a_new_version_all_nodes_stay_equal(examples: int) -> None:
-    def test(old_plan: Plan, new_plan: Plan, _: str, dice: Random) -> None:
-        old, new = one_version(old_plan), two_versions(old_plan, new_plan)
-        assert differences(schemas_of(old.shop())[1], schemas_of(new.shop())[1]) == []
+    def test(old_plan: Plan, new_plan: Plan, name: str, dice: Random) -> None:
+        old, new = one_version(old_plan), one_version(new_plan)
+        if why := refusal(old, new):
+            assert name in why
+            new = with_hook(old_plan, new_plan)
         nodes = Nodes(old, dice)
         for index, code in ((0, new), (0, old), (1, new), (2, new), (0, new)):
             nodes.work(old, new)
             nodes.restart(index, code)
         orders = len(serving(nodes.machines[0]).orders)
-        nodes.upgrade(new_plan)
+        nodes.upgrade(new)
         assert len(serving(nodes.machines[0]).orders) == orders
         for index in range(2):
             nodes.work(old, new)
@@ -308,7 +334,7 @@ def test_with_a_new_version_all_nodes_stay_equal(examples: int) -> None:
 @rounds(2, 30)
 def test_in_a_simulated_cluster(examples: int) -> None:
     def test(old_plan: Plan, new_plan: Plan, name: str, dice: Random) -> None:
-        old, careless, new = one_version(old_plan), one_version(new_plan), two_versions(old_plan, new_plan)
+        old, careless, new = one_version(old_plan), one_version(new_plan), with_hook(old_plan, new_plan)
 
         async def work(*callers: Code, surely: Code) -> None:
             for code in callers * 2:
@@ -328,12 +354,12 @@ def test_in_a_simulated_cluster(examples: int) -> None:
 
         async def story() -> None:
             await work(old, surely=old)
-            if differences(schemas_of(old.shop())[1], schemas_of(careless.shop())[1]):
+            if refusal(old, careless):
                 with pytest.raises(paxos.SchemaDiffers, match=name):
                     await world.deploy(1, careless.shop)
             else:
                 await world.deploy(1, careless.shop)
-                await work(old, careless, surely=careless)
+                await work(old, careless, surely=old)
             for node in (1, 2, 3):
                 await world.deploy(node, new.shop)
                 await work(old, new, surely=old)

@@ -27,8 +27,11 @@ from emitting import (
     taken,
 )
 from nodes import DEADLINE, book, until
+from paxos.machine.replicated import state_in
+from paxos.machine.schema import differences, schema_of
 from paxos.offline import Recovery, make_cluster, restore
 from paxos.testing import SimCluster
+from releases import named
 
 
 def at_node(sim: SimCluster, node: int, where: str) -> paxos.Group:
@@ -199,8 +202,9 @@ def test_a_skipped_value_ends_all_cursors() -> None:
 # -- other code
 
 
+@named("Named")
 @dataclass
-class NamedV1:
+class OldNamed:
     name: str
 
 
@@ -210,19 +214,16 @@ class Named:
     last: str
 
 
-class RollV1(paxos.Replicated):
-    emits = NamedV1
+class OldRoll(paxos.Replicated):
+    emits = OldNamed
 
     @paxos.command
     def add(self, name: str) -> None:
-        self.emit("a", NamedV1(name))
+        self.emit("a", OldNamed(name))
 
 
 class Roll(paxos.Replicated):
-    versions = (1, 2)
     emits = Named
-
-    def upgrade_from(self, old: RollV1) -> None: ...
 
     @paxos.command
     def add(self, name: str) -> None:
@@ -235,7 +236,7 @@ def test_old_events_keep_their_class_after_an_upgrade(where: str) -> None:
         writer, group = await handles(sim, where, 3, 2, 1)
         first = await cursor_of(writer)
         live = group.events(after=first)
-        await group.execute(RollV1.add("a a"))
+        await group.execute(OldRoll.add("a a"))
         await writer.admin.checkpoint()
         for node in (1, 2, 3):
             await sim.deploy(node, Roll, kinds={"board": Roll})
@@ -243,37 +244,31 @@ def test_old_events_keep_their_class_after_an_upgrade(where: str) -> None:
         await sim.node(1).admin.upgrade(timeout=30)
         await sim.sleep(3)
         await group.execute(Roll.add("c c"))
-        expected = [*map(NamedV1, ["a a", "b 1", "b 2", "b 3"]), Named("c", "c")]
+        expected = [*map(OldNamed, ["a a", "b 1", "b 2", "b 3"]), Named("c", "c")]
         for events in (live, at_node(sim, 1, where).events(after=first)):
             assert [event.value for event in await taken(events, 5)] == expected
 
-    simulated(story, RollV1)
+    simulated(story, OldRoll)
 
 
-@pytest.mark.parametrize("emits", [(), Named, NamedV1 | int])
+@pytest.mark.parametrize("emits", [(), Named, OldNamed | int])
 def test_the_events_belong_to_the_schema(emits: object) -> None:
-    async def story(sim: SimCluster) -> None:
-        await sim.node(1).execute(RollV1.add("a"))
-        await sim.settle()
-        await sim.node(3).admin.checkpoint()
-        changed = type("RollV1", (paxos.Replicated,), {"emits": emits, "add": paxos.command(add)})
-        with pytest.raises(paxos.SchemaDiffers, match=r"event|Named"):
-            await sim.deploy(3, changed)
-
-    def add(self: object, name: str) -> None: ...
-
-    simulated(story, RollV1)
+    changed = type(
+        "OldRoll", (paxos.Replicated,), {"emits": emits, "add": paxos.command(vars(OldRoll)["add"].function)}
+    )
+    found = differences(*(schema_of(state_in(kind())) for kind in (OldRoll, changed)))
+    assert any(each.startswith(("the event", "the field Named.")) for each in found)
 
 
 def test_the_events_of_a_conversion_come_once_and_in_the_order_of_the_ids() -> None:
     class Noisy(Roll):
-        def upgrade_from(self, old: RollV1) -> None:
+        def upgrade_from(self, old: Any) -> None:
             self.emit("a", Named("converted", str(self.paxos.instance)))
 
     async def story(sim: SimCluster) -> None:
         first = (await sim.node(1).read_many([], with_cursor=True))[1]
         for machine in 0, 1:
-            await sim.node(1).execute(RollV1.add("a"), machine=machine)
+            await sim.node(1).execute(OldRoll.add("a"), machine=machine)
         for node in 1, 2, 3:
             await sim.deploy(node, dict.fromkeys((0, 1) if node == 1 else (1, 0), Noisy))
         await sim.node(1).admin.upgrade(timeout=30)
@@ -290,7 +285,7 @@ def test_the_events_of_a_conversion_come_once_and_in_the_order_of_the_ids() -> N
             seen.add(repr(converted))
         assert len(seen) == 1
 
-    with SimCluster({0: RollV1, 1: RollV1}) as sim:
+    with SimCluster({0: OldRoll, 1: OldRoll}) as sim:
         sim.run(story(sim))
 
 

@@ -15,9 +15,9 @@ from typing_extensions import override
 import paxos
 from handles import submit
 from nodes import DEADLINE, book
-from paxos.codec.classes import type_name
 from paxos.errors import ValueTooLarge
 from paxos.testing import SimCluster
+from releases import named
 
 LIMIT = 3 << 20
 Body = Callable[[Any], Awaitable[None]]
@@ -54,13 +54,14 @@ class Bank(paxos.Replicated):
         return {Bank.deposit(amount).data: other for amount, other in enumerate(others)}.get(value)
 
 
-class BankV1(paxos.Replicated):
+@named("Bank")
+class OldBank(paxos.Replicated):
     @paxos.command
     def deposit(self, amount: int) -> int:
         return amount
 
 
-class Shop(BankV1):
+class Shop(OldBank):
     pass
 
 
@@ -160,15 +161,13 @@ def test_a_client_may_have_another_release_of_the_class(tmp_path: Path) -> None:
     async def body(at: Any) -> None:
         if isinstance(at, paxos.Client):
             for call in paths(at):
-                assert await call(BankV1.deposit(7)) == await call(Bank.deposit(7)) == 7
+                assert await call(OldBank.deposit(7)) == await call(Bank.deposit(7)) == 7
 
-    at_node_and_client(tmp_path, type("BankV2", (BankV1,), {}), body)
-    names = "Bank", "BankV12", "V1", "BankV", "V1Bank"
-    assert [type_name(type(name, (), {})) for name in names] == ["Bank", "Bank", "V1", "BankV", "V1Bank"]
+    at_node_and_client(tmp_path, type("Bank", (OldBank,), {}), body)
 
 
 def test_validate_can_read_a_command() -> None:
-    class Capped(BankV1):
+    class Capped(OldBank):
         @override
         def validate(self, value: bytes) -> object:
             command = paxos.Command.decode(Capped, value)
@@ -181,5 +180,5 @@ def test_validate_can_read_a_command() -> None:
             return [await cluster.node(1).execute(Capped.deposit(amount)) for amount in (3, 30)]
 
         assert cluster.run(deposit()) == [3, 10]
-    with pytest.raises(paxos.InvalidValue, match="no command of BankV1: there is no command withdraw"):
-        paxos.Command.decode(BankV1, Bank.withdraw(1).data)
+    with pytest.raises(paxos.InvalidValue, match="no command of OldBank: there is no command withdraw"):
+        paxos.Command.decode(OldBank, Bank.withdraw(1).data)

@@ -11,7 +11,8 @@ from urllib.parse import urldefrag, urlparse, urlsplit
 import pytest
 
 from paxos.codec._objects import attributes
-from paxos.machine.schema import Schema, schemas_of
+from paxos.machine.replicated import state_in
+from paxos.machine.schema import Schema, _places
 from paxos.recipes.leader import _check_job
 
 Load = Callable[[str], Any]
@@ -47,7 +48,7 @@ def load(monkeypatch: pytest.MonkeyPatch) -> Load:
 def schema(module: Any) -> Schema:
     machine = module.Shop()
     machine._paxos_check()
-    return schemas_of(machine)[1]
+    return dict(_places(state_in(machine)))
 
 
 @pytest.mark.parametrize(

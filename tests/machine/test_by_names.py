@@ -27,6 +27,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from decimal import Decimal
 from typing import *
+from paxos.recipes import Dict
 """
 NUMBERS = itertools.count()
 
@@ -117,6 +118,7 @@ class A:
 """
 COLORS = "class A(enum.StrEnum): «RED = 'r'→PINK = 'p'»; BLUE = 'b'"
 RENAMED = holding("@dataclass\nclass A: «a→b»: int = 0")
+ITEMS = "@dataclass\nclass A: «a→b»: int\nclass M(Dict[A]): pass"
 # The text, what the commands did, upgrade_from, and what holds afterwards.
 CONVERTED = {
     "new attribute": (
@@ -214,6 +216,13 @@ CONVERTED = {
         "self.take(old)",
         "m.x == [A(1)]",
     ),
+    "items": (ITEMS.replace("«a→b»: int", "a: int«→; b: int = 2»"), "m.set('k', A(1))", "", "m.get('k') == A(1, 2)"),
+    "renamed in items": (
+        ITEMS,
+        "m.set('k', A(1)); m.set('l', A(2))",
+        "self.upgrade_items(lambda e: A(e.a)); self.delete('l')",
+        "m.page('').items == [('k', A(1))]",
+    ),
     "given up": (machine("«a→b»: int = 0"), "m.a = 1", "_ = old.a", "vars(m) == {}"),
 }
 
@@ -263,6 +272,8 @@ REFUSED = [
     (RENAMED, "self.x = [A() for _ in old.x]", r"Use \.a of each old A"),
     (RENAMED, "old.x[:] = [A(each.a) for each in old.x]", "self.x = ..."),
     (holding(INDEXED), "", "B.n is gone"),
+    (ITEMS, "pass", r"(?s)A.a is gone.*self.upgrade_items\("),
+    ("class M(Dict[«int→str»]): pass", "", "each item was `int`"),
     (holding(COLORS), "", "A.RED is gone"),
     (holding("class A: pass\nclass «B→C»(A): pass"), "", "the class B is gone"),
     (holding("class A(«dict→list»): pass"), "", "another sort of class"),

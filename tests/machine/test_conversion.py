@@ -8,6 +8,7 @@ from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 from typing_extensions import override
@@ -15,18 +16,20 @@ from typing_extensions import override
 import paxos
 from nodes import DEADLINE, Cluster, book, run
 from paxos.checkpoints import maker
-from paxos.machine.statemachine import make_machines
+from paxos.machine.frozen import KEPT
 from paxos.offline import restore
 from paxos.testing import SimCluster, simulate
+from releases import follows, named
 
 
+@named("Guest")
 @dataclass
-class GuestV1:
+class OldGuest:
     email: str
 
 
-class VenueV1(paxos.Replicated):
-    bookings: dict[str, GuestV1]
+class OldVenue(paxos.Replicated):
+    bookings: dict[str, OldGuest]
     trace: list[str]
     due: float | None = None
 
@@ -35,7 +38,7 @@ class VenueV1(paxos.Replicated):
 
     @paxos.command
     def book(self, seat: str, email: str) -> int:
-        self.bookings[seat] = GuestV1(email)
+        self.bookings[seat] = OldGuest(email)
         return self.paxos.instance
 
     @paxos.command
@@ -51,7 +54,7 @@ class VenueV1(paxos.Replicated):
         return {seat: guest.email for seat, guest in self.bookings.items()}
 
     @paxos.query
-    def guest(self, seat: str) -> GuestV1:
+    def guest(self, seat: str) -> OldGuest:
         return self.bookings[seat]
 
     @paxos.query
@@ -72,10 +75,10 @@ class Guest:
     vip: bool = False
 
 
+@follows(OldVenue)
 class Venue(paxos.Replicated):
     """Renames two attributes and a field. Adds a parameter and a command, and removes a command."""
 
-    versions: tuple[int, ...] = (1, 2)
     guests: dict[str, Guest]
     trace: list[str]
     timers: list[float]
@@ -85,7 +88,7 @@ class Venue(paxos.Replicated):
     def __init__(self) -> None:
         self.guests, self.trace, self.timers, self.seats = {}, [], [], {}
 
-    def upgrade_from(self, old: VenueV1) -> None:
+    def upgrade_from(self, old: Any) -> None:
         self.guests = {seat: Guest(guest.email) for seat, guest in old.bookings.items()}
         self.timers = [] if old.due is None else [old.due]
         self.converted_at = self.paxos.instance
@@ -129,21 +132,15 @@ class Venue(paxos.Replicated):
         self.trace.append("woken in 2")
 
 
-class RetiredVenue(Venue):
-    versions = (2,)
-    upgrade_from = None  # type: ignore[assignment]  # nothing names the old class any more
-
-
 class ThirdVenue(Venue):
-    versions = (1, 2, 3)
     count: int = 0
 
-    def upgrade_from(self, old: Venue) -> None:  # type: ignore[override]
+    def upgrade_from(self, old: Any) -> None:
         self.count = len(old.guests)
         self.trace.append("2 to 3")
 
 
-class ThreadVenueV1(VenueV1):
+class OldThreadVenue(OldVenue):
     own_thread = True
 
 
@@ -154,7 +151,7 @@ class ThreadVenue(Venue):
 ADA = {"1A": "ada"}
 
 
-def play(story: Callable[[SimCluster], Coroutine[Any, Any, None]], machine: Any = VenueV1, **options: Any) -> None:
+def play(story: Callable[[SimCluster], Coroutine[Any, Any, None]], machine: Any = OldVenue, **options: Any) -> None:
     with SimCluster(machine, **options) as world:
         world.run(story(world))
         world.run(world.settle())
@@ -168,17 +165,19 @@ async def install(world: SimCluster, machine: Any, *nodes: int) -> None:
 
 
 @pytest.mark.parametrize("group", ["", "named"])
-@pytest.mark.parametrize(("old", "new"), [(VenueV1, Venue), (ThreadVenueV1, ThreadVenue)], ids=["plain", "own_thread"])
+@pytest.mark.parametrize(
+    ("old", "new"), [(OldVenue, Venue), (OldThreadVenue, ThreadVenue)], ids=["plain", "own_thread"]
+)
 def test_the_state_is_converted_once_at_the_instance_of_the_upgrade(old: Any, new: Any, group: str) -> None:
     async def story(world: SimCluster) -> None:
         def at(node: int) -> Any:
             return world.node(node).group(group) if group else world.node(node)
 
         await world.node(1).create_group("named", kind="venue")
-        await at(1).execute(VenueV1.book("1A", "ada"))
+        await at(1).execute(OldVenue.book("1A", "ada"))
         await install(world, new)
         before = await at(1).execute(Venue.book("1B", "bob"))
-        assert type(world.machine(1, group=group)) is VenueV1
+        assert type(world.machine(1, group=group)) is old
         await at(1).admin.checkpoint()
         await world.node(1).admin.upgrade()
         await world.sleep(3)
@@ -202,12 +201,12 @@ def test_a_node_that_has_missed_the_upgrade_gets_the_converted_state(fetches: bo
     converted: list[object] = []
 
     class Counted(Venue):
-        def upgrade_from(self, old: VenueV1) -> None:
+        def upgrade_from(self, old: Any) -> None:
             super().upgrade_from(old)
             converted.append(self)
 
     async def story(world: SimCluster) -> None:
-        await world.node(1).execute(VenueV1.book("1A", "ada"))
+        await world.node(1).execute(OldVenue.book("1A", "ada"))
         await install(world, Counted)
         world.partition([1, 2], [3])
         await world.sleep(3)
@@ -225,13 +224,11 @@ def test_a_node_that_has_missed_the_upgrade_gets_the_converted_state(fetches: bo
     play(story, tuning=paxos.Tuning(checkpoint_instances=10 if fetches else 0))
 
 
-@pytest.mark.parametrize("stops_at_2", [False, True])
-def test_a_chain_of_classes_converts_step_by_step(stops_at_2: bool) -> None:
+def test_a_replay_converts_step_by_step() -> None:
     async def story(world: SimCluster) -> None:
-        await world.node(1).execute(VenueV1.book("1A", "ada"))
-        if stops_at_2:
-            await install(world, Venue)
-            assert await world.node(1).admin.upgrade() == 2
+        await world.node(1).execute(OldVenue.book("1A", "ada"))
+        await install(world, Venue)
+        assert await world.node(1).admin.upgrade() == 2
         await install(world, ThirdVenue)
         assert await world.node(1).admin.upgrade() == 3
         await install(world, ThirdVenue, 2)
@@ -239,29 +236,6 @@ def test_a_chain_of_classes_converts_step_by_step(stops_at_2: bool) -> None:
         assert (world.machine(2).count, await world.node(2).execute(ThirdVenue.cancel("ada"))) == (1, "1A")
 
     play(story)
-
-
-def test_an_attribute_that_only_a_command_has_set_is_carried_over() -> None:
-    """No schema has it, so the author of the hook may not know it."""
-
-    class NotesV1(paxos.Replicated):
-        @paxos.command
-        def note(self, text: str) -> str:
-            before, self.last = getattr(self, "last", ""), text
-            return before
-
-    def upgrade_from(self: Any, old: Any) -> None: ...
-
-    upgrade_from.__annotations__["old"] = NotesV1
-    new = type("Notes", (NotesV1,), {"versions": (1, 2), "upgrade_from": upgrade_from})
-
-    async def story(world: SimCluster) -> None:
-        await world.node(1).execute(NotesV1.note("a"))
-        await install(world, new, 1)
-        assert await world.node(1).admin.upgrade() == 2
-        assert await world.node(1).execute(NotesV1.note("b")) == "a"
-
-    play(story, NotesV1, nodes=1)
 
 
 def test_timers_of_the_old_and_the_new_class_fire() -> None:
@@ -286,9 +260,9 @@ def test_execute_names_the_part_that_does_not_fit_the_version_in_force() -> None
             await world.node(1).execute(Venue.book("1A", "ada", vip=True))
         await world.node(1).admin.upgrade()
         with pytest.raises(paxos.VersionRefused, match=r"needs version 1 .*\(clear: there is no command clear"):
-            await world.node(1).execute(VenueV1.clear(), key="a")
+            await world.node(1).execute(OldVenue.clear(), key="a")
         with pytest.raises(paxos.VersionRefused, match=r"does not fit version 2 .* no command clear"):
-            await world.node(1).execute(VenueV1.clear())
+            await world.node(1).execute(OldVenue.clear())
 
     play(story)
 
@@ -299,38 +273,21 @@ def test_a_node_can_go_back_before_the_upgrade() -> None:
         await world.node(1).execute(Venue.book("1A", "ada", vip=False))
         await world.node(1).admin.checkpoint()
         await world.node(1).execute(Venue.book("1B", "bob"))
-        await install(world, VenueV1)
+        await install(world, OldVenue)
         for node in world.nodes:
-            assert await node.read(VenueV1.emails()) == ADA | {"1B": "bob"}
+            assert await node.read(OldVenue.emails()) == ADA | {"1B": "bob"}
 
     play(story)
 
 
-def test_the_old_class_can_be_retired() -> None:
-    async def story(world: SimCluster) -> None:
-        await world.node(1).execute(VenueV1.book("1A", "ada"))
-        await world.node(1).create_group("unused", kind="venue")
-        await install(world, Venue)
-        await world.node(1).admin.upgrade()
-        await world.sleep(3)
-        for node in world.nodes:
-            await node.admin.checkpoint()
-            await node.group("unused").admin.checkpoint()
-        await install(world, RetiredVenue, 1, 2)
-        assert await world.node(1).execute(RetiredVenue.cancel("ada")) == "1A"
-        assert await world.node(1).group("unused").read(RetiredVenue.traced()) == []
-
-    play(story, kinds={"venue": VenueV1})
-
-
-@simulate(VenueV1, seeds=3, tuning=paxos.Tuning(checkpoint_instances=15))
+@simulate(OldVenue, seeds=3, tuning=paxos.Tuning(checkpoint_instances=15))
 async def test_a_changed_layout_is_rolled_out_under_faults(world: SimCluster) -> None:
     booked: dict[str, str] = {}
 
     async def write() -> None:
         for number in range(100):
             with contextlib.suppress(paxos.PaxosError):
-                await world.propose(VenueV1.book(f"{number}", "ada").data, timeout=1)
+                await world.propose(OldVenue.book(f"{number}", "ada").data, timeout=1)
                 booked[f"{number}"] = "ada"
             await world.sleep(0.1)
 
@@ -352,7 +309,7 @@ def test_clients_with_the_old_and_the_new_class(tmp_path: Path) -> None:
     serve = f"unix:{tmp_path}/s"
 
     async def story(c: Cluster) -> None:
-        await c.nodes[1].execute(VenueV1.book("1A", "ada"))
+        await c.nodes[1].execute(OldVenue.book("1A", "ada"))
         await c.stop()
         await c.start(machine=Venue)
         await c.ready()
@@ -361,19 +318,23 @@ def test_clients_with_the_old_and_the_new_class(tmp_path: Path) -> None:
             for early in (Venue.book("1C", "eve", vip=True), Venue.cancel("ada")):
                 with pytest.raises(paxos.VersionRefused, match="does not fit version 1"):
                     await client.execute(early)
-            assert await client.read(Venue.guest("1A")) == GuestV1("ada"), "a renamed field does not fit the new class"
+            assert await client.read(Venue.guest("1A")) == OldGuest("ada"), "a renamed field does not fit the new class"
             await c.nodes[1].admin.upgrade(timeout=DEADLINE)
-            await client.execute(VenueV1.book("1C", "eve"))
+            await client.execute(OldVenue.book("1C", "eve"))
             with pytest.raises(paxos.VersionRefused, match=r"does not fit version 2.*no command clear"):
-                await client.execute(VenueV1.clear())
-            assert await client.read(VenueV1.emails()) == ADA | {"1B": "bob", "1C": "eve"}
+                await client.execute(OldVenue.clear())
+            assert await client.read(OldVenue.emails()) == ADA | {"1B": "bob", "1C": "eve"}
             assert await client.read(Venue.guest("1C")) == Guest("eve", vip=False)
             with pytest.raises(
                 TypeError, match=r"cannot read its result.*Guest.*Run the code of the cluster's version"
             ):
-                await client.read(VenueV1.guest("1C"))
+                await client.read(OldVenue.guest("1C"))
 
-    run(tmp_path, story, machine=VenueV1, count=1, serve=serve)
+    run(tmp_path, story, machine=OldVenue, count=1, serve=serve)
+
+
+def without_copies() -> Any:
+    return mock.patch.dict(KEPT, {Venue: ()})
 
 
 def opened(path: Path, machine: Any, **options: Any) -> paxos.SyncNode:
@@ -384,15 +345,15 @@ def opened(path: Path, machine: Any, **options: Any) -> paxos.SyncNode:
 
 @pytest.mark.parametrize("upgraded", [False, True])
 def test_a_backup_has_the_layout_of_its_version(tmp_path: Path, upgraded: bool) -> None:
-    with opened(tmp_path / "old", VenueV1) as node:
-        node.execute(VenueV1.book("1A", "ada"))
+    with opened(tmp_path / "old", OldVenue) as node:
+        node.execute(OldVenue.book("1A", "ada"))
     with opened(tmp_path / "old", Venue) as node:
         if upgraded:
             node.admin.upgrade(timeout=DEADLINE)
         node.admin.backup(tmp_path / "backup")
     restore(tmp_path / "backup", to=tmp_path / "new", nodes=[1])
-    only: Any = RetiredVenue if upgraded else VenueV1
-    with opened(tmp_path / "new" / "1", only) as node:
+    only: Any = Venue if upgraded else OldVenue
+    with without_copies(), opened(tmp_path / "new" / "1", only) as node:
         assert node.read(only.emails()) == ADA
     with opened(tmp_path / "new" / "1", Venue) as node:
         assert node.admin.upgrade(timeout=DEADLINE) == 2
@@ -403,8 +364,8 @@ def test_a_backup_has_the_layout_of_its_version(tmp_path: Path, upgraded: bool) 
 def test_a_mirror_converts_the_state_as_its_node_does(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    with opened(tmp_path, VenueV1) as node:
-        node.execute(VenueV1.book("1A", "ada"))
+    with opened(tmp_path, OldVenue) as node:
+        node.execute(OldVenue.book("1A", "ada"))
         node.admin.checkpoint()
     monkeypatch.setattr(maker, "SMALL_IN_MEMORY", 0)
     with opened(tmp_path, Venue) as node, monkeypatch.context() as here:
@@ -413,63 +374,5 @@ def test_a_mirror_converts_the_state_as_its_node_does(
         node.execute(Venue.book("1B", "bob", vip=True))
         node.admin.checkpoint()
         assert node.status().alarms == {}
-    with opened(tmp_path, RetiredVenue) as node:
+    with without_copies(), opened(tmp_path, Venue) as node:
         assert (node.execute(Venue.cancel("ada")), node.read(Venue.traced())) == ("1A", ["1 to 2"])
-
-
-# -- mistakes
-
-
-def forgets(self: Any, old: VenueV1) -> None:
-    _ = old.due
-
-
-def gives_up(self: Any, old: VenueV1) -> None:
-    _ = old.due, old.bookings
-
-
-def fails(self: Any, old: VenueV1) -> None:
-    self.converted_at = max(map(len, old.bookings))
-
-
-def names_no_class(self: Any, old: Any) -> None:
-    pass
-
-
-def keeps_the_old_class(self: Any, old: VenueV1) -> None:
-    self.guests, _ = old.bookings, old.due
-
-
-@pytest.mark.parametrize(
-    ("body", "words"),
-    [
-        ({"upgrade_from": forgets}, r"does not use old\.bookings, and Wrong does not have it.*`_ = old\.bookings`"),
-        ({"upgrade_from": gives_up, "__annotations__": {"trace": list[bytes]}}, r"old\.trace, and Wrong has another"),
-        ({"upgrade_from": fails}, r"Wrong\.upgrade_from fails for a new VenueV1: ValueError"),
-        ({"upgrade_from": names_no_class}, "must name the old class"),
-        ({"versions": (1,)}, r"needs a higher version than VenueV1: write `versions = \(1, 2\)`"),
-    ],
-)
-def test_a_mistake_in_the_conversion_is_refused_at_open(body: dict[str, object], words: str) -> None:
-    with pytest.raises(paxos.ConfigError, match=words):
-        make_machines(type("Wrong", (Venue,), body))
-
-
-def test_an_attribute_can_be_given_up() -> None:
-    make_machines(type("Right", (Venue,), {"upgrade_from": gives_up}))
-
-
-def test_a_hook_that_leaves_an_old_object_loses_nothing(tmp_path: Path) -> None:
-    """A new object does not show this mistake. The node stops at the upgrade, and a corrected hook converts the state."""
-    with opened(tmp_path, VenueV1) as node:
-        node.execute(VenueV1.book("1A", "ada"))
-    with opened(tmp_path, type("Wrong", (Venue,), {"upgrade_from": keeps_the_old_class})) as node:
-        words = r"after Wrong\.upgrade_from, Wrong\.guests\[.*1A.*\] needs the class GuestV1, which the new version does not"
-        words += r" have\. Convert this value in upgrade_from"
-        with pytest.raises(paxos.OutcomeUnknown, match=words):  # NotAvailable would say that nothing was upgraded
-            node.admin.upgrade(timeout=DEADLINE)
-        with pytest.raises(paxos.PaxosError, match=words):
-            node.read(Venue.emails())
-    with opened(tmp_path, Venue) as node:
-        assert node.read(Venue.emails()) == ADA
-        assert node.status().version == 2

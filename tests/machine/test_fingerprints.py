@@ -17,6 +17,7 @@ import paxos
 from paxos.machine._fingerprints import key_checksum
 from paxos.machine.fingerprints import fingerprints
 from paxos.testing import SimCluster, simulate
+from releases import named
 
 
 def hashed(data: bytes) -> bytes:
@@ -42,8 +43,9 @@ class Pair(NamedTuple):
     right: int
 
 
+@named("Card")
 @dataclasses.dataclass
-class CardV1:
+class OldCard:
     number: str
 
 
@@ -54,7 +56,8 @@ class Card:
     tags: list[str] = dataclasses.field(default_factory=list)
 
 
-class OrderV1(pydantic.BaseModel):
+@named("Order")
+class OldOrder(pydantic.BaseModel):
     amount: int
 
 
@@ -65,7 +68,7 @@ class Order(pydantic.BaseModel):
 
 class OldShop(paxos.Replicated):
     @paxos.command
-    def pay(self, card: CardV1, order: OrderV1) -> None: ...
+    def pay(self, card: OldCard, order: OldOrder) -> None: ...
 
 
 class Shop(paxos.Replicated):
@@ -116,7 +119,7 @@ def test_equal_requests_and_only_they_have_one_fingerprint() -> None:
 
 def test_an_upgrade_that_adds_defaults_changes_no_fingerprint() -> None:
     calls = [
-        OldShop.pay(CardV1("42"), OrderV1(amount=1)),
+        OldShop.pay(OldCard("42"), OldOrder(amount=1)),
         Shop.pay(Card(number="42"), Order(amount=1)),
         Shop.pay(Card(number="42"), Order(amount=1, note=None), 0),
     ]

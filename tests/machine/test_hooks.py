@@ -27,7 +27,7 @@ def define(*bases: Any, **body: object) -> Any:
 
 @pytest.mark.parametrize(
     ("base", "name"),
-    [*((Bank, name) for name in HOOKS), (Dict, "wake"), (Dict, "upgrade_item"), (Outbox, "add_effect")],
+    [*((Bank, name) for name in HOOKS), (Dict, "wake"), (Dict, "upgrade_items"), (Outbox, "add_effect")],
 )
 def test_a_hook_needs_the_mark(base: type, name: str) -> None:
     helper = {name: lambda self: None}

@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import io
 from itertools import product
+from typing import Any
 
 from typing_extensions import override
 
 import paxos
 from paxos.machine.events import event_value
-from paxos.machine.replicated import emit_into, serving, wake
+from paxos.machine.replicated import convert_state, emit_into, serve_with, serving, state_in, wake
+from paxos.machine.schema import schema_of
 
 
-class TrailV1(paxos.Replicated):
+class OldTrail(paxos.Replicated):
     emits = str
     steps: str = ""
     length: paxos.Transient[int] = 0
@@ -40,20 +42,20 @@ class TrailV1(paxos.Replicated):
         self.length = len(self.steps)
 
 
-class TrailV2(TrailV1):
-    versions = (1, 2)
+class NextTrail(OldTrail):
     conversions: int = 0
 
-    def upgrade_from(self, old: TrailV1) -> None:
+    def upgrade_from(self, old: Any) -> None:
         self.conversions += 1
         self.note(str(self.conversions))
 
 
-class Trail(TrailV2):
-    versions = (1, 2, 3)
-
-    def upgrade_from(self, old: TrailV2) -> None:
+class Trail(NextTrail):
+    def upgrade_from(self, old: Any) -> None:
         super().upgrade_from(old)
+
+
+RELEASES = OldTrail, NextTrail, Trail
 
 
 class Replica:
@@ -66,9 +68,10 @@ class Replica:
 
     def start(self) -> None:
         self.machine = Trail()
-        self.machine.paxos.version = 1
+        self.version = 0
         self.machine._paxos_check()
         emit_into(self.machine, lambda _, data: self.events.append(event_value(Trail, data)))
+        serve_with(self.machine, OldTrail, new=True)
 
     def add(self) -> None:
         self.machine.apply_batch(0, [Trail.add().data])
@@ -79,20 +82,20 @@ class Replica:
         self.steps += "w"
 
     def upgrade(self) -> None:
-        if self.machine.paxos.version < 3:
-            self.machine.paxos.version += 1
-            serving(self.machine)
-            if self.steps:  # a state that nothing has changed is not converted
-                self.steps += str(1 + sum(map(str.isdigit, self.steps)))
+        if self.version < 2:
+            self.version += 1
+            convert_state(self.machine, RELEASES[self.version], schema_of(state_in(serving(self.machine))), hook=True)
+            self.steps += str(self.version)
 
     def checkpoint(self) -> None:
-        self.machine.snapshot(written := io.BytesIO())
-        self.saved = self.machine.paxos.version, self.steps, written.getvalue()
+        serving(self.machine).snapshot(written := io.BytesIO())
+        self.saved = self.version, self.steps, written.getvalue()
 
     def go_back(self) -> None:
-        self.machine.paxos.version, self.steps, data = self.saved
+        self.version, self.steps, data = self.saved
         self.events = [*self.steps]
-        self.machine.restore(io.BytesIO(data))
+        serve_with(self.machine, RELEASES[self.version])
+        serving(self.machine).restore(io.BytesIO(data))
 
     def restart(self) -> None:
         self.checkpoint()

@@ -12,6 +12,7 @@ from typing_extensions import override
 import paxos
 from paxos.recipes import Counter, Dict, Effect, Lock, Outbox, Queue, run_outbox
 from paxos.testing import SimCluster, simulate
+from releases import named
 
 
 class Forgetful(paxos.Replicated):
@@ -98,8 +99,9 @@ def test_a_state_machine_with_events_or_a_timer_cannot_be_in_the_state(inner: st
     holder("list[Quiet]")._paxos_check()
 
 
+@named("Sale")
 @dataclass
-class SaleV1:
+class OldSale:
     percent: int
 
 
@@ -108,7 +110,7 @@ class Sale:
     share: float
 
 
-class ShopV1(Dict[SaleV1]):
+class OldShop(Dict[OldSale]):
     unsent: list[str]
 
     def __init__(self) -> None:
@@ -117,31 +119,26 @@ class ShopV1(Dict[SaleV1]):
     @paxos.command
     def order(self, name: str) -> None:
         self.unsent.append(name)
-        self.set(name, SaleV1(50), 1000)
+        self.set(name, OldSale(50), 1000)
 
 
 class Shop(Outbox[str], Dict[Sale]):
-    versions = (1, 2)
-
-    @override
-    def upgrade_item(self, old: Any) -> Any:
-        return Sale(old.percent / 100)
-
-    def upgrade_from(self, old: ShopV1) -> None:
+    def upgrade_from(self, old: Any) -> None:
+        self.upgrade_items(lambda sale: Sale(sale.percent / 100))
         self.set("default", Sale(0))
         for name in old.unsent:
             self.add_effect(name)
             self.touch(name, None)
 
 
-@simulate(ShopV1, faults="none", seeds=1)
+@simulate(OldShop, faults="none", seeds=1)
 async def test_a_conversion_converts_values_and_calls_commands(world: SimCluster) -> None:
     client, sent = await world.connect(), asyncio.Queue[str]()
 
     async def send(effect: Effect[str]) -> None:
         sent.put_nowait(effect.item)
 
-    await client.execute(ShopV1.order("tea"))
+    await client.execute(OldShop.order("tea"))
     for node in 1, 2, 3:
         await world.deploy(node, Shop)
     sending = asyncio.create_task(run_outbox(client, Shop, send))
@@ -151,27 +148,3 @@ async def test_a_conversion_converts_values_and_calls_commands(world: SimCluster
     assert await Shop.on(client).items() == [("default", Sale(0)), ("tea", Sale(0.5))]
     await client.close()
     await sending
-
-
-def test_the_trial_of_a_conversion_leaves_nothing_in_the_index() -> None:
-    class Fresh(Dict):
-        versions = (1, 2)
-
-        def upgrade_from(self, old: Dict) -> None:
-            self.set("default", 1)
-
-    machine = Fresh()
-    machine._paxos_check()
-    machine.set("default", 2)
-    assert machine.page("").items == [("default", 2)]
-
-
-def test_an_upgrade_must_convert_the_values_of_a_dict() -> None:
-    class Sales(Dict[Sale]):
-        versions = (1, 2)
-
-        def upgrade_from(self, old: ShopV1) -> None:
-            _ = old.unsent
-
-    with pytest.raises(paxos.ConfigError, match=r"class SaleV1.*upgrade_item"):
-        Sales()._paxos_check()

@@ -16,7 +16,6 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from typing_extensions import override
 
 import paxos
 from cancelling import at_every_await
@@ -25,8 +24,10 @@ from paxos.recipes import Counts, Dict, Effect, Job, Outbox, run_outbox
 from paxos.recipes.outbox import effect_id
 from paxos.testing import SimCluster, simulate
 from process_cluster import wait_until
+from releases import named
 
 
+@named("Mail")
 @dataclass
 class MailV1:
     to: str
@@ -65,22 +66,10 @@ class Mail:
     language: str
 
 
-class Forgetful(Outbox[Mail]):
-    versions = (1, 2)
-
-    def upgrade_from(self, old: SeatsV1) -> None:
-        _ = old.hold
-
-
 class Seats(Outbox[Mail]):
-    versions = (1, 2)
-
-    def upgrade_from(self, old: SeatsV1) -> None:
+    def upgrade_from(self, old: Any) -> None:
         _ = old.hold
-
-    @override
-    def upgrade_item(self, old: MailV1) -> Mail:
-        return Mail(old.to, "en")
+        self.upgrade_items(lambda mail: Mail(mail.to, "en"))
 
     @paxos.command
     def book(self, to: str) -> None:
@@ -141,7 +130,7 @@ def test_one_handler_serves_groups_that_come_and_go(at_clients: bool, caplog: py
                 await world.sleep(1)
                 await node.drop_group("late")
             assert sorted(effect.group for effect in receiver.got) == ["", "early", "late", "late", "orders"]
-            assert {repr(effect.item) for effect in receiver.got} == {"MailV1(to='ada')", "'tea'"}
+            assert {repr(effect.item) for effect in receiver.got} == {repr(MailV1("ada")), "'tea'"}
             assert len({effect.id for effect in receiver.got}) == 5
             await world.sleep(5)
             before, tasks = await node.groups(), asyncio.all_tasks()
@@ -279,8 +268,6 @@ async def test_effects_outlive_an_upgrade(world: SimCluster) -> None:
     ids = {repr(effect.item): effect.id for effect in receiver.got}
     assert ids.keys() == {repr(each) for each in (MailV1("fails"), Mail("fails", "en"), Mail("ada", "de"))}
     assert sorted(Counter(ids.values()).values()) == [1, 2]
-    with pytest.raises(paxos.ConfigError, match=r"class MailV1.*upgrade_item"):
-        Forgetful()._paxos_check()
 
 
 @simulate(SeatsV1, **QUIET)
