@@ -5,13 +5,15 @@ from __future__ import annotations
 import dis
 import functools
 import inspect
+import sys
 import types
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
+from paxos.codec.caching import cached
 from paxos.codec.classes import is_foreign, is_immutable, own_classes, written_defaults
 
-__all__ = ["Uses", "is_deterministic", "named_by", "set_by_constructor", "uses_of"]
+__all__ = ["Uses", "is_deterministic", "is_own_function", "named_by", "set_by_constructor", "uses_of"]
 
 _CONSTRUCTORS: Final = ("__init__", "__post_init__", "__attrs_post_init__", "model_post_init")
 #: The classes of these modules make equal objects on all nodes.
@@ -68,10 +70,17 @@ def _constructors(kind: type) -> list[Any]:
     ]
 
 
+@cached
 def set_by_constructor(kind: type) -> list[str]:
     """Returns the attributes that the constructor of a class assigns."""
     names = {name for each in _constructors(kind) for name in uses_of(each, 0).writes}
     return sorted(name for name in names if not isinstance(inspect.getattr_static(kind, name, None), property))
+
+
+def is_own_function(value: Any) -> bool:
+    """Whether a value is a function, but none of Python or of this library. Those differ between the nodes."""
+    package = str(getattr(value, "__module__", "")).partition(".")[0] if inspect.isfunction(value) else "builtins"
+    return package not in sys.stdlib_module_names and package not in ("paxos", "pydantic", "msgspec", "attr")
 
 
 def _named(value: Any, owner: type) -> list[Any]:
@@ -80,12 +89,12 @@ def _named(value: Any, owner: type) -> list[Any]:
     if isinstance(value, type) and not is_foreign(value):
         factories = [factory for _, _, factory, _ in written_defaults(value, {}) if callable(factory)]
         return _constructors(value) + factories
-    if not inspect.isfunction(value) or is_foreign(value):  # type: ignore[arg-type]
+    if not is_own_function(value):
         return []
     names = sorted({name for code in _codes(value.__code__) for name in code.co_names})
     found = [value.__globals__[name] for name in names if name in value.__globals__]
     found += [cell.cell_contents for cell in value.__closure__ or () if cell != types.CellType()]
-    spaces = [each for each in (owner, *found) if isinstance(each, type | types.ModuleType)]
+    spaces = [each for each in (*owner.__mro__, *found) if isinstance(each, type | types.ModuleType)]
     found += [inspect.getattr_static(space, name, None) for space in spaces for name in names]
     return [inspect.unwrap(each) if hasattr(type(each), "__get__") else each for each in found]
 
@@ -108,7 +117,7 @@ def is_deterministic(factory: object) -> bool:
             return not is_foreign(each) or each.__module__ in _DETERMINISTIC or each.__name__ == "timedelta"
         if inspect.isfunction(each):
             steps = {step.opname for step in dis.get_instructions(each)}
-            return not (is_foreign(each) or steps & {"IMPORT_NAME", "STORE_GLOBAL", "STORE_DEREF"})  # type: ignore[arg-type]
+            return is_own_function(each) and not steps & {"IMPORT_NAME", "STORE_GLOBAL", "STORE_DEREF"}
         if inspect.ismodule(each):
             return each.__name__ in (*_DETERMINISTIC, "paxos")
         return isinstance(each, functools.partial) or is_immutable(each)

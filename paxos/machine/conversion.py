@@ -19,13 +19,14 @@ import msgspec
 
 from paxos.codec._objects import attributes
 from paxos.codec.annotations import Place
+from paxos.codec.caching import cached
 from paxos.codec.classes import describe, is_foreign, type_name
 from paxos.codec.errors import Malformed, Undeclared
 from paxos.codec.ordered_set import FrozenOrderedSet, OrderedSet
 from paxos.codec.table import resets_of
 from paxos.codec.texts import path_to
 from paxos.hints import annotations_of, signature_of
-from paxos.machine.bytecode import named_by, uses_of
+from paxos.machine.bytecode import is_own_function, named_by, uses_of
 from paxos.machine.changes import ANY, Changes, defaults_of, undeclared
 from paxos.machine.old_state import OldReader, OldWriter, can_hold, fill
 from paxos.machine.rules import CONVERT, rules_of
@@ -41,13 +42,13 @@ def check_conversion(schema: Mapping[str, str], new_schema: Mapping[str, str], a
         _check(Changes(schema, after), after.rules.owner, hook)
 
 
+@cached
 def _hook_uses(owner: type) -> tuple[set[str], set[str]]:
     """Returns the attributes that ``upgrade_from`` reads from the old object, and all other names in it and its helpers."""
     function = inspect.unwrap(getattr(owner, CONVERT))
     uses = uses_of(function, 1)
-    helpers = [uses_of(each).others for each in named_by(function, owner)[1:] if inspect.isfunction(each)]
-    # Only the method itself can say that it takes all attributes. A helper may be of a library.
-    others = uses.others | (set[str]().union(*helpers) - {"vars", "__dict__"})
+    helpers = [uses_of(each).others for each in named_by(function, owner)[1:] if is_own_function(each)]
+    others = uses.others.union(*helpers)
     return uses.reads | (others if uses.passes_on else set()), others
 
 
@@ -176,13 +177,15 @@ def _settle(machine: object, after: State, stand_ins: dict[type, str], hook: boo
 # -- new objects of a frozen class
 
 
-def new_like(kind: type, args: tuple[Any, ...], kwargs: dict[str, Any]) -> object:
-    """Returns a new object of a frozen class, from those arguments of the live object that it takes. Raises TypeError.
-
-    Only ``kwargs`` can be matched by name, so the caller should name all arguments that can have a name.
-    """
+def new_like(kind: type, live: type, args: tuple[Any, ...], kwargs: dict[str, Any]) -> object:
+    """Returns a new object of a frozen class, from those arguments of a ``live`` object that it takes. Raises TypeError."""
+    if kind is live:
+        return kind(*args, **kwargs)
     init, known = inspect.getattr_static(kind, "__init__"), rules_of(kind).known.copy()
-    signature = signature_of(partial(init, None) if inspect.isfunction(init) else lambda: None)
+    signature, given = _parameters(kind), [*_parameters(live).parameters.values()][: len(args)]
+    if all(each.kind is each.POSITIONAL_OR_KEYWORD for each in given) and len(given) == len(args):
+        # A new parameter may stand before the old ones.
+        args, kwargs = (), {each.name: value for each, value in zip(given, args, strict=True)} | kwargs
     sorts = [each.kind for each in signature.parameters.values()]
     if inspect.Parameter.VAR_POSITIONAL not in sorts:
         args = args[: sum(each <= inspect.Parameter.POSITIONAL_OR_KEYWORD for each in sorts)]
@@ -204,6 +207,11 @@ def new_like(kind: type, args: tuple[Any, ...], kwargs: dict[str, Any]) -> objec
     ]
     args, kwargs = _translated((args, kwargs), {type_name(each): each for each in found}, {})
     return kind(*args, **kwargs)
+
+
+def _parameters(kind: type) -> inspect.Signature:
+    init = inspect.getattr_static(kind, "__init__")
+    return signature_of(partial(init, None) if inspect.isfunction(init) else lambda: None)
 
 
 def _translated(value: Any, classes: Mapping[str, Any], done: dict[int, Any]) -> Any:

@@ -7,13 +7,12 @@ import sys
 from collections.abc import Callable, Sequence
 from typing import Final, TypeAlias
 
-from paxos.codec.caching import cached
 from paxos.codec.classes import type_name
 from paxos.codec.errors import Unstorable
-from paxos.codec.table import Table
 from paxos.codec.texts import brief, path_to
 from paxos.machine import outcomes
 from paxos.machine.commands import classes_of
+from paxos.machine.frozen import copies_of
 from paxos.machine.rules import Rules, own_events, rules_of, subclasses
 from paxos.machine.statemachine import StateMachine
 
@@ -82,13 +81,16 @@ def encoded(rules: Rules, topic: object, event: object) -> tuple[bytes, bytes]:
 
 
 def event_value(owner: type, data: bytes) -> object:
-    """Returns the value of an event of a class. Raises TypeError if it cannot be read."""
-    return outcomes.of_event(data, _tables(owner))
+    """Returns the value of an event of a class. Raises TypeError if it cannot be read.
 
-
-@cached
-def _tables(owner: type) -> list[Table]:
-    return [rules_of(owner).results]
+    No upgrade converts the history. So an old event that does not fit the live classes comes in those of a frozen copy.
+    """
+    tables = [rules_of(owner).results]
+    try:
+        return outcomes.of_event(data, tables)
+    except TypeError:
+        tables += [rules_of(copy.load()).results for copy in reversed(copies_of(owner))]
+    return outcomes.of_event(data, tables)
 
 
 def names_of(owner: type) -> ClassNames:

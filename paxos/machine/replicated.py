@@ -433,7 +433,7 @@ def new_object(root: StateMachine, kind: type) -> Replicated:
         new: Any = object.__new__(kind)
         vars(new).update(vars(root))
     else:
-        new = new_like(kind, *_named_arguments(root))
+        new = new_like(kind, type(root), *_named_arguments(root))
     for name in describe(kind).transient:
         if callable(callback := getattr(root, name, None)) and getattr(new, name, None) is None:
             object.__setattr__(new, name, callback)

@@ -340,9 +340,9 @@ def test_new_code_is_the_way_out_of_a_state_that_no_checkpoint_can_hold() -> Non
 
 @pytest.mark.parametrize("style", STYLES)
 def test_a_frozen_class_gets_its_own_arguments_in_its_own_classes(style: str) -> None:
-    init = "def __init__(self, limits: list[A] = (), told: Callable = None, seen=None): self.got = limits, told, seen"
+    init = "def __init__(self, «→new=0, »limits: list[A] = (), told: Callable = None, seen=None): self.got = limits, told, seen"
     deployment = Deployment(machine(init, f"class E(enum.Enum): X = «1→2»\n{style} a: E«→; b: int = 0»"))
     limits, seen = eval("[A(a=E.X, b=5)]", deployment.new), list[int]()
-    made: Any = new_like(deployment.old["M"], (limits,), {"told": print, "seen": seen, "new": 1})
+    made: Any = new_like(deployment.old["M"], deployment.new["M"], (1, limits), {"told": print, "seen": seen})
     assert made.got[:2] == (eval("[A(a=E.X)]", deployment.old), print)
     assert made.got[2] is seen

@@ -229,6 +229,7 @@ def test_a_replay_converts_step_by_step() -> None:
         await world.node(1).execute(OldVenue.book("1A", "ada"))
         await install(world, Venue)
         assert await world.node(1).admin.upgrade() == 2
+        await world.settle()
         await install(world, ThirdVenue)
         assert await world.node(1).admin.upgrade() == 3
         await install(world, ThirdVenue, 2)
@@ -254,14 +255,16 @@ def test_timers_of_the_old_and_the_new_class_fire() -> None:
 def test_execute_names_the_part_that_does_not_fit_the_version_in_force() -> None:
     async def story(world: SimCluster) -> None:
         await install(world, Venue)
-        with pytest.raises(paxos.VersionRefused, match=r"needs version 2 .*\(book: .*vip"):
+        with pytest.raises(paxos.VersionRefused, match=r"book does not fit the code in force: .* no parameter vip"):
             await world.node(1).execute(Venue.book("1A", "ada", vip=True), key="a")
-        with pytest.raises(paxos.VersionRefused, match=r"Venue.book does not fit version 1 .* no parameter vip"):
+        with pytest.raises(paxos.VersionRefused, match=r"Venue.book does not fit the code in force.* no parameter vip"):
             await world.node(1).execute(Venue.book("1A", "ada", vip=True))
         await world.node(1).admin.upgrade()
-        with pytest.raises(paxos.VersionRefused, match=r"needs version 1 .*\(clear: there is no command clear"):
+        with pytest.raises(
+            paxos.VersionRefused, match=r"clear does not fit the code in force: there is no command clear"
+        ):
             await world.node(1).execute(OldVenue.clear(), key="a")
-        with pytest.raises(paxos.VersionRefused, match=r"does not fit version 2 .* no command clear"):
+        with pytest.raises(paxos.VersionRefused, match=r"does not fit the code in force.* no command clear"):
             await world.node(1).execute(OldVenue.clear())
 
     play(story)
@@ -316,12 +319,13 @@ def test_clients_with_the_old_and_the_new_class(tmp_path: Path) -> None:
         async with paxos.connect(serve, timeout=DEADLINE) as client:
             await client.execute(Venue.book("1B", "bob", vip=False))
             for early in (Venue.book("1C", "eve", vip=True), Venue.cancel("ada")):
-                with pytest.raises(paxos.VersionRefused, match="does not fit version 1"):
+                with pytest.raises(paxos.VersionRefused, match="does not fit the code in force"):
                     await client.execute(early)
-            assert await client.read(Venue.guest("1A")) == OldGuest("ada"), "a renamed field does not fit the new class"
+            with pytest.raises(TypeError, match=r"cannot read its result.*Guest"):  # a field has been renamed
+                await client.read(Venue.guest("1A"))
             await c.nodes[1].admin.upgrade(timeout=DEADLINE)
             await client.execute(OldVenue.book("1C", "eve"))
-            with pytest.raises(paxos.VersionRefused, match=r"does not fit version 2.*no command clear"):
+            with pytest.raises(paxos.VersionRefused, match=r"does not fit the code in force.*no command clear"):
                 await client.execute(OldVenue.clear())
             assert await client.read(OldVenue.emails()) == ADA | {"1B": "bob", "1C": "eve"}
             assert await client.read(Venue.guest("1C")) == Guest("eve", vip=False)

@@ -12,7 +12,6 @@ from typing_extensions import override
 import paxos
 from paxos.recipes import Counter, Dict, Effect, Lock, Outbox, Queue, run_outbox
 from paxos.testing import SimCluster, simulate
-from releases import named
 
 
 class Forgetful(paxos.Replicated):
@@ -99,7 +98,6 @@ def test_a_state_machine_with_events_or_a_timer_cannot_be_in_the_state(inner: st
     holder("list[Quiet]")._paxos_check()
 
 
-@named("Sale")
 @dataclass
 class OldSale:
     percent: int

@@ -7,7 +7,6 @@ import contextlib
 import math
 import queue
 import threading
-from collections import Counter
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -63,13 +62,12 @@ class SeatsV1(Outbox[MailV1]):
 @dataclass
 class Mail:
     to: str
-    language: str
+    language: str = "en"
 
 
 class Seats(Outbox[Mail]):
     def upgrade_from(self, old: Any) -> None:
         _ = old.hold
-        self.upgrade_items(lambda mail: Mail(mail.to, "en"))
 
     @paxos.command
     def book(self, to: str) -> None:
@@ -262,12 +260,14 @@ async def test_effects_outlive_an_upgrade(world: SimCluster) -> None:
     async with serving(client, kinds=Seats) as receiver:
         await world.sleep(5)
         await world.node(1).admin.upgrade()
+        before = len(receiver.got)
         await client.execute(Seats.book("ada"))
         await world.sleep(20)
-    assert receiver.got[0].item == MailV1("fails")
-    ids = {repr(effect.item): effect.id for effect in receiver.got}
-    assert ids.keys() == {repr(each) for each in (MailV1("fails"), Mail("fails", "en"), Mail("ada", "de"))}
-    assert sorted(Counter(ids.values()).values()) == [1, 2]
+    assert receiver.got[0].item == Mail("fails")
+    ids = {repr(effect.item): effect.id for effect in receiver.got[before:]}
+    assert before
+    assert ids.keys() == {repr(each) for each in (Mail("fails", "en"), Mail("ada", "de"))}
+    assert len({effect.id for effect in receiver.got}) == 2
 
 
 @simulate(SeatsV1, **QUIET)
