@@ -20,14 +20,13 @@ from paxos.errors import (
     PaxosError,
     ResultNotKept,
     ValueTooLarge,
-    VersionRefused,
 )
 from paxos.group._batches import Together
 from paxos.group.group import Group
 from paxos.group.numbers import Ticket
 from paxos.machine._fingerprints import key_bytes, key_checksum
 from paxos.machine.fingerprints import Request, fingerprints
-from paxos.machine.replicated import misfits, why_refused
+from paxos.machine.replicated import misfits, refusal
 from paxos.node.runtime import NodeRuntime
 from paxos.system.answers import Answer, Verdict
 from paxos.system.outcome import Outcome, required_key
@@ -146,8 +145,8 @@ class _KeyedBatch:
                 self._outcomes[index] = outcome
             elif outcome is not Verdict.OTHER_VERSION:
                 self.fail(index, _error(outcome, self._requests[index][0]))
-            elif why := why_refused(machine, group.agreed.typed.taking.classes[self._machine], self._values[index]):
-                self.fail(index, VersionRefused(why))
+            elif error := refusal(machine, group.agreed.typed.taking.classes[self._machine], self._values[index]):
+                self.fail(index, error)
 
     def fail(self, index: int, error: BaseException) -> None:
         """Ends one call."""

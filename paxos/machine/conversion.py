@@ -182,10 +182,12 @@ def new_like(kind: type, live: type, args: tuple[Any, ...], kwargs: dict[str, An
     if kind is live:
         return kind(*args, **kwargs)
     init, known = inspect.getattr_static(kind, "__init__"), rules_of(kind).known.copy()
-    signature, given = _parameters(kind), [*_parameters(live).parameters.values()][: len(args)]
-    if all(each.kind is each.POSITIONAL_OR_KEYWORD for each in given) and len(given) == len(args):
-        # A new parameter may stand before the old ones.
-        args, kwargs = (), {each.name: value for each, value in zip(given, args, strict=True)} | kwargs
+    signature, new = _parameters(kind), _parameters(live).parameters
+    given = [name for name, each in new.items() if each.kind is each.POSITIONAL_OR_KEYWORD][: len(args)]
+    # A new parameter may stand before the old ones. But only its position tells a renamed one.
+    renames = signature.parameters.keys() - new.keys() and {*given} - signature.parameters.keys()
+    if given == [*new][: len(args)] and len(given) == len(args) and not renames:
+        args, kwargs = (), dict(zip(given, args, strict=True)) | kwargs
     sorts = [each.kind for each in signature.parameters.values()]
     if inspect.Parameter.VAR_POSITIONAL not in sorts:
         args = args[: sum(each <= inspect.Parameter.POSITIONAL_OR_KEYWORD for each in sorts)]

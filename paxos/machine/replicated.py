@@ -49,13 +49,13 @@ __all__ = [
     "emit_into",
     "misfits",
     "new_object",
+    "refusal",
     "serve_new",
     "serve_with",
     "serving",
     "state_in",
     "storing",
     "wake",
-    "why_refused",
 ]
 
 M = TypeVar("M", bound=StateMachine)
@@ -202,7 +202,7 @@ class Replicated(StateMachine):
                 f"the call of {name_in(value)} does not fit the code of {name} on this node: {error}. The caller may run "
                 "the code of another version. Nothing was proposed"
             )
-        raise InvalidValue(f"{value[:40]!r} is no command of {name}: {error}. Make a command with {name}.method(...)")
+        raise _no_command(name, value, error)
 
     def read(self, query: Any) -> object:
         return self.read_batch((query,))[0]
@@ -519,10 +519,18 @@ def _not_in_force(root: StateMachine, error: Exception, outcome: str) -> str:
     return f"does not fit the code in force: {error}. {outcome}. {advice}"
 
 
-def why_refused(root: StateMachine, kind: type, value: bytes) -> str | None:
-    """Returns why the class in force does not take a command, or None."""
-    error = _misfit(rules_of(kind), value)
-    return None if error is None else f"{name_in(value)} {_not_in_force(root, error, 'Nothing was changed')}"
+def refusal(root: StateMachine, kind: type, value: bytes) -> Exception | None:
+    """Returns the error for a value that the class in force does not take, or None."""
+    if (error := _misfit(rules_of(kind), value)) is None:
+        return None
+    own = _misfit(rules_of(type(root)), value)
+    if own is not None and not isinstance(own, Unknown):
+        return _no_command(type(root).__name__, value, own)
+    return VersionRefused(f"{name_in(value)} {_not_in_force(root, error, 'Nothing was changed')}")
+
+
+def _no_command(name: str, value: bytes, error: Exception) -> InvalidValue:
+    return InvalidValue(f"{value[:40]!r} is no command of {name}: {error}. Make a command with {name}.method(...)")
 
 
 def misfits(kind: type, values: list[bytes]) -> set[int]:

@@ -208,15 +208,16 @@ def test_a_node_that_has_missed_the_upgrade_gets_the_converted_state(fetches: bo
     async def story(world: SimCluster) -> None:
         await world.node(1).execute(OldVenue.book("1A", "ada"))
         await install(world, Counted)
+        restored = world.cluster.replicas[2].restored
         world.partition([1, 2], [3])
         await world.sleep(3)
         await world.node(1).admin.upgrade(timeout=30)
         for _ in range(60 if fetches else 1):
             await world.node(1).execute(Venue.book("1B", "b" * 20_000))
-        await world.sleep(3)
+        await world.sleep(3 if fetches else 0)  # a checkpoint follows soon after each upgrade
         world.heal()
         await world.settle()
-        assert bool(world.cluster.replicas[2].restored) == fetches
+        assert (world.cluster.replicas[2].restored > restored) == fetches
         assert (world.machine(3) in converted) != fetches, "an old state that a checkpoint replaces is not converted"
         assert await world.node(3).execute(Venue.cancel("ada")) == "1A"
         assert await world.node(3).read(Venue.traced()) == ["1 to 2"]
@@ -260,11 +261,9 @@ def test_execute_names_the_part_that_does_not_fit_the_version_in_force() -> None
         with pytest.raises(paxos.VersionRefused, match=r"Venue.book does not fit the code in force.* no parameter vip"):
             await world.node(1).execute(Venue.book("1A", "ada", vip=True))
         await world.node(1).admin.upgrade()
-        with pytest.raises(
-            paxos.VersionRefused, match=r"clear does not fit the code in force: there is no command clear"
-        ):
+        with pytest.raises(paxos.VersionRefused, match=r"does not fit the code .*no command clear"):
             await world.node(1).execute(OldVenue.clear(), key="a")
-        with pytest.raises(paxos.VersionRefused, match=r"does not fit the code in force.* no command clear"):
+        with pytest.raises(paxos.VersionRefused, match=r"does not fit the code .*no command clear"):
             await world.node(1).execute(OldVenue.clear())
 
     play(story)
@@ -325,7 +324,7 @@ def test_clients_with_the_old_and_the_new_class(tmp_path: Path) -> None:
                 await client.read(Venue.guest("1A"))
             await c.nodes[1].admin.upgrade(timeout=DEADLINE)
             await client.execute(OldVenue.book("1C", "eve"))
-            with pytest.raises(paxos.VersionRefused, match=r"does not fit the code in force.*no command clear"):
+            with pytest.raises(paxos.VersionRefused, match=r"does not fit the code .*no command clear"):
                 await client.execute(OldVenue.clear())
             assert await client.read(OldVenue.emails()) == ADA | {"1B": "bob", "1C": "eve"}
             assert await client.read(Venue.guest("1C")) == Guest("eve", vip=False)

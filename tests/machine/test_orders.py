@@ -6,6 +6,7 @@ import io
 from itertools import product
 from typing import Any
 
+import pytest
 from typing_extensions import override
 
 import paxos
@@ -117,9 +118,10 @@ class Replica:
         assert self.events == [*self.steps], story
 
 
-def test_the_state_its_index_and_its_events_are_right_after_any_four_steps() -> None:
+@pytest.mark.parametrize("count", [2, pytest.param(4, marks=pytest.mark.proof)])
+def test_the_state_its_index_and_its_events_are_right_after_any_steps(count: int) -> None:
     (neighbour := Replica()).add()  # another group with the same class, which stays in the first version
-    for steps in product(["add", "wake", "upgrade", "go_back", "restart", "fetch"], repeat=4):
+    for steps in product(["add", "wake", "upgrade", "go_back", "restart", "fetch"], repeat=count):
         replica = Replica()
         for step in (*steps, "upgrade", "add"):
             getattr(replica, step)()

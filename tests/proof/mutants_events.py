@@ -52,8 +52,8 @@ EVENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "old-class-emits-nothing",
         "48: the old class of a node with new code loses its events",
-        "machine/replicated.py:_old_of",
-        "_running_of(old).record = running.record",
+        "machine/replicated.py:_object_for",
+        "_running_of(machine).record = running.record",
         "pass",
         hunt="test events/test_history.py::test_old_events_keep_their_class_after_an_upgrade",
     ),

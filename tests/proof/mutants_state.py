@@ -13,7 +13,7 @@ _AT_OPEN: Final = "test machine/test_state.py::test_a_mistake_is_refused_at_open
 _AT_CHECKPOINT: Final = (
     "test machine/test_state.py::test_a_checkpoint_fails_with_the_path_to_the_value_and_the_advice_works"
 )
-_CONVERSION: Final = "test machine/test_conversion.py::"
+_BY_NAMES: Final = "test machine/test_by_names.py::"
 
 STATE: Final = (
     Mutant(
@@ -68,7 +68,7 @@ STATE: Final = (
         "index-not-rebuilt",
         "46: a restore does not call after_restore",
         "machine/replicated.py:restore",
-        "machine.after_restore()",
+        "self.after_restore()",
         "pass",
         hunt="service",
     ),
@@ -81,27 +81,35 @@ STATE: Final = (
         hunt="test machine/test_calls.py::test_a_query_does_not_change_the_state",
     ),
     Mutant(
-        "state-converted-again",
-        "38: each command converts the old state again",
-        "machine/replicated.py:_take_over",
-        "running.old, running.changed = None, before.changed",
-        "running.changed = before.changed",
-        hunt="service",
-    ),
-    Mutant(
-        "restored-state-not-converted",
-        "38: an old state from a checkpoint is taken for that of a new group, and is dropped at the upgrade",
-        "machine/replicated.py:restore",
-        "running.changed = changed",
-        "running.changed = False",
-        hunt=_CONVERSION + "test_the_state_is_converted_once_at_the_instance_of_the_upgrade",
-    ),
-    Mutant(
         "converted-state-not-checked",
         "46: the conversion leaves a value that no checkpoint can contain",
-        "machine/old_conversion.py:convert",
-        "after.write(machine, _Nowhere())",
+        "machine/conversion.py:convert",
+        "_settle(machine, after, reader.stand_ins, hook)",
         "pass",
-        hunt=_CONVERSION + "test_a_hook_that_leaves_an_old_object_loses_nothing",
+        hunt=_BY_NAMES + "test_a_loss_that_only_the_state_shows_fails_the_conversion",
+    ),
+    Mutant(
+        "conversion-drops-an-attribute",
+        "46: new code opens although it has no place for an old attribute",
+        "machine/conversion.py:_check",
+        "if not has(reads, name):",
+        "if False:",
+        hunt=_BY_NAMES + "test_a_loss_is_refused_without_the_state",
+    ),
+    Mutant(
+        "conversion-changes-a-default",
+        "46: an attribute that no command has set takes the default of the new code",
+        "machine/conversion.py:convert",
+        'reader.other_defaults(changes.old[""], owner) | stored',
+        "stored",
+        hunt=_BY_NAMES + "test_an_object_and_its_checkpoint_give_the_same_new_state",
+    ),
+    Mutant(
+        "conversion-calls-any-factory",
+        "46: a new field gets another random default on each node",
+        "machine/changes.py:defaults_of",
+        " and is_deterministic(factory)",
+        "",
+        hunt=_BY_NAMES + "test_a_loss_is_refused_without_the_state",
     ),
 )

@@ -94,7 +94,7 @@ class Receiver:
     async def __call__(self, effect: Effect) -> None:
         self.got.append(effect)
         self.times.append(asyncio.get_running_loop().time())
-        if effect.item == MailV1("fails"):
+        if effect.item in (MailV1("fails"), Mail("fails")):
             raise ConnectionError("no mail server")
         if effect.item == MailV1("hangs"):
             await asyncio.Event().wait()
