@@ -25,6 +25,7 @@ from paxos.checkpoints.unapplied import reach, unapplied_in
 from paxos.engine._node_engine import GroupEngine
 from paxos.errors import CheckpointFailed
 from paxos.logs import logger
+from paxos.machine.replicated import serving
 from paxos.machine.statemachine import StateMachine, StateMachineFactory, stores_state
 from paxos.system.machines import Machines
 from paxos.system.records import Check
@@ -168,7 +169,7 @@ class Maker:
                 return False
         if newest is not None and newest.raw_size > SMALL:
             return True
-        self._large = self._large or _exceeds(self._applied.by_id.values(), SMALL_IN_MEMORY)
+        self._large = self._large or _exceeds(map(serving, self._applied.by_id.values()), SMALL_IN_MEMORY)
         return self._large
 
     def make(self, cut: Cut, done: Made, newest: Manifest | None, *, here: bool) -> None:
