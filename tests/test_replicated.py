@@ -94,7 +94,9 @@ def test_a_command_that_the_class_does_not_know_changes_nothing() -> None:
         def close(self, account: str) -> None: ...
 
     bank = Bank()
-    with pytest.raises(paxos.VersionRefused, match=r"NewBank\.close does not fit version 1 .* no command close"):
+    with pytest.raises(
+        paxos.VersionRefused, match=r"NewBank\.close does not fit the code in force: .* no command close"
+    ):
         applied(bank, NewBank.close("a"))
     assert vars(bank) == vars(Bank())
 

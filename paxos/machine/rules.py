@@ -167,7 +167,7 @@ def subclasses(kind: type) -> Iterator[type]:
 def unnamed_subclasses(kind: type, named: Collection[type], owner: type) -> Iterator[type]:
     """Yields the subclasses of a class that are not ``named``. Other nodes surely have those in the same modules."""
     for each in () if is_foreign(kind) else subclasses(kind):
-        # `Order(OrderV1)` is of another version. A decorator that adds slots leaves its first class behind.
+        # A subclass with a known name is of another release. A decorator that adds slots leaves its first class behind.
         new = type_name(each) not in map(type_name, named) and _is_current(each)
         if new and each.__module__ in (kind.__module__, owner.__module__):
             yield each

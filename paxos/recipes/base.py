@@ -53,6 +53,9 @@ class Recipe(Replicated):
         for recipe in _recipes(type(self), "_upgrade_items"):
             recipe._upgrade_items(self, convert)
 
+    def _upgrade_items(self, convert: Callable[[Any], object]) -> None:
+        """Converts the items of one recipe."""
+
     def _before_upgrade(self) -> None:
         """Builds the indexes, because ``upgrade_from`` may call commands."""
         for recipe in _recipes(type(self), "after_restore"):

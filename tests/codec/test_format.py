@@ -135,7 +135,7 @@ def test_calls_and_outcomes() -> None:
     assert Shop.put(times=1, value=5).data == b"put(value,times)\x05\x91\x01\x01"
     assert outcome(b"put(value)\x05") == b"\x05"
     assert outcome(b"put(value)\x89\x01\x89\x00") == bytes.fromhex("c1c290da6a76") + b"\x89\x01\x89\x00"
-    assert outcome(b"get()").startswith(head(b"r") + b"does not fit version 1")
+    assert outcome(b"get()").startswith(head(b"r") + b"does not fit the code in force")
     assert outcome(Shop.put(0, -1).data).startswith(head(b"u") + b"its result is a function")
     raised = outcome(Shop.put(0, 0).data)
     classes = [(__name__, "Empty"), ("builtins", "Exception"), ("builtins", "BaseException")]
@@ -157,7 +157,7 @@ def test_a_snapshot_with_deep_content() -> None:
     del deep
     root = b"\x8f\x8b\x00" + layout("", {"value": b"Color | Order | Rights | None"})
     body = root + b"\x89\x02" + b"\x89\x01" * 99 + b"\x08" + b"\x07"
-    snapshot = b"\x02\0\0\0\0" + len(body).to_bytes(4, "little") + body + bytes(4)
+    snapshot = b"\x03\0\0\0" + len(body).to_bytes(4, "little") + body + bytes(4)
     assert snapshot_of(shop) == snapshot
     assert restored(Shop, snapshot).value == shop.value
 

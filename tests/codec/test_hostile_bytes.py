@@ -96,7 +96,7 @@ def layout(index: int, name: str, *names: str) -> bytes:
 def as_state(value: bytes) -> bytes:
     """Returns the snapshot of a Target. Its layout and its number are 0."""
     body = SHARED + OBJECT + b"\0" + sized(msgspec.msgpack.encode(("", {}, ["value"]))) + value
-    return struct.pack("<I?I", 2, True, len(body)) + body + bytes(4)
+    return struct.pack("<II", 3, len(body)) + body + bytes(4)
 
 
 def call(machine: Any, data: bytes) -> bytes:
@@ -269,12 +269,12 @@ def attack(seed: int, inputs: int) -> None:
         box.items[:] = []
         results.append(call(box, calls[-1]))
         box.items.append(box.items)
-        states.append(snapshot_of(box)[9:-4])
+        states.append(snapshot_of(box)[8:-4])
     method, failing = kind.put(None).method, Target.put("fail")
     raised = [call(Target(), failing.data)]
 
     def restore(body: bytes) -> None:
-        box.restore(io.BytesIO(struct.pack("<I?I", 2, True, len(body)) + body + bytes(4)))
+        box.restore(io.BytesIO(struct.pack("<II", 3, len(body)) + body + bytes(4)))
 
     def propose(data: bytes) -> None:
         fresh = kind()

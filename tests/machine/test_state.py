@@ -262,9 +262,6 @@ AT_OPEN = {
         shop("n: int = 0", step=COUNT).replace("Replicated", "Replicated, dict"),
         "Shop must not be derived from a built-in class", {", dict": ""},
     ),
-    "version for versions": Refusal(
-        with_method("version = 2"), r"as in `versions = \(1, 2\)`", {"version = 2": "versions = (1, 2)"}
-    ),
     "no command": Refusal(
         with_method("").replace("@paxos.command", "#"), r"Shop has no commands.*@paxos\.command", {"#": "@paxos.command"}
     ),
