@@ -256,6 +256,7 @@ cdef class Receiver:
         cdef PendingProposal *pending
         cdef Py_ssize_t start = 0, chunk = 0, answered = 0
         cdef bint own = False
+        cdef uint32_t total = self.tally.total
         cdef Wakeups wakeups = None
         cdef Meter meter = self.callers.meter
         while p < end:
@@ -306,6 +307,7 @@ cdef class Receiver:
                 answers = self.calls.leave(results)
         except BaseException as error:
             self.applying = False
+            self.tally.total = total        # the checksum of the instances before this one is still of use
             place = place if place is None or places is None else _place(places, place)
             self.raised(e.instance, entries, place, error, _own_chunks(d, e.value.data, end))
             return 0

@@ -133,7 +133,7 @@ class FailureHandler:
             return Diverged(
                 f"{error.what} are not those that this node has computed before its restart. This node stops applying, but "
                 f"still votes. {ways}. If the code before the restart was the wrong one, stop the node, and delete only the "
-                "file checkpoints/shutdown_checksums. Keep all other files of its data directory"
+                "files checkpoints/shutdown_checksums*. Keep all other files of its data directory"
             )
         return Diverged(
             f"{error.what} are not those of the majority. This node stops applying, but still votes. {ways}. If this node "

@@ -65,7 +65,7 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
     engine, background = platform.engine, platform.background
     running: dict[int, Group] = {}  # only Groups changes this dictionary
     scheduler = CheckpointScheduler(engine, running)
-    shutdown_checksums = ShutdownChecksums(engine.group(0).files(), engine.incarnation)
+    shutdown_checksums = ShutdownChecksums(engine.group(0).files(), engine.incarnation, background)
     slow = SlowCalls(engine, options.slow_call, alarms)
     builder = _GroupBuilder(platform, options, kinds, alarms, scheduler, running, shutdown_checksums, slow)
     changes = TableChanges()
@@ -216,8 +216,10 @@ class _GroupBuilder:
         last_resort = LastResort(engine, state, leadership, upkeep, options.election_timeout)
         publisher = Publisher(engine, applier, reads, leadership, proposals.choice, tasks.background)
         released = reads.answer, partial(guard, publisher.go_on), partial(guard, checkpoints.start_postponed)
-        return Group(
+        group = Group(
             id_, kind, engine, state, alarms, guard, tasks, upkeep, peers, proposals, applier, reads, leadership, members,
             checkpoints, divergence, Checks(engine, peers, applier, proposals), skip_vote, last_resort, fetcher, recovery,
             publisher, Verdicts(engine, peers, tasks.background, alarms, applier, proposals, leadership, released),
         )  # fmt: skip
+        self._shutdown_checksums.watch(group)
+        return group

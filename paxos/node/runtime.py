@@ -168,6 +168,10 @@ class NodeRuntime:
                 self._written |= applied
                 if events or engine.poked or self.cluster.versions.starting:
                     self._queue(events)
+            if watched := self._shutdown_checksums.watched:
+                for id_ in applied:
+                    if id_ in watched:
+                        self._shutdown_checksums.notice(self.groups.running[id_])
             if with_timers := self.cluster.versions.timestamps.with_timers:
                 for id_ in applied:  # the fast path brings no event, but it may have set a timer
                     if (timed := with_timers.get(id_)) is not None:
@@ -203,6 +207,9 @@ class NodeRuntime:
                     events = events[:PIECE]
             if (group := running.get(id_)) is not None:  # else it was dropped, or could not be made
                 group.handle(events or (), self.cluster.versions.notice if id_ else self.cluster.notice)
+                noted = self._shutdown_checksums.watched.get(id_)
+                if noted is not None and (noted != group.applied or group.applier.applying):
+                    self._shutdown_checksums.notice(group)
                 if events is None and group.checkpoints.under_way:
                     group.guard(group.checkpoints.start_if_due)
             if self._unhandled:

@@ -224,7 +224,7 @@ class GroupSource(ABC):
     end: int
     """One past the last instance that is known to be chosen."""
     tail: Check | None = None
-    """The checksums that a closing node has stored for its last instances."""
+    """The checksums that the node has stored for its last instances."""
     progress: Progress
 
     @property
@@ -273,7 +273,7 @@ class StoredGroup(GroupSource):
         if not system.formed or (files := node.checkpoint_files(self.id)) is None:
             raise UnknownGroup(f"{node.path} does not hold {group_title(name)}. Use the directory of a node that does")
         self.store, self.skips = CheckpointStore(files), SkipList(files)
-        self.tail = node.shutdown_checksums.of(self.id)
+        self.tail = node.shutdown_checksums.get(self.id)
         self.checkpoints = usable_checkpoints(self.store, self.skips, system.signature)
         self._log = ChosenLog(node.path, system.node, system.incarnation, self.id, files, system.chosen, system.chain)
         self.first, self.end = self._log.oldest(system.first_instance), system.chosen

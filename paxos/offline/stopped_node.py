@@ -17,10 +17,11 @@ from paxos.errors import ConfigError
 from paxos.log._data_dir import DataDir, StoppedDataDir
 from paxos.log._files import Files
 from paxos.log._recovery import Recovered, recover
-from paxos.node.shutdown_checksums import ShutdownChecksums
+from paxos.node.shutdown_checksums import stored_checksums
 from paxos.offline.log_records import Record, formation_fields, incarnation_text, membership_fields
 from paxos.protocol._codec import checksum
 from paxos.system.group_table import files_of_group
+from paxos.system.records import Check
 
 __all__ = ["Place", "Progress", "Segment", "StoppedNode", "System", "Write"]
 
@@ -190,9 +191,9 @@ class StoppedNode:
             return None
 
     @cached_property
-    def shutdown_checksums(self) -> ShutdownChecksums:
-        """The checksums that the node has stored when it closed. The directory must have ``checkpoints/``."""
-        return ShutdownChecksums(self.folder.files(), self.system().incarnation)
+    def shutdown_checksums(self) -> dict[int, Check]:
+        """The checksums that the node has stored for its last instances, by group. The directory must have ``checkpoints/``."""
+        return stored_checksums(self.folder.files(), self.system().incarnation)
 
     def read(self, progress: Progress = silent) -> Recovered:
         """Reads the whole log, and recovers it in memory as the node does when it starts. Returns the result."""

@@ -125,7 +125,7 @@ class Machines(Storage):
         return self.results.contradicts(tail, samples, end, self._comparable(tail.end) and self._comparable(end))
 
     def _apply(self, instance: int, runs: Runs) -> list[Sequence[object]]:
-        step, agreed = None, self.agreed
+        step, agreed, total = None, self.agreed, self.results.tally.total
         try:
             if instance in self.skips.instances:
                 runs = self._without_skipped(instance, runs)
@@ -150,6 +150,8 @@ class Machines(Storage):
                 return step.wrap(results, self._machines)
             return [*results, [DONE]] if stamped else results
         except BaseException:
+            self.results.tally.total = total
+            self.results.note_failure(instance)
             if self._failed_at is not None:
                 index = (step or Step.of(runs)).place(*self._failed_at)
                 self.blame(instance, index, [value for _, values in runs for value in values][index])

@@ -90,8 +90,8 @@ class Results:
     """
 
     __slots__ = (
-        "_changed", "_damage", "_machines", "_marked", "_newest", "_now", "_warned", "closed", "cost", "first", "marks",
-        "objects", "revision", "tail", "tally",
+        "_changed", "_damage", "_machines", "_marked", "_newest", "_now", "_warned", "before_failure", "closed", "cost",
+        "first", "marks", "objects", "revision", "tail", "tally",
     )  # fmt: skip
 
     def __init__(
@@ -108,6 +108,8 @@ class Results:
         self.closed: Checksums | None = None
         #: The checksums that this node has computed before its restart, for instances that no record covered.
         self.tail: Check | None = None
+        #: The checksums up to the last instance that has failed.
+        self.before_failure: Check | None = None
         #: Whether the replay has computed other checksums than ``tail`` has.
         self.objects = False
         #: The results of the open range around the restart, by ``first`` and ``end``.
@@ -200,6 +202,18 @@ class Results:
             total = self.tally.total if self.tally.known else None
             self._newest = Checksums(*key, total, self._take(chosen) if comparable else None)
         return self._newest
+
+    def so_far(self, end: int) -> Check | None:
+        """Returns the checksums that the log lacks, without a new sample, or None. ``end`` is the next instance."""
+        if not self.unrecorded or self.revision is None:
+            return None
+        last = Checksums(self.first, end, NO_SAMPLE, self.tally.total if self.tally.known else None, None)
+        return Check(self.first, self.revision, [], [each for each in (self.closed, last) if each and each.first < end])
+
+    def note_failure(self, instance: int) -> None:
+        """Call this if an instance has failed. The tally must have none of its results."""
+        check = self.so_far(instance)
+        self.before_failure = check if check is not None and check.checksums else None
 
     def computed(self) -> list[Checksums]:
         """Returns the checksums that were computed since the last record."""

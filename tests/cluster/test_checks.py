@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 from collections import defaultdict
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
@@ -14,7 +15,7 @@ from typing import Any
 import pytest
 
 import paxos
-from failing import Failing, Sum
+from failing import Bug, Failing, Sum
 from handles import leads
 from leftovers import Leftovers, value
 from marks import proofs
@@ -269,6 +270,83 @@ def test_a_node_without_a_tail_is_compared_with_those_of_a_stopped_majority(
         await c.code(old, 1, 2, 3)
         await c.sleep(3)
         assert [await c.at(node).read(None) for node in (1, 2, 3)] == [60] * 3
+
+    c.play(story)
+
+
+class Broken(Bug, OSError):
+    """Stops its node."""
+
+
+class Deposits(paxos.Replicated):
+    """No checksum of the code shows its settings."""
+
+    total: int = 0
+
+    @paxos.command
+    def deposit(self, amount: int) -> int:
+        self.total += amount if amount >= int(os.environ.get("LEAST", "0")) else 0
+        return self.total
+
+    @paxos.query
+    def balance(self) -> int:
+        return self.total
+
+    def wake_at(self) -> None:
+        if self.total > int(os.environ.get("MOST", "1000")):  # the result of the failed instance is there already
+            raise Broken
+
+    def wake(self) -> None: ...
+
+
+class ThreadDeposits(Deposits):
+    own_thread = True
+
+
+@pytest.mark.parametrize(("group", "nodes", "code"), [("", 1, Deposits), ("a", 3, Deposits), ("a", 1, ThreadDeposits)])
+@pytest.mark.parametrize("end", ["kill", "kill while busy", "failure and kill", "failure and close"])
+def test_a_hidden_change_undoes_no_acknowledged_write(
+    group: str, nodes: int, code: type[Deposits], end: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    c, ids = Checked(code, group=group, nodes=nodes, first=nodes), range(1, nodes + 1)
+
+    async def story() -> None:
+        await c.sleep(1)
+        await c.at(1).execute(code.deposit(100))
+        await c.sleep(5 if end == "kill" else 0)
+        assert await c.at(1).execute(code.deposit(3)) == 103
+        if "failure" in end:
+            with pytest.raises(paxos.OutcomeUnknown):
+                await c.at(1).execute(code.deposit(1000))
+        await c.sleep(0.11 if "busy" in end else 0)
+        if "close" in end:
+            await asyncio.gather(*[node.close() for node in c.nodes])
+        monkeypatch.setenv("MOST", "2000")
+        monkeypatch.setenv("LEAST", "5")
+        for _ in range(2):  # a second start must not forget what the first one has found
+            await c.code(code, *ids)
+            await c.sleep(1.5)
+            assert "before its restart" in c.stopped()[1]
+            c.alarms.clear()
+        monkeypatch.delenv("LEAST")
+        await c.code(code, *ids)
+        await c.sleep(5)
+        assert not c.stopped()
+        assert await c.at(1).read(code.balance()) == (1103 if "failure" in end else 103)
+
+    c.play(story)
+
+
+def test_a_node_that_was_outvoted_forgets_its_own_checksums() -> None:
+    c = Checked(Deposits)
+
+    async def story() -> None:
+        await c.at(3).execute(Deposits.deposit(1))
+        c.cluster.replicas[2].machine.total += 1  # type: ignore[union-attr]
+        await c.at(3).execute(Deposits.deposit(1))
+        await c.until(c.stopped)
+        await c.restart(3)
+        assert await c.at(3).read(Deposits.balance()) == 2
 
     c.play(story)
 
