@@ -66,6 +66,7 @@ class DeadLetter(Generic[T]):
 
     id: int
     item: T
+    """Is None if this process cannot read the item, for example because it lacks its class."""
     attempts: int
     error: str
     """Why the last attempt has failed."""
@@ -257,18 +258,31 @@ class JobMachine(Recipe, Generic[T]):
         return Counts() if queue is None else Counts(len(queue.ready), queue.delayed, queue.taken, len(queue.dead))
 
     @query
-    def dead_jobs(self, name: Name, limit: Annotated[int, msgspec.Meta(ge=1, le=1000)]) -> list[DeadLetter[T]]:
-        """Returns the first dead letters of a queue, in the order in which they have died."""
+    def dead_jobs(
+        self, name: Name, limit: Annotated[int, msgspec.Meta(ge=1, le=1000)], items: bool = True
+    ) -> list[DeadLetter[T]]:
+        """Returns the first dead letters of a queue, in the order in which they have died. Without ``items``, each has None."""
         store = self._jobs
         ids = itertools.islice(store.queues[name].dead, limit) if name in store.queues else ()
-        letters: list[DeadLetter[T]] = []
+        letters: list[DeadLetter[Any]] = []
         size = 0.0
         for id_ in ids:
             job = store.jobs[id_]
-            letters.append(DeadLetter(id_, job.item, job.attempts, job.error))
+            letters.append(DeadLetter(id_, job.item if items else None, job.attempts, job.error))
             if (size := size + self._item_bytes(job.item)) > LETTER_BYTES:
                 break
         return letters
+
+    @query
+    def job_item(self, job: int) -> Any:
+        """Returns the item of a job, or None if the job is gone."""
+        return self._jobs.jobs[job].item if job in self._jobs.jobs else None
+
+    @query
+    def ticket_holds(self, ticket: Ticket) -> tuple[int, int] | None:
+        """Returns the id of the job that a ticket has, and the number of the attempt. None: it has no job."""
+        id_ = self._jobs.holders.get(ticket)
+        return None if id_ is None else (id_, self._jobs.jobs[id_].attempts)
 
     @query
     def ticket_waits(self, ticket: Ticket) -> bool:

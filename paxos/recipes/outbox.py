@@ -50,9 +50,14 @@ _NAME: Final = "\0outbox"  # of its queue; the class may also be a Queue
 _IDS: Final = uuid.UUID("5c0b1f0e-7d0a-4c55-9a43-6f7574626f78")
 #: Seconds that a call of a group may take.
 _TIMEOUT: Final = 5.0
-#: So many visits may run, apart from those that are older than ``_SLOW`` seconds. So slow groups hold up nobody for long.
+#: No look for effects begins while so many visits run. Visits that are older than ``_SLOW`` seconds do not count, so slow
+#: groups hold up nobody for long.
 _VISITS: Final = 32
 _SLOW: Final = 0.1
+#: A finished effect waits up to so many seconds, until this share of the effects under way in its group has finished.
+_GATHER, _SHARE = 0.05, 1 / 4
+#: The most effects that one look takes.
+_MOST_TAKEN: Final = 256
 #: The first and the longest pause after an error of a group, in seconds.
 _PAUSES: Final = 0.1, 5.0
 
@@ -175,7 +180,7 @@ def _check_handler(handler: object, with_asyncio: bool) -> None:
 
 @dataclass(eq=False)
 class _Tenant:
-    """A group. One visit at a time looks for an effect there, and only that visit uses the first attributes."""
+    """A group. One visit at a time looks for effects there, and only that visit uses the first attributes."""
 
     name: str
     group: AnyGroup
@@ -186,12 +191,14 @@ class _Tenant:
     looking: bool = False
     wanted: bool = False
     """Whether it needs another look."""
-    running: set[object] = field(default_factory=set)
+    running: set[str] = field(default_factory=set)
+    """The tickets of its effects."""
 
 
 class _Delivery:
-    """One call of :func:`run_outbox`. An idle group has only a subscription. A *visit* is a task or a thread for one effect.
+    """One call of :func:`run_outbox`. An idle group has only a subscription.
 
+    A *visit* is a task or a thread that takes effects, carries one out, or deletes finished ones.
     Only the dispatcher decides about visits. Everybody else posts a function for it, so threads need no lock.
     """
 
@@ -209,6 +216,7 @@ class _Delivery:
         self._due: deque[_Tenant] = deque()
         self._visits: dict[object, asyncio.Task[Any] | None] = {}
         self._young: dict[object, float] = {}  # the visits that count, with the times at which they no longer do
+        self._finished: dict[Worker, tuple[_Tenant, list[Job[Any]]]] = {}  # the effects that wait for their deletion
         self._timers: list[tuple[float, int, Callable[[], object]]] = []
         self._numbers = itertools.count()
 
@@ -264,16 +272,16 @@ class _Delivery:
                     heapq.heappop(self._timers)[2]()
                 self._young = {visit: until for visit, until in self._young.items() if until > now}
                 while self._due and len(self._young) < _VISITS:
-                    self._young[visit := object()] = now + _SLOW
-                    self._visits[visit] = None
-                    self._runner.spawn(self._visit(self._due.popleft(), visit), "paxos-outbox")
+                    self._begin_visit(partial(self._look, self._due.popleft()))
                 until = min(self._young.values()) if self._due else math.inf
                 if not self._stopped:
                     await self._news.wait_for(min(until, self._timers[0][0] if self._timers else until) - now)
             self._follow({})
             for task in filter(None, self._visits.values()):
                 task.cancel()
-            while self._visits:
+            while self._visits or self._finished:
+                for worker, (_, jobs) in list(self._finished.items()):
+                    self._flush(worker, jobs)
                 await self._news.wait_for()
                 self._news.clear()
                 while self._posted:
@@ -309,41 +317,61 @@ class _Delivery:
         tenant.wanted |= again
         self._consider(tenant)
 
-    def _began(self, tenant: _Tenant, visit: object) -> None:
-        tenant.running.add(visit)
-        if isinstance(self._node, SyncGroup):  # nothing can end a thread that hangs, but it must not hold up its group
-            self._later(self._time_limit, partial(self._release, tenant, visit))
+    def _took(self, tenant: _Tenant, worker: Worker, jobs: list[Job[Any]]) -> None:
+        for job in jobs:
+            tenant.running.add(job.ticket)
+            if isinstance(
+                self._node, SyncGroup
+            ):  # nothing can end a thread that hangs, but it must not hold up its group
+                self._later(self._time_limit, partial(self._release, tenant, [job.ticket]))
+            self._begin_visit(partial(self._carry_out, tenant, worker, job))
         self._looked(tenant, True)
 
-    def _release(self, tenant: _Tenant, visit: object) -> None:
-        tenant.running.discard(visit)
+    def _succeeded(self, tenant: _Tenant, worker: Worker, job: Job[Any]) -> None:
+        """Collects finished effects. They are deleted in one write, and the next look fills their places in one write."""
+        _, jobs = self._finished.setdefault(worker, (tenant, []))
+        jobs.append(job)
+        if (enough := len(jobs) >= _SHARE * len(tenant.running)) or len(jobs) == 1:
+            self._later(0 if enough else _GATHER, partial(self._flush, worker, jobs))
+
+    def _flush(self, worker: Worker, jobs: list[Job[Any]]) -> None:
+        if worker in self._finished and self._finished[worker][1] is jobs:
+            self._begin_visit(partial(self._acknowledge, worker, *self._finished.pop(worker)))
+
+    def _release(self, tenant: _Tenant, tickets: list[str]) -> None:
+        tenant.running.difference_update(tickets)
         self._consider(tenant)
 
-    def _ended(self, tenant: _Tenant, visit: object) -> None:
+    def _begin_visit(self, work: Callable[[], Awaitable[None]]) -> None:
+        self._young[work], self._visits[work] = self._runner.now() + _SLOW, None
+        self._runner.spawn(self._visit(work), "paxos-outbox")
+
+    def _ended(self, visit: object) -> None:
         del self._visits[visit]
         self._young.pop(visit, None)
-        self._release(tenant, visit)
 
     # -- visits
 
-    async def _visit(self, tenant: _Tenant, visit: object) -> None:
+    async def _visit(self, work: Callable[[], Awaitable[None]]) -> None:
         try:
             if isinstance(self._node, Group):
-                self._visits[visit] = asyncio.current_task()
-            if not tenant.gone and (job := await self._look(tenant)) is not None:
-                assert tenant.worker is not None
-                worker = tenant.worker
-                self._post(partial(self._began, tenant, visit))
-                await self._carry_out(tenant.name, worker, job)
+                self._visits[work] = asyncio.current_task()
+            await work()
         finally:
-            if tenant.gone and (events := tenant.events) is not None:
-                events.close()
-            self._post(partial(self._ended, tenant, visit))
+            self._post(partial(self._ended, work))
 
-    async def _look(self, tenant: _Tenant) -> Job[Any] | None:
-        """Takes an effect. If there is none, makes sure of another look at the right time."""
+    async def _look(self, tenant: _Tenant) -> None:
+        """Takes effects. If there are none, makes sure of another look at the right time."""
         try:
-            job = await self._take(tenant) if await self._is_ready(tenant) else None
+            ready = 0 if tenant.gone else await self._count_ready(tenant)
+            if ready and (worker := await self._worker_of(tenant)) is not None:
+                jobs = await worker.take_many(min(ready, self._concurrency - len(tenant.running), _MOST_TAKEN))
+                self._post(partial(self._took, tenant, worker, jobs))
+            else:
+                if tenant.events is not None:
+                    tenant.events.when_ready(partial(self._post, partial(self._want, tenant)))
+                self._post(partial(self._looked, tenant, False))
+            tenant.failures = 0
         except Exception as error:
             if tenant.events is not None:
                 tenant.events.close()
@@ -355,16 +383,12 @@ class _Delivery:
             pause = min(_PAUSES[0] * 2 ** min(tenant.failures, 20), _PAUSES[1])
             tenant.failures += 1
             self._post(partial(self._later, pause, partial(self._looked, tenant, True)))
-            return None
-        tenant.failures = 0
-        if job is None:
-            if tenant.events is not None:
-                tenant.events.when_ready(partial(self._post, partial(self._want, tenant)))
-            self._post(partial(self._looked, tenant, False))
-        return job
+        finally:
+            if tenant.gone and (events := tenant.events) is not None:
+                events.close()
 
-    async def _is_ready(self, tenant: _Tenant) -> bool:
-        """Returns whether an effect is ready. If not, the subscription of the group gets an event when one is."""
+    async def _count_ready(self, tenant: _Tenant) -> int:
+        """Returns how many effects are ready. If none is, the subscription of the group gets an event when one is."""
         result = self._runner.result
         if tenant.events is None:
             try:
@@ -373,16 +397,16 @@ class _Delivery:
                     await tenant.events.__aenter__()
             except ConfigError:  # the group has no typed state machine
                 tenant.events = None
-                return False
+                return 0
         while await result(tenant.events.get(0)) is not None:
             pass
         try:
             counts: Counts = await result(tenant.group.read(Outbox.count_jobs(_NAME), timeout=_TIMEOUT))
         except (TypeError, VersionRefused):  # the group has no outbox, but an upgrade may bring one
-            return False
-        return counts.ready > 0
+            return 0
+        return counts.ready
 
-    async def _take(self, tenant: _Tenant) -> Job[Any] | None:
+    async def _worker_of(self, tenant: _Tenant) -> Worker | None:
         for kind in self._kinds if tenant.worker is None else ():
             with contextlib.suppress(TypeError):  # the group has another class
                 await self._runner.result(tenant.group.read(kind.count_jobs(_NAME), timeout=_TIMEOUT))
@@ -390,13 +414,15 @@ class _Delivery:
                 break
         if tenant.worker is None:
             logger.warning("the group %r has side effects, but run_outbox() was not given its class", tenant.name)
-            return None
-        return await tenant.worker.take(0)
+        return tenant.worker
 
-    async def _carry_out(self, name: str, worker: Worker, job: Job[Any]) -> None:
-        id_ = effect_id(name, job)
+    async def _carry_out(self, tenant: _Tenant, worker: Worker, job: Job[Any]) -> None:
+        if self._stopped:
+            await worker.give_back([job.ticket], unsure=False)
+            return
+        name, id_ = tenant.name, effect_id(tenant.name, job)
         effect = Effect(id_, job.item, name, job.attempt)
-        worker.begin(job, effect, self._time_limit)
+        worker.begin(job, self, self._time_limit)
         try:
             if isinstance(self._node, Group):
                 async with asyncio.timeout(self._time_limit):
@@ -408,9 +434,18 @@ class _Delivery:
             if not stopped:
                 text = "attempt %d at the effect %s of the group %r has failed"
                 logger.warning(text, job.attempt, id_, name, exc_info=True)
-            await worker.end(job, error, stopped=stopped)
+            try:
+                await worker.end(job, error, stopped=stopped)
+            finally:
+                self._post(partial(self._release, tenant, [job.ticket]))
             if not isinstance(error, Exception):
                 raise
         else:
-            with contextlib.suppress(PaxosError):  # the worker tries on, and at worst the effect runs again
-                await worker.end(job, None, stopped=False)
+            self._post(partial(self._succeeded, tenant, worker, job))
+
+    async def _acknowledge(self, worker: Worker, tenant: _Tenant, jobs: list[Job[Any]]) -> None:
+        try:
+            with contextlib.suppress(PaxosError):  # the worker tries on, and at worst the effects run again
+                await worker.ack(*jobs)
+        finally:
+            self._post(partial(self._release, tenant, [job.ticket for job in jobs]))

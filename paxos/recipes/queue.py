@@ -105,7 +105,8 @@ class AsyncQueue(_QueueHandle, AsyncJobs[T]):
     async def get(self, timeout: float | None = None) -> Job[T] | None:
         """Waits for a job, and hides it for ``visibility`` seconds. Returns None after ``timeout`` seconds without one.
 
-        A call that is cancelled or fails hides no job, and uses up no attempt.
+        A call that is cancelled or fails hides no job, and uses up no attempt. An item that this process cannot read counts as a
+        failed attempt: the call logs it, and goes on with the next item.
         """
         return await self._worker.take(wait_limit(timeout))
 

@@ -7,12 +7,23 @@ import logging
 import math
 import traceback
 import weakref
-from dataclasses import dataclass
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
 from typing import Any, Final, Generic
 
 from typing_extensions import TypeVar
 
-from paxos import Command, ConfigError, EventsLost, NotAvailable, OutcomeUnknown, PaxosError, ResultNotKept
+from paxos import (
+    Applied,
+    Command,
+    ConfigError,
+    EventsLost,
+    NotAvailable,
+    OutcomeUnknown,
+    PartialOutcome,
+    PaxosError,
+    ResultNotKept,
+)
 from paxos.recipes.handle import TEMPORARY_ERRORS, AnyGroup, Handle
 from paxos.recipes.jobs import CALLS, LONGEST_ERROR, Counts, DeadLetter, Job, JobMachine
 from paxos.recipes.waiting import Flag, blocking
@@ -26,6 +37,8 @@ logger: Final = logging.getLogger("paxos")
 LONGEST_PAUSE: Final = 600.0
 #: Seconds for which a clean-up may hold up a cancellation or an error. It then goes on in the background.
 CLEAN_UP: Final = 1.0
+#: The shortest pause of a job that a worker cannot read, in seconds. The same worker would take it again at once.
+UNREADABLE_PAUSE: Final = 0.1
 
 _renewed: Final[dict[str, Flag]] = {}  # by ticket: the jobs in the blocks of this process. The flag ends the renewals
 
@@ -67,7 +80,13 @@ class AsyncJobs(Jobs, Generic[T]):
 
     async def dead_letters(self, limit: int = 100) -> list[DeadLetter[T]]:
         """Returns the oldest dead letters, at most 1,000, and about 1 MiB of items. Retry or delete them to see the next ones."""
-        return await self._read(self._kind.dead_jobs(self._name, limit))
+        with contextlib.suppress(TypeError):  # this process cannot read an item, which must not hide the others
+            return await self._read(self._kind.dead_jobs(self._name, limit))
+        letters = await self._read(self._kind.dead_jobs(self._name, limit, False))
+        for index, letter in enumerate(letters):
+            with contextlib.suppress(TypeError):
+                letters[index] = replace(letter, item=await self._read(self._kind.job_item(letter.id)))
+        return letters
 
     async def retry(self, id: int) -> bool:
         """Gives a dead letter all its attempts again. Returns False if there is no dead letter with this id."""
@@ -101,16 +120,78 @@ class Worker(Jobs):
 
     async def take(self, seconds: float) -> Job[Any] | None:
         """Returns the next job, or None if there is none for ``seconds``."""
-        until = self._runner.now() + seconds
+        until, unreadable = self._runner.now() + seconds, set()
         while True:
             with contextlib.suppress(ResultNotKept):  # the job has been given back, and is the next one
-                return await self._take(self._runner.new_id().hex(), until, seconds > 0)
+                job = await self._take(self._runner.new_id().hex(), until, seconds > 0)
+                if not isinstance(job, int):
+                    return job
+                # A call that does not wait still looks at each ready job once.
+                if self._runner.now() >= until and (seconds > 0 or job in unreadable):
+                    return None
+                unreadable.add(job)
 
-    async def _take(self, ticket: str, until: float, wait: bool) -> Job[Any] | None:
-        take = self._kind.take_job(self._name, ticket, self.rules.visibility, self.rules.attempts, wait)
+    async def take_many(self, count: int) -> list[Job[Any]]:
+        """Takes up to ``count`` ready jobs in one write. Does not wait for jobs."""
+        tickets, jobs = [self._runner.new_id().hex() for _ in range(count)], []
+        try:
+            try:
+                outcomes = await self._execute_all([self._request(each, False) for each in tickets], self._timeout)
+            except PartialOutcome as partial:
+                outcomes = list(partial.outcomes)
+            except Applied as error:
+                outcomes = [error] * count
+            for ticket, outcome in zip(tickets, outcomes, strict=True):
+                if type(outcome) is Applied:
+                    await self._fail_unreadable(ticket, outcome)
+                elif isinstance(outcome, BaseException):
+                    raise outcome
+                elif outcome is not None:
+                    jobs.append(outcome)
+        except GeneratorExit:
+            raise  # the event loop is gone
+        except BaseException as error:
+            await self.give_back(tickets, unsure=True)
+            if isinstance(error, ResultNotKept):
+                return []
+            raise
+        return jobs
+
+    async def give_back(self, tickets: Sequence[str], *, unsure: bool) -> None:
+        """Takes requests back; see :meth:`JobMachine.void_ticket`."""
+        await self._clean_up(*[self._kind.void_ticket(self._name, each, unsure) for each in reversed(tickets)])
+
+    def _request(self, ticket: str, wait: bool) -> Command[Job[Any] | None]:
+        return self._kind.take_job(self._name, ticket, self.rules.visibility, self.rules.attempts, wait)
+
+    async def _execute_all(self, calls: Sequence[Command[Any]], timeout: float) -> list[Any]:
+        if len(calls) == 1:  # it shares a batch with the calls of other workers
+            return [await self._runner.result(self._group.execute(calls[0], timeout=timeout, machine=self._machine))]
+        return list(await self._runner.result(self._group.execute_many(calls, timeout=timeout, machine=self._machine)))
+
+    async def _ask(self, ticket: str, wait: bool) -> Job[Any] | int | None:
+        """Returns the next job, or only its id if this process cannot read it."""
+        try:
+            return await self._execute(self._request(ticket, wait))
+        except Applied as error:
+            if type(error) is not Applied:
+                raise
+            return await self._fail_unreadable(ticket, error)
+
+    async def _fail_unreadable(self, ticket: str, error: Applied) -> int:
+        """Ends an attempt as failed, so that the job blocks no other. Returns its id, or 0 if the attempt was over."""
+        if (held := await self._read(self._kind.ticket_holds(ticket))) is None:
+            return 0
+        id_, attempt = held
+        logger.warning("attempt %d at job %d has failed: %s", attempt, id_, error)
+        pause = max(self.rules.pause_after(attempt), UNREADABLE_PAUSE)
+        await self._execute(self._kind.nack_job(ticket, pause, _short(str(error))))
+        return id_
+
+    async def _take(self, ticket: str, until: float, wait: bool) -> Job[Any] | int | None:
         unsure = True
         try:
-            while (job := await self._execute(take)) is None and wait:
+            while (job := await self._ask(ticket, wait)) is None and wait:
                 unsure = False
                 if not await self._wait_for_call(ticket, until):
                     break
@@ -120,11 +201,11 @@ class Worker(Jobs):
         except GeneratorExit:
             raise  # the event loop is gone
         except BaseException as error:
-            await self._clean_up(self._kind.void_ticket(self._name, ticket, unsure))
+            await self.give_back([ticket], unsure=unsure)
             if type(error) is OutcomeUnknown:
                 raise NotAvailable(f"the queue {self._name!r} has not answered in time. No job was taken") from error
             raise
-        await self._clean_up(self._kind.void_ticket(self._name, ticket, False))
+        await self.give_back([ticket], unsure=False)
         return None
 
     async def _wait_for_call(self, ticket: str, until: float) -> bool:
@@ -139,51 +220,52 @@ class Worker(Jobs):
             ):
                 return await self._next_event(calls, max(until - self._runner.now(), 0)) is not None
 
-    async def _clean_up(self, call: Command[Any]) -> None:
-        """Executes a command, although the caller may be cancelled again, and although the node may be cut off."""
+    async def _clean_up(self, *calls: Command[Any]) -> None:
+        """Executes commands, although the caller may be cancelled again, and although the node may be cut off."""
         try:
-            await self._runner.result(self._group.execute(call, timeout=CLEAN_UP, machine=self._machine))
-        except TEMPORARY_ERRORS:
-            self._runner.spawn(self._insist(call), "paxos-queue")
+            await self._execute_all(calls, CLEAN_UP)
+        except (PartialOutcome, *TEMPORARY_ERRORS):
+            self._runner.spawn(self._insist(*calls), "paxos-queue")
         except (PaxosError, TypeError) as error:  # the same error has usually ended the call before
-            logger.debug("%r has failed: %s", call, error)
+            logger.debug("%r has failed: %s", calls[0], error)
         except GeneratorExit:
             raise
         except BaseException:
-            self._runner.spawn(self._insist(call), "paxos-queue")
+            self._runner.spawn(self._insist(*calls), "paxos-queue")
             raise
 
-    async def _insist(self, call: Command[Any]) -> None:
-        """Executes a command in the background, as long as it can matter."""
+    async def _insist(self, *calls: Command[Any]) -> None:
+        """Executes commands in the background, as long as they can matter."""
         until = self._runner.now() + self.rules.visibility + min(self._timeout, 600)
         while True:
             try:
-                await self._execute(call)
-            except TEMPORARY_ERRORS:
+                await self._execute_all(calls, self._timeout)
+            except (PartialOutcome, *TEMPORARY_ERRORS):
                 if self._runner.now() < until:
                     await self._runner.sleep(0.1)
                     continue
             except (PaxosError, TypeError) as error:
-                logger.debug("%r has failed: %s", call, error)
+                logger.debug("%r has failed: %s", calls[0], error)
             return
 
-    async def _settle(self, job: Job[Any], call: Command[bool]) -> bool:
-        """Ends an attempt. Its block, if it has one, then does nothing at its end."""
-        if (ended := _renewed.pop(job.ticket, None)) is not None:
-            ended.set()
+    async def _settle(self, jobs: Sequence[Job[Any]], *calls: Command[bool]) -> bool:
+        """Ends attempts. Their blocks, if they have some, then do nothing at their ends."""
+        for job in jobs:
+            if (ended := _renewed.pop(job.ticket, None)) is not None:
+                ended.set()
         try:
-            return await self._execute(call)
+            return all(await self._execute_all(calls, self._timeout))
         except GeneratorExit:
             raise
         except BaseException:
-            self._runner.spawn(self._insist(call), "paxos-queue")
+            self._runner.spawn(self._insist(*calls), "paxos-queue")
             raise
 
-    async def ack(self, job: Job[Any]) -> bool:
-        return await self._settle(job, self._kind.delete_job(self._name, _checked(job).id))
+    async def ack(self, *jobs: Job[Any]) -> bool:
+        return await self._settle(jobs, *[self._kind.delete_job(self._name, _checked(job).id) for job in jobs])
 
     async def nack(self, job: Job[Any], delay: float, error: str) -> bool:
-        return await self._settle(job, self._kind.nack_job(_checked(job).ticket, delay, _short(error)))
+        return await self._settle([job], self._kind.nack_job(_checked(job).ticket, delay, _short(error)))
 
     async def extend(self, job: Job[Any], seconds: float | None) -> bool:
         seconds = self.rules.visibility if seconds is None else seconds

@@ -50,7 +50,7 @@ QUEUE: Final[tuple[Mutant, ...]] = (
         "queue-cancel-hides-a-job",
         "a cancelled get does not give its job back",
         "recipes/workers.py:_take",
-        "await self._clean_up(self._kind.void_ticket(self._name, ticket, unsure))",
+        "await self.give_back([ticket], unsure=unsure)",
         "pass",
         "test_a_cancelled_get_hides_no_job_and_uses_no_attempt",
     ),
@@ -145,9 +145,9 @@ QUEUE: Final[tuple[Mutant, ...]] = (
     _mutant(
         "outbox-waits-for-lost-groups",
         "groups without a majority hold up the others",
-        "recipes/outbox.py:_dispatch",
-        "now + _SLOW",
-        "now + 60",
+        "recipes/outbox.py:_begin_visit",
+        "+ _SLOW",
+        "+ 60",
         "test_hanging_effects_and_groups_hold_up_no_others",
     ),
     _mutant(

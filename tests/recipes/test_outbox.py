@@ -361,3 +361,50 @@ async def test_when_ready_calls_once_and_misses_nothing(world: SimCluster) -> No
         await world.sleep(1)
         events.when_ready(lambda: calls.append("at once"))
     assert calls == ["later", "at once"]
+
+
+@pytest.mark.parametrize(("at_client", "seconds"), [(False, 0), (True, 0.005), (False, 0.1)])
+def test_effects_share_their_writes(at_client: bool, seconds: float) -> None:
+    done: list[str] = []
+    running: set[str] = set()
+
+    async def handle(effect: Effect[str]) -> None:
+        running.add(effect.id)
+        assert len(running) <= 64
+        await asyncio.sleep(seconds * (int(effect.item) * 37 % 100) / 50)
+        running.remove(effect.id)
+        done.append(effect.item)
+
+    async def story() -> None:
+        node, items = world.node(1), [str(each) for each in range(400)]
+        await node.execute_many([Orders.order(each) for each in items])
+        before = (await node.status()).chosen
+        task = asyncio.create_task(
+            run_outbox(await world.connect() if at_client else node, Orders, handle, concurrency=64)
+        )
+        await world.sleep(2)
+        assert (sorted(done, key=int), await Orders.outbox(node).counts()) == (items, Counts())
+        print("PER", ((await node.status()).chosen - before) / 400)
+        assert (await node.status()).chosen - before <= 0.2 * len(items)
+        task.cancel()
+        await asyncio.wait([task])
+
+    with SimCluster(Orders) as world:
+        world.run(story())
+
+
+class NewOrders(Orders):
+    emits = Mail
+
+    @paxos.command
+    def mail(self) -> None:
+        self.add_effect(Mail("ada", "en"))
+
+
+@simulate(NewOrders, seeds=1, faults="none")
+async def test_an_effect_that_cannot_be_read_costs_no_other_one_an_attempt(world: SimCluster) -> None:
+    await world.node(1).execute_many([NewOrders.mail(), NewOrders.order("a"), NewOrders.order("b")])
+    async with serving(await world.connect(), kinds=Orders, attempts=2) as receiver:
+        await world.sleep(2)
+    assert [(each.item, each.attempt) for each in receiver.got] == [("a", 1), ("b", 1)]
+    assert await NewOrders.outbox(world.node(1)).counts() == Counts(dead=1)

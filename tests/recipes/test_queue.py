@@ -452,3 +452,20 @@ def test_a_read_of_dead_letters_is_bounded_in_bytes() -> None:
     (first,) = machine.dead_jobs("q", 1000)
     machine.delete_job("q", first.id)
     assert len(machine.dead_jobs("q", 1000)) == 3
+
+
+@simulate(Mails, **QUIET)
+async def test_an_item_that_a_worker_cannot_read_blocks_nothing(world: SimCluster) -> None:
+    new: Any = Mails.on(world.node(1), "q")
+    old = Queue.on(await world.connect(), "q", attempts=3)  # it lacks the class Mail
+    first, _, _ = [await new.put(item) for item in (Mail("x"), "a", "b")]
+    assert [job and job.item for job in [await old.get(0), await old.get(1), await old.get(0)]] == ["a", "b", None]
+    assert (await old.get(2.5), await old.counts()) == (None, Counts(delayed=1, taken=2)), "the pauses grow"
+    assert (await old.get(1), await old.counts()) == (None, Counts(dead=1, taken=2))
+    await new.put("c")
+    for _ in range(3):
+        await old.nack(await old.get())
+    letters = await old.dead_letters()
+    assert [(each.item, "cannot read" in each.error) for each in letters] == [(None, True), ("c", False)]
+    assert await old.retry(first)
+    assert (await new.get()).item == Mail("x")
