@@ -82,7 +82,7 @@ class BackupStream(io.RawIOBase):
         """Returns True."""
         return True
 
-    def excerpt(self, name: str, first: int | None, end: int) -> BackupStream:
+    def excerpt(self, name: str, first: int | None, end: int | None) -> BackupStream:
         """Makes this stream an excerpt of one group; see :mod:`paxos.calls.excerpt`. Call it before the first read."""
         self._parts = excerpt_of(self._groups, name, first, end, self._stop)
         return self

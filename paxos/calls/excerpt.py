@@ -1,9 +1,9 @@
-"""Sends what a running node has on its disk about one group, for ``paxos inspect state`` and ``paxos inspect history``.
+"""Sends what a running node has on its disk about one group, for ``paxos inspect``.
 
 The tool builds the state and decodes the commands. The node only reads files, on the thread of the stream. It makes no
 checkpoint, because that would shorten the log. It needs neither its state machines nor a majority.
 
-An excerpt is a series of records. Each has its size in four bytes. A :class:`Head` comes first. The pieces of a checkpoint
+An excerpt is a series of records. Each has its size in four bytes. A :class:`Head` comes first. The pieces of checkpoints
 may follow, and then instances. An empty record is the end.
 """
 
@@ -23,12 +23,13 @@ from paxos.checkpoints.chosen import ChosenLog, usable_checkpoints
 from paxos.cluster.groups import Groups
 from paxos.errors import NotAvailable, StorageError, group_title
 from paxos.group.group import Group
+from paxos.log._files import Files
 from paxos.system.answers import Runs
 from paxos.system.group_table import GroupRow
 from paxos.system.schemas import Schemas
 from paxos.system.skip_list import SkipList, ValueId
 
-__all__ = ["Head", "excerpt_of"]
+__all__ = ["Head", "excerpt_of", "with_leave"]
 
 #: The thread shares the GIL with the node. After this many seconds of processor time it rests so many times as long.
 WORK, REST = 0.001, 9
@@ -40,9 +41,11 @@ class Head(msgspec.Struct, frozen=True):
     row: GroupRow | None
     schemas: Schemas
     skips: list[tuple[ValueId, int]]
-    manifest: bytes | None
+    manifests: list[bytes]
     first: int
     end: int
+    kinds: dict[str, str]
+    held: set[str]
 
 
 _encode: Final = msgspec.msgpack.encode
@@ -61,10 +64,18 @@ class _Pace:
             self._since = time.thread_time()
 
 
-def excerpt_of(groups: Groups, name: str, first: int | None, end: int, stop: futures.Future[None]) -> Generator[bytes]:
+def with_leave(schemas: Schemas, files: Files, signature: str) -> Schemas:
+    """Adds what ``paxos admin accept-code`` has allowed at a node. A replay must choose the same code as that node."""
+    return msgspec.structs.replace(schemas, accepted=Schemas.read(files, signature).accepted)
+
+
+def excerpt_of(
+    groups: Groups, name: str, first: int | None, end: int | None, stop: futures.Future[None]
+) -> Generator[bytes]:
     """Yields the bytes of an excerpt with the instances ``first`` to ``end - 1``, as far as the node has them.
 
-    Without ``first``, the excerpt has a checkpoint, and the instances after it. Raises PaxosError.
+    Without ``first``, the excerpt has a checkpoint, and the instances after it. Without ``end``, too, it has all
+    checkpoints that the log continues, and the instances from the earliest start on. Raises PaxosError.
     """
     try:
         with ExitStack() as pins:
@@ -76,7 +87,9 @@ def excerpt_of(groups: Groups, name: str, first: int | None, end: int, stop: fut
     yield bytes(4)
 
 
-def _records(groups: Groups, name: str, first: int | None, end: int, pins: ExitStack, pace: _Pace) -> Iterator[bytes]:
+def _records(
+    groups: Groups, name: str, first: int | None, end: int | None, pins: ExitStack, pace: _Pace
+) -> Iterator[bytes]:
     group = groups.get(name) if name else groups.first
     engine, node, row = group.engine, group.engine.node, groups.table.rows.get(group.id)
     if name and row is None:
@@ -85,23 +98,30 @@ def _records(groups: Groups, name: str, first: int | None, end: int, pins: ExitS
     store, skips = CheckpointStore(engine.files()), SkipList(engine.files())
     with group.checkpoints.store.pinned(range(1 << 64)):
         checkpoints = usable_checkpoints(store, skips, node.signature())
-        start = next((each for each in checkpoints if each.instance <= end), None) if first is None else None
-        if start is not None:
+        if end is None:
+            starts = checkpoints[:1] + [each for each in checkpoints[1:] if each.instance >= engine.first_instance()]
+        else:
+            starts = [each for each in checkpoints if each.instance <= end and first is None][:1]
+        for start in starts:
             pins.enter_context(group.checkpoints.store.pinned(range(start.instance, start.instance + 1)))
     status, directory = engine.status(), str(Path(groups.first.engine.files().path).parent)
     log = ChosenLog(directory, node.node_id, node.incarnation, group.id, store.files, status.chosen, status.chain, pace)
     skipped = [pair for each in skips.instances.values() for pair in each.items()]
-    manifest = None if start is None else start.encode()
+    schemas = with_leave(groups.first.agreed.schemas, groups.first.engine.files(), node.signature())
+    rows = [] if name else list(groups.table.rows.values())
+    kinds, held = {each.name: each.kind for each in rows}, {each.name for each in rows if each.id in groups.running}
     oldest = log.oldest(status.first_instance)
-    yield _encode(Head(row, groups.first.agreed.schemas, skipped, manifest, oldest, status.chosen))
-    if start is not None:
+    yield _encode(Head(row, schemas, skipped, [each.encode() for each in starts], oldest, status.chosen, kinds, held))
+    for start in starts:
         for index, entry in enumerate(start.entries):
             for piece in range(len(entry.pieces)):
                 pace()
                 yield store.piece(start, index, piece)
-        pins.close()
+    pins.close()
+    if end is None:
+        first, end = 0 if oldest == 0 else None, status.chosen
     if first is None:
-        first = 0 if start is None else start.instance
+        first = starts[-1].instance if starts else 0
         if first < oldest:
             return  # the tool says what is missing
     for instance in _instances(group, log, first, checkpoints) if first < end else ():

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import io
 import json
 import re
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager, nullcontext, redirect_stdout
+from contextlib import contextmanager, nullcontext, redirect_stdout
 from dataclasses import asdict
 from datetime import UTC, datetime
 from pathlib import Path
@@ -15,15 +14,15 @@ from typing import Any, Final
 
 import click
 
-from paxos import ConfigError, SchemaDiffers, StateMachine, StateMachineFailed
+from paxos import ConfigError, SchemaDiffers, StateMachine, StateMachineFailed, UnknownVersion
 from paxos.cli import log_listing, rehearse
 from paxos.cli.app_option import app_option, revision_option
 from paxos.cli.backup import print_backup
-from paxos.cli.config_option import app_of, config_options, data_directory, revision_of, settings
-from paxos.cli.files import exit_on_sigterm, refusing, showing_progress
+from paxos.cli.config_option import app_of, config_options, data_directory, revision_of
+from paxos.cli.files import refusing, showing_progress
 from paxos.cli.params import Commands, json_option
-from paxos.cli.target import NotRunning, at_option
-from paxos.errors import DamagedCheckpoint, DirectoryInUse, group_title, listed
+from paxos.cli.places import backup_option, group_at, node_options
+from paxos.errors import group_title, listed
 from paxos.kv import KvStateMachine
 from paxos.kv.values import MalformedValue, described
 from paxos.offline import (
@@ -32,10 +31,6 @@ from paxos.offline import (
     Finding,
     GroupSource,
     Report,
-    StoppedNode,
-    StoredGroup,
-    fetched_group,
-    group_in_backup,
     history,
     machines_of,
     part_of,
@@ -48,8 +43,6 @@ from paxos.offline.rehearsal import OtherResults, Rehearsal, replayed
 
 #: No instance has this number.
 NO_END: Final = 1 << 62
-#: Seconds for one answer. The node may have to read its whole log for it.
-_PATIENCE: Final = 600.0
 #: Without ``--json``, a line has at most this many characters of a command.
 SHOWN: Final = 300
 
@@ -59,52 +52,23 @@ def command() -> None:
     """Show and check the data of a node or of a backup. These commands change nothing."""
 
 
-# -- the place of a group, for state and history
-
-
-def _source_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Adds the options ``group``, ``at`` and ``path``."""
-    click.option("--path", metavar="DIR", type=click.Path(exists=True, file_okay=False, path_type=Path),
-                 help="The data directory of a stopped node.")(command)  # fmt: skip
-    click.option("--group", metavar="NAME", default="", help="A named group.  [default: the first group]")(command)
-    return at_option(command)
+_group_option = click.option("--group", metavar="NAME", default="", help="A named group.  [default: the first group]")
 
 
 @contextmanager
 def _opened(
-    places: dict[str, Any], group: str, first: int | None, end: int, progress: Callable[[str, int, int], None]
+    places: dict[str, Any], words: list[str], progress: Callable[[str, int, int], None]
 ) -> Iterator[GroupSource]:
-    """Yields the group at the one place that the user has named. ``places`` has the values of the options, by their names.
-
-    A running node sends the instances ``first`` to ``end - 1``. Without ``first``, it begins with a checkpoint.
-    """
-    if sum(place is not None for place in places.values()) != 1:
-        raise click.UsageError(f"give exactly one of {', '.join(f'--{name}' for name in places)}")
-    path = places["path"]
+    """Is :func:`group_at`, with advice for code that does not fit."""
     try:
-        with exit_on_sigterm(), ExitStack() as stack:
-            if places["at"] is not None:
-                words = ["STATE", group, str(end)] if first is None else ["LOG", group, str(first), str(end)]
-                try:
-                    stream = stack.enter_context(places["at"].fetch(*words, stall=_PATIENCE))
-                except NotRunning:
-                    if click.get_current_context().params["at"] or not settings().path:
-                        raise
-                    path = data_directory(None)
-                    click.echo(f"no node runs at {places['at'].address}, so this is from {path}", err=True)
-            if path is not None:
-                yield StoredGroup(stack.enter_context(StoppedNode(path)), group, progress)
-            elif places["at"] is not None:
-                yield stack.enter_context(fetched_group(io.BufferedReader(stream), group, progress))
-            else:
-                yield stack.enter_context(group_in_backup(places["backup"], group, progress))
-    except DirectoryInUse as error:
-        raise ConfigError(f"a node is running on {path}: ask that node, with --at ADDRESS") from error
-    except DamagedCheckpoint as error:
-        raise ConfigError(f"a checkpoint is damaged, so use another node or a backup: {error}") from error
-    except SchemaDiffers as error:  # the advice after the first sentence is for a node that does not start
-        hint = "" if group else ". If --app is the class of a named group, add --group NAME"
-        raise ConfigError(f"{str(error).partition('. ')[0]}. Give --app the code that the nodes run{hint}") from error
+        with group_at(places, words, progress) as source:
+            yield source
+    except (
+        SchemaDiffers,
+        UnknownVersion,
+    ) as error:  # the advice after the first sentence is for a node that does not start
+        hint = "" if words[1] else ". If --app is the class of a named group, add --group NAME"
+        raise ConfigError(f"{str(error).partition('. ')[0]}. Give --app the code that was in force{hint}") from error
 
 
 def _json_text(data: object, indent: int | None = None) -> str:
@@ -133,9 +97,10 @@ Examples:
               help="Print the state after this instance.  [default: the last one]")  # fmt: skip
 @click.option("--depth", type=click.IntRange(0, DEEPEST), default=DEEPEST, show_default=True,
               help="Print this many levels, and only count the items below them.")  # fmt: skip
-@click.option("--backup", metavar="FILE", type=click.Path(dir_okay=False), help="A file of `paxos backup create`.")
+@backup_option
 @revision_option
-@_source_options
+@_group_option
+@node_options
 def state(
     part: tuple[str, ...],
     app: Any,
@@ -190,12 +155,13 @@ def _read(
     if app is not None:
         _refuse_files(app)  # before a large state is fetched
     group, end = report.group, None if instance is None else instance + 1
-    with showing_progress() as progress, _opened(places, group, None, end or NO_END, progress) as source:
+    with showing_progress() as progress, _opened(places, ["STATE", group, str(end or NO_END)], progress) as source:
         if app is None:
             _refuse_files(app := app_of(source.kind))
         if end is not None and end > (known := max([source.end, *(each.instance for each in source.checkpoints)])):
             raise ConfigError(f"--instance {instance}: the last instance of {group_title(group)} here is {known - 1}")
         with replayed(source, app, revision, end, report) as copy:
+            copy.require_code()
             states = {
                 id_: each.contents() if isinstance(each, KvStateMachine) else state_of(each)
                 for id_, each in copy.machines.items()
@@ -253,7 +219,8 @@ Examples:
 @click.option("--to", "last", type=click.IntRange(0, NO_END - 1), help="The last instance.")
 @click.option("--limit", type=click.IntRange(min=1), help="Stop after this many commands.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object in each line, with whole arguments.")
-@_source_options
+@_group_option
+@node_options
 def history_(
     app: Any, names: tuple[str, ...], text: str, first: int, last: int | None, limit: int | None, as_json: bool,
     group: str, **places: Any,
@@ -272,7 +239,11 @@ def history_(
     # A bar would be torn by lines on the same terminal.
     bar = nullcontext(lambda what, done, of: None) if sys.stdout.isatty() else showing_progress()
     out, undecoded = sys.stdout, False  # the user's code may print, and the bar replaces sys.stdout
-    with redirect_stdout(sys.stderr), bar as progress, _opened(places, group, first, end, progress) as source:
+    with (
+        redirect_stdout(sys.stderr),
+        bar as progress,
+        _opened(places, ["LOG", group, str(first), str(end)], progress) as source,
+    ):
         app = app or app_of(source.kind, required=False)
         for entry in history(source, first, end, app, _describe, _gap):
             seen.add(entry.command)

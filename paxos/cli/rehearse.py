@@ -1,4 +1,4 @@
-"""``paxos inspect rehearse``: tries new code on the data directory of a stopped node."""
+"""``paxos inspect rehearse``: tries new code on the data of a node or of a backup."""
 
 from __future__ import annotations
 
@@ -6,56 +6,67 @@ import json
 import shlex
 import sys
 from collections import Counter
-from collections.abc import Iterator
-from contextlib import redirect_stdout
+from collections.abc import Generator, Iterator
+from contextlib import closing, redirect_stdout
 from dataclasses import asdict
-from pathlib import Path
 from typing import Any, Final
 
 import click
 
-from paxos import StorageError, UnknownGroup
+from paxos import PaxosError, UnknownGroup
 from paxos.cli.app_option import app_option, revision_option
-from paxos.cli.config_option import app_of, config_options, data_directory, given_again, revision_of
-from paxos.cli.files import exit_on_sigterm, refusing, showing_progress
+from paxos.cli.config_option import app_of, given_again, revision_of
+from paxos.cli.files import refusing, showing_progress
 from paxos.cli.output import printable
 from paxos.cli.params import json_option
-from paxos.errors import DamagedCheckpoint, group_title, kind_title, listed
-from paxos.offline import StoppedNode
+from paxos.cli.places import backup_option, group_at, node_options
+from paxos.errors import group_title, kind_title, listed
+from paxos.offline.copies import groups_in_backup
 from paxos.offline.rehearsal import Rehearsal, rehearse
-from paxos.offline.replay import StoredGroup, row_named
+from paxos.offline.replay import GroupSource, StoredGroup, known_name
 from paxos.offline.stopped_node import Progress
 
 _STATUS: Final = {"passed": 0, "failed": 1, "not compared": 3}
 
 
-def _rehearse(
-    node: StoppedNode, app: Any, revision: int, kind: str, names: tuple[str, ...], progress: Progress
-) -> tuple[list[Rehearsal], dict[str, int]]:
-    """Returns the reports, and the number of the other groups of the cluster by kind."""
-    first = StoredGroup(node, progress=progress)
-    cluster = first.cluster()
-    assert cluster.table is not None
-    kinds = {"": ""} | {row.name: row.kind for row in cluster.table.rows.values()}
-    if names:
-        names = tuple(dict.fromkeys(row_named(cluster, name).name for name in names))
+def _named_groups(
+    first: GroupSource, places: dict[str, Any], names: list[str], progress: Progress
+) -> Generator[GroupSource]:
+    """Yields these groups, from the place of the first one."""
+    if places["backup"] is not None:
+        yield from groups_in_backup(places["backup"], set(names), progress)
+    elif isinstance(first, StoredGroup):
+        yield from (StoredGroup(first.node, name, progress, first) for name in names)
     else:
-        held = set(node.groups())
-        names = tuple(row.name for row in cluster.table.rows.values() if row.kind == kind and row.id in held)
-        if kind and not names:
-            known = listed([repr(each) for each in sorted(set(kinds.values())) if each]) or "none"
-            raise UnknownGroup(f"{node.path} holds no group of {kind_title(kind)}. The kinds of the cluster: {known}")
-    reports = []
-    for done, name in enumerate(names or [""]):
-        progress("groups", done, len(names) or 1)
-        # One bar for all groups, because there may be thousands.
-        stored = StoredGroup(node, name, lambda _, at, of: progress("this group", at, of), cluster) if name else first
-        reports.append(rehearse(stored, app or app_of(stored.kind), revision))
-        del kinds[name]
-    return reports, Counter(kinds.values())
+        for name in names:
+            with group_at(places, ["ALL", name], progress) as source:
+                yield source
 
 
-def _findings(reports: list[Rehearsal], directory: Path) -> Iterator[str]:
+def _rehearse(
+    first: GroupSource, places: dict[str, Any], app: Any, revision: int, kind: str, names: tuple[str, ...]
+) -> list[Rehearsal]:
+    if not (kind or names):
+        return [rehearse(first, app or app_of(""), revision)]
+    wanted = [known_name(first.kinds, name) for name in dict.fromkeys(names)]
+    wanted += [name for name, each in first.kinds.items() if each == kind and name in first.held]
+    reports: list[Rehearsal] = []
+    # One bar for all groups, because there may be thousands.
+    with closing(
+        _named_groups(first, places, wanted, lambda _, at, of: first.progress("this group", at, of))
+    ) as sources:
+        for source in sources:
+            first.progress("groups", len(reports), len(wanted))
+            reports.append(rehearse(source, app or app_of(source.kind), revision))
+    if lacking := set(names) - {each.group for each in reports}:
+        raise UnknownGroup(f"the backup lacks {group_title(min(lacking))}. Use a backup of a node that holds it")
+    if not reports:
+        known = listed([repr(each) for each in sorted(set(first.kinds.values()))]) or "none"
+        raise UnknownGroup(f"there is no group of {kind_title(kind)} here. The kinds of the cluster: {known}")
+    return reports
+
+
+def _findings(reports: list[Rehearsal]) -> Iterator[str]:
     problems: dict[str, list[Rehearsal]] = {}
     for report in reports:
         if report.problem is not None:
@@ -73,9 +84,12 @@ def _findings(reports: list[Rehearsal], directory: Path) -> Iterator[str]:
             )
         else:
             yield "A sample of the state has differed. The cause may lie in earlier instances, or in the restore."
-        words = [*given_again(), "--path", str(directory), *(["--group", group] if group else [])]
+        given = click.get_current_context().params | {"group": group}
+        words = given_again() + [
+            word for key in ("at", "path", "group") if given[key] for word in (f"--{key}", str(given[key]))
+        ]
         yield f"`paxos inspect history {shlex.join(words)} --from {found.first} --to {found.last}` shows the commands."
-        yield "Give new rules a new version: see docs/how-to/change-your-code.md."
+        yield "The cause may also be an installed library or a setting: see docs/how-to/checks.md."
 
 
 def _summary(reports: list[Rehearsal], others: dict[str, int]) -> Iterator[str]:
@@ -90,6 +104,8 @@ def _summary(reports: list[Rehearsal], others: dict[str, int]) -> Iterator[str]:
         yield f"no values to replay after the checkpoints of {listed(idle)}"
     if revisions := {number for each in reports for number in each.other_revisions}:
         yield f"the log has checksums of another revision: --results-revision {max(revisions)} compares them"
+    if any(each.lacks_code for each in reports):
+        yield "the code has no frozen copy of the version in force: stop all nodes in order first, or run `paxos freeze --from`"
     if upgrades := [(each.upgrade, each.group) for each in reports if each.upgrade is not None]:
         longest, group = max(upgrades, key=lambda each: each[0].seconds)
         total = f", and {sum(each.seconds for each, _ in upgrades):.3f} s in all {len(upgrades):,} groups"
@@ -98,7 +114,7 @@ def _summary(reports: list[Rehearsal], others: dict[str, int]) -> Iterator[str]:
             f"{group_title(group)}{total if len(upgrades) > 1 else ''}"
         )
     elif all(each.problem is None for each in reports):
-        yield "no conversion: the code has no newer version than the one in force"
+        yield "no conversion: this code is in force"
     if others:
         kinds = [f"{count:,} of {kind_title(kind)}" if kind else group_title("") for kind, count in others.items()]
         yield f"groups not rehearsed (see --kind and --group): {listed(kinds)}"
@@ -108,56 +124,50 @@ def _summary(reports: list[Rehearsal], others: dict[str, int]) -> Iterator[str]:
     "rehearse",
     epilog="""\b
 Examples:
-  paxos inspect rehearse copy-of-node1 -c node.toml
-  paxos inspect rehearse copy-of-node1 --app shop:Shop --kind shop
-  paxos inspect rehearse copy-of-node1 --app shop:Shop --group berlin --json | jq '.groups[].upgrade.seconds'
+  paxos inspect rehearse -c node.toml
+  paxos inspect rehearse --app shop:Shop --at 10.0.0.1:7201 --kind shop
+  paxos inspect rehearse --app shop:Shop --backup monday.paxos --group berlin --json | jq '.groups[].upgrade.seconds'
 """,
 )
-@click.argument(
-    "directory", metavar="[DIR]", required=False, type=click.Path(exists=True, file_okay=False, path_type=Path)
-)
-@config_options
 @app_option
 @click.option("--kind", default="", metavar="KIND", help="Rehearse all groups of this kind that the node holds.")
 @click.option("--group", "names", multiple=True, metavar="NAME", help="Rehearse this group. May be repeated.")
+@backup_option
 @revision_option
 @json_option
+@node_options
 def command(
-    directory: Path | None, app: Any, kind: str, names: tuple[str, ...], results_revision: int | None, as_json: bool
+    app: Any, kind: str, names: tuple[str, ...], results_revision: int | None, as_json: bool, **places: Any
 ) -> None:
-    """Try new code on the data directory of a stopped node, or on a copy of it. The command changes nothing.
+    """Try new code on the data of a running node, a stopped node or a backup. The command changes nothing.
 
-    It checks the schema, replays the log, and compares the results with the checksums of the old code. Then it converts the
-    state to the newest version, and measures the time. It also writes and restores checkpoints, in a temporary folder.
-    Without --kind and --group, it rehearses the first group.
+    It checks the code as a starting node does. It replays the log with the frozen copies, and compares the results with those of
+    the nodes. Then it converts the state, and measures the time. It also writes and restores checkpoints, in a temporary folder.
+    Without --kind and --group, it rehearses the first group. At a running node, the user needs the right +backup.
 
     \b
     Exit status:
       0  passed: some results were compared, and nothing differs
-      1  failed: the schema, a result or the state differs, or the code raises an error
-      2  DIR or --app cannot be used
-      3  nothing has failed, but no result could be compared
+      1  failed: a node would refuse this code, or stop
+      2  the data or --app cannot be used
+      3  nothing has failed, but no result could be compared, as with each backup
     """
     if kind and names:
         raise click.UsageError("give either --kind or --group")
-    directory = data_directory(directory)
+    words = ["LOG", "", "0", "0"] if kind or names else ["ALL", ""]
     try:
         # The user's code may print, and stdout belongs to the report.
         with (
             refusing(),
-            exit_on_sigterm(),
             showing_progress() as progress,
             redirect_stdout(sys.stderr),
-            StoppedNode(directory) as node,
+            group_at(places, words, progress) as first,
         ):
-            node.read(progress)
-            reports, others = _rehearse(node, app, revision_of(results_revision), kind, names, progress)
-    except DamagedCheckpoint as error:
-        raise click.UsageError(
-            f"a checkpoint in {directory} is damaged, so use the directory of another node: {error}"
-        ) from error
-    except (StorageError, UnknownGroup) as error:
+            reports = _rehearse(first, places, app, revision_of(results_revision), kind, names)
+    except PaxosError as error:  # the errors of the code are in the reports
         raise click.UsageError(str(error)) from error
+    done = {each.group for each in reports}
+    others = Counter(each for name, each in {"": "", **first.kinds}.items() if name not in done)
     verdict = "passed" if any(each.compared for each in reports) else "not compared"
     if any(each.problem is not None for each in reports):
         verdict = "failed"
@@ -167,13 +177,12 @@ def command(
         )
     else:
         last = (
-            "NOT COMPARED: no result could be compared, so the rules may have changed"
+            "NOT COMPARED: nothing has failed, but no result could be compared"
             if verdict == "not compared"
             else verdict.upper()
         )
         if verdict == "failed" and others and not (kind or names or reports[0].replayed):
             click.echo("Only the first group was rehearsed. If --app is the class of named groups, add --kind KIND.")
-        findings = _findings(reports, directory)
-        for line in (*findings, *_summary(reports, others), last):
+        for line in (*_findings(reports), *_summary(reports, others), last):
             click.echo(printable(line))
     raise SystemExit(_STATUS[verdict])

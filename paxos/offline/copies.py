@@ -1,11 +1,12 @@
-"""Reads a group from a backup, or from the excerpt of a running node. Its checkpoint goes to a temporary folder."""
+"""Reads a group from a backup, or from the excerpt of a running node. Its checkpoints go to a temporary folder."""
 
 from __future__ import annotations
 
+import io
 import shutil
 import tempfile
-from collections.abc import Iterable, Iterator
-from contextlib import ExitStack, contextmanager
+from collections.abc import Collection, Generator, Iterable, Iterator
+from contextlib import ExitStack, closing, contextmanager
 from typing import IO, Final
 
 import msgspec
@@ -13,13 +14,13 @@ import msgspec
 from paxos.calls.excerpt import Head
 from paxos.checkpoints.checkpoint import CheckpointStore, Manifest
 from paxos.errors import StorageError, UnknownGroup, group_title
-from paxos.offline.replay import GroupSource, cluster_state, row_named, scratch_files
+from paxos.offline.replay import GroupSource, cluster_state, known_name, rows_by_name, scratch_files
 from paxos.offline.restore import Backup, opened_backup
 from paxos.offline.stopped_node import Progress, silent
 from paxos.system.answers import Runs
 from paxos.system.skip_list import SkipList
 
-__all__ = ["fetched_group", "group_in_backup"]
+__all__ = ["fetched_group", "group_in_backup", "groups_in_backup"]
 
 #: No record of an excerpt has more bytes.
 _LARGEST: Final = 1 << 28
@@ -29,55 +30,39 @@ _instance: Final = msgspec.msgpack.Decoder(tuple[int, list[tuple[int, list[bytes
 class _Copy(GroupSource):
     def __init__(self, name: str, progress: Progress, stack: ExitStack) -> None:
         self.name, self.progress, self.skips, self.checkpoints = name, progress, SkipList(), []
-        self._files = stack.enter_context(scratch_files())
-        self.store = CheckpointStore(self._files)
-        self._records: Iterator[bytes] = iter(())
+        self.store = CheckpointStore(stack.enter_context(scratch_files()))
+        self._log: IO[bytes] = io.BytesIO(bytes(4))  # the records with the instances
 
     def _chosen(self, first: int) -> Iterator[tuple[int, Runs]]:
-        return (each for each in map(_instance, self._records) if each[0] >= first)
+        if self.checkpoints:
+            self._log.seek(0)
+        return (each for each in map(_instance, _records(self._log)) if each[0] >= first)
 
-    def _take(self, group: int, manifest: Manifest, pieces: Iterable[tuple[int, int, bytes]]) -> None:
-        self.store, self.checkpoints = CheckpointStore(self._files.part(f"u{group}-")), [manifest]
+    def take(self, manifest: Manifest, pieces: Iterable[tuple[int, int, bytes]]) -> None:
+        self.checkpoints.append(manifest)
         with self.store.incoming(manifest) as incoming:
             for piece in pieces:
                 incoming.put(*piece)
             incoming.finish()
 
-    def read_backup(self, backup: Backup) -> None:
-        with opened_backup(backup, self.progress) as reader:
-            for section in reader.sections():
-                id_, manifest = section.head.id, section.manifest
-                if manifest is not None and (not id_ or section.head.name == self.name):
-                    self._take(id_, manifest, section.pieces)
-                    self.first = self.end = manifest.instance
-                    if not id_:
-                        cluster = cluster_state(self.store, manifest)
-                        self.row = row_named(cluster, self.name) if self.name else None
-                        self.schemas = cluster.agreed.schemas
-                    if section.head.name == self.name:
-                        return
-        raise UnknownGroup(f"{reader.name} lacks {group_title(self.name)}. Use a backup of a node that holds it")
-
     def read_excerpt(self, stream: IO[bytes], stack: ExitStack) -> None:
-        self._records = records = _records(stream)
+        self._log, records = stream, _records(stream)
         head = msgspec.msgpack.decode(next(records), type=Head)
         self.row, self.schemas, self.first, self.end = head.row, head.schemas, head.first, head.end
+        self.kinds, self.held = head.kinds, head.held
         for value, decided in head.skips:
             self.skips.add(value, decided)
-        if head.manifest is not None:
-            manifest = Manifest.decode(head.manifest)
-            places = [(at, piece) for at, entry in enumerate(manifest.entries) for piece in range(len(entry.pieces))]
+        for manifest in map(Manifest.decode, head.manifests):
+            self.take(manifest, self._pieces(manifest, records))
+        if head.manifests:  # a restore may take long, and the node would delete its log meanwhile
+            self._log = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115
+            shutil.copyfileobj(stream, self._log)
 
-            def pieces() -> Iterator[tuple[int, int, bytes]]:
-                for done, place in enumerate(places):
-                    self.progress("fetching a checkpoint", done, len(places))
-                    yield *place, next(records)
-
-            self._take(0, manifest, pieces())
-            # The restore may take long, and the node would delete its log meanwhile.
-            shutil.copyfileobj(stream, rest := stack.enter_context(tempfile.TemporaryFile()))  # noqa: SIM115
-            rest.seek(0)
-            self._records = _records(rest)
+    def _pieces(self, manifest: Manifest, records: Iterator[bytes]) -> Iterator[tuple[int, int, bytes]]:
+        places = [(at, piece) for at, entry in enumerate(manifest.entries) for piece in range(len(entry.pieces))]
+        for done, place in enumerate(places):
+            self.progress("fetching a checkpoint", done, len(places))
+            yield *place, next(records)
 
 
 def _records(stream: IO[bytes]) -> Iterator[bytes]:
@@ -90,17 +75,41 @@ def _records(stream: IO[bytes]) -> Iterator[bytes]:
     raise StorageError("the answer of the node is incomplete. Try again, with the release of paxos that the node runs")
 
 
+def groups_in_backup(backup: Backup, names: Collection[str], progress: Progress = silent) -> Generator[GroupSource]:
+    """Yields those of these groups that a backup has, each until the next one. For the errors, see :func:`group_in_backup`."""
+    with opened_backup(backup, progress) as reader:
+        for section in reader.sections():
+            head, manifest = section.head, section.manifest
+            if manifest is None or (head.id and head.name not in names):
+                continue
+            with ExitStack() as stack:
+                (copy := _Copy(head.name, progress, stack)).take(manifest, section.pieces)
+                if not head.id:  # this section comes first
+                    rows = rows_by_name(cluster := cluster_state(copy.store, manifest))
+                    copy.held = copy.kinds = {name: row.kind for name, row in rows.items()}
+                    for name in filter(None, names):
+                        known_name(rows, name)
+                copy.row, copy.schemas = rows.get(head.name), cluster.agreed.schemas
+                copy.first = copy.end = manifest.instance
+                if head.name in names:
+                    yield copy
+
+
 @contextmanager
 def group_in_backup(backup: Backup, name: str, progress: Progress = silent) -> Iterator[GroupSource]:
     """Yields a group of a backup. Raises ConfigError, DamagedBackup or UnknownGroup."""
-    with ExitStack() as stack:
-        (copy := _Copy(name, progress, stack)).read_backup(backup)
-        yield copy
+    with closing(groups_in_backup(backup, [name], progress)) as found:
+        if (group := next(found, None)) is None:
+            raise UnknownGroup(f"the backup lacks {group_title(name)}. Use a backup of a node that holds it")
+        yield group
 
 
 @contextmanager
 def fetched_group(stream: IO[bytes], name: str, progress: Progress = silent) -> Iterator[GroupSource]:
-    """Yields the group in the buffered ``stream`` of an excerpt. Its instances can be read once, and may have gaps."""
+    """Yields the group in the buffered ``stream`` of an excerpt. Its instances may have gaps.
+
+    If the excerpt has no checkpoint, they can be read only once.
+    """
     with ExitStack() as stack:
         (copy := _Copy(name, progress, stack)).read_excerpt(stream, stack)
         yield copy

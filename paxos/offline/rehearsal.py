@@ -1,4 +1,4 @@
-"""Tries new code on the checkpoints and the log of a stopped node, before a cluster gets this code. It changes no directory.
+"""Tries new code on the checkpoints and the log of a group, before a cluster gets this code. It changes no directory.
 
 ``paxos inspect state`` uses the same replay, because other code would show a state that no node has had.
 """
@@ -13,11 +13,13 @@ from dataclasses import dataclass, field
 from paxos.checkpoints.checkpoint import CheckpointStore, Manifest
 from paxos.checkpoints.snapshot import has_checkpoints
 from paxos.errors import DamagedState, PaxosError, StateMachineFailed, StorageError, UnknownVersion
+from paxos.machine.mistakes import refusal_of
 from paxos.machine.statemachine import RESERVED, StateMachineFactory
-from paxos.offline.replay import GroupSource, Replica, replica, scratch_files
+from paxos.offline.replay import GroupSource, Replica, machines_of, replica, scratch_files
 from paxos.system.answers import Runs
 from paxos.system.records import BATCHES, CALLS, SYSTEM, Check, JoinParts, Samples, decode
 from paxos.system.results import OtherResults
+from paxos.system.schemas import Stop, code_of
 
 __all__ = ["Difference", "OtherResults", "Rehearsal", "Upgrade", "rehearse", "replayed"]
 
@@ -60,6 +62,8 @@ class Rehearsal:
     """The other values of results_revision in the log. Their checksums were not compared."""
     difference: Difference | None = None
     upgrade: Upgrade | None = None
+    lacks_code: bool = False
+    """Whether the code has no frozen copy of the version in force. It then cannot run beside the old code."""
     problem: str | None = None
     """Why a node with this code would stop, or not start."""
 
@@ -183,12 +187,13 @@ def rehearse(source: GroupSource, factory: StateMachineFactory, revision: int = 
     if source.first == 0 or not starts:
         starts.append(None)
     try:
+        _check_as_at_open(source, factory)
         # The oldest start gives the most results to compare. But a node begins with the newest one.
         for start in starts[:0:-1]:
             try:
                 with _replay(source, factory, revision, start, None, report):
                     break
-            except UnknownVersion:  # code may drop the versions before the newest checkpoint
+            except UnknownVersion:  # the code needs no frozen copy of the versions before the newest checkpoint
                 continue
         _go_on(source, factory, revision, starts[0], report)
     except OtherResults as error:
@@ -198,6 +203,19 @@ def rehearse(source: GroupSource, factory: StateMachineFactory, revision: int = 
             raise
         report.problem = str(error)
     return report
+
+
+def _check_as_at_open(source: GroupSource, factory: StateMachineFactory) -> None:
+    """Raises the error with which a node would refuse new code."""
+    code, schemas, kind = code_of(machines := machines_of(factory)), source.schemas, source.kind
+    if (refusal := schemas.refusal(kind, code)) is not None:
+        raise refusal
+    if kind in schemas.bound and schemas.in_force(kind).code != code.name:
+        if kind not in schemas.accepted or schemas.accepted[kind].stop != Stop(schemas.newest(kind), converting=True):
+            schemas.check_upgrade(kind, code)
+        code.check_copies(schemas.schema(kind, schemas.newest(kind)), machines)
+        if (mistakes := refusal_of(state.rules.owner for state in code.states.values())) is not None:
+            raise mistakes
 
 
 def _go_on(
@@ -214,15 +232,17 @@ def _go_on(
 
         with _replay(source, factory, revision, start, None, report) as copy:
             save(copy)
+            report.lacks_code = bool(copy.state.agreed.typed.lacking)
             if (agreed := copy.state.agreed).outdated:
                 old = agreed.in_force
                 begun = time.perf_counter()
                 copy.upgrade()
                 report.upgrade = Upgrade(old, agreed.in_force, time.perf_counter() - begun)
                 save(copy)
+            schemas = source.schemas if source.row is None else agreed.versions()  # with the version of the conversion
         while saved:
             manifest, sample = saved.pop(0)
-            with replica(factory, source.row, source.schemas, source.skips, revision) as again:
+            with replica(factory, source.row, schemas, source.skips, revision) as again:
                 again.restore(store, manifest, "its own checkpoint")
                 sample.expect_in(
                     again, "a checkpoint of the new code gives back another state. Check how it is restored"

@@ -7,10 +7,11 @@ import sys
 import tempfile
 import traceback
 from abc import ABC, abstractmethod
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Container, Iterator, Mapping
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
 from pathlib import Path
 
+from paxos.calls.excerpt import with_leave
 from paxos.checkpoints.checkpoint import CheckpointStore, Manifest
 from paxos.checkpoints.chosen import ChosenLog, usable_checkpoints
 from paxos.checkpoints.snapshot import Cut, Writing, restore_machines, table_in
@@ -49,10 +50,11 @@ __all__ = [
     "Replica",
     "StoredGroup",
     "cluster_state",
+    "known_name",
     "machines_of",
     "raised_at",
     "replica",
-    "row_named",
+    "rows_by_name",
     "scratch_files",
 ]
 
@@ -111,6 +113,11 @@ class Replica:
             self._commit(instance)
         self.next = instance + 1
 
+    def require_code(self) -> None:
+        """Raises UnknownVersion if the state is only the bytes of a checkpoint, because the code in force is missing."""
+        if (agreed := self.state.agreed).typed.lacking:
+            raise agreed.typed.missing(agreed.kind, agreed.versions(), agreed.in_force, "the state needs")
+
     def upgrade(self) -> None:
         """Converts the state to the newest version of the code. No instance of the log fits afterwards. Raises PaxosError."""
         with self._blaming(f"convert the state of version {self.state.agreed.in_force}"):
@@ -155,8 +162,7 @@ def replica(
     # The first group has its schemas in its own state, and checks them there.
     if row is not None and (refusal := schemas.refusal(row.kind, state.agreed.code, used=True)) is not None:
         raise refusal
-    if row is not None:
-        state.agreed.follow(row.kind, lambda: schemas)
+    state.agreed.follow(FIRST if row is None else row.kind, lambda: schemas)
     with tempfile.TemporaryDirectory(prefix="paxos-replay-") as work, ExitStack() as opened:
         for id_, machine in machines.items():
             if has_marks(machine):
@@ -197,13 +203,18 @@ def cluster_state(store: CheckpointStore, manifest: Manifest | None) -> SystemMa
     return system
 
 
-def row_named(cluster: SystemMachine, name: str) -> GroupRow:
-    """Returns the row of a named group. Raises UnknownGroup."""
+def rows_by_name(cluster: SystemMachine) -> dict[str, GroupRow]:
+    """Returns the named groups in the system state of the first group."""
     assert cluster.table is not None
-    if name not in (names := cluster.table.names):
+    return {name: cluster.table.rows[id_] for name, id_ in cluster.table.names.items()}
+
+
+def known_name(names: Collection[str], name: str) -> str:
+    """Returns the name of a group. Raises UnknownGroup if it is none of ``names``."""
+    if name not in names:
         near = difflib.get_close_matches(name, names, 1)
         raise UnknownGroup(f"there is no group {name!r}" + (f". Is {near[0]!r} meant?" if near else ""))
-    return cluster.table.rows[names[name]]
+    return name
 
 
 class GroupSource(ABC):
@@ -225,6 +236,10 @@ class GroupSource(ABC):
     """One past the last instance that is known to be chosen."""
     tail: Check | None = None
     """The checksums that the node has stored for its last instances."""
+    kinds: Mapping[str, str] = {}
+    """Only for the first group: the kinds of all named groups, by name."""
+    held: Container[str] = ()
+    """Those of these names whose groups may be at the same place."""
     progress: Progress
 
     @property
@@ -252,19 +267,19 @@ class GroupSource(ABC):
 
 
 class StoredGroup(GroupSource):
-    """The group ``name`` in the directory of a stopped node.
+    """The group ``name`` in the directory of a stopped node. Named groups may share its ``first`` group.
 
     :raises StorageError: the log is damaged.
     :raises UnknownGroup: the cluster has no such group, or this node does not hold it.
     """
 
     def __init__(
-        self, node: StoppedNode, name: str = "", progress: Progress = silent, cluster: SystemMachine | None = None
+        self, node: StoppedNode, name: str = "", progress: Progress = silent, first: StoredGroup | None = None
     ) -> None:
-        self.name, self.progress = name, progress
+        self.node, self.name, self.progress = node, name, progress
         if name:
-            self._cluster: SystemMachine = cluster or StoredGroup(node, FIRST, progress).cluster()
-            self.row = row_named(self._cluster, name)
+            first = first or StoredGroup(node, FIRST, progress)
+            self.row, self.schemas = first._rows[known_name(first.kinds, name)], first.schemas
         self.id = 0 if self.row is None else self.row.id
         damage = node.read(progress).where
         system = node.system(progress, self.id)
@@ -279,14 +294,13 @@ class StoredGroup(GroupSource):
         self.first, self.end = self._log.oldest(system.first_instance), system.chosen
         if not name:
             newest = next(iter(self.checkpoints), None)
-            self._cluster = cluster_state(self.store, newest)
+            cluster = cluster_state(self.store, newest)
             for instance, runs in self.instances(0 if newest is None else newest.instance):
-                self._cluster.apply_cluster_records(instance, runs)
-        self.schemas = self._cluster.agreed.schemas
-
-    def cluster(self) -> SystemMachine:
-        """Returns the table of groups and the schemas. Other named groups may share the result, as ``cluster``."""
-        return self._cluster
+                cluster.apply_cluster_records(instance, runs)
+            self._rows: dict[str, GroupRow] = rows_by_name(cluster)
+            self.schemas, ids = with_leave(cluster.agreed.schemas, files, system.signature or ""), set(node.groups())
+            self.kinds = {name: row.kind for name, row in self._rows.items()}
+            self.held = {name for name, row in self._rows.items() if row.id in ids}
 
     def _chosen(self, first: int) -> Iterator[tuple[int, Runs]]:
         return self._log.since(first, self.first, self.checkpoints)

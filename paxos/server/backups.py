@@ -3,6 +3,7 @@
     BEGIN [PARTIAL]      begins a backup, and returns its first bytes
     STATE name end       begins an excerpt of a group instead; see paxos.calls.excerpt
     LOG name first end
+    ALL name
     NEXT                 returns the next bytes, and none at the end
 
 While a checkpoint advances, a result is instead the bytes that it has so far, and about how many it will have. The client goes
@@ -78,7 +79,9 @@ class BackupSender:
                 return self._begin(False, timeout).excerpt(name.decode(), None, int(end))
             case [b"LOG", name, first, end] if first.isdigit() and end.isdigit():
                 return self._begin(False, timeout).excerpt(name.decode(), int(first), int(end))
-        raise ConfigError("BACKUP takes BEGIN [PARTIAL], STATE name end, LOG name first end, or NEXT")
+            case [b"ALL", name]:
+                return self._begin(False, timeout).excerpt(name.decode(), None, None)
+        raise ConfigError("BACKUP takes BEGIN [PARTIAL], STATE name end, LOG name first end, ALL name, or NEXT")
 
     async def _next(self, stream: BackupStream, thread: ThreadPoolExecutor) -> bytes | list[int]:
         if (part := self._part) is None:

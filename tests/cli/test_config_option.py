@@ -83,7 +83,7 @@ def test_one_file_serves_all_commands(run: Run, monkeypatch: pytest.MonkeyPatch)
     assert "good" in run(f"inspect verify {CONFIG}")
     assert "watermark" in run(f"inspect log {CONFIG}")
     assert "PASSED" in run(f"inspect rehearse {CONFIG} --kind bank")
-    assert "PASSED" in run(f"inspect rehearse etc/1 -c {FILE} --kind bank")
+    assert "PASSED" in run(f"inspect rehearse --path etc/1 -c {FILE} --kind bank")
     assert list(json.loads(run(f"backup restore saved -c {FILE} --to new --json"))["directories"]) == ["1"]
 
 

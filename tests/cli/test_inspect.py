@@ -31,10 +31,12 @@ from paxos.checkpoints.chosen import ChosenLog
 from paxos.cli import main
 from paxos.cli.files import exit_on_sigterm
 from paxos.kv import KvServer, KvStateMachine
+from paxos.machine.frozen import KEPT
 from paxos.offline import StoppedNode, StoredGroup, to_json
 from paxos.offline.history import _Values
 from paxos.recipes import Counter, Dict
 from paxos.system.records import CALLS, SYSTEM, AbandonKey, Calls, KeyedCalls
+from releases import follows
 
 NOISE = "what the code of a user prints must not get into the JSON"
 
@@ -45,7 +47,7 @@ class Item:
     price: decimal.Decimal
 
 
-class ShopV1(paxos.Replicated):
+class OldShop(paxos.Replicated):
     stock: dict[str, int]
     items: list[Item]
 
@@ -63,14 +65,14 @@ class ShopV1(paxos.Replicated):
         self.items.append(item)
 
 
+@follows(OldShop)
 class Shop(paxos.Replicated):
-    versions = (1, 2)
     total: int
 
     def __init__(self) -> None:
         self.total = 0
 
-    def upgrade_from(self, old: ShopV1) -> None:
+    def upgrade_from(self, old: Any) -> None:
         self.total = sum(old.stock.values()) + len(old.items)
 
     @paxos.command
@@ -165,8 +167,9 @@ def files(path: Path) -> dict[Path, tuple[int, int]]:
 
 
 @pytest.mark.parametrize("name", [pytest.param("", marks=pytest.mark.proof), "europe"])
+@pytest.mark.usefixtures("replay_after_close")
 def test_each_place_shows_the_same(tmp_path: Path, tool: Tool, name: str, caplog: pytest.LogCaptureFixture) -> None:
-    at, shop, data = book(1)[1], [*app("ShopV1"), "--group", name], tmp_path / "1"
+    at, shop, data = book(1)[1], [*app("OldShop"), "--group", name], tmp_path / "1"
     state = {"stock": {"a": 3, "b\x1b\x9b": 5, "ä": 7}, "items": [{"name": "hat", "price": "1.50"}]}
     calls = [("add", {"name": key, "count": count}) for key, count in [("a", 1), ("a", 2), ("b\x1b\x9b", 5), ("ä", 7)]]
     offer = ("offer", {"item": {"name": "hat", "price": "1.50"}})
@@ -193,17 +196,17 @@ def test_each_place_shows_the_same(tmp_path: Path, tool: Tool, name: str, caplog
         assert text.endswith('Z  add(name="b\\u001b\\u009b", count=5)\n')
         for command in "state", "history":
             assert "Give --app the code" in await tool(command, *app("Words"), "--group", name, *place, status=1)
-        assert "no group 'europa'" in await tool("state", *app("ShopV1"), "--group", "europa", *place, status=1)
+        assert "no group 'europa'" in await tool("state", *app("OldShop"), "--group", "europa", *place, status=1)
 
     async def story() -> None:
-        async with cluster(tmp_path, 1, machine=ShopV1, kinds={"shop": ShopV1}, serve=at, mirror=False) as nodes:
+        async with cluster(tmp_path, 1, machine=OldShop, kinds={"shop": OldShop}, serve=at, mirror=False) as nodes:
             group = await nodes[1].create_group(name, kind="shop") if name else nodes[1]
-            await group.execute(ShopV1.add("a", 1))
+            await group.execute(OldShop.add("a", 1))
             for _ in range(2):
-                await group.execute(ShopV1.add("a", 2), key="once")
+                await group.execute(OldShop.add("a", 2), key="once")
             checkpoint = await group.admin.checkpoint()
-            await group.execute_many([ShopV1.add("b\x1b\x9b", 5), ShopV1.add("ä", 7)])
-            await group.execute(ShopV1.offer(Item("hat", decimal.Decimal("1.50"))))
+            await group.execute_many([OldShop.add("b\x1b\x9b", 5), OldShop.add("ä", 7)])
+            await group.execute(OldShop.offer(Item("hat", decimal.Decimal("1.50"))))
             with caplog.at_level(logging.INFO, "paxos"):
                 await look("--at", at)
             assert "asks for 'BACKUP 30.0 STATE" in caplog.text
@@ -234,19 +237,27 @@ def test_each_place_shows_the_same(tmp_path: Path, tool: Tool, name: str, caplog
 
 
 @pytest.mark.proof
-def test_commands_and_states_of_an_older_version(tmp_path: Path, tool: Tool) -> None:
+def test_commands_and_states_of_an_older_version(tmp_path: Path, tool: Tool, monkeypatch: pytest.MonkeyPatch) -> None:
     addresses, shop = book(1), [*app("Shop"), "--path", tmp_path / "1"]
 
     async def story() -> None:
-        async with cluster(tmp_path, 1, machine=ShopV1, addresses=addresses) as nodes:
-            await nodes[1].execute(ShopV1.add("a", 4))
+        async with cluster(tmp_path, 1, machine=OldShop, addresses=addresses) as nodes:
+            await nodes[1].execute(OldShop.add("a", 4))
         assert await tool.state(*shop) == {"stock": {"a": 4}, "items": []}
+        closed_at = int(tool.err.split()[-1])
         async with cluster(tmp_path, 1, machine=Shop, addresses=addresses) as nodes:
             await nodes[1].admin.upgrade(timeout=DEADLINE)
             await nodes[1].execute(Shop.deliver(1))
         assert await tool.state(*shop) == {"total": 5}
         assert await tool.calls(*shop) == [("add", {"name": "a", "count": 4}), ("deliver", {"count": 1})]
-        assert "version 2" in await tool("state", *app("ShopV1"), *shop[2:], status=1)
+        assert await tool.state(*shop, "--instance", closed_at, "stock") == {"a": 4}
+        monkeypatch.setitem(KEPT, Shop, ())  # the frozen copy is pruned
+        assert "the state needs the code of version 1" in await tool("state", *shop, "--instance", closed_at, status=1)
+        assert await tool.state(*shop) == {"total": 5}
+        old, new = await tool.history(*shop)
+        assert (old["arguments"], old["notes"], new["notes"]) == ({"name": "a", "count": 4}, ["does not fit --app"], [])
+        assert await tool.state(*shop, "--instance", new["instance"] - 1) == {"total": 4}
+        assert "version 2" in await tool("state", *app("OldShop"), *shop[2:], status=1)
 
     asyncio.run(story())
 
@@ -342,7 +353,7 @@ def test_a_log_whose_beginning_is_gone(tmp_path: Path, tool: Tool, monkeypatch: 
 
     async def story() -> None:
         async with cluster(
-            tmp_path, 1, machine=ShopV1, serve=at, mirror=False, tuning=paxos.Tuning(log_hold=0)
+            tmp_path, 1, machine=OldShop, serve=at, mirror=False, tuning=paxos.Tuning(log_hold=0)
         ) as nodes:
             node, count = nodes[1], 0
 
@@ -350,10 +361,10 @@ def test_a_log_whose_beginning_is_gone(tmp_path: Path, tool: Tool, monkeypatch: 
                 nonlocal count
                 before = (await node.status()).first_instance
                 while (await node.status()).first_instance == before:
-                    await node.execute(ShopV1.add("x" * 100_000, 1))
+                    await node.execute(OldShop.add("x" * 100_000, 1))
                     await node.admin.checkpoint()
                     count += 1
-                await node.execute(ShopV1.add("last", count))
+                await node.execute(OldShop.add("last", count))
                 return (await node.status()).first_instance
 
             kept = await shorten()

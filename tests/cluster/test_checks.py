@@ -285,7 +285,7 @@ class Deposits(paxos.Replicated):
 
     @paxos.command
     def deposit(self, amount: int) -> int:
-        self.total += amount if amount >= int(os.environ.get("LEAST", "0")) else 0
+        self.total += amount if amount >= int(os.environ.get("LEAST", "0")) else 0  # paxos: allow
         return self.total
 
     @paxos.query
@@ -293,8 +293,8 @@ class Deposits(paxos.Replicated):
         return self.total
 
     def wake_at(self) -> None:
-        if self.total > int(os.environ.get("MOST", "1000")):  # the result of the failed instance is there already
-            raise Broken
+        if self.total > int(os.environ.get("MOST", "1000")):  # paxos: allow
+            raise Broken  # the result of the failed instance is there already
 
     def wake(self) -> None: ...
 

@@ -384,12 +384,11 @@ def test_effects_share_their_writes(at_client: bool, seconds: float) -> None:
         )
         await world.sleep(2)
         assert (sorted(done, key=int), await Orders.outbox(node).counts()) == (items, Counts())
-        print("PER", ((await node.status()).chosen - before) / 400)
         assert (await node.status()).chosen - before <= 0.2 * len(items)
         task.cancel()
         await asyncio.wait([task])
 
-    with SimCluster(Orders) as world:
+    with SimCluster(Orders, tuning=paxos.Tuning(batch_bytes=1 << 16)) as world:
         world.run(story())
 
 
