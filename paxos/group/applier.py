@@ -231,7 +231,7 @@ class Applier(Receiver):
             self.machines.blame(instance, index, values[index])
         if self.marked is not None:
             self.marked.note_begun(instance)
-        self.machines.results.note_failure(instance)
+        self.machines.results.note_failure(instance, self.machines.results.tally.total)
         self.machines.complete_table(instance, ())  # an instance on the fast path has no records about the cluster
         self._engine.poke()  # the fast path brings no event, but the group must do its due work after a failure
         self._not_applied(instance, error, settled)

@@ -150,8 +150,7 @@ class Machines(Storage):
                 return step.wrap(results, self._machines)
             return [*results, [DONE]] if stamped else results
         except BaseException:
-            self.results.tally.total = total
-            self.results.note_failure(instance)
+            self.results.note_failure(instance, total)
             if self._failed_at is not None:
                 index = (step or Step.of(runs)).place(*self._failed_at)
                 self.blame(instance, index, [value for _, values in runs for value in values][index])

@@ -210,8 +210,9 @@ class Results:
         last = Checksums(self.first, end, NO_SAMPLE, self.tally.total if self.tally.known else None, None)
         return Check(self.first, self.revision, [], [each for each in (self.closed, last) if each and each.first < end])
 
-    def note_failure(self, instance: int) -> None:
-        """Call this if an instance has failed. The tally must have none of its results."""
+    def note_failure(self, instance: int, total: int) -> None:
+        """Call this if an instance has failed. ``total`` is that of the tally without the results of this instance."""
+        self.tally.total = total
         check = self.so_far(instance)
         self.before_failure = check if check is not None and check.checksums else None
 
