@@ -153,7 +153,7 @@ class Verdicts:
     def _present_round(self, first: int) -> _Round:
         if self._round is None:
             leads = self._leadership.leader_id == self._applier.state.node_id
-            self._round = _Round(first, self._engine.chosen(), leads)
+            self._round = _Round(first, max(self._engine.chosen(), self._results.tail_end), leads)
             self._background.later(AGAIN, partial(self._tick, first))
         return self._round
 
@@ -247,6 +247,8 @@ class Verdicts:
 
     def _answer_questions(self) -> None:
         applier, calls = self._applier, self._calls
+        if max(self._read, applier.applied + 1) < self._results.tail_end and not applier.stopped:
+            return  # after a crash, the log may not say yet that a verdict below the tail is chosen
         for node, question in list(self._questions.items()):
             if question.first >= calls.judged:  # else the sender will find the verdict in the log
                 own = self._own_answer(question)
@@ -261,7 +263,7 @@ class Verdicts:
         calls, results, end = self._calls, self._results, self._applier.applied + 1
         compared = results.tail is not None and results.tail.revision == results.revision
         if compared and calls.sure(end) <= question.first < results.tail_end:
-            # The last process has closed without a doubt. So unless the log has a verdict, the call had succeeded there.
+            # The last process has stored its tail without a doubt. So unless the log has a verdict, the call had succeeded there.
             return Failures(question.first, results.tail_end, results.tail_end, [], False, None, None)
         failures = [each[:2] for each in calls.open.values() if each.instance >= question.first]
         known = failures[MOST_FAILURES][0] if len(failures) > MOST_FAILURES else end

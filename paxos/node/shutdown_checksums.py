@@ -63,6 +63,11 @@ def _end(tail: Check | None) -> int:
     return 0 if tail is None else tail.checksums[-1].end
 
 
+def _unsure(group: Group) -> bool:
+    """A tail must have the verdict of each failed call below its end. Otherwise it would say that the call has succeeded."""
+    return group.applier.unproven() or bool(group.applier.failed_calls.open)
+
+
 class ShutdownChecksums:
     """The two files of a node, in ``files``. Use it on the applying thread only, except where a method says otherwise."""
 
@@ -104,7 +109,7 @@ class ShutdownChecksums:
     def _follow(self, group: Group, change: Change) -> None:
         if change is Change.DIVERGE:  # the results of this process must not keep the right code from starting
             tail = self.of(group.id)
-        elif change is Change.FAIL and not (group.state.differs or group.applier.unproven()):
+        elif change is Change.FAIL and not (group.state.differs or _unsure(group)):
             tail = max(self._next.get(group.id), group.applier.machines.results.before_failure, key=_end)
         else:
             return
@@ -126,7 +131,7 @@ class ShutdownChecksums:
             return
         applier = group.applier
         self.watched[group.id] = applier.applied
-        if not (applier.stopped or applier.unproven()) and applier.applied >= _end(self._next.get(group.id)):
+        if not (applier.stopped or _unsure(group)) and applier.applied >= _end(self._next.get(group.id)):
             self._set(group.id, tail := applier.machines.results.so_far(applier.applied + 1))
             self._unwritten |= tail is not None
             self._write_unless_paused()
@@ -172,7 +177,7 @@ class ShutdownChecksums:
         for id_, group in running.items():
             applier, end = group.applier, group.applied + 1
             results = applier.machines.results
-            if applier.applying or applier.stopped or applier.unproven() or _end(self._next.get(id_)) > end:
+            if applier.applying or applier.stopped or _unsure(group) or _end(self._next.get(id_)) > end:
                 continue  # the old checksums still count for the next replay
             self._next.pop(id_, None)
             if results.unrecorded and results.revision is not None:

@@ -274,10 +274,6 @@ def test_a_node_without_a_tail_is_compared_with_those_of_a_stopped_majority(
     c.play(story)
 
 
-class Broken(Bug, OSError):
-    """Stops its node."""
-
-
 class Deposits(paxos.Replicated):
     """No checksum of the code shows its settings."""
 
@@ -288,13 +284,17 @@ class Deposits(paxos.Replicated):
         self.total += amount if amount >= int(os.environ.get("LEAST", "0")) else 0  # paxos: allow
         return self.total
 
+    @paxos.command
+    def divide(self, by: int) -> None:
+        self.total //= by
+
     @paxos.query
     def balance(self) -> int:
         return self.total
 
     def wake_at(self) -> None:
         if self.total > int(os.environ.get("MOST", "1000")):  # paxos: allow
-            raise Broken  # the result of the failed instance is there already
+            raise Bug  # the result of the failed instance is there already
 
     def wake(self) -> None: ...
 
@@ -308,6 +308,10 @@ class ThreadDeposits(Deposits):
 def test_a_hidden_change_undoes_no_acknowledged_write(
     group: str, nodes: int, code: type[Deposits], end: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    class Strict(code):  # type: ignore[valid-type,misc]
+        stop_on_error = True
+
+    code = Strict
     c, ids = Checked(code, group=group, nodes=nodes, first=nodes), range(1, nodes + 1)
 
     async def story() -> None:
@@ -333,6 +337,27 @@ def test_a_hidden_change_undoes_no_acknowledged_write(
         await c.sleep(5)
         assert not c.stopped()
         assert await c.at(1).read(code.balance()) == (1103 if "failure" in end else 103)
+
+    c.play(story)
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+@pytest.mark.parametrize("code", [Deposits, ThreadDeposits])
+def test_checksums_after_a_failed_call_do_not_say_that_it_has_succeeded(nodes: int, code: Any) -> None:
+    c, ids = Checked(code, nodes=nodes, first=nodes), range(1, nodes + 1)
+
+    async def story() -> None:
+        await c.at(1).execute(code.deposit(1))
+        await c.sleep(1)
+        with pytest.raises(paxos.CommandFailed):
+            await c.at(1).execute(code.divide(0))
+        await c.sleep(0.03)  # no log says yet that the verdict is chosen
+        for node in ids:
+            await c.crash(node)
+        for node in reversed(ids):
+            await c.start(node)
+            await c.sleep(1)
+        assert [await c.at(node).read(code.balance()) for node in ids] == [1] * nodes
 
     c.play(story)
 

@@ -202,7 +202,7 @@ CAMPAIGN: Final[tuple[Mutant, ...]] = (
         "one-try-to-give-back",
         "liveness: a job stays hidden if its return meets a fault",
         "recipes/workers.py:_insist",
-        "await self._execute(call)",
+        "await self._execute_all(calls, self._timeout)",
         "return",
     ),
     _watch(
