@@ -180,6 +180,8 @@ class Program:
     def _file(self, name: str) -> File | None:
         if name == self._home.name:
             return self._home
+        if name not in sys.modules and (script := file_of("__main__")).name == name:
+            return script  # to import it would run it again
         return self._noted.get(name) or (file_of(name) if name in sys.modules else None)
 
     def _place(self, top: str) -> Path | None:

@@ -150,3 +150,11 @@ def test_code_without_source_counts_by_its_name() -> None:
 def test_a_client_does_not_load_the_analysis(project: Project) -> None:
     code = "import sys, paxos, mart.state; paxos.connect; assert 'paxos.machine.program' not in sys.modules"
     subprocess.run([sys.executable, "-c", code], check=True)
+
+
+def test_the_main_script_does_not_run_a_second_time(tmp_path: Path) -> None:
+    (tmp_path / "till.py").write_text(
+        "import paxos\nFEES = {}\nclass Till(paxos.Replicated):\n @paxos.command\n def fee(self) -> int: return FEES[1]"
+    )
+    (tmp_path / "main.py").write_text("import till, paxos.machine.source as s\nprint(__name__)\ns.source_of(till.Till)")
+    assert subprocess.check_output([sys.executable, tmp_path / "main.py"]) == b"__main__\n"
