@@ -8,16 +8,19 @@ import shutil
 from collections.abc import Callable, Coroutine
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 import paxos
+from banks import Bank, FeeBank
 from marks import proofs
 from nodes import DEADLINE, Cluster, book, run, until
 from paxos.calls import backup_stream
 from paxos.checkpoints import maker
 from paxos.checkpoints.manifest import Manifest
 from paxos.group.group import Group
+from paxos.machine.schema import CODE
 from paxos.offline import Recovery, make_cluster, restore
 from paxos.system import records as r
 from paxos.system import schemas
@@ -26,6 +29,7 @@ from paxos.system.group_table import GroupTable
 from paxos.system.machines import Machines
 from paxos.system.skip_list import SkipList
 from paxos.testing import SimCluster, simulate
+from releases import follows
 
 
 class Shop(paxos.Replicated):
@@ -44,45 +48,42 @@ class Shop(paxos.Replicated):
         return self.total
 
 
+@follows()
 class Careless(Shop):
-    """Has a new attribute, but no new version."""
+    """Has a new attribute, but no frozen copy."""
 
     note: str = ""
 
 
+@follows(Shop)
+class Lossy(paxos.Replicated):
+    """Has no place for the total."""
+
+    @paxos.command
+    def add(self, amount: int) -> int:
+        return amount
+
+
+@follows(Shop)
 class Second(Shop):
-    versions = (1, 2)
-    note: str = ""
-
-    def upgrade_from(self, old: Shop) -> None:
-        pass
+    comment: str = ""
 
 
+@follows(Shop)
 class OtherSecond(Shop):
-    versions = (1, 2)
     remark: str = ""
 
-    def upgrade_from(self, old: Shop) -> None:
-        pass
 
-
+@follows(Shop)
 class Renamed(paxos.Replicated):
     """In version 2, ``add`` is called ``put``."""
 
-    versions = (1, 2)
     total: int = 0
-
-    def upgrade_from(self, old: Shop) -> None:
-        pass
 
     @paxos.command
     def put(self, amount: int) -> int:
         self.total += amount
         return self.total
-
-
-class OnlyRenamed(Renamed):
-    versions = (2,)
 
 
 class Raw(paxos.StateMachine):
@@ -98,7 +99,7 @@ class Raw(paxos.StateMachine):
 
 def play(story: Callable[[SimCluster], Coroutine[Any, Any, None]], machine: Any = Shop, **options: Any) -> None:
     with SimCluster(machine, **options) as world:
-        world.cluster.may_raise += (paxos.SchemaDiffers,)
+        world.cluster.may_raise += (paxos.SchemaDiffers, paxos.UnknownVersion)
         world.run(story(world))
 
 
@@ -106,9 +107,11 @@ def opened(path: Path, machine: Any = Shop, **options: Any) -> paxos.SyncNode:
     return paxos.SyncNode.open(path, node_id=1, cluster=book(1), state_machine=machine, **options)
 
 
-async def assert_stopped(world: SimCluster, node: int, words: str, group: str = "") -> None:
+async def assert_stopped(
+    world: SimCluster, node: int, words: str, group: str = "", alarm: str = "unknown-version"
+) -> None:
     await world.sleep(5)
-    assert (await world.node(node).status()).alarms == {"schema-differs": 1}
+    assert (await world.node(node).status()).alarms == {alarm: 1}
 
     def handle() -> Any:
         return world.node(node).group(group) if group else world.node(node)
@@ -135,10 +138,8 @@ def test_other_code_is_refused_at_open_and_the_old_code_opens_again(tmp_path: Pa
             node.admin.checkpoint()
     if where == "checkpoint":
         (tmp_path / "checkpoints" / "schemas").write_bytes(b"damaged" * 10)
-    with pytest.raises(paxos.SchemaDiffers) as refusal:
-        opened(tmp_path, **code(Careless))
-    for words in ("Careless", "note", "`versions = (1, 2)`", "upgrade_from(self, old: CarelessV1)", "new directory"):
-        assert words in str(refusal.value)
+    with pytest.raises(paxos.SchemaDiffers, match=r"(?s)Lossy cannot follow version 1.*upgrade_from.*old.total"):
+        opened(tmp_path, **code(Lossy))
     with opened(tmp_path, **code(Shop)) as node:
         assert (node.group("a") if kind else node).execute(Shop.add(1), timeout=DEADLINE) == 2
         assert node.status().alarms == {}
@@ -149,8 +150,8 @@ def test_the_schema_survives_a_loss_of_power_after_the_first_write(seed: int) ->
     async def story(world: SimCluster) -> None:
         await world.node(1).propose(Shop.add(1))
         await world.crash(1, power=True)
-        with pytest.raises(paxos.SchemaDiffers, match="note"):
-            await world.deploy(1, Careless)
+        with pytest.raises(paxos.SchemaDiffers, match="old.total"):
+            await world.deploy(1, Lossy)
         assert await (await world.deploy(1, Shop)).execute(Shop.add(1)) == 2
 
     play(story, nodes=1, seed=seed)
@@ -185,8 +186,8 @@ def test_a_restored_or_recovered_cluster_keeps_its_schemas(tmp_path: Path, how: 
     else:
         with Recovery([tmp_path / "old"], copies=True) as recovery:
             make_cluster(recovery, tmp_path / "new", [1])
-    for machine, kind in ((Careless, Shop), (Shop, Careless)):
-        with pytest.raises(paxos.SchemaDiffers, match="note"):
+    for machine, kind in ((Lossy, Shop), (Shop, Lossy)):
+        with pytest.raises(paxos.SchemaDiffers, match="old.total"):
             opened(tmp_path / "new" / "1", machine, kinds={"shop": kind})
     with opened(tmp_path / "new" / "1", kinds={"shop": Shop}) as node:
         assert node.group("a").execute(Shop.add(1), timeout=DEADLINE) == 2
@@ -234,11 +235,11 @@ def test_a_backup_fails_if_its_groups_are_ahead_of_its_schemas(tmp_path: Path, m
 
 
 def test_the_copy_of_another_cluster_counts_for_nothing(tmp_path: Path) -> None:
-    for name, machine in (("one", Shop), ("two", Careless)):
+    for name, machine in (("one", Shop), ("two", Lossy)):
         with opened(tmp_path / name, machine) as node:
             node.execute(machine.add(1), timeout=DEADLINE)
     shutil.copy(tmp_path / "one/checkpoints/schemas", tmp_path / "two/checkpoints")
-    opened(tmp_path / "two", Careless).close()
+    opened(tmp_path / "two", Lossy).close()
 
 
 def test_a_schema_that_fits_into_no_value_is_refused_at_open(tmp_path: Path) -> None:
@@ -258,7 +259,9 @@ def test_a_new_cluster_with_two_schemas_applies_the_values_of_one(
         calls = [node.propose(Shop.add(1).data) for node in world.nodes]
         done = [not isinstance(each, Exception) for each in await asyncio.gather(*calls, return_exceptions=True)]
         await world.sleep(3)
-        stopped = ["schema-differs" in (await node.status()).alarms for node in world.nodes]
+        stopped = [
+            bool({"schema-differs", "unknown-version"} & {*(await node.status()).alarms}) for node in world.nodes
+        ]
         assert stopped in ([False, False, True], [True, True, False])
         assert done == [not each for each in stopped]
         for node in (1, 2, 3) if other is Careless else ():
@@ -281,7 +284,7 @@ def test_a_record_binds_only_right_after_what_its_proposer_has_seen() -> None:
     """Otherwise a typed node could bind a schema after values in bytes, and no code would fit the log."""
     machines, code = Machines({0: Raw()}, {}, SkipList(), table=GroupTable()), schemas.code_of({0: Shop()})
     machines.apply(0, [(0, [b"value"])])
-    machines.apply(1, [(r.SYSTEM, [r.Bind(0, code.checksums, code.texts).encode()])])
+    machines.apply(1, [(r.SYSTEM, [r.Bind(0, code.name, 1, code.schema).encode()])])
     assert not machines.agreed.schemas.bound
 
 
@@ -289,7 +292,7 @@ def test_typed_code_stops_at_a_value_without_a_schema() -> None:
     async def story(world: SimCluster) -> None:
         await world.node(1).execute(Shop.add(1).data)
         await world.deploy(3, Shop)
-        await assert_stopped(world, 3, "typed commands in this code")
+        await assert_stopped(world, 3, "typed commands in this code", alarm="schema-differs")
         assert world.machine(3).total == 0
         await world.node(1).execute(b"the others go on")
 
@@ -300,7 +303,7 @@ def test_a_node_cannot_give_a_first_group_to_a_cluster_that_has_only_kinds() -> 
     async def story(world: SimCluster) -> None:
         await world.node(1).create_group("a", kind="raw")
         await world.deploy(3, Shop)
-        await assert_stopped(world, 3, "typed commands in this code")
+        await assert_stopped(world, 3, "typed commands in this code", alarm="schema-differs")
         assert (await world.node(1).status()).alarms == {}
 
     play(story, None, kinds={"raw": Raw})
@@ -350,14 +353,14 @@ def test_a_version_comes_into_force_only_with_one_schema(kind: str) -> None:
         await world.node(1).create_group("a", kind="shop")
         for node, code in ((1, OtherSecond), (2, Second), (3, OtherSecond)):
             await deploy(world, node, code)
-        with pytest.raises(paxos.VersionRefused, match=r"schemas for version 2.*nodes \[1, 3\]. On node 2: .*note"):
+        with pytest.raises(paxos.VersionRefused, match=r"new code of.*nodes \[1, 3\]. On node 2: .*comment"):
             await world.node(2).admin.upgrade()
         await deploy(world, 3, Second)  # the schema can still be corrected
         await deploy(world, 1, Shop)
         await deploy(world, 1, Second)
         assert await world.node(1).admin.upgrade(kind=kind) == 2
         await world.sleep(1)
-        with pytest.raises(paxos.SchemaDiffers, match=r"OtherSecond differs.*version 2.*remark"):
+        with pytest.raises(paxos.SchemaDiffers, match=r"OtherSecond cannot follow version 2.*comment"):
             await deploy(world, 1, OtherSecond)
 
     play(story, kinds={"shop": Shop}, auto_upgrade=True)
@@ -398,19 +401,17 @@ def test_a_node_that_has_missed_the_upgrade_stops_when_it_hears_of_the_schema(fe
     play(story, tuning=paxos.Tuning(checkpoint_instances=10))
 
 
-@pytest.mark.parametrize("code", [Renamed, OnlyRenamed])
-def test_a_command_that_comes_too_late_leaves_its_key_unused(code: type[Renamed]) -> None:
+def test_a_command_that_comes_too_late_leaves_its_key_unused() -> None:
     async def story(world: SimCluster) -> None:
         assert await world.node(1).execute(Shop.add(1), key="old") == 1
         await world.deploy(1, Renamed)
         await world.node(1).admin.upgrade()
         await world.node(1).admin.checkpoint()
-        node = await world.deploy(1, code)
+        node = await world.deploy(1)
         with pytest.raises(paxos.VersionRefused):
             await node.execute(Shop.add(1).data, key="late")
         assert await node.execute(Renamed.put(5), key="late") == 6
-        if code is Renamed:
-            assert await node.execute(Shop.add(1), key="old") == 1, "an earlier outcome counts"
+        assert await node.execute(Shop.add(1), key="old") == 1, "an earlier outcome counts"
 
     play(story, nodes=1)
 
@@ -442,42 +443,22 @@ def test_calls_during_an_upgrade_are_applied_once_or_leave_their_keys_unused(see
     play(story, seed=seed)
 
 
-def row(node: int, *texts: str, low: int = 1) -> r.Knows:
-    """Returns the row of code for the kind "k" that has one text for each version from ``low`` on."""
-    known = dict(enumerate(texts, low))
-    return r.Knows(node, "i", {"k": (low, max(known))}, {"k": known}, {each: {0: {"place": each}} for each in texts})
+def row(code: str, *copies: str, span: tuple[int, int] = (1, 1)) -> r.Knows:
+    """Returns the row of node 1, which has this code for the kind "k"."""
+    return r.Knows(1, "i", {"k": span}, {"k": code}, [*copies], {code: {0: {CODE: code}}})
 
 
-def agreed_with(*rows: r.Knows) -> Agreed:
+def test_old_schemas_are_kept_within_bounds_or_while_a_member_has_their_code() -> None:
     agreed = Agreed({}, {}, first=True)
-    agreed.change(row(1, "a"))
+    agreed.change(row("1"))
     agreed.begin_kind("k", [(1, "i")], [], 1)
-    for each in rows:
-        agreed.change(each)
-    agreed.change(r.Raise([(each.node, "i") for each in rows]))
-    return agreed
-
-
-def test_a_jump_binds_the_versions_between() -> None:
-    assert agreed_with(row(1, *"abc"), row(2, *"abc")).schemas.bound == {"k": {1: "a", 2: "b", 3: "c"}}
-    refused = agreed_with(row(1, *"abc"), row(2, *"axc"))
-    assert (refused.version_of("k"), refused.schemas.bound) == (1, {"k": {1: "a"}})
-
-
-def test_the_schema_that_all_members_fit_is_bound(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(schemas, "differences", lambda stored, own: [] if stored["place"] == "loose" else ["other"])
-    assert agreed_with(row(1, "a", "strict"), row(2, "a", "loose")).schemas.bound["k"][2] == "loose"
-
-
-def test_old_schemas_are_kept_within_bounds() -> None:
-    agreed = agreed_with(row(1, "a"))
     for version in range(2, 100):
-        agreed.change(row(1, "old", "withdrawn", low=version - 1))
-        agreed.change(row(1, "old", str(version), low=version - 1))
+        agreed.change(row("withdrawn"))
+        agreed.change(row(str(version), "7"))
         agreed.change(r.Raise([(1, "i")]))
-    assert list(agreed.schemas.bound["k"]) == list(range(100 - schemas.RETAINED, 100))
+    assert list(agreed.schemas.bound["k"]) == [7, *range(100 - schemas.RETAINED, 100)]
     assert len(agreed.schemas.texts) == schemas.RETAINED + 1
-    assert "has forgotten" in str(agreed.schemas.refusal("k", schemas.code_of({0: Shop()})))
+    assert "has forgotten" in agreed.schemas.changes("k", 1, schemas.code_of({0: Shop()}))
 
 
 # -- kinds
@@ -525,9 +506,9 @@ def test_a_kind_gets_its_first_group_only_with_one_schema() -> None:
 
 def test_a_kind_begins_with_a_schema_although_a_member_without_a_row_holds_its_version_back() -> None:
     agreed = Agreed({}, {}, first=True)
-    agreed.change(row(1, "b", "c", low=2))
+    agreed.change(row("b", span=(2, 3)))
     agreed.begin_kind("k", [(1, "i"), (2, "new disk")], [], 1)
-    assert (agreed.version_of("k"), agreed.schemas.bound) == (2, {"k": {2: "b"}})
+    assert agreed.schemas.bound == {"k": {1: schemas.Version("b", 2)}}
 
 
 @pytest.mark.proof
@@ -595,7 +576,7 @@ def test_a_group_that_is_ahead_of_the_first_group_waits_for_the_schema(
             assert (status.chosen, status.version, status.alarms) == ((await group.status()).chosen, 1, {})
             assert world.machine(3, group="a").total == 0
         monkeypatch.undo()
-        world.node(3)._runtime.cluster.versions._schemas.follow(True)
+        world.node(3)._runtime.cluster.versions.schemas.follow(True)
         if code is Second:
             assert await world.node(3).group("a").execute(Shop.add(1)) == total + 1
         else:
@@ -616,13 +597,13 @@ def test_a_learner_with_another_schema_gets_no_vote(tmp_path: Path, kind: str) -
     async def story(c: Cluster) -> None:
         if kind:
             await c.nodes[1].create_group("a", kind=kind, timeout=DEADLINE)
-        for node, shop in ((2, Careless), (3, Shop)):
+        for node, shop in ((2, Careless), (3, Second)):
             await c.nodes[1].admin.add(node, c.address(node), timeout=DEADLINE)
             await c.start(node, **code(shop))
             await until(
-                lambda: "schema-differs" in c.nodes[2].status().result().alarms, "node 2 has caught up, and stops"
+                lambda: "unknown-version" in c.nodes[2].status().result().alarms, "node 2 has caught up, and stops"
             )
-        await until(lambda: 3 in c.nodes[1].members().result().voters, "the later node votes")
+        await until(lambda: 3 in c.nodes[1].members().result().voters, "the node with a frozen copy votes")
         assert 2 not in (await c.nodes[1].members()).voters
         await c.stop(2)
         await c.start(2, **code(Shop))
@@ -650,3 +631,34 @@ def test_a_mirror_with_another_schema_makes_no_checkpoint(
     assert "the schema of Careless has changed" in caplog.text
     with opened(tmp_path) as node:
         assert node.read(Shop.get(), timeout=DEADLINE) == 1
+
+
+@pytest.mark.processes
+@pytest.mark.parametrize("kind", [*proofs(""), "bank"])
+def test_a_mirror_replays_each_value_with_the_code_that_was_in_force(
+    tmp_path: Path, kind: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def code(bank: type) -> dict[str, Any]:
+        return {"machine": None, "kinds": {kind: bank}} if kind else {"machine": bank}
+
+    with opened(tmp_path, **code(Bank)) as node:
+        (node.create_group("a", kind=kind, timeout=DEADLINE) if kind else node).execute(
+            Bank.deposit(10), timeout=DEADLINE
+        )
+    monkeypatch.setattr(maker, "SMALL_IN_MEMORY", 0)
+    monkeypatch.setattr("paxos.cluster.deployment.CHECKPOINTS", 0)
+    monkeypatch.setattr(
+        "paxos.checkpoints.checkpoint.CheckpointWriter.commit", Mock(side_effect=OSError("only mirrors"))
+    )
+    with opened(tmp_path, **code(FeeBank)) as node:
+        bank = node.group("a") if kind else node
+        assert bank.execute(Bank.deposit(10), timeout=DEADLINE) == 20
+        bank.admin.checkpoint()  # the frozen copy restores, applies and writes
+        assert bank.execute(Bank.deposit(10), timeout=DEADLINE) == 30
+        node.admin.upgrade(timeout=DEADLINE)
+        assert bank.execute(Bank.deposit(10), timeout=DEADLINE) == 39
+        bank.admin.checkpoint()  # this mirror also converts the state
+        assert node.status().alarms == {}
+    with opened(tmp_path, **code(FeeBank)) as node:
+        bank = node.group("a") if kind else node
+        assert bank.execute_many([FeeBank.collect(), FeeBank.deposit(1)], timeout=DEADLINE) == [1, 39]

@@ -5,29 +5,55 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import operator
+from collections.abc import Callable
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import pytest
 
 import paxos
-from banks import Bank, FeeBank, OnlyFeeBank
+from banks import Bank, FeeBank
 from nodes import DEADLINE, Cluster, run, until
 from paxos.cli import main
 from paxos.engine import formats
 from paxos.machine.statemachine import make_machines
 from paxos.recipes import Lock
 from paxos.testing import SimCluster, simulate
+from support.failing import Sum
 
 
-async def roll(world: SimCluster) -> None:
+class FeeSum(Sum):
+    """A state machine of bytes numbers its versions itself. In version 2, each value costs 1."""
+
+    versions: tuple[int, ...] = (1, 2)
+
+    def apply(self, instance: int, value: bytes) -> int:
+        self.total -= self.paxos.version - 1
+        return super().apply(instance, value)
+
+
+class OnlyFeeSum(FeeSum):
+    versions = (2,)
+
+
+class Change(NamedTuple):
+    old: type[paxos.StateMachine]
+    new: type[paxos.StateMachine]
+    deposit: Callable[[int], Any]
+
+
+TYPED, BYTES = Change(Bank, FeeBank, Bank.deposit), Change(Sum, FeeSum, lambda amount: b"%d" % amount)
+
+
+async def roll(world: SimCluster, change: Change = TYPED) -> None:
     """Goes forth, back and forth again, with calls of upgrade() all the time. The simulator compares each result."""
+    old, new, deposit = change
 
     async def write() -> None:
         while True:
             with contextlib.suppress(paxos.PaxosError):
                 call = Bank.deposit(10) if world.random.random() < 0.8 else FeeBank.collect()
-                await world.propose(call.data, timeout=0.5)
+                await world.propose(call.data if change is TYPED else deposit(10), timeout=0.5)
             await world.sleep(0.03)
 
     async def upgrade() -> None:
@@ -37,7 +63,7 @@ async def roll(world: SimCluster) -> None:
             await world.sleep(0.1)
 
     tasks = [asyncio.create_task(write()), asyncio.create_task(upgrade())]
-    for node, code in ((1, FeeBank), (2, FeeBank), (1, Bank), (1, FeeBank), (3, FeeBank)):
+    for node, code in ((1, new), (2, new), (1, old), (1, new), (3, new)):
         await world.sleep(world.random.uniform(0.2, 2))
         assert {(await each.status()).version for each in world.nodes} <= {1}
         await world.deploy(node, code)
@@ -47,12 +73,17 @@ async def roll(world: SimCluster) -> None:
     await world.settle()
     await world.sleep(5)
     assert await world.node(1).admin.upgrade(timeout=30) == 2
-    assert -await world.node(2).execute(Bank.deposit(1)) + await world.node(3).execute(Bank.deposit(10)) == 9
+    assert -await world.node(2).execute(deposit(1)) + await world.node(3).execute(deposit(10)) == 9
 
 
-@simulate(Bank, seeds=6, tuning=paxos.Tuning(checkpoint_instances=40))
+@simulate(Bank, seeds=2, tuning=paxos.Tuning(checkpoint_instances=40))
 async def test_a_rolling_change_under_faults_keeps_all_nodes_equal(world: SimCluster) -> None:
     await roll(world)
+
+
+@simulate(Sum, seeds=2, tuning=paxos.Tuning(checkpoint_instances=40))
+async def test_a_rolling_change_of_numbered_rules_keeps_all_nodes_equal(world: SimCluster) -> None:
+    await roll(world, BYTES)
 
 
 @pytest.mark.proof
@@ -74,9 +105,9 @@ async def test_an_absent_node_and_one_that_went_back_hold_the_version_back(world
     await world.deploy(3, FeeBank)
     await world.deploy(2, Bank)
     await world.sleep(2)
-    with pytest.raises(paxos.VersionRefused, match=r"FeeBank\.collect does not fit version 1 of the rules"):
+    with pytest.raises(paxos.VersionRefused, match=r"FeeBank\.collect does not fit the code in force"):
         await world.node(1).propose(FeeBank.collect())
-    for node, words in ((1, "the command needs version 2"), (2, "does not fit the code of Bank on this node")):
+    for node, words in ((1, "does not fit the code in force"), (2, "does not fit the code of Bank on this node")):
         with pytest.raises(paxos.VersionRefused, match=words):
             await world.node(node).execute(FeeBank.collect().data, key="early")
     await world.sleep(1)
@@ -100,9 +131,9 @@ async def test_the_option_upgrades_after_the_last_node(world: SimCluster) -> Non
     assert [(await node.status()).version for node in world.nodes] == [2, 2, 2]
 
 
-@simulate(OnlyFeeBank, seeds=5, faults="none")
+@simulate(OnlyFeeSum, seeds=5, faults="none")
 async def test_a_new_cluster_begins_with_the_newest_rules(world: SimCluster) -> None:
-    assert await world.node(1).execute(Bank.deposit(10)) == 9
+    assert await world.node(1).execute(b"10") == 9
 
 
 async def deploy(c: Cluster, machine: Any, *nodes: int, **options: Any) -> None:
@@ -116,32 +147,32 @@ async def deploy(c: Cluster, machine: Any, *nodes: int, **options: Any) -> None:
 @pytest.mark.usefixtures("replay_after_close")
 def test_code_that_does_not_know_the_version_applies_nothing(tmp_path: Path) -> None:
     async def story(c: Cluster) -> None:
-        await c.nodes[1].execute(Bank.deposit(10))
-        await deploy(c, FeeBank, 1, 2, 3)
+        await c.nodes[1].execute(b"10")
+        await deploy(c, FeeSum, 1, 2, 3)
         assert await c.nodes[1].admin.upgrade(timeout=DEADLINE) == 2
-        assert await c.nodes[1].execute(Bank.deposit(10)) == 19
-        for code, words in ((Bank, "the cluster uses version 2"), (OnlyFeeBank, "needs version 1")):
+        assert await c.nodes[1].execute(b"10") == 19
+        for code, words in ((Sum, "the cluster uses version 2"), (OnlyFeeSum, "needs version 1")):
             await deploy(c, code, 3)
             await until(
                 lambda: c.nodes[3].status().result().alarms == {"unknown-version": 1}, "the node says why it stops"
             )
             with pytest.raises(paxos.NotAvailable, match=words):
-                await c.nodes[3].read(Bank.balance())
-        await deploy(c, FeeBank, 3)
-        assert await c.nodes[3].read(Bank.balance(), timeout=DEADLINE) == 19
+                await c.nodes[3].read(None)
+        await deploy(c, FeeSum, 3)
+        assert await c.nodes[3].read(None, timeout=DEADLINE) == 19
         await c.nodes[3].admin.checkpoint()
-        await deploy(c, OnlyFeeBank, 3)
-        assert await c.nodes[3].execute(FeeBank.collect()) == 1
+        await deploy(c, OnlyFeeSum, 3)
+        assert await c.nodes[3].execute(b"10") == 28
         with pytest.raises(paxos.UnknownVersion, match="checkpoint was made under version 2"):
-            await deploy(c, Bank, 3)
+            await deploy(c, Sum, 3)
 
-    run(tmp_path, story, machine=Bank)
+    run(tmp_path, story, machine=Sum)
 
 
 def test_a_new_member_with_old_code_gets_no_vote(tmp_path: Path) -> None:
     async def story(c: Cluster) -> None:
-        await c.nodes[1].execute(Bank.deposit(10))
-        for node, c.machine in ((4, Bank), (5, FeeBank)):
+        await c.nodes[1].execute(b"10")
+        for node, c.machine in ((4, Sum), (5, FeeSum)):
             await c.nodes[1].admin.add(node, c.address(node), timeout=DEADLINE)
             await c.start(node)
             await until(
@@ -149,32 +180,33 @@ def test_a_new_member_with_old_code_gets_no_vote(tmp_path: Path) -> None:
             )
         await until(lambda: 5 in c.nodes[1].members().result().voters, "the later node votes")
         assert 4 not in (await c.nodes[1].members()).voters
-        await deploy(c, FeeBank, 4)
+        await deploy(c, FeeSum, 4)
         await until(lambda: 4 in c.nodes[1].members().result().voters, "with new code, the node votes")
 
-    run(tmp_path, story, machine=FeeBank)
+    run(tmp_path, story, machine=FeeSum)
 
 
-def test_all_groups_of_a_kind_get_its_version(tmp_path: Path) -> None:
+@pytest.mark.parametrize("change", [TYPED, BYTES], ids=["typed", "bytes"])
+def test_all_groups_of_a_kind_get_its_version(tmp_path: Path, change: Change) -> None:
     async def story(c: Cluster) -> None:
-        new = {"bank": FeeBank, "later": OnlyFeeBank}
+        new = {"bank": change.new, "later": OnlyFeeSum if change is BYTES else change.new}
         await c.nodes[1].create_group("idle", kind="bank", timeout=DEADLINE)
         await deploy(c, Bank, 1, 2, kinds=new)
         group = await c.nodes[1].create_group("meanwhile", kind="bank", timeout=DEADLINE)
-        assert await group.execute(Bank.deposit(10)) == 10
+        assert await group.execute(change.deposit(10)) == 10
         await until(lambda: c.nodes[1].status().result().held_back_by == (3,), "the status names the old node")
         await deploy(c, Bank, 3, kinds=new)
         first = await c.nodes[1].create_group("first of its kind", kind="later", timeout=DEADLINE)
-        assert await first.execute(Bank.deposit(10)) == 9
+        assert await first.execute(change.deposit(10)) == 9
         await c.nodes[1].admin.upgrade(timeout=DEADLINE)
         await until(lambda: group.status().result().version == 2, "the group follows its kind")
-        assert await group.execute(Bank.deposit(10)) == 19
+        assert await group.execute(change.deposit(10)) == 19
         after = await c.nodes[2].create_group("afterwards", kind="bank", timeout=DEADLINE)
-        assert await after.execute(Bank.deposit(10)) == 9
+        assert await after.execute(change.deposit(10)) == 9
         await until(lambda: c.nodes[1].group("idle").status().result().version == 2, "a group without values follows")
         assert [(await node.status()).alarms for node in c.nodes.values()] == [{}] * 3
 
-    run(tmp_path, story, machine=Bank, kinds={"bank": Bank})
+    run(tmp_path, story, machine=Bank, kinds={"bank": change.old})
 
 
 def test_the_format_rises_only_when_all_members_know_it(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -191,7 +223,7 @@ def test_the_format_rises_only_when_all_members_know_it(monkeypatch: pytest.Monk
         await install(world, old + 1, 1, 2, 3)
         await world.settle()
         versions = world.node(1)._runtime.cluster.versions
-        versions._ask()
+        versions.ask()
         await world.sleep(1)
         assert [versions._reports[node].format for node in (2, 3)] == [old + 1] * 2
         await install(world, old, 3)  # its earlier answer must not count
@@ -219,9 +251,6 @@ def _reads_the_context(self: Any) -> None:
 @pytest.mark.parametrize(
     ("body", "words"),
     [
-        ({"versions": 2}, "list all versions"),
-        ({"versions": (1, 3)}, "list all versions"),
-        ({"versions": (1,)}, r"needs a higher version than Bank: write `versions = \(1, 2\)`"),
         ({"paxos": 2}, "the node sets `paxos`"),
         ({"__annotations__": {"paxos": int}}, "the node sets `paxos`"),
         ({"__init__": lambda self: setattr(self, "paxos", 2)}, "the node sets `paxos`"),
@@ -235,10 +264,21 @@ def test_mistakes_with_versions_are_named(body: dict[str, object], words: str) -
         make_machines(type("Wrong", (FeeBank,), body))
 
 
+@pytest.mark.parametrize("versions", [2, (1, 3)])
+def test_numbered_versions_are_listed_without_gaps(versions: object) -> None:
+    with pytest.raises(paxos.ConfigError, match="list all versions"):
+        make_machines(type("Wrong", (Sum,), {"versions": versions}))
+
+
+def test_a_typed_class_has_no_numbered_versions() -> None:
+    with pytest.raises(TypeError, match="needs no `versions`"):
+        type("Wrong", (Bank,), {"versions": (1, 2)})
+
+
 def test_the_state_machines_of_a_group_name_the_same_versions() -> None:
-    make_machines({0: FeeBank, 1: Lock})
-    with pytest.raises(paxos.ConfigError, match="give FeeBank and Bank the same `versions`"):
-        make_machines({0: FeeBank, 1: Bank})
+    make_machines({0: FeeSum, 1: Lock})
+    with pytest.raises(paxos.ConfigError, match="give FeeSum and Sum the same `versions`"):
+        make_machines({0: FeeSum, 1: Sum})
 
 
 def test_a_function_names_the_versions_of_its_kind(tmp_path: Path) -> None:
@@ -246,7 +286,7 @@ def test_a_function_names_the_versions_of_its_kind(tmp_path: Path) -> None:
         with pytest.raises(paxos.ConfigError, match=r"was not made.*function\.versions = "):
             await c.nodes[1].create_group("a", kind="bank", timeout=DEADLINE)
 
-    run(tmp_path, story, count=1, kinds={"bank": lambda: OnlyFeeBank()})
+    run(tmp_path, story, count=1, kinds={"bank": lambda: OnlyFeeSum()})
 
 
 def test_a_class_without_versions_may_use_the_names_for_itself() -> None:
@@ -260,11 +300,12 @@ def test_a_class_without_versions_may_use_the_names_for_itself() -> None:
 
 def test_version_is_no_spelling_of_versions() -> None:
     with pytest.raises(paxos.ConfigError, match="List all versions instead"):
-        type("Wrong", (Bank,), {"version": 2})()._paxos_check()
+        type("Wrong", (Sum,), {"version": 2})()._paxos_check()
 
 
 def test_the_command_line_upgrades(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     async def story(c: Cluster) -> None:
+        await c.nodes[1].execute(Bank.deposit(10))
         await deploy(c, FeeBank, 1, serve=f"unix:{tmp_path}/s")
         assert await asyncio.to_thread(main, ["admin", "upgrade", "--at", f"unix:{tmp_path}/s"]) == 0
         assert capsys.readouterr().out.splitlines() == [

@@ -19,6 +19,7 @@ from paxos.node.overview import Overview, take_overview
 from paxos.node.runtime import NodeRuntime
 from paxos.tasks.messages import MOST_FACTS, AlarmFact, AskFacts, encode
 from paxos.testing import SimCluster, simulate
+from support.failing import knowing
 
 
 class Quiet(paxos.StateMachine):
@@ -264,15 +265,18 @@ async def test_each_node_says_what_a_new_version_waits_for(sim: SimCluster) -> N
     await sim.node(1).execute(Bank.deposit(10))
     assert await waiting() == []
     await sim.deploy(1, FeeBank)
-    assert await waiting() == ["a new version of the first group needs the new code on nodes 2, 3"]
+    assert await waiting() == [
+        "the new version of the first group is not in force: it needs the new code on the nodes 2 and 3"
+    ]
     await sim.deploy(2, FeeBank)
     await sim.deploy(3, OtherFeeBank)
     assert await waiting() == [
-        "the nodes have different schemas for a new version of the first group: give all the same code"
+        "the new version of the first group is not in force: the nodes have different new code. Give all the same"
     ]
     await sim.deploy(3, FeeBank)
     assert await waiting() == [
-        "all members know version 2 of the first group: `paxos admin upgrade` puts it in force for good"
+        "the new version of the first group is not in force: all members have it, and "
+        "`paxos admin upgrade` puts it in force for good"
     ]
     await sim.node(1).admin.upgrade()
     assert await waiting() == []
@@ -280,7 +284,7 @@ async def test_each_node_says_what_a_new_version_waits_for(sim: SimCluster) -> N
 
 def test_a_member_that_has_not_reported_its_code_is_no_upgrade() -> None:
     async def run() -> None:
-        await sim.node(1).execute(Bank.deposit(10))
+        await sim.node(1).execute(b"10")
         await sim.sleep(3)
         agreed = runtime(sim, 2).first.agreed
         assert agreed.in_force == 2
@@ -288,7 +292,7 @@ def test_a_member_that_has_not_reported_its_code_is_no_upgrade() -> None:
             del agreed.rows[3]  # as for a new member
             assert list(runtime(sim, 2).cluster.versions.waits_for([])) == []
 
-    with SimCluster(FeeBank, seed=1) as sim:
+    with SimCluster(knowing(1, 2), seed=1) as sim:
         sim.run(run())
 
 
@@ -298,4 +302,6 @@ async def test_only_a_kind_with_groups_waits_for_an_upgrade(sim: SimCluster) -> 
     await sim.node(1).create_group("a", kind="used")
     await sim.deploy(1, Quiet, kinds={"used": FeeBank, "unused": FeeBank})
     await sim.sleep(3)
-    assert (await look(sim)).waiting == ["a new version of kind 'used' needs the new code on nodes 2, 3"]
+    assert (await look(sim)).waiting == [
+        "the new version of kind 'used' is not in force: it needs the new code on the nodes 2 and 3"
+    ]

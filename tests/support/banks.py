@@ -1,4 +1,4 @@
-"""Three releases of one state machine, for tests of versions."""
+"""Two releases of one state machine, for tests of versions."""
 
 from __future__ import annotations
 
@@ -42,8 +42,3 @@ class FeeBank(Bank):
     def collect(self) -> int:
         fees, self.fees = self.fees, 0
         return fees
-
-
-@follows()
-class OnlyFeeBank(FeeBank):
-    """The same code, after its frozen copy was pruned."""

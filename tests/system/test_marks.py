@@ -196,14 +196,9 @@ def test_mistakes_are_refused_at_once() -> None:
         def last_applied(self) -> int:
             return -1
 
-    class Moved(Notes):
-        versions = (1, 2)
-
-        def upgrade_from(self, old: InMemory) -> None: ...
-
     for kind, words in [
         (Half, r"has open_files\(\) but no close_files"), (Both, "Remove last_applied"), (NoSnapshot, r"Define snapshot\(\)"),
-        (Emits, r"marks\(\) in its place"), (Moved, "between memory and disk"),
+        (Emits, r"marks\(\) in its place"),
     ]:  # fmt: skip
         with pytest.raises(paxos.ConfigError, match=words):
             kind()._paxos_check()
@@ -639,9 +634,7 @@ def test_several_state_machines_lose_different_instances(monkeypatch: pytest.Mon
     simulate(story, {0: Notes, 1: InMemory, 2: MoreNotes}, seed=seed)
 
 
-class NotesV2(Notes):
-    versions = (1, 2)
-
+class NewNotes(Notes):
     def upgrade_from(self, old: Notes) -> None:
         self.db.execute("insert into rows values ('upgraded')")
         self.db.execute("alter table rows rename column value to text")
@@ -659,16 +652,26 @@ class NotesV2(Notes):
 def test_an_upgrade_converts_the_files_once() -> None:
     async def story(sim: SimCluster) -> None:
         await sim.execute(Notes.add("a"))
-        node = await sim.deploy(1, NotesV2)
-        assert await node.execute(NotesV2.add("b"), timeout=WAIT) == 2
+        node = await sim.deploy(1, NewNotes)
+        assert await node.execute(NewNotes.add("b"), timeout=WAIT) == 2
         assert await node.admin.upgrade(timeout=WAIT) == 2
         for damage in ("", "", "commit_instance"):
             sim.machine(1).damage = damage
-            assert await sim.node(1).execute(NotesV2.count(), timeout=WAIT) == 3
+            assert await sim.node(1).execute(NewNotes.count(), timeout=WAIT) == 3
             assert side(sim, 1).applier.machines.system.events.end == 3
             await (await sim.deploy(1)).wait_ready(WAIT)
 
     simulate(story, Notes, nodes=1)
+
+
+@pytest.mark.parametrize(("old", "new"), [(InMemory, Notes), (Notes, InMemory)])
+def test_no_upgrade_moves_a_state_between_memory_and_disk(old: type, new: type) -> None:
+    async def story(sim: SimCluster) -> None:
+        await sim.execute(Notes.add("a") if old is Notes else InMemory.note())
+        with pytest.raises(paxos.SchemaDiffers, match="Make a group of a new kind"):
+            await sim.deploy(1, new)
+
+    simulate(story, old, nodes=1)
 
 
 # -- a damaged state

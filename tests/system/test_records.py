@@ -32,10 +32,11 @@ WRITTEN: list[tuple[r.Record, bytes]] = [
         "01120000", "01000000", "02000000", "03000000", "04000000", "0500000000000000", "0600000000000000", "76")),
     (r.ValuePart(1, 2, 3, b"v"), fixed("01050000", "01000000", "0200000000000000", "03000000", "76")),
     (r.JoinParts(1, 2, 3, 4, b"v"), fixed("01060000", "01000000", "0200000000000000", "03000000", "04000000", "76")),
-    (r.Knows(1, "ab", {"": (1, 2)}, {"": {2: "c"}}, {"c": {0: {"p": "t"}}}), tagged(
-        '{"type":"Knows","node":1,"incarnation":"ab","spans":{"":[1,2]},"schemas":{"":{"2":"c"}},"texts":{"c":{"0":{"p":"t"}}}}')),
-    (r.Bind(3, {1: "c"}, {"c": {0: {"p": "t"}}}), tagged(
-        '{"type":"Bind","instance":3,"schemas":{"1":"c"},"texts":{"c":{"0":{"p":"t"}}}}')),
+    (r.Knows(1, "ab", {"": (1, 2)}, {"": "c"}, ["d"], {"c": {0: {"p": "t"}}}), tagged(
+        '{"type":"Knows","node":1,"incarnation":"ab","spans":{"":[1,2]},"codes":{"":"c"},"copies":["d"],'
+        '"texts":{"c":{"0":{"p":"t"}}}}')),
+    (r.Bind(3, "c", 1, {0: {"p": "t"}}), tagged(
+        '{"type":"Bind","instance":3,"code":"c","number":1,"schema":{"0":{"p":"t"}}}')),
     (r.Raise([(1, "ab")], 3), tagged('{"type":"Raise","members":[[1,"ab"]],"format":3,"kind":null}')),
     (r.Lifetime(5), tagged('{"type":"Lifetime","ns":5}')),
     (r.Skip(1, 2, "0000abcd"), tagged('{"type":"Skip","instance":1,"index":2,"checksum":"0000abcd"}')),
