@@ -54,7 +54,11 @@ class Deployment:
 
     def tend(self) -> None:
         """Call this every second."""
-        if self._versions.lacking() and (self._without_code is None or self._without_code.done()) and not self.refusal:
+        if self.refusal is not None:
+            # Each time, because a group may be new, or may have gone on from a fetched checkpoint.
+            for kind in self._versions.lacking():
+                self._versions.schemas.stop(kind, self.refusal)
+        elif self._versions.lacking() and (self._without_code is None or self._without_code.done()):
             self._without_code = self._tasks.start(self._get_code_in_force())
         if not self._versions.starting:
             self._tell_why_not_in_force()
@@ -92,8 +96,6 @@ class Deployment:
                 self.opening = self.opening and not self._has_waited(begun)
         except (UnknownVersion, VersionRefused) as error:
             self.refusal = error
-            for kind in () if self.opening else versions.lacking():
-                versions.schemas.stop(kind, error)
         finally:
             self.opening = False
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import io
 import struct
 import sys
@@ -191,10 +192,14 @@ class Replicated(StateMachine):
         return _running_of(machine).apply(self, machine, values)
 
     def _paxos_refuse(self, value: bytes) -> None:
-        """Raises an error if neither this class nor the class in force takes a value."""
+        """Raises an error if neither this class nor a frozen copy takes a value."""
         if (error := _misfit(rules_of(type(self)), value)) is None:
             return
         if (in_force := serving(self).commands_of) is not None and _misfit(rules_of(in_force), value) is None:
+            return
+        # A caller may repeat a key from before the upgrade, and must then get its outcome.
+        with contextlib.suppress(InvalidValue, ConfigError):
+            Command.decode(type(self), value)
             return
         name = type(self).__name__
         if isinstance(error, Unknown):

@@ -31,10 +31,6 @@ class Account(paxos.Replicated):
         return self.total
 
 
-class Versioned(Account):
-    versions = (1, 2)
-
-
 class Sim(SimCluster):
     """The ``first`` nodes form the cluster. The others are down until the test starts them."""
 
@@ -458,9 +454,9 @@ async def test_groups_are_made_while_a_replacement_waits(sim: Sim, earlier_group
     await sim.until(lambda: sim.node(1).members().result().ids == sim.voters("all") == sim.voters("shop") == (1, 2, 4))
 
 
-@simulated(3, 5, Versioned)
+@simulated(3, 5)
 async def test_a_dead_learner_does_not_keep_another_from_its_vote(sim: Sim) -> None:
-    """With versions, the engine promotes only one learner at a time. The first one has reported its code, and has died."""
+    """With typed code, the engine promotes only one learner at a time. The first one has reported its code, and has died."""
     await sim.node(1).admin.add(4, "node4:7101", observer=True)
     await sim.start(4)
     await sim.until(lambda: 4 in sim.cluster.replicas[0].groups.first.agreed.rows)

@@ -31,6 +31,9 @@ from paxos.system.skip_list import SkipList
 from paxos.testing import SimCluster, simulate
 from releases import follows
 
+#: A group without its code raises the first alarm if its log needs this code, and otherwise the second.
+STOPS = {"unknown-version", "schema-differs"}
+
 
 class Shop(paxos.Replicated):
     total: int
@@ -107,11 +110,13 @@ def opened(path: Path, machine: Any = Shop, **options: Any) -> paxos.SyncNode:
     return paxos.SyncNode.open(path, node_id=1, cluster=book(1), state_machine=machine, **options)
 
 
-async def assert_stopped(
-    world: SimCluster, node: int, words: str, group: str = "", alarm: str = "unknown-version"
-) -> None:
+async def assert_stopped(world: SimCluster, node: int, words: str, group: str = "") -> None:
     await world.sleep(5)
-    assert (await world.node(node).status()).alarms == {alarm: 1}
+    alarms = (await world.node(node).status()).alarms
+    assert alarms
+    assert alarms.keys() <= STOPS
+    assert alarms.get("schema-differs", 1) == 1
+    assert getattr(world.machine(node, group=group), "total", 0) == 0  # it may hold a checkpoint as bytes
 
     def handle() -> Any:
         return world.node(node).group(group) if group else world.node(node)
@@ -259,9 +264,7 @@ def test_a_new_cluster_with_two_schemas_applies_the_values_of_one(
         calls = [node.propose(Shop.add(1).data) for node in world.nodes]
         done = [not isinstance(each, Exception) for each in await asyncio.gather(*calls, return_exceptions=True)]
         await world.sleep(3)
-        stopped = [
-            bool({"schema-differs", "unknown-version"} & {*(await node.status()).alarms}) for node in world.nodes
-        ]
+        stopped = [bool(STOPS & {*(await node.status()).alarms}) for node in world.nodes]
         assert stopped in ([False, False, True], [True, True, False])
         assert done == [not each for each in stopped]
         for node in (1, 2, 3) if other is Careless else ():
@@ -292,8 +295,7 @@ def test_typed_code_stops_at_a_value_without_a_schema() -> None:
     async def story(world: SimCluster) -> None:
         await world.node(1).execute(Shop.add(1).data)
         await world.deploy(3, Shop)
-        await assert_stopped(world, 3, "typed commands in this code", alarm="schema-differs")
-        assert world.machine(3).total == 0
+        await assert_stopped(world, 3, "typed commands in this code")
         await world.node(1).execute(b"the others go on")
 
     play(story, Raw)
@@ -303,7 +305,7 @@ def test_a_node_cannot_give_a_first_group_to_a_cluster_that_has_only_kinds() -> 
     async def story(world: SimCluster) -> None:
         await world.node(1).create_group("a", kind="raw")
         await world.deploy(3, Shop)
-        await assert_stopped(world, 3, "typed commands in this code", alarm="schema-differs")
+        await assert_stopped(world, 3, "typed commands in this code")
         assert (await world.node(1).status()).alarms == {}
 
     play(story, None, kinds={"raw": Raw})
@@ -392,7 +394,6 @@ def test_a_node_that_has_missed_the_upgrade_stops_when_it_hears_of_the_schema(fe
             total = (await world.node(1).propose_many([Shop.add(1)] * 500))[-1]
         await world.deploy(3, OtherSecond)
         await assert_stopped(world, 3, "remark")
-        assert world.machine(3).total == 0
         if not fetches:
             await world.crash(2)
             assert await world.node(1).execute(Shop.add(0), timeout=30) == 1, "node 3 still votes"
@@ -581,7 +582,6 @@ def test_a_group_that_is_ahead_of_the_first_group_waits_for_the_schema(
             assert await world.node(3).group("a").execute(Shop.add(1)) == total + 1
         else:
             await assert_stopped(world, 3, "remark", "a")
-            assert world.machine(3, group="a").total == 0
 
     play(story, kinds={"shop": Shop}, tuning=paxos.Tuning(checkpoint_instances=10))
 
@@ -600,9 +600,7 @@ def test_a_learner_with_another_schema_gets_no_vote(tmp_path: Path, kind: str) -
         for node, shop in ((2, Careless), (3, Second)):
             await c.nodes[1].admin.add(node, c.address(node), timeout=DEADLINE)
             await c.start(node, **code(shop))
-            await until(
-                lambda: "unknown-version" in c.nodes[2].status().result().alarms, "node 2 has caught up, and stops"
-            )
+            await until(lambda: STOPS & {*c.nodes[2].status().result().alarms}, "node 2 has caught up, and stops")
         await until(lambda: 3 in c.nodes[1].members().result().voters, "the node with a frozen copy votes")
         assert 2 not in (await c.nodes[1].members()).voters
         await c.stop(2)

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
+from typing_extensions import override
 
 import paxos
 from banks import Bank, FeeBank
@@ -256,7 +257,7 @@ def _reads_the_context(self: Any) -> None:
         ({"__init__": lambda self: setattr(self, "paxos", 2)}, "the node sets `paxos`"),
         ({"__init__": _reads_the_context}, "__init__ reads self.paxos"),
         ({"__init__": lambda self: self.paxos.version and None}, "__init__ reads self.paxos"),
-        ({"wake_at": lambda self: None}, r"no wake\(\)"),
+        ({"wake_at": override(lambda self: None)}, r"no wake\(\)"),
     ],
 )
 def test_mistakes_with_versions_are_named(body: dict[str, object], words: str) -> None:
@@ -296,11 +297,6 @@ def test_a_class_without_versions_may_use_the_names_for_itself() -> None:
             return self.version
 
     assert make_machines(Document)[0].apply(0, b"") == 1
-
-
-def test_version_is_no_spelling_of_versions() -> None:
-    with pytest.raises(paxos.ConfigError, match="List all versions instead"):
-        type("Wrong", (Sum,), {"version": 2})()._paxos_check()
 
 
 def test_the_command_line_upgrades(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -266,7 +266,7 @@ async def test_each_node_says_what_a_new_version_waits_for(sim: SimCluster) -> N
     assert await waiting() == []
     await sim.deploy(1, FeeBank)
     assert await waiting() == [
-        "the new version of the first group is not in force: it needs the new code on the nodes 2 and 3"
+        "the new version of the first group is not in force: it needs the new code on nodes 2, 3"
     ]
     await sim.deploy(2, FeeBank)
     await sim.deploy(3, OtherFeeBank)
@@ -303,5 +303,5 @@ async def test_only_a_kind_with_groups_waits_for_an_upgrade(sim: SimCluster) -> 
     await sim.deploy(1, Quiet, kinds={"used": FeeBank, "unused": FeeBank})
     await sim.sleep(3)
     assert (await look(sim)).waiting == [
-        "the new version of kind 'used' is not in force: it needs the new code on the nodes 2 and 3"
+        "the new version of kind 'used' is not in force: it needs the new code on nodes 2, 3"
     ]

@@ -76,9 +76,9 @@ MARKS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "files-are-converted-again",
         "57: a replay converts files that have the new version",
-        "system/agreed.py:_put_in_force",
-        "self._applies(id_)",
-        "True",
+        "system/code_in_force.py:move_to",
+        "found is not None and self._applies(id_)",
+        "found is not None",
         hunt="test system/test_marks.py::test_an_upgrade_converts_the_files_once",
     ),
     Mutant(

@@ -99,8 +99,8 @@ RUNNING: Final[tuple[Mutant, ...]] = (
         "skip-voids-no-checksum",
         "19: results that were computed with a skipped value accuse a node that has left it out",
         "system/machines.py:apply",
-        "self.results.void()",
-        "pass",
+        "self.skips.voids(instance)",
+        "False",
         hunt="test system/test_results.py::test_a_skip_voids_the_checksums_up_to_its_record",
     ),
     Mutant(
