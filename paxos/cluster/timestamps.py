@@ -185,5 +185,6 @@ class Timestamps:
         if left is None:
             return
         if left <= 0:
-            propose_timestamp(group)
+            # A leader whose live code is in force does not know that this node waits for the first timestamp.
+            propose_timestamp(group, as_follower=group.agreed.waits and not group.agreed.begun)
         self.update(group, AGAIN if left <= 0 else SOON)

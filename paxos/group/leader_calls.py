@@ -50,9 +50,9 @@ def hand_over(group: Group, node_id: int, completion: Completion) -> None:
         group.upkeep.background.later(0.05, partial(ask_core, 0.05))
 
 
-def propose_timestamp(group: Group) -> None:
-    """Proposes an empty batch if this node leads. Its timestamp has the time that this process has measured."""
-    if group.leads() and not group.applier.suspended:  # else the timestamp would not be applied
+def propose_timestamp(group: Group, *, as_follower: bool = False) -> None:
+    """Proposes an empty batch, by default only if this node leads. Its timestamp has the time that the leader has measured."""
+    if (as_follower or group.leads()) and not group.applier.suspended:  # else the timestamp would not be applied
         with contextlib.suppress(PaxosError):  # the next timer tries again
             group.proposals.submit_cluster_record(NOBODY, EMPTY, 1)
 

@@ -155,7 +155,7 @@ def test_the_schema_survives_a_loss_of_power_after_the_first_write(seed: int) ->
     async def story(world: SimCluster) -> None:
         await world.node(1).propose(Shop.add(1))
         await world.crash(1, power=True)
-        with pytest.raises(paxos.SchemaDiffers, match="old.total"):
+        with pytest.raises(paxos.SchemaDiffers, match=r"old\.total"):
             await world.deploy(1, Lossy)
         assert await (await world.deploy(1, Shop)).execute(Shop.add(1)) == 2
 
@@ -192,7 +192,7 @@ def test_a_restored_or_recovered_cluster_keeps_its_schemas(tmp_path: Path, how: 
         with Recovery([tmp_path / "old"], copies=True) as recovery:
             make_cluster(recovery, tmp_path / "new", [1])
     for machine, kind in ((Lossy, Shop), (Shop, Lossy)):
-        with pytest.raises(paxos.SchemaDiffers, match="old.total"):
+        with pytest.raises(paxos.SchemaDiffers, match=r"old\.total"):
             opened(tmp_path / "new" / "1", machine, kinds={"shop": kind})
     with opened(tmp_path / "new" / "1", kinds={"shop": Shop}) as node:
         assert node.group("a").execute(Shop.add(1), timeout=DEADLINE) == 2
@@ -490,6 +490,16 @@ async def test_groups_follow_an_upgrade_under_faults(world: SimCluster) -> None:
     ended.set()
     await asyncio.gather(*tasks)
     assert {(await node.group(name).status()).version for node in world.nodes for name in done} == {2}
+
+
+def test_a_follower_with_new_code_reads_a_group_that_has_had_no_value() -> None:
+    async def story(world: SimCluster) -> None:
+        group = await world.node(1).create_group("a", kind="shop")
+        await group.wait_ready()
+        node = await world.deploy((await group.status()).leader_id % 3 + 1, kinds={"shop": Second})
+        assert await node.group("a").read(Shop.get()) == 0
+
+    play(story, kinds={"shop": Shop})
 
 
 def test_a_kind_gets_its_first_group_only_with_one_schema() -> None:

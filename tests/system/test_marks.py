@@ -189,7 +189,9 @@ def test_mistakes_are_refused_at_once() -> None:
         last_applied = WithoutMarks.last_applied
 
     class NoSnapshot(Notes):
-        snapshot, restore = paxos.Replicated.snapshot, paxos.Replicated.restore
+        pass
+
+    NoSnapshot.snapshot, NoSnapshot.restore = paxos.Replicated.snapshot, paxos.Replicated.restore
 
     class Emits(InMemory):
         @override
