@@ -128,7 +128,11 @@ class NewDiskLedger(DiskLedger, AnyNewLedger):
         return entry
 
 
-ON_DISK: Final = releases(DiskLedger, NewDiskLedger)
+class CorrectedDiskLedger(NewDiskLedger):
+    RELEASE = 3
+
+
+ON_DISK: Final = releases(DiskLedger, NewDiskLedger, CorrectedDiskLedger)
 
 
 def damage_ledger(folder: Path, dice: random.Random) -> None:

@@ -25,9 +25,7 @@ __all__ = [
     "AnyNewLedger",
     "Code",
     "Entry",
-    "LastLedger",
-    "Ledger",
-    "NewLedger",
+    "Release",
     "releases",
 ]
 
@@ -50,13 +48,14 @@ class Entry(NamedTuple):
     """The name of the request. A timer has an empty name."""
     checksum: int
     """The checksum of the payload."""
-    version: int
+    release: int
+    """The number of the release whose code has made the entry."""
     time: float
     steady: float = 0.0
 
 
 class AnyLedger(Replicated):
-    """The commands and queries of all versions. Each subclass has its own layout of the state."""
+    """The commands and queries of all releases. Each subclass has its own layout of the state."""
 
     emits = Entry
 
@@ -115,7 +114,7 @@ class AnyLedger(Replicated):
 
 
 class AnyNewLedger(AnyLedger):
-    """The commands of version 2."""
+    """The commands that release 1 lacks."""
 
     @command
     def enter_new(self, request: str, payload: bytes) -> Entry:
@@ -123,7 +122,7 @@ class AnyNewLedger(AnyLedger):
 
 
 class Ledger(AnyLedger):
-    """The old code, which knows only version 1 of the rules."""
+    """Release 1."""
 
     listed: list[Entry]
     due: list[float]
@@ -143,8 +142,9 @@ class Ledger(AnyLedger):
 
 
 class NewLedger(AnyNewLedger):
-    """The new code. Version 2 has one more command and another layout, with a shared object and a transient attribute."""
+    """Release 2 has one more command and another layout, with a shared object and a transient attribute."""
 
+    RELEASE = 2
     pages: list[list[Entry]]
     last_page: list[Entry]  # it is also in `pages`
     due: deque[float]
@@ -167,7 +167,7 @@ class NewLedger(AnyNewLedger):
             self.last_page = []
             self.pages.append(self.last_page)
         context = self.paxos
-        self.last_page.append(Entry(self.count, request, crc32(payload), 2, context.now, context.steady))
+        self.last_page.append(Entry(self.count, request, crc32(payload), self.RELEASE, context.now, context.steady))
         self.count += 1
         return self.last_page[-1]
 
@@ -178,8 +178,18 @@ class NewLedger(AnyNewLedger):
         return self.due
 
 
-class LastLedger(NewLedger):
-    """Names the new code without frozen copies."""
+class CorrectedLedger(NewLedger):
+    """Release 3 has the layout of release 2, and its ``upgrade_from``. That method fails if it runs twice."""
+
+    RELEASE = 3
+
+
+class Release(NamedTuple):
+    """The code of a node."""
+
+    number: int
+    copies: bool = True
+    """Whether it has frozen copies of the other releases. Release 1 never has any."""
 
 
 class Code(NamedTuple):
@@ -203,9 +213,11 @@ def _release(ledger: Any, *copies: Code) -> Code:
     return Code(Plain, WithThread)
 
 
-def releases(old: type[AnyLedger], new: type[AnyLedger]) -> dict[type[AnyLedger], Code]:
-    """Returns the releases. The classes in memory serve as their names."""
-    return {Ledger: (first := _release(old)), NewLedger: _release(new, first), LastLedger: _release(new)}
+def releases(*ledgers: type[AnyLedger]) -> dict[Release, Code]:
+    """Returns the classes of all releases."""
+    bare = {Release(number, copies=False): _release(ledger) for number, ledger in enumerate(ledgers, 1)}
+    later = {Release(number): _release(ledger, *bare.values()) for number, ledger in enumerate(ledgers[1:], 2)}
+    return bare | later | {Release(1): bare[Release(1, copies=False)]}
 
 
-IN_MEMORY: Final = releases(Ledger, NewLedger)
+IN_MEMORY: Final = releases(Ledger, NewLedger, CorrectedLedger)

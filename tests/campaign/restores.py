@@ -20,6 +20,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
+from campaign.deployments import Version
 from campaign.ledgers import AnyLedger, Entry
 from campaign.procedures import SlowOperator
 from campaign.service import FIRST, Answers, Service, ServiceCluster
@@ -111,7 +112,8 @@ def _restore(
         disks = {node: _files(Path(directory)) for node, directory in made.directories.items()}
     kept = {group: n for group, n in acknowledged.items() if group in service.groups and group not in made.lost_groups}
     schedule = [replace(fault, target=min(fault.target, 4)) for fault in old.schedule if fault.kind in AGAIN]
-    with ServiceCluster(old.seed, 4, count, old.seconds, schedule, disks, on_disk=old.on_disk) as sim:
+    release = service.deployments.versions[-1].release
+    with ServiceCluster(old.seed, 4, count, old.seconds, schedule, disks, on_disk=old.on_disk, release=release) as sim:
         sim.connections.follow(old.connections)  # the backup has the results for the ids of the old clients
         for replica in sim.cluster.replicas:
             replica.set_wall_clock(old.cluster.now - sim.cluster.now)
@@ -133,6 +135,7 @@ class _RestoredService(Service):
         self._count = count
         self._began = old.real_time() - sim.cluster.now / SECOND
         self.groups = list(kept)
+        self.deployments.versions = [Version(each.release) for each in old.deployments.versions]
         self.wanted = {group: old.ever_wanted[group] for group in kept if group != FIRST}
 
     def real_time(self) -> float:
@@ -143,7 +146,8 @@ class _RestoredService(Service):
         old_states = [self.state_faults.run(self._old.state_faults.seen)] if self._sim.on_disk else []
         await asyncio.gather(self._end_faults(), self._grow(), self._continue(), *old_states)
         self._calm_since = self._sim.now
-        await self._upgrade()
+        if not 2 <= (version := await self.deployments.upgrade()) <= len(self.deployments.versions):
+            raise Violation(f"all nodes have the last release, but upgrade() has returned version {version}")
         await self._judge_all()
 
     async def _grow(self) -> None:

@@ -1,8 +1,8 @@
 """The workload ``service``: a service with tenants that uses only the public classes.
 
 All features run together. Clients call ``execute`` with and without keys, with small values and with values that travel
-in parts. Each group has a typed state machine that uses the agreed time and timers. Tenants come and go. New code
-reaches one node after the other, and then an upgrade puts its rules in force and converts the state.
+in parts. Each group has a typed state machine that uses the agreed time and timers. Tenants come and go. An operator
+deploys new code: see :mod:`campaign.deployments`.
 
 Each state machine lists all that it has applied. At the end, ``judge`` compares this list with the answers to clients.
 
@@ -23,9 +23,10 @@ from functools import partial
 from typing import Any, Final, TypeVar, cast
 from zlib import crc32
 
+from campaign.deployments import Deployments, judge_releases
 from campaign.disk_ledgers import ON_DISK, damage_ledger, with_companion
 from campaign.ledger_readers import LedgerReader
-from campaign.ledgers import EMITS, IN_MEMORY, POISON, AnyLedger, AnyNewLedger, Entry, LastLedger, Ledger, NewLedger
+from campaign.ledgers import EMITS, IN_MEMORY, POISON, AnyLedger, AnyNewLedger, Entry, Release
 from campaign.long_logs import TALLY, THREAD_TALLY, Tally, ThreadTally, TroubledTenant, Troubles, judge_logs
 from campaign.many_groups import Majorities
 from campaign.member_changes import ASKED_FOR
@@ -130,8 +131,8 @@ def judge(group: str, answers: Answers, entries: Sequence[Entry]) -> None:
         if abs(entry.time - EPOCH / SECOND) > TIME_ERROR:
             raise Violation(f"the agreed time of group {group!r} is far from all wall clocks: {entry}")
     for before, after in itertools.pairwise(entries):
-        if after.time < before.time or after.steady < before.steady or after.version < before.version:
-            raise Violation(f"the time or the version of group {group!r} goes back from {before} to {after}")
+        if after.time < before.time or after.steady < before.steady:
+            raise Violation(f"the time of group {group!r} goes back from {before} to {after}")
     _judge_steady_time(group, answers, entries)
     for result in answers.results:
         if result.place >= len(entries) or entries[result.place] != result:
@@ -147,7 +148,7 @@ def judge(group: str, answers: Answers, entries: Sequence[Entry]) -> None:
 class ServiceCluster(SimCluster):
     """The cluster of the service. The ``first`` nodes form it. ``code`` has the release that each node runs.
 
-    With the ``disks`` of a restore, all nodes begin with the new code. With ``on_disk``, the ledgers are in files.
+    All nodes begin with ``release``, and perhaps with the ``disks`` of a restore. With ``on_disk``, the ledgers are in files.
     """
 
     def __init__(
@@ -160,10 +161,11 @@ class ServiceCluster(SimCluster):
         disks: Mapping[int, Disk] | None = None,
         *,
         on_disk: bool = False,
+        release: int = 1,
     ) -> None:
         dice = random.Random(f"service options {seed}")
-        code = NewLedger if disks else Ledger
-        self.code: dict[int, type[AnyLedger]] = dict.fromkeys(range(1, nodes + 1), code)
+        code = Release(release)
+        self.code = dict.fromkeys(range(1, nodes + 1), code)
         self.on_disk = on_disk
         self.releases = ON_DISK if on_disk else IN_MEMORY
         self._companions = on_disk and random.Random(f"companions {seed}").random() < 0.3
@@ -198,15 +200,15 @@ class ServiceCluster(SimCluster):
         )
         self.skipping = SkippingOperator(self)
 
-    def _machines_of(self, code: type[AnyLedger]) -> list[StateMachineFactory]:
+    def _machines_of(self, code: Release) -> list[StateMachineFactory]:
         """Returns the state machines of a release: without their own thread, and with it."""
         return [with_companion(ledger) if self._companions else ledger for ledger in self.releases[code]]
 
-    def install(self, node: int, code: type[AnyLedger]) -> None:
+    def install(self, node: int, code: Release) -> None:
         """Gives a node other code, for its next start."""
         self.code[node] = code
-        if code is LastLedger:
-            # A node with a new disk stops at old values, until it has a checkpoint.
+        if not code.copies:
+            # The node stops at old values, until it has a checkpoint or the copies.
             self.cluster.may_raise += (UnknownVersion,)
         plain, with_thread = self._machines_of(code)
         self._factories[node] = with_thread if self._first_has_thread else plain
@@ -261,6 +263,7 @@ class Service:
         #: The subscriber of each group. None: in this run, the ledgers emit nothing.
         self.subscribers: dict[str, LedgerReader] | None = {} if sim.on_disk or sim.seed % 8 in (4, 5, 6) else None
         self.state_faults = StateFaults(sim, self.hits, damage_ledger)
+        self.deployments = Deployments(sim, partial(self._repeat, FIRST), self.real_time, self.hits, changing=changing)
         self._connected: Client | None = None
         self._calm_since = sim.seconds  # the time of the last fault, or of the last step of an operator
 
@@ -269,7 +272,9 @@ class Service:
         clients = self._dice.choice([2, 3, 5])
         self._follow(FIRST)
         skipping = asyncio.create_task(self._skip_poisoned_values())
-        skipping.add_done_callback(lambda task: task.cancelled() or task.result())  # an error ends the run at once
+        copying = asyncio.create_task(self.deployments.add_copies())
+        for operator in (skipping, copying):
+            operator.add_done_callback(lambda task: task.cancelled() or task.result())  # an error ends the run at once
         troubled = TroubledTenant(self._sim, self._sim.troubles, self._voters_for_tenant, self.hits)
         stumbling = StumblingTenant(self._sim, self._sim.odd, self.real_time, self.hits)
         await asyncio.gather(
@@ -283,6 +288,7 @@ class Service:
             await asyncio.sleep(ASKED_FOR + 1)  # until then, the last requests may still change the members
         await self._judge_all()  # while the troubled tenant still fails or hangs
         await troubled.recover()
+        copying.cancel()
         if await self._follow_procedure():
             self._calm_since = self._sim.now
             await self._judge_all()
@@ -355,7 +361,7 @@ class Service:
         answers.answered.setdefault(entry.place, self.real_time())
         answers.saw(entry.place + 1)
         self.hits["answered"] += 1
-        self.hits[f"answered under version {entry.version}"] += 1
+        self.hits[f"answered by release {entry.release}"] += 1
 
     # -- the clients
 
@@ -494,10 +500,10 @@ class Service:
                 raise Violation(f"request {request} in group {group!r} has raised, but its caller got a result")
 
     async def _new_command(self, group: str) -> None:
-        """Calls the command of version 2. Before the upgrade, the command must be refused and have no effect."""
+        """Calls the command of release 2. Before the upgrade, the command must be refused and have no effect."""
         request, payload = self._new_request()
         try:
-            if self._sim.code[node := self._any_node()] is not NewLedger:
+            if self._sim.code[node := self._any_node()].number == 1:
                 return
             entry = await self._handle(node, group).execute(AnyNewLedger.enter_new(request, payload), timeout=1)
         except Refused as error:
@@ -506,8 +512,8 @@ class Service:
         except OutcomeUnknown:
             self.hits["unknown"] += 1
         else:
-            if entry.version != 2:
-                raise Violation(f"group {group!r} has applied a command of version 2 too early: {entry}")
+            if entry.release == 1:
+                raise Violation(f"group {group!r} has applied a command of release 2 too early: {entry}")
             self._note(group, request, payload, entry)
 
     async def _read(self, group: str) -> None:
@@ -581,11 +587,12 @@ class Service:
     async def _change_tenants(self) -> None:
         """Makes the groups of the tenants. From time to time, drops one group and makes another one."""
         names = (f"t{number}" for number in itertools.count())
+        kinds = self._dice.sample([KIND, KIND, THREAD_KIND], 1 if self.deployments.varied else 3)
         while self._tenants and self._sim.now < self._sim.seconds:
             name = next(names)
             try:
                 node = self._sim.node(self._any_node())
-                kind = self._dice.choice([KIND, KIND, THREAD_KIND])
+                kind = self._dice.choice(kinds)
                 voters = self._voters_for_tenant(node)
                 await node.create_group(name, kind=kind, voters=voters, timeout=1)
             except PaxosError:
@@ -673,40 +680,24 @@ class Service:
             self.hits["clocks a year ahead"] += 1
 
     async def _roll_out(self) -> None:
-        """Restarts one node after the other with the new code, and then upgrades the cluster."""
+        """Deploys new code. If that outlasts the faults, one client goes on."""
         sim = self._sim
-        # A kind begins with the newest rules that the members know. A spare node with the old code could then not join.
+
+        async def call() -> None:
+            await asyncio.sleep(max(sim.seconds - sim.now, 0))
+            while self.deployments.varied and not self.deployments.done:
+                await self._dice.choice([self._with_key, self._without_key, self._read])(self._dice.choice(self.groups))
+                await asyncio.sleep(self._dice.expovariate(5))
+
+        # A kind begins with the code that the members have. A spare node with the old code could then not join.
         while self._tenants and len(self.groups) == 1 and sim.now < sim.seconds:
             await asyncio.sleep(0.1)
-        replicas = self._dice.sample(sim.cluster.replicas, len(sim.cluster.replicas))
-        for replica in replicas:
-            await asyncio.sleep(self._dice.uniform(0.1, 1) * sim.seconds / len(replicas))
-            if replica is replicas[-1] and not self._changing and self._dice.random() < 0.5:
-                await self._upgrade_too_early(replica.id)
-            sim.install(replica.id, NewLedger)
-            sim.faults.reopen(replica)
-        await self._upgrade()
-
-    async def _upgrade(self) -> None:
-        sim = self._sim
-        version = await self._repeat(FIRST, "upgrade()", lambda: sim.node(self._any_node()).admin.upgrade(timeout=2))
-        if version != 2:
-            raise Violation(f"all nodes have the new code, but upgrade() has returned version {version}")
-        self.hits["upgrades"] += 1
-
-    async def _upgrade_too_early(self, old_node: int) -> None:
-        try:
-            version = await self._sim.node(self._any_node()).admin.upgrade(timeout=0.5)
-        except (Refused, OutcomeUnknown) as error:
-            self.hits["upgrades refused"] += isinstance(error, VersionRefused)
-            return
-        if version != 1:
-            raise Violation(f"upgrade() has returned version {version}, but node {old_node} has the old code")
+        await asyncio.gather(self.deployments.run(), call())
 
     # -- after the last fault
 
     async def _follow_procedure(self) -> bool:
-        """In some runs, changes the members or retires version 1. Returns whether it has done so."""
+        """In some runs, changes the members or prunes the frozen copies. Returns whether it has done so."""
         sim, dice = self._sim, random.Random(f"changed members {self._sim.seed}")
         nodes = [replica.id for replica in sim.cluster.replicas]
         # These procedures destroy a disk. So all other nodes must be voters, and must still have their logs.
@@ -716,7 +707,8 @@ class Service:
         operator = SlowOperator(sim, nodes, self.hits)
         await operator.settle()
         if sim.procedure == "retire":
-            await operator.remove_old_rules(self._checkpoint_ledgers, lambda node: sim.install(node, LastLedger))
+            pruned = Release(self.deployments.versions[-1].release, copies=False)
+            await operator.remove_old_rules(self._checkpoint_ledgers, lambda node: sim.install(node, pruned))
             self.hits["old values at a new disk"] += sim.alarms["unknown-version"] > 0
             return True
         first, second = dice.sample(nodes, 2)
@@ -772,13 +764,17 @@ class Service:
 
     async def _judge(self, group: str) -> None:
         """Checks that each voter of a group serves the new rules, and that all voters have the same correct state."""
-        name = f"r{next(self._requests)}"
+        name, versions = f"r{next(self._requests)}", self.deployments.versions_of(group)
 
         async def execute_everywhere() -> None:
+            nonlocal name
             for node in self._hosts(group):
                 request = f"{name} at node {node}"
                 entry = await self._handle(node, group).execute(AnyNewLedger.enter_new(request, b""), key=request)
                 self._note(group, request, b"", entry)
+                if entry.release != versions[-1].release:
+                    name = f"r{next(self._requests)}"
+                    raise NotAvailable(f"node {node} has made {entry} after the last upgrade")
 
         async def read_everywhere() -> dict[int, list[Entry]]:
             states = {}
@@ -791,7 +787,7 @@ class Service:
 
         if group != FIRST:
             await self._repeat(group, "the check of the voters", lambda: self._check_voters(group))
-        await self._repeat(group, "a command of version 2", execute_everywhere)
+        await self._repeat(group, "a command of release 2", execute_everywhere)
         states = await self._repeat(group, "the last read", read_everywhere)
         assert states
         (first, entries), *others = states.items()
@@ -799,7 +795,8 @@ class Service:
             if other != entries:
                 ours, theirs = next(pair for pair in itertools.zip_longest(entries, other) if pair[0] != pair[1])
                 raise Violation(f"group {group!r} has {ours} on node {first}, but {theirs} on node {node}")
-        judge(group, self.answers[group], entries)
+        judge(group, answers := self.answers[group], entries)
+        judge_releases(group, versions, entries, answers.asked, answers.answered)
         if self.subscribers and group in self.subscribers:
             await self.subscribers[group].judge([entry.request for entry in entries])
         if self._sim.on_disk:

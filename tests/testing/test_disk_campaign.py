@@ -13,7 +13,7 @@ OF_STATES = "states set back", "states damaged", "states of the same group put i
 #: A campaign in which one of these never happens has not tested it.
 FEATURES = {
     "files": (
-        *OF_STATES, "kept results checked", "kept events checked", "answered under version 2", "timers", "groups made",
+        *OF_STATES, "kept results checked", "kept events checked", "answered by release 2", "timers", "groups made",
     ),
     "sql": (*OF_STATES, "commits in several values", "writes that are OUTDATED", "writes that are NO_WRITE_LOCK",
             "waits", "events"),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from campaign.deployments import Version, judge_releases
 from campaign.ledgers import Entry
 from campaign.runner import Outcome, Plan, run, workload_of
 from campaign.service import Answers, judge
@@ -13,7 +14,7 @@ from paxos.testing.cluster import EPOCH, SECOND, Violation
 NOW = EPOCH / SECOND
 #: A campaign in which one of these never happens has not tested it.
 FEATURES = (
-    "answered under version 1", "answered under version 2", "too early", "keys repeated", "keys reused", "keys abandoned",
+    "answered by release 1", "answered by release 2", "too early", "keys repeated", "keys reused", "keys abandoned",
     "keys abandoned too late", "timers", "answered in batches",
     "values in parts", "groups made", "groups dropped", "read", "unknown", "answers under a reused name",
     "calls of dropped groups", "skips",
@@ -26,6 +27,8 @@ RARE_FEATURES = (
     "calls while a node halts", "restarts between steps", "versions retired", "old values at a new disk", "late additions",
     "late replacements", "forced removals held up", "backups", "restores", "keys repeated after a restore",
     "late additions after a restore", "late replacements after a restore", "calls through a client", "connections broken",
+    "ways back", "deployments replaced", "further upgrades", "upgrades to earlier code", "upgrades without copies",
+    "copies added",
 )  # fmt: skip
 
 
@@ -115,7 +118,6 @@ SECOND_ENTRY = Entry(1, "b", 8, 2, NOW + 1)
         (Answers(), SECOND_ENTRY._replace(request="a"), "twice"),
         (Answers(), SECOND_ENTRY._replace(request="poison"), "effects of a skipped value"),
         (Answers(), SECOND_ENTRY._replace(time=NOW - 0.001), "goes back"),
-        (Answers(), SECOND_ENTRY._replace(version=1), "goes back"),
         (Answers(), SECOND_ENTRY._replace(time=NOW + 86400), "far from all wall clocks"),
         (Answers(results=[SECOND_ENTRY._replace(place=2)]), SECOND_ENTRY, "no such entry"),
         (Answers(results=[SECOND_ENTRY._replace(time=NOW + 2)]), SECOND_ENTRY, "no such entry"),
@@ -127,3 +129,13 @@ def test_wrong_entries_and_answers_are_found(answers: Answers, last: Entry, word
     judge("shop", Answers(results=[FIRST, SECOND_ENTRY, FIRST], refused=["c"]), [FIRST, SECOND_ENTRY])
     with pytest.raises(Violation, match=words):
         judge("shop", answers, [FIRST, last])
+
+
+@pytest.mark.parametrize(
+    ("release", "asked", "answered"), [(1, 0, 99), (4, 0, 99), (3, 0, 19), (2, 22, 29), (3, 32, 99)]
+)
+def test_an_entry_of_code_that_was_not_in_force_is_found(release: int, asked: float, answered: float) -> None:
+    versions = [Version(1), Version(2, 10, 11), Version(3, 20, 21), Version(2, 30, 31)]
+    judge_releases("shop", versions, [FIRST, SECOND_ENTRY], {"b": 22}, {1: 30})
+    with pytest.raises(Violation, match="not in force"):
+        judge_releases("shop", versions, [FIRST, SECOND_ENTRY._replace(release=release)], {"b": asked}, {1: answered})
