@@ -153,7 +153,7 @@ class _Taking:
         if not self._partial:
             self._catch_up(first)
             self._check_all_here()
-        schemas = first.agreed.schemas  # the checkpoint has at least these
+        schemas = first.agreed.versions.schemas  # the checkpoint has at least these
         manifest = self._checkpoint(first)
         # The table of the node may be newer by now, but a restore sees the one in the checkpoint.
         table = self._read(first, manifest.instance, partial(table_in, first.checkpoints.store, manifest))

@@ -107,7 +107,7 @@ def _records(
     status, directory = engine.status(), str(Path(groups.first.engine.files().path).parent)
     log = ChosenLog(directory, node.node_id, node.incarnation, group.id, store.files, status.chosen, status.chain, pace)
     skipped = [pair for each in skips.instances.values() for pair in each.items()]
-    schemas = with_leave(groups.first.agreed.schemas, groups.first.engine.files(), node.signature())
+    schemas = with_leave(groups.first.agreed.versions.schemas, groups.first.engine.files(), node.signature())
     rows = [] if name else list(groups.table.rows.values())
     kinds, held = {each.name: each.kind for each in rows}, {each.name for each in rows if each.id in groups.running}
     oldest = log.oldest(status.first_instance)

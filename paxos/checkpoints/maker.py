@@ -236,7 +236,7 @@ class Maker:
             MirrorJob(
                 str(self._directory.parent if self._engine.id else self._directory), status.node_id,
                 status.incarnation, cut, factory, self._rate, self._engine.id, self._code,
-                self._applied.machines.first_epoch, check, self._applied.machines.agreed.for_mirror(),
+                self._applied.machines.first_epoch, check, self._applied.machines.agreed.typed.for_mirror(),
                 list(self._applied.machines.system.failed_calls.open.values()),
             )
         )  # fmt: skip

@@ -279,7 +279,7 @@ class Cluster:
             raise refusal  # `open` did not know that this code is new
         if not self.versions.reported:
             return NotAvailable("this node has not reported its code in time")
-        conflict = self._first.agreed.first_conflict(kind, voters, self._table.nodes_with(kind))
+        conflict = self._first.agreed.versions.first_conflict(kind, voters, self._table.nodes_with(kind))
         return None if conflict is None else ChangeRefused(f"group {name!r}: {conflict}. Give all nodes the same code")
 
     async def _confirmed_wall(self, deadline: int) -> int:

@@ -73,12 +73,12 @@ class Deployment:
 
     def _is_ready(self, kind: str) -> bool:
         """Whether the groups of a kind have applied their logs. After the upgrade, the old code could not help them."""
-        version = self._first.agreed.version_of(kind)
+        version = self._first.agreed.versions.version_of(kind)
         return not (self._versions.starting or self._groups.starting) and all(
             group.error is None
             and group.leadership.settled
             and group.applied + 1 >= max(group.engine.chosen(), group.engine.backlog()[0])
-            and (group.agreed.in_force == version or not group.agreed.begun)
+            and (group.agreed.in_force == version or not group.agreed.typed.begun)
             for group in self._of_kind(kind)
         )
 
@@ -100,7 +100,7 @@ class Deployment:
             self.opening = False
 
     def _converts(self) -> bool:
-        return any(group.agreed.waits and group.error is None for group in self._groups.running.values())
+        return any(group.agreed.typed.waits and group.error is None for group in self._groups.running.values())
 
     def _others(self) -> set[int]:
         return {node for node, _ in self._versions.members()} - {self._first.node_id}
@@ -138,7 +138,7 @@ class Deployment:
 
     async def _upgrade_if_ready(self, kind: str, since: int) -> None:
         first, versions, members = self._first, self._versions, self._versions.members()
-        new, reports = first.agreed.possible(members, kind).get(kind), versions.reports(since)
+        new, reports = first.agreed.versions.possible(members, kind).get(kind), versions.reports(since)
         ready = {
             node
             for node, report in reports.items()
@@ -170,7 +170,11 @@ class Deployment:
         for id_ in list(itertools.islice(upgraded, CHECKPOINTS)):
             del upgraded[id_]
             group = self._groups.running.get(id_)
-            if group is not None and group.error is None and group.checkpoints.newest <= group.agreed.converted_at:
+            if (
+                group is not None
+                and group.error is None
+                and group.checkpoints.newest <= group.agreed.typed.converted_at
+            ):
                 upgraded[id_] = None  # until it has succeeded
                 if group.checkpoints.able and group.checkpoints.may_make():
                     group.checkpoints.make(lambda manifest, error: None)

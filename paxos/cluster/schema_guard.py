@@ -135,7 +135,7 @@ class SchemaChecks:
         """Raises ConfigError if live code could not follow the code in force, or if the frozen copy of that is unusable."""
         stored, accepted = self.heard.schema(kind, self.heard.newest(kind)), self.heard.accepted.get(kind)
         if accepted is None or accepted.stop != Stop(self.heard.newest(kind), converting=True):
-            self.heard.check_upgrade(kind, code)
+            self.heard.check_upgrade(kind, code, may_lag=True)
         if kind == FIRST:
             self._first.agreed.typed.check_copies(stored)
         elif machines := self._kinds.spare(kind):
@@ -148,7 +148,7 @@ class SchemaChecks:
 
     def _hear(self) -> bool:
         """Takes the schemas of the first group. Returns whether they have a new version."""
-        schemas = self._first.agreed.schemas
+        schemas = self._first.agreed.versions.schemas
         if self.heard.reaches(schemas):
             return False
         for kind, versions in schemas.bound.items():
@@ -181,7 +181,7 @@ class SchemaChecks:
         agreed = group.agreed
         if agreed.unbound or group.error is not None:
             return
-        if group.kind in self.lacking or agreed.waits:
+        if group.kind in self.lacking or agreed.typed.waits:
             group.proposals.hold(records=False)
         else:
             group.proposals.release()

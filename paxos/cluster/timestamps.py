@@ -161,7 +161,9 @@ class Timestamps:
         agreed, seen = group.agreed, self._seen.get(group.id)
         if group.closed or group.error is not None or self._versions.lacks(group.kind):
             return None
-        if self._versions.wanted(group.kind) > agreed.in_force or (agreed.waits and not agreed.begun and group.id):
+        if self._versions.wanted(group.kind) > agreed.in_force or (
+            agreed.typed.waits and not agreed.typed.begun and group.id
+        ):
             return 0
         if agreed.due is None or seen is None:
             return None
@@ -186,5 +188,5 @@ class Timestamps:
             return
         if left <= 0:
             # A leader whose live code is in force does not know that this node waits for the first timestamp.
-            propose_timestamp(group, as_follower=group.agreed.waits and not group.agreed.begun)
+            propose_timestamp(group, as_follower=group.agreed.typed.waits and not group.agreed.typed.begun)
         self.update(group, AGAIN if left <= 0 else SOON)

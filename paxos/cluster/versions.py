@@ -1,7 +1,7 @@
 """The versions of the rules, and the format of the cluster, as one node sees them (rule 38).
 
 A node reports its code with a chosen record, its *row*. Another record raises the versions, as far as
-the rows allow: see :mod:`paxos.system.agreed`. A node may have gone back to an older release since its last report. So
+the rows allow: see :mod:`paxos.system.version_table`. A node may have gone back to an older release since its last report. So
 the format is raised only after each member has just said that it knows the new format.
 """
 
@@ -22,6 +22,7 @@ from paxos.errors import (
     OutcomeUnknown,
     PaxosError,
     Refused,
+    SchemaDiffers,
     VersionRefused,
     error_repr,
     group_title,
@@ -34,6 +35,7 @@ from paxos.machine.inspection import UNVERSIONED
 from paxos.members.member_table import node_names
 from paxos.system.agreed import FIRST
 from paxos.system.records import EMPTY, Incarnation, Raise
+from paxos.system.schemas import BYTES
 from paxos.tasks.completion import NOBODY, Completion, nanoseconds
 from paxos.tasks.messages import AskReport, Report
 from paxos.tasks.retry import in_doubt
@@ -110,11 +112,11 @@ class Versions:
 
     def _all_kinds(self) -> set[str]:
         """Returns the kinds that this node knows, or that a member has reported."""
-        return {*self.known, *(kind for row in self._first.agreed.rows.values() for kind in row.spans)}
+        return {*self.known, *(kind for row in self._first.agreed.versions.rows.values() for kind in row.spans)}
 
     def of_kinds(self) -> dict[str, int]:
         """Returns the agreed version of each kind, except that of the first group."""
-        return {kind: self._first.agreed.version_of(kind) for kind in sorted(self._all_kinds() - {FIRST})}
+        return {kind: self._first.agreed.versions.version_of(kind) for kind in sorted(self._all_kinds() - {FIRST})}
 
     def held_back(self, kinds: Iterable[str], reports: Mapping[int, Report] | None = None) -> list[int]:
         """Returns the members that lack newer code or rules that another member has, for one of these kinds.
@@ -125,11 +127,13 @@ class Versions:
         for kind in kinds:
             told = [report.spans[kind][1] for report in (reports or {}).values() if kind in report.spans]
             wanted = max([self.known.get(kind, UNVERSIONED)[1], *told])
-            if self._first.agreed.rows or wanted > 1:
-                highs = {node: high for node, (_, high) in self._first.agreed.spans(kind, self.members()).items()}
+            if self._first.agreed.versions.rows or wanted > 1:
+                highs = {
+                    node: high for node, (_, high) in self._first.agreed.versions.spans(kind, self.members()).items()
+                }
                 found |= {node for node, high in highs.items() if high < max(wanted, *highs.values())}
-            if in_force := self._first.agreed.rules_of(kind).code:
-                offers = self._first.agreed.offers(kind, self.members())
+            if in_force := self._first.agreed.versions.rules_of(kind).code:
+                offers = self._first.agreed.versions.offers(kind, self.members())
                 told_codes = [each.codes.get(kind) for each in (reports or {}).values()]
                 if {*offers.values(), *told_codes, self._row.codes.get(kind)} - {in_force, "", None}:
                     found |= {node for node, code in offers.items() if code == in_force}
@@ -151,9 +155,9 @@ class Versions:
             # Conflicts and errors may quote defaults or the state, and the status page has no login.
             if nodes := self.held_back([kind]):
                 why = f"it needs the new code on {node_names(nodes)}"
-            elif agreed.conflicts(members, kind):
+            elif agreed.versions.conflicts(members, kind):
                 why = "the nodes have different new code. Give all the same"
-            elif not agreed.possible(members, kind):
+            elif not agreed.versions.possible(members, kind):
                 continue
             elif kind in self._failed_trials:
                 why = "it cannot convert the state. `paxos admin upgrade` shows the error"
@@ -171,7 +175,7 @@ class Versions:
 
     def deployed(self) -> list[str]:
         """Returns the kinds with groups for which this node has newer code or rules than those in force."""
-        rules = {kind: self._first.agreed.rules_of(kind) for kind in self.known}
+        rules = {kind: self._first.agreed.versions.rules_of(kind) for kind in self.known}
         return self._in_use(
             kind
             for kind, now in rules.items()
@@ -250,7 +254,7 @@ class Versions:
             )
             if self._founds:
                 return self.known[FIRST][1]
-        return self._first.agreed.version_of(kind)
+        return self._first.agreed.versions.version_of(kind)
 
     def notice(self, group: Group) -> None:
         """Call this after a group has handled events. Its agreed state may have changed."""
@@ -264,12 +268,20 @@ class Versions:
     def _update_group(self, group: Group) -> None:
         self.timestamps.update(group)
         self.schemas.update(group)
-        if group.agreed.converted_at >= group.checkpoints.newest:
+        if group.agreed.typed.converted_at >= group.checkpoints.newest:
             self.upgraded[group.id] = None
 
     def _update(self, group: Group) -> None:
         agreed = self._first.agreed
-        seen = self.formed, self.starting, agreed.in_force, agreed.kinds, agreed.rows, agreed.schemas, self._first.error
+        seen = (
+            self.formed,
+            self.starting,
+            agreed.in_force,
+            agreed.versions.kinds,
+            agreed.versions.rows,
+            agreed.versions.schemas,
+            self._first.error,
+        )
         if seen == self._seen:
             self._update_group(group)
             return
@@ -293,12 +305,12 @@ class Versions:
         """Whether the first group has the row of this node, or needs none."""
         agreed, own = self._first.agreed, self._first.members.now.get(self._first.node_id)
         # The first group gets its first schema without rows. But the leader must know the schemas of a learner.
-        learns = bool(agreed.schemas.bound) and own is not None and own.role == "learner"
-        in_force = agreed.rules_of(FIRST).code
+        learns = bool(agreed.versions.schemas.bound) and own is not None and own.role == "learner"
+        in_force = agreed.versions.rules_of(FIRST).code
         is_news = any(code and (kind != FIRST or in_force not in ("", code)) for kind, code in self._row.codes.items())
-        if not (agreed.rows or learns or is_news) and set(self.known.values()) == {UNVERSIONED}:
+        if not (agreed.versions.rows or learns or is_news) and set(self.known.values()) == {UNVERSIONED}:
             return True
-        return agreed.rows.get(self._first.node_id) == replace(self._row, texts={})
+        return agreed.versions.rows.get(self._first.node_id) == replace(self._row, texts={})
 
     def _must_report(self) -> bool:
         first = self._first
@@ -317,18 +329,19 @@ class Versions:
         The engine takes one id. So the learners take turns, and a dead or slow learner holds up no other one.
         """
         agreed, admitted = self._first.agreed, 0
-        if agreed.in_force > 1 or agreed.kinds or agreed.schemas.bound:
+        if agreed.in_force > 1 or agreed.versions.kinds or agreed.versions.schemas.bound:
             learners = [(m.node_id, m.incarnation) for m in self._first.members.now.members if m.role == "learner"]
             unable = {
                 node
-                for kind in (FIRST, *agreed.kinds)
-                for node, (low, high) in agreed.spans(kind, learners).items()
-                if not low <= agreed.rules_of(kind).number <= high
+                for kind in (FIRST, *agreed.versions.kinds)
+                for node, (low, high) in agreed.versions.spans(kind, learners).items()
+                if not low <= agreed.versions.rules_of(kind).number <= high
             }
             able = [
                 learner[0]
                 for learner in learners
-                if learner[0] not in unable and agreed.fits(learner, self._in_use(agreed.schemas.bound))
+                if learner[0] not in unable
+                and agreed.versions.fits(learner, self._in_use(agreed.versions.schemas.bound))
             ]
             admitted = next((node for node in able if node > self._admitted), min(able, default=NO_NODE))
         if admitted != self._admitted and self.formed:
@@ -350,7 +363,9 @@ class Versions:
             await self._tasks.sleep(AGAIN)
             if any(self._tasks.now() < at + NEXT_TRIAL for at, _ in self._failed_trials.values()):
                 continue
-            if self._first.leads() and (agreed.format < agreed.newest_format or agreed.possible(self.members())):
+            if self._first.leads() and (
+                agreed.format < agreed.newest_format or agreed.versions.possible(self.members())
+            ):
                 try:
                     await self._upgrade(self._tasks.now() + PATIENCE)
                 except PaxosError as error:
@@ -366,7 +381,7 @@ class Versions:
             if self._tasks.closed:
                 raise OutcomeUnknown(f"{error}. Call admin.upgrade() again at another node") from error
             raise
-        return self._first.agreed.version_of(FIRST if only is None else only)
+        return self._first.agreed.versions.version_of(FIRST if only is None else only)
 
     async def _raise_format(self, deadline: int) -> None:
         if not await self._poll(lambda: not self.starting, deadline):
@@ -401,14 +416,18 @@ class Versions:
             now = {node: report.codes for node, report in self.reports(begun).items()} | {
                 self._row.node: self._row.codes
             }
-            return sorted(node for node in now.keys() & agreed.rows.keys() if agreed.rows[node].codes != now[node])
+            return sorted(
+                node
+                for node in now.keys() & agreed.versions.rows.keys()
+                if agreed.versions.rows[node].codes != now[node]
+            )
 
         await self._await_reports(lambda report: report.asked >= begun, deadline)
         await self._poll(lambda: self.reported and not held_back() and not changed(), self._patience(deadline))
         # Rows and members may change while a record is under way. So only a check that finds nothing to raise ends the call.
         while True:
-            nodes, kinds = held_back(), agreed.kinds
-            if not (raised := agreed.possible(members := self.members(), only)):
+            nodes, kinds = held_back(), agreed.versions.kinds
+            if not (raised := agreed.versions.possible(members := self.members(), only)):
                 break
             if stale := changed():
                 raise VersionRefused(f"the nodes {stale} have not reported their new code yet. Upgrade again")
@@ -423,11 +442,11 @@ class Versions:
             for kind in [
                 kind
                 for kind, version in raised.items()
-                if not version.code and agreed.version_of(kind) >= version.number
+                if not version.code and agreed.versions.version_of(kind) >= version.number
             ]:
                 where = f" for the kind {kind!r}" if kind else ""
-                logger.warning("version %d of the rules is in force%s", agreed.version_of(kind), where)
-            if agreed.kinds != kinds:
+                logger.warning("version %d of the rules is in force%s", agreed.versions.version_of(kind), where)
+            if agreed.versions.kinds != kinds:
                 await self._wait_for_leaders(deadline)
         if nodes:
             held = [kind for kind in sorted(self._all_kinds()) if only in (None, kind) and self.held_back([kind])]
@@ -436,7 +455,7 @@ class Versions:
                 "code, or they have not run since the new code was installed. Start them with the new code, or remove them. Then "
                 "upgrade again"
             )
-        if conflicts := agreed.conflicts(self.members(), only):
+        if conflicts := agreed.versions.conflicts(self.members(), only):
             raise VersionRefused(
                 f"{'. And '.join(conflicts.values())}. This version is not in force, so you can still correct it. Give all "
                 "nodes the same code. Then upgrade again"
@@ -451,8 +470,8 @@ class Versions:
 
         async def attempt(group: Group) -> None:
             try:
-                if group.error is None and group.agreed.in_force == self._first.agreed.version_of(kind):
-                    group.agreed.typed.try_upgrade(kind, self.schemas.heard)
+                if group.error is None and group.agreed.in_force == self._first.agreed.versions.version_of(kind):
+                    group.agreed.typed.try_upgrade()
             except Exception as error:
                 refusal = VersionRefused(
                     f"the new code cannot convert the state of {group_title(group.name)}: {error_repr(error)}. Nothing was "
@@ -462,6 +481,12 @@ class Versions:
                 self._failed_trials[kind] = self._tasks.now(), refusal
 
         self._failed_trials.pop(kind, None)
+        try:
+            self.schemas.heard.check_upgrade(kind, self.schemas.codes.get(kind) or BYTES)
+        except SchemaDiffers as error:
+            logger.error("%s", error)
+            self._failed_trials[kind] = self._tasks.now(), VersionRefused(*error.args)
+            raise self._failed_trials[kind][1] from None
         for group in [group for group in self._running.values() if group.kind == kind and group.agreed.code.name]:
             if not group.state.hangs:
                 group.tasks.start(attempt(group), done := self._tasks.future())  # it runs between two instances

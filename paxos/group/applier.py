@@ -171,7 +171,7 @@ class Applier(Receiver):
 
     def readable(self) -> int:
         """Returns the number of instances that a read may count on. -1: it must wait."""
-        waits = self.failed_calls.doubt is not None or self.machines.agreed.waits
+        waits = self.failed_calls.doubt is not None or self.machines.agreed.typed.waits
         return -1 if waits or (self.marked is not None and self._lacks_goal()) else self.applied + 1
 
     def _lacks_goal(self) -> bool:
@@ -375,7 +375,7 @@ class Applier(Receiver):
         """
         if self.failed_calls.doubt is not None or (self.marked is not None and self._lacks_goal()):
             return True
-        if self.machines.agreed.waits:  # for its code to come into force
+        if self.machines.agreed.typed.waits:  # for its code to come into force
             return True
         if (proof := self._proof) is None:
             return False

@@ -68,9 +68,9 @@ class _Proposal(NamedTuple):
 
 @dataclass(slots=True)
 class _Held:
-    """The proposals that the engine has not got yet, by a number, and the bytes of their values."""
+    """The proposals that the engine has not got yet, by a name, and the bytes of their values."""
 
-    proposals: dict[int, _Proposal] = field(default_factory=dict)
+    proposals: dict[str, _Proposal] = field(default_factory=dict)
     size: int = 0
     #: Whether the records about the cluster wait, too.
     records: bool = True
@@ -89,11 +89,10 @@ class Proposals(Callers):
         "_engine",
         "_held",
         "_late_at",
+        "_names",
         "_no_room",
-        "_numbers",
         "_options",
         "_rider",
-        "_start",
         "_state",
         "_validating",
         "choice",
@@ -129,7 +128,7 @@ class Proposals(Callers):
         self._no_room: str | None = None  # why this node takes no values for the user's state machines
         self._rider: tuple[Completion, bytes] | None = None  # a record that waits for the next proposal
         self.max_value = options.max_value
-        self._start, self._numbers = start, itertools.count()
+        self._names = map(f"{start} {{}}".format, itertools.count())
         self._validating = frozenset(id_ for id_, machine in machines.items() if validates(machine))
         self.large = LargeValues(self, engine, state.node_id, start, budget, background)
         #: The open batch of ``execute``, and the numbers of all batches; see :mod:`paxos.calls.execute`.
@@ -179,7 +178,7 @@ class Proposals(Callers):
 
     def unique(self) -> str:
         """Returns a text that no other call of this method returns in this group, on any node."""
-        return f"{self._start} {next(self._numbers)}"
+        return next(self._names)
 
     def check_commands(self, values: Sequence[bytes], machine: int) -> None:
         """Raises an error if values must be commands, but are none."""
@@ -313,11 +312,11 @@ class Proposals(Callers):
             or held.size + size > self._options.tuning.max_pending_bytes
         ):
             raise Overloaded("too many proposals wait for the start of the cluster; the proposal was not executed")
-        number = next(self._numbers)
-        held.proposals[number] = proposal
+        name = self.unique()
+        held.proposals[name] = proposal
         held.size += size
         left = max(proposal.deadline - self._engine.now(), 0) / 1e9
-        self._background.soon(partial(self._background.later, left, partial(self._end_held, [number], self._too_late)))
+        self._background.soon(partial(self._background.later, left, partial(self._end_held, [name], self._too_late)))
 
     def _too_late(self) -> PaxosError:
         kind, text = SETTLED[1]
@@ -327,12 +326,12 @@ class Proposals(Callers):
             )
         return self._state.explain(kind(text))
 
-    def _end_held(self, numbers: Iterable[int] | None, make: Callable[[], PaxosError]) -> None:
+    def _end_held(self, names: Iterable[str] | None, make: Callable[[], PaxosError]) -> None:
         """Ends some held proposals, or all of them."""
         with self.lock:
             if (held := self._held) is None:
                 return
-            ended = [held.proposals.pop(each) for each in numbers or list(held.proposals) if each in held.proposals]
+            ended = [held.proposals.pop(each) for each in names or list(held.proposals) if each in held.proposals]
             held.size -= sum(len(value) for each in ended for value in each.values)
         for proposal in ended:
             fail(proposal.entry, self.counted(make()))

@@ -233,9 +233,9 @@ class Recovery:
     def awaits_schema(self, runs: Runs = ()) -> bool:
         """Returns whether the group waits for a schema. Begins to wait if its next instance, ``runs``, needs one."""
         agreed = self._machines.agreed
-        if agreed.heard is None or self._state.stopped:
+        if agreed.typed.heard is None or self._state.stopped:
             return False
-        if self.awaited and self.awaited <= agreed.heard():
+        if self.awaited and self.awaited <= agreed.typed.heard():
             self.awaited = 0
             self._state.note_waiting(None)
         if version := agreed.unheard(runs):

@@ -27,6 +27,7 @@ __all__ = [
     "query",
     "takes_calls_of",
     "value_bytes",
+    "with_copies",
     "wrong_machine",
 ]
 
@@ -54,7 +55,7 @@ class Command(Generic[R_co]):
         Raises InvalidValue if they are no command of this class, nor of one of its frozen copies.
         """
         errors = []
-        for each in _with_copies(kind):
+        for each in with_copies(kind):
             try:
                 return Command(rules_of(each).commands.decode(data)[0].method, data)
             except (Malformed, Unavailable) as error:
@@ -123,7 +124,8 @@ class QueryMethod(_Descriptor[S, P, R]):
         def __get__(self, machine: Any, owner: type | None = None, /) -> Any: ...
 
 
-def _with_copies(owner: type) -> Iterator[type]:
+def with_copies(owner: type) -> Iterator[type]:
+    """Yields a class, and then loads its frozen copies, the newest first."""
     from paxos.machine.frozen import copies_of  # a client need not load the analysis of code
 
     yield owner

@@ -11,8 +11,7 @@ from paxos.codec.classes import type_name
 from paxos.codec.errors import Unstorable
 from paxos.codec.texts import brief, path_to
 from paxos.machine import outcomes
-from paxos.machine.commands import classes_of
-from paxos.machine.frozen import copies_of
+from paxos.machine.commands import classes_of, with_copies
 from paxos.machine.rules import Rules, own_events, rules_of, subclasses
 from paxos.machine.statemachine import StateMachine
 
@@ -89,7 +88,7 @@ def event_value(owner: type, data: bytes) -> object:
     try:
         return outcomes.of_event(data, tables)
     except TypeError:
-        tables += [rules_of(copy.load()).results for copy in reversed(copies_of(owner))]
+        tables = [rules_of(kind).results for kind in with_copies(owner)]
     return outcomes.of_event(data, tables)
 
 

@@ -288,7 +288,9 @@ def _exception(parts: Any, tables: Sequence[Table], declared: Sequence[type[Base
     family = [*_family([BaseException] if declared is None else declared)]
     for index, (module, name) in enumerate(classes):
         named = [kind for kind in family if type_name(kind) == name and (declared is not None or _may_be(kind, module))]
-        for kind in sorted(named, key=lambda kind: (_is_replaced(kind), kind.__module__ != module)):
+        for kind in sorted(
+            named, key=lambda kind: (not _may_be(kind, module), _is_replaced(kind), kind.__module__ != module)
+        ):
             try:
                 return _made(
                     kind, arguments if index == 0 else [text], {key: value(each) for key, each in attributes.items()}

@@ -89,7 +89,7 @@ def groups_in_backup(backup: Backup, names: Collection[str], progress: Progress 
                     copy.held = copy.kinds = {name: row.kind for name, row in rows.items()}
                     for name in filter(None, names):
                         known_name(rows, name)
-                copy.row, copy.schemas = rows.get(head.name), cluster.agreed.schemas
+                copy.row, copy.schemas = rows.get(head.name), cluster.agreed.versions.schemas
                 copy.first = copy.end = manifest.instance
                 if head.name in names:
                     yield copy

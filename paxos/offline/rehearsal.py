@@ -239,7 +239,9 @@ def _go_on(
                 copy.upgrade()
                 report.upgrade = Upgrade(old, agreed.in_force, time.perf_counter() - begun)
                 save(copy)
-            schemas = source.schemas if source.row is None else agreed.versions()  # with the version of the conversion
+            schemas = (
+                source.schemas if source.row is None else agreed.typed.schemas()
+            )  # with the version of the conversion
         while saved:
             manifest, sample = saved.pop(0)
             with replica(factory, source.row, schemas, source.skips, revision) as again:

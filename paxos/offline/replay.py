@@ -116,7 +116,7 @@ class Replica:
     def require_code(self) -> None:
         """Raises UnknownVersion if the state is only the bytes of a checkpoint, because the code in force is missing."""
         if (agreed := self.state.agreed).typed.lacking:
-            raise agreed.typed.missing(agreed.kind, agreed.versions(), agreed.in_force, "the state needs")
+            raise agreed.typed.missing(agreed.in_force, "the state needs")
 
     def upgrade(self) -> None:
         """Converts the state to the newest version of the code. No instance of the log fits afterwards. Raises PaxosError."""
@@ -298,7 +298,10 @@ class StoredGroup(GroupSource):
             for instance, runs in self.instances(0 if newest is None else newest.instance):
                 cluster.apply_cluster_records(instance, runs)
             self._rows: dict[str, GroupRow] = rows_by_name(cluster)
-            self.schemas, ids = with_leave(cluster.agreed.schemas, files, system.signature or ""), set(node.groups())
+            self.schemas, ids = (
+                with_leave(cluster.agreed.versions.schemas, files, system.signature or ""),
+                set(node.groups()),
+            )
             self.kinds = {name: row.kind for name, row in self._rows.items()}
             self.held = {name for name, row in self._rows.items() if row.id in ids}
 

@@ -1,9 +1,7 @@
 """The agreed state of a group: the times, the version of the rules, and keys (rules 37 to 39).
 
-The agreed state is a part of the system state machine. In the first group it also has the format of the cluster, the version
-for each kind of groups, the schemas, and a row for each member. A row names the code of the member.
-
-A state machine of bytes numbers its versions itself. The cluster numbers those of a typed kind: each upgrade adds one.
+The agreed state is a part of the system state machine. In the first group it also has the format of the cluster, and the
+versions of all kinds: see :mod:`paxos.system.version_table`.
 """
 
 from __future__ import annotations
@@ -13,16 +11,13 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final
 
 import msgspec
-from msgspec.structs import replace
 
 from paxos.engine import formats
 from paxos.engine._timeline import SAVED_BYTES, Timeline
-from paxos.errors import SchemaDiffers, UnknownVersion, kind_title, listed
+from paxos.errors import SchemaDiffers, UnknownVersion
 from paxos.machine.context import Context, GroupContext
-from paxos.machine.inspection import NEWEST, UNVERSIONED, Span, known_versions, span_text
+from paxos.machine.inspection import NEWEST, known_versions, span_text
 from paxos.machine.replicated import serving
-from paxos.machine.rules import CONVERT
-from paxos.machine.schema import CODE, identity
 from paxos.machine.statemachine import StateMachine, has_marks
 from paxos.system.answers import Answer, GivenMany, Runs, Step
 from paxos.system.code_in_force import CodeInForce
@@ -30,7 +25,6 @@ from paxos.system.keys import KeyTable
 from paxos.system.records import (
     SYSTEM,
     Bind,
-    GroupSchema,
     Incarnation,
     KeyedCalls,
     KeyLimit,
@@ -40,13 +34,12 @@ from paxos.system.records import (
     ResetTime,
     Stamp,
 )
-from paxos.system.schemas import NO_SCHEMAS, NodeCode, SchemaPending, Schemas, Version, code_of
+from paxos.system.schemas import FIRST, NO_SCHEMAS, SchemaPending, Schemas, Version, code_of
 from paxos.system.timers import NEVER, Pauses, Timers
+from paxos.system.version_table import VersionTable
 
 __all__ = ["FIRST", "PAUSED", "Agreed", "is_stamp"]
 
-#: The kind of the first group.
-FIRST: Final = ""
 #: A timestamp with this version wakes no state machine. Its leader lacks the code in force, and waits for the upgrade.
 PAUSED: Final = NEWEST
 _SIZE: Final = struct.Struct("<I")  # bytes of the JSON text in a snapshot
@@ -115,33 +108,20 @@ class Agreed:
         self._context.share(bare, self.times.last_stamp)
         self._resets_time = False
         self.keys = KeyTable()
-        self.rows: dict[int, Knows] = {}
-        self.kinds: dict[str, int] = {}
-        self.schemas = NO_SCHEMAS
+        self.versions = VersionTable(lambda: self.in_force)
         #: In the first group: the signatures of the clusters from which this one was restored or recovered (rule 47).
         self.ancestors: tuple[str, ...] = ()
         #: Whether this is a first group with typed state machines that has no schema yet. It must get no values.
         self.unbound = first and bool(self.code.name)
         self._refusal: SchemaDiffers | None = None  # why the state machines of the first group must apply nothing more
-        #: In a named group with typed state machines: returns the highest version for which the node has checked their schema.
-        self.heard: Callable[[], int] | None = None
-        self.kind = FIRST
-        self._of_node: Callable[[], Schemas] = lambda: NO_SCHEMAS
         #: The classes that serve the typed state machines.
-        self.typed = CodeInForce(bare, self.code, self._applies)
-        #: False until the typed state machines have their first version. A named group takes it from its first timestamp.
-        self.begun = not self.unbound
-        #: Whether the group must answer no reads and make no checkpoints, because it waits for a version.
-        self.waits = False
-        #: The last instance at which this process has given the state to other code, or -1.
-        self.converted_at = -1
-        self._restored = False
+        self.typed = CodeInForce(bare, self.code, self._applies, self.versions if first else None)
 
     @property
     def fast_path(self) -> bool:
         """Whether an instance without records or a new version needs only ``times.take``, ``pass_time`` and ``plan_wake``."""
         # The fast path calls `plan_wake` only if the live code has a timer.
-        usual = self.begun and not self.waits and (self._live_timers or not self._with_timers)
+        usual = self.typed.begun and not self.typed.waits and (self._live_timers or not self._with_timers)
         return usual and self.known[0] <= self._context.version
 
     @property
@@ -167,37 +147,11 @@ class Agreed:
 
     def follow(self, kind: str, schemas: Callable[[], Schemas]) -> None:
         """Tells the group its kind, and the versions that the node has heard of. Call this before anything else."""
-        self.kind, self._of_node = kind, schemas
-        if self.code.name and not self._first:
-            self.heard, self.begun = lambda: schemas().newest(kind), False
-        if self.code.name:
-            self._note_code()
+        self.typed.follow(kind, schemas)
 
-    @property
-    def _chooses_code(self) -> bool:
-        return bool(self.code.name) and (self._first or self.heard is not None)
-
-    def versions(self) -> Schemas:
-        """Returns the versions by which this group chooses its code."""
-        heard = self._of_node()
-        # The first group has its own versions. But the code that stands in for a version is that of a later one.
-        if not self._first or (FIRST in heard.accepted and heard.reaches(self.schemas)):
-            return heard
-        return replace(self.schemas, accepted=heard.accepted)
-
-    def for_mirror(self) -> NodeCode:
-        """Returns what a mirror needs to choose the same code."""
-        return NodeCode(self.code.name, self.kind, self._of_node())
-
-    def _note_code(self) -> None:
+    def _find_timers(self) -> None:
         """Call this after other classes may have begun to serve."""
         self._with_timers = {id_: each for id_, each in self._machines.items() if _has_timers(serving(each))}
-        if self.begun:
-            self.waits = bool(self.typed.lacking) or self.typed.stands_in
-        else:  # a new live object may not be the state with which the group will begin
-            versions = self._of_node()
-            other = self.kind in versions.bound and versions.in_force(self.kind).code != self.code.name
-            self.waits = other or any(has_marks(each) and hasattr(each, CONVERT) for each in self._machines.values())
         if not (self._with_timers or self.typed.lacking):
             self.due = None
 
@@ -216,10 +170,10 @@ class Agreed:
 
     def unheard(self, runs: Runs) -> int:
         """Returns the version that an instance brings into force, if the node has not heard of its schema yet. Otherwise 0."""
-        if self.heard is None or not runs or runs[-1][0] != SYSTEM or not is_stamp(stamp := runs[-1][1][-1]):
+        if self.typed.heard is None or not runs or runs[-1][0] != SYSTEM or not is_stamp(stamp := runs[-1][1][-1]):
             return 0
         version = int.from_bytes(stamp[4:8], "little")
-        return version if self.heard() < version < PAUSED else 0
+        return version if self.typed.heard() < version < PAUSED else 0
 
     def begin(self, instance: int, runs: Runs) -> None:
         """Takes the timestamp of an instance, which holds for all its values. Wakes the state machines whose time has come."""
@@ -229,7 +183,7 @@ class Agreed:
         if (version := self.times.take(instance, stamp)) == PAUSED:
             return
         # After the first group has a schema, only a record raises its version, because the record binds the next schema.
-        if (version or not self.begun) and not (self.unbound or FIRST in self.schemas.bound):
+        if (version or not self.typed.begun) and not (self.unbound or FIRST in self.versions.schemas.bound):
             self._next = max(self.in_force, version)
             self._put_in_force()
         if self.typed.lacking and (self.typed.lacks_timer_on_disk() or self._is_due()):
@@ -250,33 +204,30 @@ class Agreed:
     def _put_in_force(self) -> None:
         self.news, what = True, f"since instance {self._instance}, the cluster uses"
         if not self.code.name:
-            self._set_version(self._next, NO_SCHEMAS)
+            self._set_version(self._next)
             if self.in_force > self.known[1]:
                 raise self._unknown(what)
             return
         if self._refusal is not None:
             raise self._refusal
-        versions = self.versions()
         # An idle group may get several versions at once. Each `upgrade_from` expects the state of the version before it.
-        for version in range(self.in_force + 1 if self.begun else self._next, self._next + 1):
-            self._set_version(version, versions)
+        for version in range(self.in_force + 1 if self.typed.begun else self._next, self._next + 1):
+            self._set_version(version)
             if self._context.version > self.known[1]:
                 raise self._unknown(what)
-            self.typed.move_to(self.kind, versions, version)
+            self.typed.move_to(version, self._instance)
             self._timers.pauses.clear()  # the new code may have the correction
-            self.converted_at = self._instance if self.begun else -1
-        self.begun = True
-        self._note_code()
+        self._find_timers()
 
-    def _set_version(self, version: int, versions: Schemas) -> None:
+    def _set_version(self, version: int) -> None:
         self.in_force = self._context.version = version
         if self.code.name:
-            self._context.version = versions.bound.get(self.kind, {}).get(version, Version("")).number
+            self._context.version = (self.typed.bound(version) or Version("")).number
 
     @property
     def outdated(self) -> bool:
         """Whether an upgrade would bring other rules of this process into force."""
-        bound = self.versions().bound.get(self.kind, {}).get(self.in_force)
+        bound = self.typed.bound(self.in_force)
         return self._context.version < self.known[1] or (bound is not None and bound.code != self.code.name)
 
     @property
@@ -289,11 +240,7 @@ class Agreed:
         self.begin(instance, [])
         self._next = self.known[1]
         if self.code.name:
-            versions, live = self.versions(), Version(self.code.name, self.known[1])
-            if self.kind not in versions.bound or versions.in_force(self.kind) != live:
-                versions = versions.with_texts({live.code: self.code.schema}, [live.code]).with_next(self.kind, live)
-            self._of_node, self._next = lambda: versions, versions.newest(self.kind)
-            self.schemas = versions if self._first else self.schemas
+            self._next = self.typed.add_live_version(self.known[1])
         self._put_in_force()
         self.end()
 
@@ -312,12 +259,13 @@ class Agreed:
         """Applies a record. Raises UnknownVersion if the record names a format that this build does not know."""
         self.news = True
         if isinstance(change, Knows):
-            self.rows = {**self.rows, change.node: replace(change, texts={})}
-            self._keep_texts(change.texts)
+            self.versions.add_row(change)
         elif isinstance(change, Raise):
             self._raise_format(change.format)
-            for kind, version in self.possible(change.members, change.kind).items():
-                self._raise(kind, version)
+            for kind, version in self.versions.possible(change.members, change.kind).items():
+                number = self.versions.raise_to(kind, version)
+                if kind == FIRST:
+                    self._next = max(self._next, number)
         elif isinstance(change, ResetTime):
             self._resets_time = True  # all values of an instance have the same time
         elif isinstance(change, KeyLimit):
@@ -342,10 +290,10 @@ class Agreed:
             self.note_use()
         if self._refusal is not None:
             raise self._refusal
-        if not self.begun and any(id_ in self.classes for id_ in machines):
+        if not self.typed.begun and any(id_ in self.classes for id_ in machines):
             self._put_in_force()
         if self.typed.lacking and any(id_ in self.typed.lacking and self._applies(id_) for id_ in machines):
-            raise self.typed.missing(self.kind, self.versions(), self.in_force, f"instance {self._instance} needs")
+            raise self.typed.missing(self.in_force, f"instance {self._instance} needs")
         if self._context.version < self.known[0] and any(
             id_ in self.classes and self._applies(id_) for id_ in machines
         ):
@@ -353,11 +301,10 @@ class Agreed:
 
     def end(self) -> None:
         """Call this after the state machines have applied an instance, or were restored."""
-        if self._restored:
-            self._restored = False
-            self.typed.after_restore(self.kind, self.versions())
-            self._note_code()
-        if self._next != self.in_force or (self._first and not (self.begun or self.unbound)):
+        if self.typed.restoring:
+            self.typed.after_restore()
+            self._find_timers()
+        if self._next != self.in_force or (self._first and not (self.typed.begun or self.unbound)):
             self._put_in_force()
         if self._resets_time:
             self._resets_time = False
@@ -376,97 +323,18 @@ class Agreed:
         if due != self.due and not self.typed.lacking:  # else only the checkpoint knows the timer
             self.due, self.news = due, True
 
-    # -- the rows of the first group
-
-    def version_of(self, kind: str) -> int:
-        """Returns the version that all groups of a kind must get."""
-        return self.schemas.newest(kind) or (self.in_force if kind == FIRST else self.kinds.get(kind, 1))
-
-    def rules_of(self, kind: str) -> Version:
-        """Returns the code and the number that are in force for a kind. The code is empty for bytes."""
-        return self.schemas.in_force(kind) if kind in self.schemas.bound else Version("", self.version_of(kind))
-
-    def spans(self, kind: str, members: Iterable[Incarnation]) -> dict[int, Span]:
-        """Returns the versions of a kind that each member knows. Leaves out members that do not have this kind."""
-        found = {}
-        for node, incarnation in members:
-            row = self.rows.get(node)
-            if row is None or row.incarnation != incarnation:
-                found[node] = UNVERSIONED
-            elif kind in row.spans:
-                found[node] = row.spans[kind]
-        return found
-
-    def offers(self, kind: str, members: Iterable[Incarnation]) -> dict[int, str]:
-        """Returns the name of the live code of each member that has a kind. It is empty for bytes.
-
-        A member needs no row as long as it runs the code in force.
-        """
-        found, in_force = {}, self.rules_of(kind).code
-        for node, incarnation in members:
-            row = self.rows.get(node)
-            if row is None or row.incarnation != incarnation or row.codes.get(kind) == "":
-                if in_force:
-                    found[node] = in_force
-            elif kind in row.spans:
-                found[node] = row.codes.get(kind, "")
-        return found
-
-    def possible(self, members: Sequence[Incarnation], only: str | None = None) -> dict[str, Version]:
-        """Returns the kinds whose version can rise, with the code and the highest number that all these members have.
-
-        With ``only``, considers only this kind. A kind without a schema gets none.
-        """
-        found = {}
-        for kind in sorted({kind for row in self.rows.values() for kind in row.spans if only in (None, kind)}):
-            now, codes = self.rules_of(kind), set(self.offers(kind, members).values())
-            number = min((high for _, high in self.spans(kind, members).values()), default=1)
-            code = codes.pop() if now.code and len(codes) == 1 and self._same_machines(now.code, *codes) else now.code
-            if (new := Version(code, max(number, now.number))) != now:
-                found[kind] = new
-        return found
-
-    def _same_machines(self, code: str, other: str) -> bool:
-        return self.schemas.texts.get(code, {}).keys() == self.schemas.texts.get(other, {}).keys()
-
-    def _raise(self, kind: str, version: Version) -> None:
-        self.news = True
-        if version.code:
-            copies = {copy for row in self.rows.values() for copy in row.copies}
-            self.schemas = self.schemas.with_next(kind, version, copies)
-            self._keep_texts({})
-        if kind == FIRST:
-            self._next = max(self._next, self.schemas.newest(kind) or version.number)
-        else:
-            self.kinds = self.kinds | {kind: self.schemas.newest(kind) or version.number}
-
-    def _founders(self, voters: Sequence[Incarnation], others: Iterable[int], creator: int) -> list[Incarnation]:
-        """Returns the nodes that decide with which version and schema a kind begins. ``creator`` comes first."""
-        members = {node: row.incarnation if (row := self.rows.get(node)) else "" for node in others} | dict(voters)
-        return sorted(members.items(), key=lambda member: member[0] != creator)
+    # -- the schemas in the first group
 
     def begin_kind(self, kind: str, voters: Sequence[Incarnation], others: Iterable[int], creator: int = 0) -> None:
-        """Call this before a kind without groups gets one. ``others`` are all nodes that know the kind.
-
-        Such a kind has no old state. So it begins with the highest version that its nodes know. The group is made in any
-        case, because tools replay the table without the rows. So the ``creator`` asks :meth:`first_conflict` before.
-        """
-        members = self._founders(voters, others, creator)
-        version = self.possible(members, kind).get(kind)
-        if creator and kind not in self.schemas.bound and (code := next(iter(self.offers(kind, members).values()), "")):
-            # A member without a row counts as knowing only the number 1. The creator may not know that one any more.
-            lowest = self.spans(kind, members).get(creator, UNVERSIONED)[0]
-            version = Version(code, max(lowest, min(high for _, high in self.spans(kind, members).values())))
-        if version is not None:
-            self._raise(kind, version)
-
-    # -- the schemas in the first group
+        """See :meth:`VersionTable.begin_kind`."""
+        self.versions.begin_kind(kind, voters, others, creator)
+        self.news = True
 
     def bind(self, instance: int, record: Bind) -> None:
         """Applies a record. The group has had no values."""
-        if instance == record.instance and FIRST not in self.schemas.bound:
-            self.schemas = replace(self.schemas, texts=self.schemas.texts | {record.code: record.schema})
-            self._raise(FIRST, Version(record.code, record.number))
+        if instance == record.instance and FIRST not in self.versions.schemas.bound:
+            self.versions.raise_to(FIRST, Version(record.code, record.number), record.schema)
+            self.news = True
             self._check_schemas()
 
     def note_use(self) -> None:
@@ -476,54 +344,8 @@ class Agreed:
 
     def _check_schemas(self, *, used: bool = False) -> None:
         if self._first:
-            self._refusal = self.schemas.refusal(FIRST, self.code, used=used)
-            self.unbound &= FIRST not in self.schemas.bound
-
-    def _keep_texts(self, new: Mapping[str, GroupSchema]) -> None:
-        offered = (name for row in self.rows.values() for name in row.codes.values())
-        self.schemas = self.schemas.with_texts(new, offered)
-
-    def _conflict(self, kind: str, offers: Mapping[int, str]) -> str | None:
-        """Describes how the code of some nodes differs. Returns None if it is the same."""
-        if len(set(offers.values())) < 2:
-            return None
-        usual = max(offers.values(), key=list(offers.values()).count)
-        same = [node for node, name in offers.items() if name == usual]
-        others = [
-            f"On node {node}: {listed(self.schemas.places(usual, name), '; ')}"
-            for node, name in offers.items()
-            if name != usual
-        ]
-        return ". ".join([f"the new code of {kind_title(kind)} differs from that of the nodes {same}", *others])
-
-    def conflicts(self, members: Sequence[Incarnation], only: str | None = None) -> dict[str, str]:
-        """Returns the kinds for which these members have different new code, with the differences."""
-        found = {}
-        for kind in self.schemas.bound:
-            new = {node: name for node, name in self.offers(kind, members).items() if name != self.rules_of(kind).code}
-            if only in (None, kind) and (conflict := self._conflict(kind, new)) is not None:
-                found[kind] = conflict
-        return found
-
-    def first_conflict(self, kind: str, voters: Sequence[Incarnation], others: Iterable[int]) -> str | None:
-        """Returns how the code differs from which :meth:`begin_kind` would take the first version of a kind, or None."""
-        if kind in self.schemas.bound:
-            return None
-        return self._conflict(kind, self.offers(kind, self._founders(voters, others, 0)))
-
-    def fits(self, member: Incarnation, kinds: Iterable[str]) -> bool:
-        """Returns whether a member has reported the code in force, live or frozen, for these typed kinds."""
-        row = self.rows.get(member[0])
-        if row is None or row.incarnation != member[1]:
-            return not self.schemas.bound
-        for kind in kinds:
-            stored = self.schemas.schema(kind, self.version_of(kind))
-            for live in [self.schemas.texts.get(name, {}) for name in self.offers(kind, [member]).values()]:
-                if live.keys() != stored.keys() or not all(
-                    identity(each) == identity(live[id_]) or each[CODE] in row.copies for id_, each in stored.items()
-                ):
-                    return False
-        return True
+            self._refusal = self.versions.schemas.refusal(FIRST, self.code, used=used)
+            self.unbound &= FIRST not in self.versions.schemas.bound
 
     # -- checkpoints
 
@@ -531,27 +353,28 @@ class Agreed:
         """Prepares these state machines for the checkpoint that this object has restored. Raises UnknownVersion."""
         if self._refusal is not None:
             raise self._refusal
-        old = self.begun and self._context.version < self.known[0] and any(id_ in self.classes for id_ in machines)
+        old = (
+            self.typed.begun and self._context.version < self.known[0] and any(id_ in self.classes for id_ in machines)
+        )
         if old or self._context.version > self.known[1]:
             raise self._unknown("the checkpoint was made under")
-        if self._chooses_code:
-            self.typed.before_restore(self.kind, self.versions(), self.in_force if self.begun else 0)
-            self._restored = True
-            self._note_code()
+        if self.typed.chooses:
+            self.typed.before_restore(self.in_force)
+            self._find_timers()
 
     def snapshot(self, write: Callable[[bytes], object]) -> None:
         """Writes the state to a checkpoint."""
         saved = _Saved(
             self.format,
             self.in_force,
-            self.rows,
-            self.kinds,
+            self.versions.rows,
+            self.versions.kinds,
             self.epoch,
             self._context.instance,
-            self.schemas,
+            self.versions.schemas,
             self.unbound,
             self.ancestors,
-            self.begun,
+            self.typed.begun,
             self.due if self.code.name else None,
             self._timers.pauses,
         )
@@ -568,13 +391,13 @@ class Agreed:
         if size > _LONGEST:
             raise ValueError(f"the versions in the checkpoint have {size} bytes; the limit is {_LONGEST}")
         saved = msgspec.json.decode(take(size), type=_Saved)
-        if self.heard is not None and self.heard() < saved.in_force:
+        if self.typed.heard is not None and self.typed.heard() < saved.in_force:
             raise SchemaPending(saved.in_force)
         self._raise_format(saved.format)
-        self.rows, self.kinds, self.schemas = saved.rows, saved.kinds, saved.schemas
-        self._set_version(saved.in_force, self.versions())
+        self.versions.restore(saved.rows, saved.kinds, saved.schemas)
+        self._set_version(saved.in_force)
         self._next, self.due = saved.in_force, saved.due
-        self.begun = not self._chooses_code or (saved.begun and saved.instance >= 0)
+        self.typed.note_begun(saved.begun and saved.instance >= 0)
         self.unbound |= saved.unbound and bool(self.code.name)  # the repair of a stored state goes back
         self._check_schemas(used=not saved.unbound)
         self.times.restore(take(SAVED_BYTES))

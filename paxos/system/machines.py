@@ -104,7 +104,7 @@ class Machines(Storage):
 
     def _comparable(self, end: int) -> bool:
         """Returns whether all correct nodes have this state after the instances below ``end``."""
-        in_force = self.agreed.begun and not self.agreed.waits
+        in_force = self.agreed.typed.begun and not self.agreed.typed.waits
         return in_force and max(self._last.values()) < end and not self.skips.contains_skipped(end)
 
     def checksums(self, end: int, samples: Samples) -> Checksums:

@@ -33,6 +33,7 @@ from paxos.system.records import GroupSchema
 __all__ = [
     "BYTES",
     "FILE",
+    "FIRST",
     "GUIDE",
     "NO_SCHEMAS",
     "Accepted",
@@ -45,6 +46,8 @@ __all__ = [
     "code_of",
 ]
 
+#: The kind of the first group.
+FIRST: Final = ""
 #: The cluster keeps the schemas of this many versions of a kind, and those of all versions whose code a member has.
 RETAINED: Final = 32
 #: The file beside the checkpoints with a copy of the bound schemas; see :mod:`paxos.cluster.schema_guard`.
@@ -245,17 +248,24 @@ class Schemas(msgspec.Struct, frozen=True, omit_defaults=True):
             f"{_NEW_DIRECTORY}"
         )
 
-    def check_upgrade(self, kind: str, code: Code) -> None:
-        """Raises SchemaDiffers if the state of a kind could not be converted for this code."""
+    def check_upgrade(self, kind: str, code: Code, *, may_lag: bool = False) -> None:
+        """Raises SchemaDiffers if the state of a kind could not be converted for this code.
+
+        ``may_lag``: a later frozen copy may have come into force meanwhile.
+        """
         newest = self.newest(kind)
         for id_, stored in self.schema(kind, newest).items():
-            if identity(stored) == identity(own := code.schema[id_]):
+            if identity(stored) == identity(own := code.schema.get(id_, stored)):
                 continue
             ran = self.hook_version(kind, id_, own[HOOK])
             try:
                 _check_storage(stored, own)
-                self._check_passed_over(kind, id_, stored, code)
-                if stored[STORAGE] == IN_ATTRIBUTES:
+                if (copy := self._passed_over(kind, id_, stored, code)) and not may_lag:
+                    raise TypeError(
+                        f"the frozen copy {copy} has an {CONVERT} that has never run in this cluster. Deploy that release "
+                        "first, and upgrade. If this code replaces that conversion, delete that copy"
+                    )
+                if stored[STORAGE] == IN_ATTRIBUTES and not copy:
                     check_conversion(stored, own, code.states[id_], hook=ran > newest)
             except TypeError as error:
                 earlier = [number for number, each in self.bound[kind].items() if each.code == code.name]
@@ -265,16 +275,14 @@ class Schemas(msgspec.Struct, frozen=True, omit_defaults=True):
                     f"(see {GUIDE}): {error}"
                 ) from None
 
-    def _check_passed_over(self, kind: str, id_: int, stored: Schema, code: Code) -> None:
-        """Raises TypeError if a release since the one in force had an ``upgrade_from`` that this code would leave out."""
+    def _passed_over(self, kind: str, id_: int, stored: Schema, code: Code) -> str | None:
+        """Returns the name of a copy after the one in force, if this code would leave out its ``upgrade_from``."""
         copies = copies_of(code.states[id_].rules.owner)
         checksums = [copy.checksum for copy in copies]
         for copy in copies[checksums.index(stored[CODE]) :] if stored[CODE] in checksums else ():
             if copy.conversion != code.schema[id_][HOOK] and self.hook_version(kind, id_, copy.conversion) == NEWEST:
-                raise TypeError(
-                    f"the frozen copy {copy.name} has an {CONVERT} that has never run in this cluster. Deploy that release "
-                    "first, and upgrade. If this code replaces that conversion, delete that copy"
-                )
+                return copy.name
+        return None
 
     # -- the file
 

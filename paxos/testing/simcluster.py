@@ -462,7 +462,7 @@ class SimCluster:
             side = replica.groups.running[group]
             for number, machine in _by_id(replica.machines[group]).items():
                 digest = getattr(serving(machine), "digest", None)
-                if digest is None or side.agreed.waits:  # the object is not that of the code in force
+                if digest is None or side.agreed.typed.waits:  # the object is not that of the code in force
                     continue
                 state = digest()
                 node, other = first.setdefault(number, (replica.id, state))

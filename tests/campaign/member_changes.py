@@ -272,7 +272,7 @@ class Operator(Moves):
             row = table.find(replica.id)
             # A replacement waits for its new node, and an upgrade waits for all members.
             awaited = newest is not None and (
-                replica.id in newest.groups.table.leaving.values() or bool(newest.groups.first.agreed.rows)
+                replica.id in newest.groups.table.leaving.values() or bool(newest.groups.first.agreed.versions.rows)
             )
             if (
                 replica.up

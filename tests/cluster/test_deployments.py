@@ -182,8 +182,8 @@ def test_a_release_must_not_pass_over_the_conversion_of_an_earlier_one(release: 
 
     async def story(bank: Service) -> None:
         await bank.at(1).execute(old.deposit(7))
-        with pytest.raises(paxos.SchemaDiffers, match="has an upgrade_from that has never run"):
-            await bank.deploy(release(1, copies=(old, release(0, IN_CENTS))), 1)
+        with pytest.raises(paxos.VersionRefused, match="has an upgrade_from that has never run"):
+            await bank.upgrade(release(1, copies=(old, release(0, IN_CENTS))))
 
     play(story, old)
 

@@ -288,7 +288,7 @@ def test_a_record_binds_only_right_after_what_its_proposer_has_seen() -> None:
     machines, code = Machines({0: Raw()}, {}, SkipList(), table=GroupTable()), schemas.code_of({0: Shop()})
     machines.apply(0, [(0, [b"value"])])
     machines.apply(1, [(r.SYSTEM, [r.Bind(0, code.name, 1, code.schema).encode()])])
-    assert not machines.agreed.schemas.bound
+    assert not machines.agreed.versions.schemas.bound
 
 
 def test_typed_code_stops_at_a_value_without_a_schema() -> None:
@@ -321,7 +321,7 @@ def test_state_machines_for_bytes_pay_nothing() -> None:
     async def story(world: SimCluster) -> None:
         await (await world.node(1).create_group("a", kind="raw")).execute(b"value")
         first = world.node(1)._runtime.first
-        assert (first.agreed.rows, first.agreed.schemas) == ({}, schemas.NO_SCHEMAS)
+        assert (first.agreed.versions.rows, first.agreed.versions.schemas) == ({}, schemas.NO_SCHEMAS)
         assert schemas.FILE not in first.engine.files().names()
 
     play(story, Raw, kinds={"raw": make})
@@ -339,7 +339,7 @@ def test_the_function_of_a_kind_is_called_once_for_each_group(tmp_path: Path) ->
             node.create_group(name, kind="shop", timeout=DEADLINE).execute(Shop.add(1), timeout=DEADLINE)
         assert [shop.total for shop in made] == [1, 1]
         assert node.group("a")._calls.group.agreed.code is node.group("b")._calls.group.agreed.code
-        assert node.group("a")._calls.group.agreed.schemas is schemas.NO_SCHEMAS
+        assert node.group("a")._calls.group.agreed.versions.schemas is schemas.NO_SCHEMAS
 
 
 # -- upgrades
@@ -457,9 +457,9 @@ def test_old_schemas_are_kept_within_bounds_or_while_a_member_has_their_code() -
         agreed.change(row("withdrawn"))
         agreed.change(row(str(version), "7"))
         agreed.change(r.Raise([(1, "i")]))
-    assert list(agreed.schemas.bound["k"]) == [7, *range(100 - schemas.RETAINED, 100)]
-    assert len(agreed.schemas.texts) == schemas.RETAINED + 1
-    assert "has forgotten" in agreed.schemas.changes("k", 1, schemas.code_of({0: Shop()}))
+    assert list(agreed.versions.schemas.bound["k"]) == [7, *range(100 - schemas.RETAINED, 100)]
+    assert len(agreed.versions.schemas.texts) == schemas.RETAINED + 1
+    assert "has forgotten" in agreed.versions.schemas.changes("k", 1, schemas.code_of({0: Shop()}))
 
 
 # -- kinds
@@ -519,7 +519,7 @@ def test_a_kind_begins_with_a_schema_although_a_member_without_a_row_holds_its_v
     agreed = Agreed({}, {}, first=True)
     agreed.change(row("b", span=(2, 3)))
     agreed.begin_kind("k", [(1, "i"), (2, "new disk")], [], 1)
-    assert agreed.schemas.bound == {"k": {1: schemas.Version("b", 2)}}
+    assert agreed.versions.schemas.bound == {"k": {1: schemas.Version("b", 2)}}
 
 
 @pytest.mark.proof

@@ -21,7 +21,8 @@ import pydantic
 from typing_extensions import TypeAliasType
 
 import paxos
-from paxos.machine.schema import schemas_of
+from paxos.machine.replicated import state_in
+from paxos.machine.schema import schema_of
 
 T = TypeVar("T", int, str)
 Id = NewType("Id", UUID)
@@ -85,4 +86,4 @@ class Shop(paxos.Replicated):
 
 
 def test_the_texts_of_a_schema_stay() -> None:
-    assert schemas_of(Shop())[1] == json.loads(Path(__file__).with_name("schema.json").read_text())
+    assert schema_of(state_in(Shop())) == json.loads(Path(__file__).with_name("schema.json").read_text())

@@ -44,7 +44,7 @@ DEPLOYMENTS = (
         "value-proposed-without-code",
         "38: a node proposes values that no running code can apply",
         "cluster/schema_guard.py:update",
-        "group.kind in self.lacking or agreed.waits",
+        "group.kind in self.lacking or agreed.typed.waits",
         "False",
         hunt=_TEST + "calls_wait_until_all_members_have_the_new_code",
     ),

@@ -130,7 +130,7 @@ def test_only_the_first_group_takes_records_about_groups() -> None:
 
 def test_a_new_kind_has_its_version_when_the_listener_learns_of_its_first_group() -> None:
     seen = []
-    listener = SimpleNamespace(made=lambda row: seen.append(system.agreed.version_of(row.kind)))
+    listener = SimpleNamespace(made=lambda row: seen.append(system.agreed.versions.version_of(row.kind)))
     system = SystemMachine({}, {}, GroupTable(listener))
     for record in (r.Knows(*MEMBER, {"k": (1, 3)}), r.KnownKinds(1, ("k",)), r.CreateGroup("a", "k", [MEMBER], True)):
         answer(system, record.encode())
