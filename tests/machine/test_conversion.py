@@ -364,6 +364,7 @@ def test_a_backup_has_the_layout_of_its_version(tmp_path: Path, upgraded: bool) 
 
 
 @pytest.mark.processes
+@pytest.mark.usefixtures("replay_after_close")
 def test_a_mirror_converts_the_state_as_its_node_does(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
