@@ -69,7 +69,12 @@ class Deployment:
     # -- without the code in force
 
     def _of_kind(self, kind: str) -> list[Group]:
-        return [group for group in self._groups.running.values() if group.kind == kind and not group.state.tombstoned]
+        groups = [group for group in self._groups.running.values() if group.kind == kind and not group.state.tombstoned]
+        return [group for group in groups if not group.id or self._takes_part(group)]
+
+    def _takes_part(self, group: Group) -> bool:
+        """Whether this node is a member of a group. No leader talks to a node that has yet to join, or that has left."""
+        return group.members.now.get(group.node_id) is not None and not self._groups.has_moved(group.id)
 
     def _is_ready(self, kind: str) -> bool:
         """Whether the groups of a kind have applied their logs. After the upgrade, the old code could not help them."""

@@ -156,6 +156,11 @@ class Groups:
     def _lives_here(self, row: GroupRow) -> bool:
         return row.everywhere or self.first.node_id in row.hosts
 
+    def has_moved(self, id_: int) -> bool:
+        """Returns whether a named group has left this node. It runs here until :meth:`free_moved` frees it."""
+        row = self.table.rows.get(id_)
+        return row is not None and not self._lives_here(row) and self.first.node_id not in row.voters
+
     def _start(self, row: GroupRow) -> None:
         """Starts the group if this node is to hold it."""
         self._unstarted.pop(row.id, None)

@@ -30,6 +30,7 @@ from paxos.system.machines import Machines
 from paxos.system.skip_list import SkipList
 from paxos.testing import SimCluster, simulate
 from releases import follows
+from support.failing import Failing
 
 #: A group without its code raises the first alarm if its log needs this code, and otherwise the second.
 STOPS = {"unknown-version", "schema-differs"}
@@ -619,6 +620,25 @@ def test_a_learner_with_another_schema_gets_no_vote(tmp_path: Path, kind: str) -
         await until(lambda: 2 in c.nodes[1].members().result().voters, "with the right code, the node votes")
 
     run(tmp_path, story, count=1, **({"machine": Shop} | code(Shop)))
+
+
+@pytest.mark.parametrize("why", ["learner", "moved"])
+def test_a_node_outside_of_a_group_does_not_hold_up_a_start_without_copies(why: str) -> None:
+    async def story() -> None:
+        await (await sim.node(1).create_group("a", kind="shop")).execute(Shop.add(1))
+        await sim.sleep(1)
+        await sim.crash(3)
+        await sim.sleep(3)
+        admin = sim.node(1).admin
+        await (admin.add(3, "node3:7101") if why == "learner" else admin.set_voters("a", [1, 2], timeout=30))
+        for node in sim.nodes:
+            await node.close()
+        for id_ in (1, 2, 3):
+            await sim.install(id_, Careless, Shop)
+        assert await sim.node(1).group("a").execute(Shop.add(1), timeout=30) == 2
+
+    with Failing(Shop, first=2 if why == "learner" else 3) as sim:
+        sim.run(story())
 
 
 _chosen: list[type[Shop]] = [Careless]
