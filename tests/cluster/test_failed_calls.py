@@ -451,7 +451,8 @@ def test_the_last_calls_before_a_close_are_not_undone(tmp_path: Path, monkeypatc
 
     async def main() -> None:
         async with Cluster(tmp_path, lambda: Prices(os.getpid(), tuple(without)), 1) as c:
-            await c.nodes[1].execute(Prices.sell())
+            for _ in range(2):  # the replay then stops before it can compare the checksums of the close
+                await c.nodes[1].execute(Prices.sell())
             await c.stop()
             without.append("node")
             await c.start(1)
