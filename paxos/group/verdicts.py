@@ -25,6 +25,7 @@ from paxos.group.applier import Applier
 from paxos.group.checks import OVERHEAD, TIMEOUT
 from paxos.group.divergence import electorate
 from paxos.group.proposals import Proposals
+from paxos.group.reads import Reads
 from paxos.group.withheld import ANY_NODE
 from paxos.machine._checksums import checksum_of
 from paxos.machine.samples import LARGEST
@@ -78,12 +79,13 @@ class _Round:
 class Verdicts:
     """Ends the doubts of one group. Use it on the applying thread only.
 
-    The functions ``released`` do the work that has waited for a verdict. The callbacks of ``background`` run between instances.
+    The functions ``released`` do what has waited for a verdict. The callbacks of ``background`` run between instances.
     """
 
     __slots__ = (
         "_alarmed", "_alarms", "_applier", "_background", "_backlog", "_calls", "_engine", "_leadership", "_peers",
-        "_proposals", "_questions", "_read", "_records", "_released", "_replayed", "_results", "_round", "_sampled",
+        "_proposals", "_questions", "_read", "_reads", "_records", "_released", "_replayed", "_results", "_round",
+        "_sampled",
     )  # fmt: skip
 
     def __init__(
@@ -94,12 +96,14 @@ class Verdicts:
         alarms: Alarms,
         applier: Applier,
         proposals: Proposals,
+        reads: Reads,
         leadership: Leadership,
         released: Sequence[Callable[[], object]],
     ) -> None:
         self._engine, self._peers, self._background, self._alarms = engine, peers, background, alarms
         self._applier, self._proposals, self._leadership, self._released = applier, proposals, leadership, released
         self._calls, self._results = applier.failed_calls, applier.machines.results
+        self._reads = reads
         self._round: _Round | None = None
         self._backlog: deque[Chosen] | None = None  # the instances that wait; an empty deque would be large
         self._records: list[tuple[int, Check | Verdict]] = []  # those in the backlog, with their instances
@@ -227,6 +231,8 @@ class Verdicts:
         return bool(self._calls.unreported) or (self._round is not None and self._round.first != self._calls.doubt)
 
     def _release(self) -> None:
+        if self._round is not None and self._round.proposed is not None:
+            self._reads.prompt()  # the callers at other nodes wait for the verdict, too
         self._round, now = None, self._engine.now()
         for what in list(self._calls.unreported):
             instance, error = self._calls.unreported.pop(what)
@@ -240,6 +246,7 @@ class Verdicts:
                     what, instance, level=logging.ERROR, instance=instance, error=error,
                 )  # fmt: skip
         self._applier.withheld.release(self._applier.sure)
+        self._reads.answer()
         for call in self._released:
             call()
 
@@ -296,6 +303,7 @@ class Verdicts:
 
     def _ask(self, round_: _Round, end: int) -> None:
         if round_.question is None or round_.question.end != end:
+            self._reads.prompt()  # otherwise the others hear only after some ms that the instance is chosen
             samples: Samples = []
             if (
                 self._results.revision is not None

@@ -215,11 +215,11 @@ class _GroupBuilder:
         leadership = Leadership(alarms)
         last_resort = LastResort(engine, state, leadership, upkeep, options.election_timeout)
         publisher = Publisher(engine, applier, reads, leadership, proposals.choice, tasks.background)
-        released = reads.answer, partial(guard, publisher.go_on), partial(guard, checkpoints.start_postponed)
+        released = partial(guard, publisher.go_on), partial(guard, checkpoints.start_postponed)
         group = Group(
             id_, kind, engine, state, alarms, guard, tasks, upkeep, peers, proposals, applier, reads, leadership, members,
             checkpoints, divergence, Checks(engine, peers, applier, proposals), skip_vote, last_resort, fetcher, recovery,
-            publisher, Verdicts(engine, peers, tasks.background, alarms, applier, proposals, leadership, released),
+            publisher, Verdicts(engine, peers, tasks.background, alarms, applier, proposals, reads, leadership, released),
         )  # fmt: skip
         self._shutdown_checksums.watch(group)
         return group
