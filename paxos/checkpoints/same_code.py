@@ -6,10 +6,11 @@ than the node, and the checkpoint would have a state that no node ever had.
 
 from __future__ import annotations
 
+import operator
 import os
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 from msgspec import Struct
@@ -29,10 +30,11 @@ def _process_start() -> int:
 
 _BEGUN: Final = _process_start()  # a forked process keeps the time of its parent, which may have imported the code
 _seen: dict[str, tuple[int, int]] = {}
+_modules: list[object] = []  # the modules at the latest call of `loaded_code`
 
 
-def _files() -> Iterator[str]:
-    for module in list(sys.modules.values()):
+def _files(modules: Iterable[object]) -> Iterator[str]:
+    for module in modules:
         file = getattr(module, "__dict__", {}).get("__file__")
         if isinstance(file, str):
             yield os.path.abspath(getattr(module.__dict__.get("__loader__"), "archive", file))
@@ -59,7 +61,7 @@ class Code(Struct, frozen=True):
 
     def changed(self) -> str | None:
         """In a mirror: returns an imported file that may differ from what the node has imported, or None."""
-        for file in _files():
+        for file in _files(list(sys.modules.values())):
             now = _identity(file)
             # A symbolic link may now lead to another release, whose files are older than the node.
             if now[1] > self.begun or self.files.get(file, now) != now:
@@ -69,7 +71,11 @@ class Code(Struct, frozen=True):
 
 def loaded_code() -> Code:
     """Returns the code of this process. Call this when a node opens."""
-    for file in _files():
-        if file not in _seen:
-            _seen[file] = _identity(file)
+    # A large program has thousands of modules. A look at each takes milliseconds, so later nodes do not repeat it.
+    modules = list(sys.modules.values())
+    if len(modules) != len(_modules) or not all(map(operator.is_, modules, _modules)):
+        for file in _files(modules):
+            if file not in _seen:
+                _seen[file] = _identity(file)
+        _modules[:] = modules
     return Code(_BEGUN, dict(_seen))

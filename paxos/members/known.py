@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from functools import lru_cache
 
 from paxos.alarm import Alarms
 from paxos.engine._node_engine import GroupEngine
@@ -17,6 +18,12 @@ __all__ = ["KnownMembers"]
 
 
 NO_MEMBERS = Members(0, (), False)
+
+
+@lru_cache(maxsize=256)
+def _members(table: Table, pending: bool) -> Members:
+    """The regular work asks for the members of each active group, and they seldom change."""
+    return table.members(0 if pending else table.in_force + 1)
 
 
 class KnownMembers:
@@ -51,7 +58,7 @@ class KnownMembers:
     def present(self) -> Members:
         """Returns the members that the engine knows at this moment."""
         table, chosen = self.read()
-        return table.members(chosen)
+        return _members(table, table.pending(chosen))
 
     def watch(self, call: Callable[[Members], object], ended: Callable[[], object] = bool) -> Callable[[], None]:
         """Calls ``call`` with the new members after every change; see :meth:`Subscriptions.add`."""
