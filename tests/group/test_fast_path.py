@@ -6,7 +6,7 @@ import concurrent.futures
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import pytest
 
@@ -41,7 +41,9 @@ def group_of(engine: Any, id_: int, alarms: Alarms | None = None) -> Group:
     """Returns the Python side of a group that already runs in the engine."""
     runtime = node(engine, Machine, alarms, {"machine": Machine}, tuning=paxos.Tuning(batch_values=20))
     row = GroupRow(id_, str(id_), "machine", 0, (), True, (), ())
-    return runtime.groups._builder.named(row) if id_ else runtime.first
+    # The group may have chosen an instance already. That looks like a restart, after which the fast path is off for a while.
+    with patch("paxos.system.results.MARKED", 0):
+        return runtime.groups._builder.named(row) if id_ else runtime.first
 
 
 class Sides:
@@ -53,6 +55,7 @@ class Sides:
         self.engine = self.engines.running[1]
         self.engines.until(lambda: self.engine.group(0).status().formed)
         self.engines.make_groups(1, 2)
+        self.engines.until(lambda: all(self.engine.group(id_).status().chosen for id_ in (1, 2)), [1])
         self.alarms = Alarms(1)
         self.groups = {id_: group_of(self.engine, id_, self.alarms) for id_ in (1, 2)}
         first = [self.propose(id_, b"first") for id_ in (1, 2)]

@@ -257,10 +257,12 @@ def test_a_node_says_that_the_kernel_refuses_its_filter(c: Engines, authority: A
     costly = client_hello()
 
     def said() -> bool:
-        for _ in range(10):
-            with contextlib.suppress(OSError), socket.create_connection(c.addresses[1], 0.05, ("127.0.0.2", 0)) as s:
+        # The handshakes come at once. On a busy machine, one after the other would not use up the budget.
+        with contextlib.ExitStack() as stack, contextlib.suppress(OSError):
+            for _ in range(50):
+                s = stack.enter_context(socket.create_connection(c.addresses[1], 1, ("127.0.0.2", 0)))
                 s.sendall(costly)
-                s.recv(1)
+            s.recv(1)
         return "refuses a packet filter (Operation not permitted)" in c.logs(1)
 
     c.until(said)
