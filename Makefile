@@ -41,7 +41,8 @@ PY     := $(BIN)/python
 # Tests wait for disks and timers more than for processors, so there are more workers than those. With four workers, two
 # processors were idle for a quarter of `make test`. Proofs mostly compute.
 WORKERS ?= $(if $(filter test,$@),7,4)
-PYTEST   = $(PY) -m pytest -n $(WORKERS) --dist worksteal
+# No test needs the plugins of these two packages, and each worker would pay for them.
+PYTEST   = $(PY) -m pytest -n $(WORKERS) --dist worksteal -p no:benchmark -p no:anyio
 PROOF   := PYTHONPATH=tests:tests/support $(PY) -m
 
 # The modules below tests/proof are built as well. A wheel has none of them.

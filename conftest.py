@@ -20,6 +20,7 @@ TOP = Path(__file__).resolve().parent
 LEFT_OUT = pytest.StashKey[list[str]]()
 STDERR = pytest.StashKey[int]()
 LIMIT = pytest.StashKey[float]()
+FAILED = pytest.StashKey[bool]()
 
 LONG_LIMIT = 3600  # seconds for a proof, a mutant or a benchmark; pyproject.toml has the limit of all other tests
 GRACE = 30  # seconds between the time limit of a test and the end of its process
@@ -66,10 +67,15 @@ def pytest_timeout_set_timer(item: pytest.Item, settings: Settings) -> None:
     _start_watchdog(item)
 
 
+def pytest_exception_interact(node: pytest.Item | pytest.Collector) -> None:
+    node.stash[FAILED] = True
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_teardown(item: pytest.Item) -> Generator[None, None, None]:
-    """Gives the teardown its own watchdog, because pytest stops all timers when a test fails."""
-    _start_watchdog(item)
+    """Gives the teardown of a failed test its own watchdog, because pytest stops all timers when a test fails."""
+    if FAILED in item.stash:
+        _start_watchdog(item)
     try:
         return (yield)
     finally:
@@ -95,6 +101,10 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     """Leaves out, with a message, tests that need network namespaces or mounts which this machine does not provide."""
     words = config.stash[LEFT_OUT] = [] if sys.platform == "linux" else ["left out: the files that use tools of Linux"]
     kind = "benchmarks" if config.getoption("--benchmark") else "tests"
+    marked: dict[str, set[pytest.Item]] = {}
+    for item in items:
+        for mark in item.iter_markers():
+            marked.setdefault(mark.name, set()).add(item)
     for marker, module, what in (
         ("namespaces", "netns", "network partitions"),
         ("mounts", "mounts", "small file systems"),
@@ -102,7 +112,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         ("tcp_filters", "tcp_filters", "packet filters on TCP sockets"),
         ("tsan", "tsan", "ThreadSanitizer"),
     ):
-        wanting = [item for item in items if item.get_closest_marker(marker)]
+        wanting = [item for item in items if item in marked.get(marker, ())]
         if wanting and (reason := importlib.import_module(module).missing()) is not None:
             items[:] = [item for item in items if item not in wanting]
             config.hook.pytest_deselected(items=wanting)

@@ -59,6 +59,15 @@ def pytest_make_collect_report(collector: pytest.Collector) -> Generator[None, o
         return (yield)
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_collection_modifyitems(config: pytest.Config) -> Generator[None, None, None]:
+    """Lets only the first worker parse the package for the constants that Hypothesis tries. The others find its cache."""
+    with _locked(SMALL_LOGS):
+        if not (config.invocation_params.dir / ".hypothesis" / "constants").exists():
+            return (yield)
+    return (yield)
+
+
 def pytest_collectstart() -> None:
     gc.disable()  # nearly all objects that the collection makes live until the end
 
@@ -108,17 +117,25 @@ def large_states(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
+def all_nodes_fail(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A failed node soon stands for election. It would wait 4.5 s for a working node, and the test has none."""
+    monkeypatch.setattr("paxos.group.last_resort.PATIENCE", 0.3)
+
+
+@pytest.fixture
 def patient_clients(monkeypatch: pytest.MonkeyPatch) -> None:
     """A client waits long for a connection. Otherwise a pause of the process would send it to its next address."""
     monkeypatch.setattr("paxos.client.link._DIAL", ENDING)
 
 
-@pytest.fixture(autouse=True)
-def same_signals() -> Iterator[None]:
+@contextlib.contextmanager
+def _same_signals() -> Iterator[None]:
     """Fails the test that leaves a signal handler behind. Otherwise some later test of the same worker would fail."""
     before = {number: signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)}
-    yield
-    changed = [number.name for number, handler in before.items() if signal.signal(number, handler) != handler]
+    try:
+        yield
+    finally:
+        changed = [number.name for number, handler in before.items() if signal.signal(number, handler) != handler]
     assert not changed, f"the test has left handlers for {changed} behind"
 
 
@@ -139,8 +156,8 @@ def _children() -> dict[int, str]:
     return {pid: command for pid, command in found.items() if not any(server in command for server in servers)}
 
 
-@pytest.fixture(autouse=True)
-def same_threads_and_processes() -> Iterator[None]:
+@contextlib.contextmanager
+def _same_threads_and_processes() -> Iterator[None]:
     """Fails the test that leaves a thread or a child process behind. Otherwise some later test would fail."""
 
     def names() -> Counter[str]:
@@ -161,24 +178,26 @@ def same_threads_and_processes() -> Iterator[None]:
         time.sleep(0.005)
 
 
-@pytest.fixture(autouse=True)
-def no_scripted_tasks() -> Iterator[None]:
-    """Nobody closes a node with a scripted engine, so this fixture ends its tasks."""
-    yield
-    if (scripted := sys.modules.get("scripted_engine")) is not None:
-        scripted.end_tasks()
-
-
-@pytest.fixture(autouse=True)
-def free_memory() -> Iterator[None]:
+def _free_memory() -> None:
     """Gives memory that a test has freed back to the system. The C library keeps it, and the next tests add to that."""
-    yield
     if not hasattr(_LIBC, "malloc_trim"):  # only glibc has it
         return
     with open("/proc/self/statm") as statm:
         pages = int(statm.read().split()[1])
     if pages * resource.getpagesize() > LARGE:
         _LIBC.malloc_trim(0)
+
+
+@pytest.fixture(autouse=True)
+def nothing_left() -> Iterator[None]:
+    """Cleans up after each test. It is one fixture, because each further one costs the whole run some seconds."""
+    try:
+        with _same_signals(), _same_threads_and_processes():
+            yield
+    finally:
+        if (scripted := sys.modules.get("scripted_engine")) is not None:
+            scripted.end_tasks()  # nobody closes a node with a scripted engine
+        _free_memory()
 
 
 @pytest.fixture(scope="session")

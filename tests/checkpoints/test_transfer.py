@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
-from functools import partial
+from functools import lru_cache, partial
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
@@ -96,6 +96,7 @@ class Net:
         return self.done[0]
 
 
+@lru_cache(maxsize=4)
 def content(instance: int) -> bytes:
     """Three pieces that cannot be compressed."""
     return random.Random(instance).randbytes((2 << 20) + 5000)

@@ -470,6 +470,7 @@ def test_checkpoint_prints_why_a_node_cannot_make_one(tmp_path: Path, capsys: py
     assert "no checkpoint is possible" in capsys.readouterr().err
 
 
+@pytest.mark.usefixtures("all_nodes_fail")
 def test_skip_skips_a_value_that_the_service_cannot_apply(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     async def body() -> None:
         alarms: list[paxos.Alarm] = []

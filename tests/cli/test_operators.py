@@ -246,6 +246,7 @@ async def test_commands_refuse_an_unknown_group(site: Site) -> None:
         assert not (await node.status()).checkpoint
 
 
+@pytest.mark.usefixtures("all_nodes_fail")
 @pytest.mark.parametrize("name", ["", "-Bob's 100% café"], ids=["first", "named"])
 def test_the_advice_of_the_alarm_skips_the_value_in_its_group_only(site: Site, name: str) -> None:
     async def body() -> None:
@@ -269,6 +270,7 @@ def test_the_advice_of_the_alarm_skips_the_value_in_its_group_only(site: Site, n
     asyncio.run(body())
 
 
+@pytest.mark.usefixtures("all_nodes_fail")
 @story
 async def test_skip_finds_the_only_failed_group_and_never_guesses(site: Site) -> None:
     async with site.running():
@@ -284,6 +286,7 @@ async def test_skip_finds_the_only_failed_group_and_never_guesses(site: Site) ->
         assert not site.skipped()
 
 
+@pytest.mark.usefixtures("all_nodes_fail")
 @story
 async def test_a_repeated_skip_for_the_first_group_leaves_other_groups_alone(site: Site) -> None:
     async with site.running() as node:

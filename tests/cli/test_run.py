@@ -411,7 +411,7 @@ def test_an_interrupted_demo_or_bench_ends_its_nodes(tmp_path: Path, command: st
     ) as process:
         deadline = time.monotonic() + DEADLINE
         while len(processes_that_name(tmp_path)) < 4 and time.monotonic() < deadline:
-            time.sleep(0.001)
+            time.sleep(0.005)
         process.send_signal(number)
         assert process.wait(DEADLINE) == (143 if number == signal.SIGTERM else 130)
         assert processes_that_name(tmp_path) == []

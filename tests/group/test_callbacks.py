@@ -8,6 +8,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -130,11 +131,15 @@ def test_every_call_ends_in_time_while_apply_is_blocked(tmp_path: Path) -> None:
             "promote": lambda: node.admin.promote(2, timeout=0.1),
             "move": lambda: node.admin.move(1, address, timeout=0.1),
         }
-        for name, call in calls.items():
+
+        def ends_in_time(name: str) -> None:
             begin = time.monotonic()
             with pytest.raises((paxos.OutcomeUnknown, paxos.NotAvailable)):
-                call()
+                calls[name]()
             assert time.monotonic() - begin < 4.5, f"{name} ignores its limit; the shortest default is 5 s"
+
+        with ThreadPoolExecutor(len(calls)) as pool:
+            list(pool.map(ends_in_time, calls))
     finally:
         going.set()
         node.close()

@@ -166,6 +166,7 @@ def test_a_majority_of_the_replies_decides_about_a_value() -> None:
             assert isinstance(answer.exception(), paxos.Refused)
 
 
+@pytest.mark.usefixtures("all_nodes_fail")
 @pytest.mark.parametrize("count", [1, 3])
 def test_all_nodes_skip_a_value_that_none_can_apply(tmp_path: Path, count: int) -> None:
     async def story(nodes: Nodes) -> None:
@@ -214,6 +215,7 @@ def test_a_value_is_not_skipped_without_a_majority(tmp_path: Path) -> None:
     run(tmp_path, story)
 
 
+@pytest.mark.usefixtures("all_nodes_fail")
 def test_nodes_that_have_agreed_never_apply_the_value(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """All nodes end after they have agreed, before the cluster has decided (rule 33)."""
 
@@ -288,6 +290,7 @@ def test_a_node_without_the_necessary_log_fetches_a_state_without_the_value(tmp_
     run(tmp_path, story)
 
 
+@pytest.mark.usefixtures("all_nodes_fail")
 def test_the_key_of_a_skipped_value_is_never_applied(tmp_path: Path) -> None:
     async def story(nodes: Nodes) -> None:
         for node in nodes.nodes.values():
@@ -306,6 +309,7 @@ def test_the_key_of_a_skipped_value_is_never_applied(tmp_path: Path) -> None:
     run(tmp_path, story)
 
 
+@pytest.mark.usefixtures("all_nodes_fail")
 def test_a_node_with_a_new_disk_skips_the_value_too(tmp_path: Path) -> None:
     async def story(nodes: Nodes) -> None:
         value = await nodes.poisoned()
@@ -322,6 +326,7 @@ def test_a_node_with_a_new_disk_skips_the_value_too(tmp_path: Path) -> None:
     run(tmp_path, story)
 
 
+@pytest.mark.usefixtures("all_nodes_fail")
 def test_a_recovered_cluster_leaves_the_value_out(tmp_path: Path) -> None:
     async def story(nodes: Nodes) -> None:
         value = await nodes.poisoned()

@@ -13,6 +13,7 @@ import shutil
 import subprocess
 import sys
 import sysconfig
+from functools import cache
 from pathlib import Path
 from typing import Final
 
@@ -83,6 +84,7 @@ _COMMENT: Final = re.compile(
 )
 
 
+@cache
 def without_comments(text: str) -> str:
     """Removes comments and empty lines from Python or Cython.
 

@@ -122,8 +122,18 @@ class Cluster:
 
     async def start(self, *ids: int, **options: Any) -> None:
         """Starts these nodes, or all nodes. Each of them knows all addresses."""
-        for id_ in ids or tuple(self.addresses):
-            await self.open(id_, tuple(self.addresses), **options)
+        known = tuple(self.addresses)
+        ids = ids or known
+        if len(ids) == 1 or not all((self.path / str(id_)).exists() for id_ in ids):
+            for id_ in ids:
+                await self.open(id_, known, **options)
+            return
+        # A node that starts again waits an election timeout for the others, so they start together.
+        results = await asyncio.gather(*(self.open(id_, known, **options) for id_ in ids), return_exceptions=True)
+        for id_, result in zip(ids, results, strict=True):
+            if isinstance(result, BaseException):
+                raise result
+            self.nodes[id_] = self.nodes.pop(id_)  # the order must not depend on timing
 
     async def ready(self) -> None:
         """Waits until all running nodes know the leader."""
