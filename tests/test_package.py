@@ -12,7 +12,6 @@ from pathlib import Path
 import pytest
 
 import paxos
-from marks import proofs
 from ports import free_port
 
 TOP = Path(__file__).resolve().parent.parent
@@ -195,11 +194,12 @@ def broken(tmp_path: Path) -> Path:
     return package.parent
 
 
+@pytest.mark.proof
 @pytest.mark.processes
 @pytest.mark.parametrize(
     "command",
     [
-        *proofs("demo --json --seconds 0.5"),
+        "demo --json --seconds 0.5",
         "bench --json --seconds 0.2 --warmup 0",
     ],
 )

@@ -142,7 +142,8 @@ def run(story: Any) -> None:
     asyncio.run(story)
 
 
-def test_a_mirror_makes_a_checkpoint_of_the_nodes_state(tmp_path: Path) -> None:
+@pytest.mark.parametrize("part", [slice(2, 3), *proofs(slice(2))], ids=["one node", "the others"])
+def test_a_mirror_makes_a_checkpoint_of_the_nodes_state(tmp_path: Path, part: slice) -> None:
     """On every node, while new values are chosen. The second checkpoint starts from the first."""
 
     async def story() -> None:
@@ -150,7 +151,7 @@ def test_a_mirror_makes_a_checkpoint_of_the_nodes_state(tmp_path: Path) -> None:
             await written(nodes, 50)
             await level(nodes)
             before = descriptors()
-            for i, node in nodes.items():
+            for i, node in list(nodes.items())[part]:
                 path = tmp_path / str(i)
                 first = job_of(node, path, machines.Journal)
                 values = list(machine_of(node).values)
@@ -437,13 +438,13 @@ def test_a_mirror_starts_from_the_newest_checkpoint_that_verifies(tmp_path: Path
     ("factory", "message"),
     [
         (machines.Poisoned, "ValueError: that was the poison"),
-        (machines.Durable, "has already applied the instances up to 3.*in the node's own process"),
         *proofs(
+            ({1: machines.Journal}, "has values for state machine 0"),
+            (machines.Durable, "has already applied the instances up to 3.*in the node's own process"),
             (machines.Bare, "Bare cannot be put into a checkpoint"),
             (machines.Half, r"Half has snapshot\(\) but no restore\(\)"),
         ),
         (functools.partial(machines.Killed, os.getpid()), "SIGKILL"),
-        ({1: machines.Journal}, "has values for state machine 0"),
     ],
 )
 def test_an_error_in_the_child_process_is_reported(tmp_path: Path, factory: Any, message: str) -> None:

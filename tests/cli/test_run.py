@@ -398,8 +398,9 @@ def processes_that_name(path: Path) -> list[int]:
     return found
 
 
-@pytest.mark.parametrize("number", [signal.SIGINT, *proofs(signal.SIGTERM)])
-@pytest.mark.parametrize("command", ["demo", *proofs("bench")])
+@pytest.mark.proof
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+@pytest.mark.parametrize("command", ["demo", "bench"])
 def test_an_interrupted_demo_or_bench_ends_its_nodes(tmp_path: Path, command: str, number: signal.Signals) -> None:
     with subprocess.Popen(
         [sys.executable, "-m", "paxos", command, "--data", str(tmp_path)],

@@ -16,6 +16,7 @@ import pytest
 import paxos
 from banks import Bank
 from fake_node import Fake, told
+from marks import first_seeds
 from nodes import Cluster, Journal, book, run, until
 from paxos.errors import ValueTooLarge
 from paxos.group.numbers import Numbers
@@ -132,6 +133,7 @@ def test_a_straggler_holds_the_watermark_but_no_other_batch() -> None:
     assert numbers.name(straggler) == (b"a", 0, 0)
 
 
+@first_seeds(1)
 @simulate(Bank, seeds=4, faults="network,partition,election,leadership", tuning=paxos.Tuning(checkpoint_instances=30))
 async def test_calls_that_share_batches_count_once_under_faults(world: SimCluster) -> None:
     node, balances = world.node(1), []

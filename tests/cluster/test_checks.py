@@ -116,7 +116,7 @@ groups = pytest.mark.parametrize("group", ["", "a"])
 @groups
 @pytest.mark.parametrize("busy", [True, *proofs(False)])
 @pytest.mark.parametrize("leads", [False, True])
-@pytest.mark.parametrize("what", ["results", "state", "state on its own thread"])
+@pytest.mark.parametrize("what", ["results", "state", *proofs("state on its own thread")])
 def test_a_node_that_differs_stops_alone(group: str, busy: bool, leads: bool, what: str) -> None:
     right, wrong = (Sum, Fee) if what == "results" else (silent(code, what != "state") for code in (Sum, Fee))
     c = Checked(right, group=group)

@@ -16,6 +16,7 @@ import pytest
 
 import order
 import shim
+from marks import proofs
 
 pytestmark = pytest.mark.processes
 
@@ -23,7 +24,7 @@ WRITES = 40
 Trace = dict[int, list[shim.Event]]
 
 
-@pytest.fixture(scope="module", params=[True, False], ids=["direct", "fdatasync"])
+@pytest.fixture(scope="module", params=[True, *proofs(False)], ids=["direct", "fdatasync"])
 def run(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory, shim_library: Path
 ) -> tuple[Trace, int]:

@@ -10,6 +10,7 @@ import pytest
 from calls import ask, finish, leader_of
 from campaign.callback import Callback
 from campaign.workload import Registers
+from marks import proofs
 from paxos.members.member_table import ChangeKind, Members
 from paxos.testing.cluster import Cluster
 
@@ -57,7 +58,7 @@ def test_two_dead_nodes_are_removed(cluster: Cluster, groups: str) -> None:
     remove_both(cluster, ask(cluster, ChangeKind.REMOVE, 4))
 
 
-@pytest.mark.parametrize("groups", GROUPS[1:])
+@pytest.mark.parametrize("groups", [GROUPS[1], *proofs(*GROUPS[2:])])
 def test_two_nodes_die_while_one_takes_the_place_of_the_other(cluster: Cluster, groups: str) -> None:
     make(cluster, groups)
     cluster.crash(cluster.replicas[3])

@@ -14,7 +14,7 @@ from calls import Call, leader_of
 from campaign.callback import Callback
 from campaign.runner import Outcome, Plan, run
 from campaign.workload import Registers
-from marks import nightly
+from marks import nightly, proofs
 from paxos.alarm import Alarm
 from paxos.checkpoints.maker import Maker
 from paxos.errors import NotAvailable, PaxosError
@@ -396,7 +396,7 @@ def test_a_kind_that_raises_on_one_node_does_not_hold_its_log_back(small: Cluste
     assert small.run_until(lambda: small.level(group=group), 10)
 
 
-@pytest.mark.parametrize("first", [False, True])
+@pytest.mark.parametrize("first", [False, *proofs(True)])
 def test_a_group_that_failed_everywhere_does_not_stop_the_others(small: Cluster, first: bool) -> None:
     """The log could not get shorter, until all disks were full. The values of the group must survive this."""
     Fussy.ill = {1, 2, 3}

@@ -13,7 +13,7 @@ import pytest
 
 import paxos
 from failing import BUDGET, LARGE, Bug, Failing, Sum, copied, fill, longest
-from marks import nightly
+from marks import nightly, proofs
 from nodes import merged
 from paxos.checkpoints.maker import Maker
 from paxos.checkpoints.progress import HANGS, STALLS
@@ -93,7 +93,7 @@ def test_a_group_that_has_moved_away_holds_no_log(restart: bool) -> None:
     play(story, tuning=paxos.Tuning(log_hold=1000))
 
 
-@pytest.mark.parametrize(("name", "code"), [("", Unsavable), ("shop", Unsavable), ("shop", ThreadUnsavable)])
+@pytest.mark.parametrize(("name", "code"), [("shop", Unsavable), *proofs(("", Unsavable), ("shop", ThreadUnsavable))])
 def test_a_failing_snapshot_costs_only_its_group(name: str, code: Any) -> None:
     """Rule 26. The values must survive in the files, and the group must stay within its share."""
 

@@ -13,6 +13,7 @@ import pytest
 
 import paxos
 from handles import leads
+from marks import proofs
 from paxos.cluster.lookups import Lookups, Reference
 from paxos.group.group import Group
 from paxos.recipes import run_on_leader
@@ -164,7 +165,7 @@ def test_a_forced_drop_needs_no_node_of_the_group() -> None:
     simulate(story)
 
 
-@pytest.mark.parametrize("log_is_cut", [False, True])
+@pytest.mark.parametrize("log_is_cut", [False, *proofs(True)])
 def test_a_group_that_has_failed_on_all_nodes_is_dropped_without_force(log_is_cut: bool) -> None:
     async def story(sim: SimCluster) -> None:
         sim.cluster.may_raise = (ZeroDivisionError,)

@@ -11,6 +11,7 @@ import pytest
 
 import paxos
 from campaign.workload import Registers
+from marks import proofs
 from paxos.testing.cluster import MS, SECOND, Cluster, Replica
 
 MAX_WAIT = 200 * MS
@@ -117,7 +118,7 @@ def cut_off(load: Load) -> tuple[float, int]:
     return rate, int(load.leader.status().pending_chunks)
 
 
-@pytest.mark.parametrize("times", [2, 10])
+@pytest.mark.parametrize("times", [2, *proofs(10)])
 def test_an_overloaded_leader_refuses_the_excess_and_keeps_its_throughput(load: Load, times: int) -> None:
     rate = peak(load)
     load.at_rate(rate * times, 6.0)

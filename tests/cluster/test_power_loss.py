@@ -21,16 +21,18 @@ pytestmark = pytest.mark.processes
 ROUNDS = int(os.environ.get("PAXOS_POWER_ROUNDS", "2"))
 
 
-@pytest.mark.parametrize("direct", [True, *proofs(False)], ids=["direct", "fdatasync"])
+@pytest.mark.parametrize(
+    ("direct", "rounds"), [(True, 1), *proofs((True, ROUNDS), (False, ROUNDS))], ids=["once", "direct", "fdatasync"]
+)
 def test_acknowledged_writes_survive_a_power_loss_of_all_nodes(
-    make_cluster: MakeCluster, shim_library: Path, direct: bool
+    make_cluster: MakeCluster, shim_library: Path, direct: bool, rounds: int
 ) -> None:
     """Holds whether unsynced writes vanish or reach the disk in part."""
     cluster = make_cluster(library=shim_library, direct=direct)
     cluster.wait_ready()
     load = Load(cluster)
     records = 0
-    for number in range(ROUNDS):
+    for number in range(rounds):
         load.start()
         load.wait(random.randint(1, 150))
         cluster.kill_all()

@@ -35,7 +35,8 @@ def test_any_node_takes_writes(make_cluster: MakeCluster) -> None:
         assert node.stop() == 0, node.last_words()
 
 
-@pytest.mark.parametrize("victim", ["leader", *proofs("follower")])
+@pytest.mark.proof  # in `make test`, the demo kills a leader
+@pytest.mark.parametrize("victim", ["leader", "follower"])
 def test_writes_go_on_without_a_killed_node_and_it_catches_up(make_cluster: MakeCluster, victim: str) -> None:
     cluster = make_cluster()
     leader = cluster.wait_ready()

@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 import paxos
+from marks import proofs
 from mirror_machines import Bare, Journal
 from nodes import DEADLINE, SMALL, VALUE, Cluster, book, flip, other_than, run, until
 from paxos.errors import DamagedLog, WrongDirectory
@@ -83,7 +84,7 @@ def test_a_node_that_missed_little_needs_no_checkpoint(tmp_path: Path) -> None:
     run(tmp_path, story, tuning=paxos.Tuning(log_hold=100_000))
 
 
-@pytest.mark.parametrize("was", ["leader", "follower"])
+@pytest.mark.parametrize("was", ["leader", *proofs("follower")])
 def test_a_node_with_an_empty_disk_recovers_while_clients_write(tmp_path: Path, was: str) -> None:
     """No operator acts. No acknowledged value is lost, and the new incarnation has a vote that counts."""
 

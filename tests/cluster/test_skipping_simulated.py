@@ -125,7 +125,7 @@ class Operator:
 
 
 @pytest.mark.parametrize("fickle", [False, True])
-@pytest.mark.parametrize("seed", [*range(4), *proofs(*range(4, 12))])
+@pytest.mark.parametrize("seed", [*range(2), *proofs(*range(2, 12))])
 def test_skipping_loses_no_acknowledged_value_and_no_node_differs(seed: int, fickle: bool) -> None:
     """Rules 33 and 34."""
     operator = Operator(seed, fickle)

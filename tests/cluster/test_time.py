@@ -14,6 +14,7 @@ import pytest
 
 import paxos
 from handles import leads
+from marks import first_seeds
 from nodes import DEADLINE, Cluster, run
 from paxos.recipes import Counter, Lock
 from paxos.system.machines import Machines
@@ -69,6 +70,7 @@ async def lead(world: SimCluster, node: int) -> None:
         await world.sleep(0.1)
 
 
+@first_seeds(3)
 @simulate(Timer, seeds=12, tuning=paxos.Tuning(checkpoint_instances=30))
 async def test_all_nodes_and_replays_see_the_same_times(world: SimCluster) -> None:
     while world.now < world.seconds:

@@ -500,7 +500,7 @@ def test_a_client_without_any_node_gets_an_error_and_can_go_on() -> None:
     simulated(story)
 
 
-@pytest.mark.parametrize("seed", [*range(4), *proofs(*range(4, 30))])
+@pytest.mark.parametrize("seed", [*range(2), *proofs(*range(2, 30))])
 def test_no_fault_loses_or_repeats_an_event(seed: int) -> None:
     async def insist(call: Callable[[], Awaitable[Any]]) -> Any:
         while True:

@@ -16,6 +16,7 @@ import pytest
 from cryptography import x509
 
 from engines import HOUR, PATIENCE, Engines
+from marks import proofs
 from paxos import Options
 from paxos.members.member_table import HEAD, ROW, VOTER
 from paxos.network.credentials import Credentials, Sources
@@ -133,7 +134,7 @@ def test_a_wrong_secret_keeps_a_node_out_until_it_gets_the_right_one(c: Engines,
     still_works(c)
 
 
-@pytest.mark.parametrize("change", ["secret", "authority", "secret to certificates"])
+@pytest.mark.parametrize("change", ["secret", *proofs("authority", "secret to certificates")])
 def test_credentials_change_without_a_restart_and_the_old_ones_stop_working(
     c: Engines, authority: Authority, tmp_path: Path, change: str
 ) -> None:

@@ -15,6 +15,7 @@ import pytest
 import paxos
 from cancelling import at_every_await
 from handles import leads
+from marks import first_seeds
 from nodes import DEADLINE, book, cluster, leader_of, until
 from paxos.recipes import Counter, run_on_leader
 from paxos.testing import SimCluster, simulate
@@ -92,6 +93,7 @@ def test_a_leader_without_a_majority_cancels_the_job_before_another_begins(sim_c
     world.run(story())
 
 
+@first_seeds(2)
 @simulate(Counter, seeds=10, faults="network,partition,pause,leadership,election,clock", seconds=20)
 async def test_simulated_jobs_never_overlap(world: SimCluster) -> None:
     jobs = Jobs({i: world.node(i) for i in (1, 2, 3)}, lease=1.0, cleanup=0.4)

@@ -20,6 +20,7 @@ from hypothesis import strategies as st
 
 import paxos
 from cancelling import at_every_await, cancel_at
+from marks import proofs
 from nodes import book
 from paxos.recipes import Counts, DeadLetter, Dict, Lock, Queue
 from paxos.recipes.jobs import AT_ONCE, TICKET_LIFE
@@ -238,7 +239,7 @@ async def test_a_block_keeps_its_job_and_ends_the_attempt(world: SimCluster) -> 
 
 
 @pytest.mark.parametrize("at_client", [False, True])
-@pytest.mark.parametrize("delay", [0, 0.5])
+@pytest.mark.parametrize("delay", [0, *proofs(0.5)])
 def test_a_cancelled_get_hides_no_job_and_uses_no_attempt(at_client: bool, delay: float) -> None:
     async def main(world: SimCluster) -> None:
         queue = Queue.on(await world.connect(2) if at_client else world.node(2), "q", attempts=1)

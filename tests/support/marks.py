@@ -2,7 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from dataclasses import replace
+
 import pytest
+
+from paxos.testing.settings import current
 
 
 def proofs(*cases: object) -> list[object]:
@@ -14,3 +19,20 @@ def nightly(*cases: object) -> list[object]:
     """Like ``proofs``, for cases that are too long for ``make check``. ``make nightly`` runs them."""
     marks = [pytest.mark.proof, pytest.mark.nightly]
     return [pytest.param(*(case if isinstance(case, tuple) else [case]), marks=marks) for case in cases]
+
+
+def first_seeds(count: int) -> Callable[[Callable[[], None]], Callable[..., None]]:
+    """Put it above ``@simulate``. Then ``make test`` runs only ``count`` seeds, and ``make proofs`` runs all."""
+
+    def decorate(simulation: Callable[[], None]) -> Callable[..., None]:
+        @pytest.mark.parametrize("seeds", [count, *proofs(None)], ids=["first", "all"])
+        def test(seeds: int | None) -> None:
+            token = current.set(replace(current.get(), seeds=current.get().seeds or seeds))
+            try:
+                simulation()
+            finally:
+                current.reset(token)
+
+        return test
+
+    return decorate

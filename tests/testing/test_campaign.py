@@ -30,7 +30,7 @@ CHECKED = bool(os.environ.get("PAXOS_DEBUG"))
 # ---- campaigns ----
 
 
-@pytest.mark.parametrize(("first", "seeds"), [(0, 4), *proofs((4, 6), (10, 100)), *nightly((110, 100), (210, 100))])
+@pytest.mark.parametrize(("first", "seeds"), [(0, 2), *proofs((2, 8), (10, 100)), *nightly((110, 100), (210, 100))])
 def test_random_faults_violate_no_guarantee(first: int, seeds: int) -> None:
     """Runs clusters under random faults. ``make campaign`` runs more of them."""
     plan = Plan(nodes=0)
@@ -73,7 +73,7 @@ def test_a_wrong_configuration_of_some_nodes_violates_no_guarantee(kind: str) ->
 
 
 @pytest.mark.parametrize(
-    ("first", "seeds"), [(0, 20 if CHECKED else 150), pytest.param(150, 450, marks=pytest.mark.proof)]
+    ("first", "seeds"), [(0, 20 if CHECKED else 50), pytest.param(50, 550, marks=pytest.mark.proof)]
 )
 def test_simulated_logs_survive_crashes_and_damage(first: int, seeds: int) -> None:
     happened: Counter[str] = Counter()

@@ -35,8 +35,8 @@ RARE_FEATURES = (
 @pytest.mark.parametrize(
     ("spares", "first", "seeds"),
     [
-        (0, 0, 6),
-        *proofs((2, 6, 3), (2, 300, 50)),
+        (0, 0, 2),
+        *proofs((0, 0, 6), (2, 6, 3), (2, 300, 50)),
         *nightly((0, 100, 120)),
     ],
 )
@@ -54,7 +54,7 @@ def test_all_features_together_keep_their_promises_under_faults(spares: int, fir
     assert total.faults.total() > seeds
     if spares:
         assert total.operations["memberships"] > seeds
-    else:
+    elif seeds > 2:
         assert [name for name in FEATURES if not total.operations[name]] == []
     if seeds > 100:
         assert [name for name in RARE_FEATURES if not total.operations[name]] == []
