@@ -100,6 +100,7 @@ print(CRC_BY, [checksum(data[size % 8 : size], size) for size in (*range(70), 50
 """
 
 
+@pytest.mark.proof
 @pytest.mark.processes
 @pytest.mark.parametrize("files", [(), ("_crc32c.so",)], ids=["pure Python", "unusable library"])
 def test_checksums_need_no_compiled_google_crc32c(tmp_path: Path, files: tuple[str, ...]) -> None:

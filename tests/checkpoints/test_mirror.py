@@ -639,6 +639,7 @@ def test_a_script_that_ends_or_hangs_on_import_fails_the_checkpoint(
         nothing_left(tmp_path / "data")
 
 
+@pytest.mark.proof
 def test_the_child_dies_with_its_parent(tmp_path: Path) -> None:
     """This also holds if the parent is killed while the child is busy."""
     factory = 'functools.partial(machines.Stuck, "stuck", os.getpid())'

@@ -43,7 +43,7 @@ COPY = "shutil.copy2('new/rules.py', 'old')"
 @pytest.mark.parametrize(
     ("before", "after"),
     [
-        ("", ""),
+        *proofs(("", "")),
         ("", COPY),
         *proofs((COPY, ""), ("", "os.remove('current'); os.symlink('new', 'current')"), ("", "shutil.rmtree('old')")),
     ],

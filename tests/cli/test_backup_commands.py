@@ -64,6 +64,7 @@ def piped(*arguments: str, data: bytes = b"") -> bytes:
     return subprocess.run([*PAXOS, *arguments], input=data, stdout=subprocess.PIPE, check=True, timeout=DEADLINE).stdout
 
 
+@pytest.mark.proof
 @pytest.mark.processes
 def test_the_service_is_saved_and_restored_through_pipes(tmp_path: Path) -> None:
     async def body() -> None:

@@ -50,7 +50,7 @@ def remove_both(cluster: Cluster, first: list[object]) -> None:
 GROUPS = ["all", "124 125 123 123 123", "1234 1235", "124 1235 123 123", "1234 125 123 123"]
 
 
-@pytest.mark.parametrize("groups", GROUPS)
+@pytest.mark.parametrize("groups", [*GROUPS[:2], *proofs(*GROUPS[2:])])
 def test_two_dead_nodes_are_removed(cluster: Cluster, groups: str) -> None:
     make(cluster, groups)
     for replica in cluster.replicas[3:]:

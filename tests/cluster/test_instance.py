@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 import paxos
+from marks import proofs
 from nodes import DEADLINE, book
 from paxos.checkpoints import maker
 from paxos.testing import SimCluster, check_determinism
@@ -44,7 +45,9 @@ class Diary(paxos.Replicated):
         self.seen.append(self.paxos.instance)
 
 
-@pytest.mark.parametrize(("machine", "mirror"), [(Numbered, False), (Numbered, True), (NumberedOnThread, False)])
+@pytest.mark.parametrize(
+    ("machine", "mirror"), [(Numbered, False), *proofs((Numbered, True)), (NumberedOnThread, False)]
+)
 def test_apply_read_and_restore_see_the_instance(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, machine: type[Numbered], mirror: bool
 ) -> None:

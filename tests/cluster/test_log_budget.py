@@ -57,7 +57,7 @@ async def start_busy(sim: Failing) -> None:
     await sim.node(1).create_group("busy", kind="sum")
 
 
-@pytest.mark.parametrize("name", ["", "idle"])
+@pytest.mark.parametrize("name", [*proofs(""), "idle"])
 @pytest.mark.parametrize("code", [Sum, Unrestorable])
 def test_a_start_knows_the_checkpoint_of_an_idle_group(name: str, code: Any) -> None:
     """The log has kept the last instances of the checkpoint for other nodes. So it does not show the checkpoint."""

@@ -21,7 +21,6 @@ import pytest
 import redis
 
 from kv_fakes import FakeNode
-from marks import proofs
 from netns import Network
 from paxos import NotAvailable, OutcomeUnknown
 from paxos.kv import KvServer
@@ -161,9 +160,10 @@ def network() -> Iterator[Network]:
         yield made
 
 
+@pytest.mark.proof  # `make test` has partitions in the simulator
 @pytest.mark.processes
 @pytest.mark.namespaces
-@pytest.mark.parametrize("kind", ["full", *proofs("one-way", "partial")])
+@pytest.mark.parametrize("kind", ["full", "one-way", "partial"])
 def test_histories_are_linearizable_while_the_network_is_partitioned(
     network: Network, make_cluster: MakeCluster, kind: str
 ) -> None:

@@ -43,6 +43,7 @@ def group(node: paxos.SyncNode, address: str, where: str) -> Iterator[paxos.Sync
         yield first.group("g") if "named" in where else first
 
 
+@pytest.mark.proof
 @everywhere
 def test_threads_subscribe_again_and_again_while_others_write(group: paxos.SyncGroup) -> None:
     _, first = group.read(Board.said(), with_cursor=True, timeout=DEADLINE)

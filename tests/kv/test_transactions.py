@@ -169,6 +169,7 @@ def test_pipelines_of_redis_py_are_transactions() -> None:
     with_server(body)
 
 
+@pytest.mark.proof
 def test_watched_counters_lose_no_increment_at_any_node(tmp_path: Path) -> None:
     async def count(port: int) -> None:
         async with redis.asyncio.Redis(port=port) as client:

@@ -36,7 +36,7 @@ FEW = [1, *proofs(20)]
 
 
 @pytest.mark.parametrize("count", FEW)
-@pytest.mark.parametrize(("nodes", "spares"), [(1, 3), (2, 2), (5, 5)])
+@pytest.mark.parametrize(("nodes", "spares"), [(1, 3), *proofs((2, 2), (5, 5))])
 def test_clusters_of_other_sizes_change_their_members(nodes: int, spares: int, count: int) -> None:
     """A cluster of one node is its own quorum, and in a cluster of two both nodes are needed. In the largest one,
     hardly any of the first nodes remains."""
