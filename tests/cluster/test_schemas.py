@@ -303,6 +303,12 @@ def test_typed_code_stops_at_a_value_without_a_schema() -> None:
     play(story, Raw)
 
 
+def test_code_for_bytes_applies_no_value_of_a_typed_cluster() -> None:
+    machines, code = Machines({0: Raw()}, {}, SkipList(), table=GroupTable()), schemas.code_of({0: Shop()})
+    with pytest.raises(paxos.SchemaDiffers, match="typed commands in the cluster"):
+        machines.apply(0, [(r.SYSTEM, [r.Bind(0, code.name, 1, code.schema).encode()]), (0, [b"value"])])
+
+
 def test_a_node_cannot_give_a_first_group_to_a_cluster_that_has_only_kinds() -> None:
     async def story(world: SimCluster) -> None:
         await world.node(1).create_group("a", kind="raw")

@@ -132,6 +132,16 @@ async def test_the_option_upgrades_after_the_last_node(world: SimCluster) -> Non
     assert [(await node.status()).version for node in world.nodes] == [2, 2, 2]
 
 
+@simulate(Sum, seeds=1, faults="none")
+async def test_a_member_without_a_row_knows_only_version_1(world: SimCluster) -> None:
+    await world.node(1).execute(b"10")
+    await world.crash(3)
+    for node in (1, 2):
+        await world.deploy(node, FeeSum)
+    with pytest.raises(paxos.VersionRefused, match=r"nodes \[3\] hold"):
+        await world.node(1).admin.upgrade(timeout=30)
+
+
 @simulate(OnlyFeeSum, seeds=5, faults="none")
 async def test_a_new_cluster_begins_with_the_newest_rules(world: SimCluster) -> None:
     assert await world.node(1).execute(b"10") == 9

@@ -143,7 +143,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "system/version_table.py:spans",
         "found[node] = UNVERSIONED",
         "continue",
-        hunt="test cluster/test_versions.py::test_a_rolling_change_of_numbered_rules_keeps_all_nodes_equal",
+        hunt="test cluster/test_versions.py::test_a_member_without_a_row_knows_only_version_1",
     ),
     Mutant(
         "unknown-version-applied",
@@ -239,7 +239,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "system/agreed.py:check_values",
         "raise self._refusal",
         "pass",
-        hunt="test cluster/test_schemas.py::test_a_new_cluster_with_two_schemas_applies_the_values_of_one",
+        hunt="test cluster/test_schemas.py::test_code_for_bytes_applies_no_value_of_a_typed_cluster",
     ),
     Mutant(
         "other-schema-restored",
