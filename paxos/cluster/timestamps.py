@@ -142,7 +142,7 @@ class Timestamps:
     def update(self, group: Group, least: float = SOON) -> None:
         """Call this after the agreed state of a group has changed. A timer waits at least for ``least`` seconds."""
         agreed, formed = group.agreed, self._versions.formed
-        version = PAUSED if self._versions.lacks(group.kind) else self._versions.wanted(group.kind)
+        version = PAUSED if self._pauses(group) else self._versions.wanted(group.kind)
         timestamps = version if version > agreed.in_force else 0, agreed.known != UNVERSIONED and not formed
         if timestamps != self._told.get(group.id, NO_VERSION):
             self._told[group.id] = timestamps
@@ -156,10 +156,15 @@ class Timestamps:
         if (left := self._left(group)) is not None:
             self._set_timer(group, max(min(left, LONGEST), least))
 
+    def _pauses(self, group: Group) -> bool:
+        """Whether a group waits for new code. One that has missed the last upgrade must first get that, or say why it cannot."""
+        agreed, versions = group.agreed, self._versions
+        return versions.lacks(group.kind) and not (agreed.typed.begun and agreed.in_force < versions.wanted(group.kind))
+
     def _left(self, group: Group) -> float | None:
         """Returns the seconds until a group needs a timestamp, or None if it needs none."""
         agreed, seen = group.agreed, self._seen.get(group.id)
-        if group.closed or group.error is not None or self._versions.lacks(group.kind):
+        if group.closed or group.error is not None or self._pauses(group):
             return None
         if self._versions.wanted(group.kind) > agreed.in_force or (
             agreed.typed.waits and not agreed.typed.begun and group.id

@@ -433,6 +433,24 @@ def test_a_killed_node_without_the_code_fetches_a_checkpoint(release: Release, k
     play(story, old, kind)
 
 
+def test_a_group_that_has_missed_an_upgrade_names_the_code_that_it_needs(
+    release: Release, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    old = release()
+
+    async def story(bank: Service) -> None:
+        await bank.at(1).execute(old.deposit(7))
+        with monkeypatch.context() as patch:
+            patch.setattr(Versions, "wanted", lambda self, kind: 1)
+            await bank.deploy(release(1, copies=(old,)), 1)
+            await bank.world.node(1).admin.upgrade()
+            await bank.close()
+        with pytest.raises(paxos.SchemaDiffers, match="needs the code of version 2"):
+            await bank.deploy(release(2), 1)
+
+    play(story, old, "bank", nodes=1)
+
+
 # -- the operator's leave
 
 

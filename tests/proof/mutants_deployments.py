@@ -36,7 +36,7 @@ DEPLOYMENTS = (
         "timers-run-without-code",
         "38: a leader without the code in force lets its timers become due",
         "cluster/timestamps.py:update",
-        "PAUSED if self._versions.lacks(group.kind)",
+        "PAUSED if self._pauses(group)",
         "PAUSED if False",
         hunt=_TEST + "edit_stop_and_start_need_nothing_more",
     ),
