@@ -129,7 +129,7 @@ def state(
     line = f"{group_title(group)} " + (f"after instance {next_ - 1}" if next_ else "is new")
     if unsure := report.replayed - report.compared:
         line += f", if the nodes run the code of --app (instances whose results no checksum confirms: {unsure:,})"
-    click.echo(line, err=True)
+    click.echo(f"{line}. {report.problem}" if report.problem else line, err=True)
     click.echo(_json_text(shown, indent=2))
 
 

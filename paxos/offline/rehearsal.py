@@ -15,7 +15,7 @@ from paxos.checkpoints.snapshot import has_checkpoints
 from paxos.errors import DamagedState, PaxosError, StateMachineFailed, StorageError, UnknownVersion
 from paxos.machine.mistakes import refusal_of
 from paxos.machine.statemachine import RESERVED, StateMachineFactory
-from paxos.offline.replay import GroupSource, Replica, machines_of, replica, scratch_files
+from paxos.offline.replay import GroupSource, Replica, machines_of, raised_at, replica, scratch_files
 from paxos.system.answers import Runs
 from paxos.system.records import BATCHES, CALLS, SYSTEM, Check, JoinParts, Samples, decode
 from paxos.system.results import OtherResults
@@ -166,6 +166,9 @@ def _replay(
                 f"the node has deleted instance {copy.next} from its log meanwhile. Try again, or read a backup"
             )
         copy.state.agreed.check_values(())  # without a value after it, a schema that differs has raised no error yet
+        if (calls := copy.state.system.failed_calls).doubt is not None:
+            what, error = next(iter(calls.raised[calls.doubt].errors.items()))
+            report.problem = f"{what} at instance {calls.doubt}, perhaps only in this process: {raised_at(error)}"
         yield copy
 
 

@@ -42,6 +42,8 @@ class OldBank(paxos.Replicated):
     @paxos.command
     def deposit(self, amount: int) -> int:
         self.total += amount + (fault() == "state")
+        if fault() == "fails":
+            raise KeyError("zone")
         return 0 if fault() == f"result {amount}" else amount
 
     @override
@@ -192,6 +194,19 @@ def test_right_code_passes_and_the_state_is_converted(rehearse: Rehearse) -> Non
 )  # fmt: skip
 def test_wrong_code_fails(rehearse: Rehearse, app: str, problem: str) -> None:
     assert problem in rehearse(1, app)["groups"][0]["problem"]
+
+
+def test_an_exception_without_a_verdict_is_named(
+    rehearse: Rehearse, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with paxos.SyncNode.open(tmp_path, node_id=1, cluster=book(1), state_machine=OldBank, check_results=False) as node:
+        node.execute(OldBank.deposit(1), timeout=DEADLINE)
+        end = node.status().applied
+        node.execute(OldBank.deposit(1), timeout=DEADLINE)
+    place = "--path", str(tmp_path)
+    assert "KeyError('zone') at" in rehearse(1, "Bank fails", place=place)["groups"][0]["problem"]
+    assert main(["inspect", "state", *place, "--app", f"{__name__}:Bank", "--instance", str(end - 1)]) == 0
+    assert "KeyError('zone') at" in capsys.readouterr().err
 
 
 def test_the_first_range_that_differs_is_named(rehearse: Rehearse) -> None:
