@@ -127,10 +127,11 @@ class FailedCalls:
 
     def compare(self, verdict: Verdict, end: int) -> None:
         """Raises OtherOutcome if a verdict contradicts an instance below ``end``."""
+        if self._agreed.typed.unchecked:
+            return  # the operator has allowed other code, with any outcome
         named = {each.instance: each for each in verdict.failures}
-        # The operator may have allowed other results, or other code. A failed call may then succeed in a replay.
+        # The operator may have allowed other results. A failed call may then succeed in a replay.
         waived = None not in (verdict.revision, self._revision) and verdict.revision != self._revision
-        waived = waived or self._agreed.typed.unchecked
         # A failure from a checkpoint needs no verdict. A restored cluster has lost the record that came after it.
         for instance in sorted({*self.raised, *named}):
             ours, theirs = self.open.get(instance), named.get(instance)

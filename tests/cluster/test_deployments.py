@@ -487,6 +487,20 @@ def test_one_step_lets_a_killed_single_node_go_on(
             assert (bank.status().version, bank.status().alarms) == (2, {})
 
 
+def test_accepted_code_may_raise_where_the_old_code_has_succeeded(release: Release, tmp_path: Path) -> None:
+    old, new = release(), release("0 // (amount - 7)")
+    with opened(tmp_path / "node", old, "") as (node, _):
+        node.execute(old.deposit(7), timeout=DEADLINE)
+        results = node._runtime.first.applier.machines.results
+        asyncio.run(until(lambda: not results.unrecorded, "the log has the checksums"))
+        node.execute(old.deposit(1), timeout=DEADLINE)
+        shutil.copytree(tmp_path / "node", tmp_path / "killed")
+    accept(tmp_path / "killed")
+    with opened(tmp_path / "killed", new, "") as (node, _):
+        assert node.execute(new.deposit(1), timeout=DEADLINE) == 2
+        assert node.status().alarms == {"command-failed": 1}
+
+
 def test_a_start_with_the_old_code_takes_the_leave_back(release: Release, tmp_path: Path) -> None:
     old = release()
     for _ in range(2):
