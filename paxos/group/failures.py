@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 
 from paxos.alarm import Alarms, ends_process
+from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.engine._node_engine import GroupEngine
 from paxos.errors import ConfigError, Diverged, SchemaDiffers, UnknownVersion, WrongDirectory, error_repr
 from paxos.group.state import GroupState
@@ -46,7 +47,7 @@ class FailureHandler:
         """Stops a node that differs from a verdict (rule 64). Without ``error``, no majority can confirm its failed call."""
         calls = self._machines.system.failed_calls
         if error is not None and error.instance < calls.sure(applied + 1):  # its outcome may have left the node
-            self.diverge(error.instance, self.explain(error))
+            self._missed_failure(applied, error)
             return
         assert calls.doubt is not None
         instance = error.instance if error is not None and error.instance in calls.raised else calls.doubt
@@ -54,6 +55,19 @@ class FailureHandler:
         why = f". {what}, but " + ("no majority has the same outcome" if error is None else f"{error.what} differ")
         self._state.set_table_at(self._machines.table_at)
         self.fail(instance, raised, applied + 1, self._machines.failed, why)
+
+    def _missed_failure(self, applied: int, error: OtherOutcome) -> None:
+        """A failed call has succeeded here. So it does at each new node after its cause is gone, and only a checkpoint helps."""
+        if any(each.instance > error.instance for each in CheckpointStore(self._engine.files()).list()):
+            self.diverge(error.instance, self.explain(error))  # no other node may get such a checkpoint
+            return
+        text = (
+            f"{error.what} differ, so the answers of this node since then were wrong. It stops applying, but still votes. Run "
+            "`paxos admin checkpoint` at a node that works: this node then fetches its state; see docs/how-to/repair.md"
+        )
+        self._alarms.sound("diverged", "%s", text, instance=error.instance)
+        self._state.set_table_at(self._machines.table_at)
+        self._state.fail(Diverged(text), text, applied + 1)
 
     def restore_failed(self, applied: int, checkpoint: int, error: BaseException) -> None:
         """Takes the error with which the restore of the checkpoint of this instance has ended."""

@@ -17,6 +17,7 @@ from typing import Final
 
 import msgspec
 
+from paxos.errors import Diverged
 from paxos.group.group import Group
 from paxos.group.state import Change
 from paxos.log import quarantine_mark
@@ -107,8 +108,8 @@ class ShutdownChecksums:
                 self.watched[group.id] = -1
 
     def _follow(self, group: Group, change: Change) -> None:
-        if change is Change.DIVERGE:  # the results of this process must not keep the right code from starting
-            tail = self.of(group.id)
+        if change is Change.DIVERGE or isinstance(group.state.error, Diverged):
+            tail = self.of(group.id)  # the results of this process must not keep the right code from starting
         elif change is Change.FAIL and not (group.state.differs or _unsure(group)):
             tail = max(self._next.get(group.id), group.applier.machines.results.before_failure, key=_end)
         else:

@@ -69,6 +69,7 @@ from paxos.system.records import (
     NewEpoch,
     NodeLeaving,
     TableRecord,
+    Verdict,
     decode,
 )
 from paxos.system.skip_list import SkipList, ValueId, skipped_by
@@ -123,11 +124,13 @@ class Recovered:
 
 
 def _unchecked(value: Value) -> Value:
-    """Takes the checksums out of the records in a value. They may be those of other values than the kept ones (rule 19)."""
+    """Takes the checksums and verdicts out of a value. They may be those of other values than the kept ones (rules 19, 64)."""
 
     def change(machine: int, data: bytes) -> bytes:
         if machine == SYSTEM and data.startswith(Check.BEGINNING) and isinstance(record := decode(data), Check):
             return msgspec.structs.replace(record, checksums=[]).encode().ljust(len(data))
+        if machine == SYSTEM and data.startswith(Verdict.BEGINNING):
+            return Verdict(0, 0).encode().ljust(len(data))
         return data
 
     return value.overwritten(change)

@@ -10,6 +10,7 @@ import traceback
 from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -22,9 +23,10 @@ from nodes import DEADLINE, Cluster
 from paxos.checkpoints import maker
 from paxos.machine.frozen import KEPT
 from paxos.node import closing
+from paxos.offline import newcluster
 from paxos.recipes import Dict
-from paxos.system.failed_calls import as_verdict
-from paxos.system.records import Verdict
+from paxos.system.failed_calls import as_verdict, comparisons_in
+from paxos.system.records import SYSTEM, Failure, Verdict
 from paxos.testing import SimCluster, Violation
 
 
@@ -242,6 +244,44 @@ def test_a_node_that_differs_from_the_verdict_stops_alone(odd: int, lacks: str, 
     sim.play(story)
 
 
+@pytest.mark.parametrize("way", ["checkpoint", "cause"])
+def test_a_new_node_without_the_cause_of_an_old_failure_can_join(way: str) -> None:
+    sim = Banks("KeyError", "", first=1)
+
+    async def story() -> None:
+        with pytest.raises(paxos.CommandFailed):
+            await sim[1].execute(Bank.transfer(30))
+        await sim[1].admin.add(2, "node2:7000")
+        assert await sim.stopped() == [2]
+        if way == "checkpoint":
+            await sim[1].admin.checkpoint()
+            assert await sim.stopped() == []
+        else:
+            sim.lacks[2] = "KeyError"
+        await sim.restart(2)
+        assert await sim.views() == {(70, 0)}
+
+    sim.play(story)
+
+
+@pytest.mark.parametrize("checkpoint", [False, True])
+def test_an_overruled_node_keeps_no_wrong_checksum_and_offers_no_wrong_checkpoint(checkpoint: bool) -> None:
+    sim = Banks(*ALL[:2], "")
+
+    async def story() -> None:
+        sim.deafen(3)
+        assert await sim[3].execute(Bank.transfer(30)) == 30
+        if checkpoint:
+            await sim[3].admin.checkpoint()
+        assert await sim.stopped() == [3]
+        assert sim[3]._runtime.first.state.differs == checkpoint
+        sim.lacks[3] = "KeyError"
+        await sim.restart(3)
+        assert await sim.stopped() == [3] * checkpoint
+
+    sim.play(story)
+
+
 def test_without_a_majority_for_one_outcome_all_stop() -> None:
     sim = Banks("KeyError", "ValueError", "late")
 
@@ -318,6 +358,14 @@ def test_a_verdict_comes_after_the_loss_of_the_taker_or_the_leader(lost: tuple[i
 
 def test_only_the_first_verdict_on_an_instance_counts() -> None:
     assert [as_verdict(Verdict(5, 9), judged) for judged in (5, 6)] == [Verdict(5, 9), None]
+
+
+def test_a_recovery_drops_a_verdict_that_may_be_about_other_values() -> None:
+    data = Verdict(5, 9, [Failure(5, 1, "Bank.transfer")]).encode()
+    value: Any = SimpleNamespace(overwritten=lambda change: change(SYSTEM, data))
+    kept: Any = newcluster._unchecked(value)
+    assert len(kept) == len(data)
+    assert [as_verdict(each, 0) for each in comparisons_in([(SYSTEM, [kept])])] == [None]
 
 
 def test_a_call_that_fails_only_in_the_replay_is_not_undone() -> None:

@@ -18,6 +18,14 @@ VERDICTS: Final[tuple[Mutant, ...]] = (
         hunt="test cluster/test_failed_calls.py::test_nothing_leaves_a_node_before_the_verdict",
     ),
     Mutant(
+        "overruled-checkpoint-offered",
+        "64: a node offers a checkpoint that a verdict has proved wrong",
+        "group/failures.py:_missed_failure",
+        "each.instance > error.instance",
+        "False",
+        hunt="test cluster/test_failed_calls.py::test_an_overruled_node_keeps_no_wrong_checksum_and_offers_no_wrong_checkpoint",
+    ),
+    Mutant(
         "reads-before-the-verdict",
         "64: a node in doubt answers linearizable reads",
         "group/applier.py:readable",
