@@ -225,10 +225,18 @@ class JobMachine(Recipe, Generic[T]):
 
     @command
     def nack_job(
-        self, ticket: Ticket, delay: Delay, error: Annotated[str, msgspec.Meta(max_length=LONGEST_ERROR)]
+        self,
+        ticket: Ticket,
+        delay: Delay,
+        error: Annotated[str, msgspec.Meta(max_length=LONGEST_ERROR)],
+        spare: bool = False,
     ) -> bool:
-        """Ends an attempt as failed. The job comes back after ``delay`` seconds. Returns False if the attempt was over."""
+        """Ends an attempt as failed. The job comes back after ``delay`` seconds. Returns False if the attempt was over.
+
+        With ``spare``, the job also comes back after its last attempt.
+        """
         if (id_ := self._jobs.holders.get(ticket)) is not None:
+            self._jobs.jobs[id_].last &= not spare
             self._fail(id_, delay, error)
         return id_ is not None
 

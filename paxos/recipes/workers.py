@@ -184,8 +184,9 @@ class Worker(Jobs):
             return 0
         id_, attempt = held
         logger.warning("attempt %d at job %d has failed: %s", attempt, id_, error)
-        pause = max(self.rules.pause_after(attempt), UNREADABLE_PAUSE)
-        await self._execute(self._kind.nack_job(ticket, pause, _short(str(error))))
+        pause = replace(self.rules, pause=max(self.rules.pause, UNREADABLE_PAUSE)).pause_after(attempt)
+        # During a deployment, no worker may be able to read the job until the upgrade.
+        await self._execute(self._kind.nack_job(ticket, pause, _short(str(error)), spare=True))
         return id_
 
     async def _take(self, ticket: str, until: float, wait: bool) -> Job[Any] | int | None:

@@ -406,4 +406,4 @@ async def test_an_effect_that_cannot_be_read_costs_no_other_one_an_attempt(world
     async with serving(await world.connect(), kinds=Orders, attempts=2) as receiver:
         await world.sleep(2)
     assert [(each.item, each.attempt) for each in receiver.got] == [("a", 1), ("b", 1)]
-    assert await NewOrders.outbox(world.node(1)).counts() == Counts(dead=1)
+    assert await NewOrders.outbox(world.node(1)).counts() == Counts(delayed=1)

@@ -462,11 +462,13 @@ async def test_an_item_that_a_worker_cannot_read_blocks_nothing(world: SimCluste
     first, _, _ = [await new.put(item) for item in (Mail("x"), "a", "b")]
     assert [job and job.item for job in [await old.get(0), await old.get(1), await old.get(0)]] == ["a", "b", None]
     assert (await old.get(2.5), await old.counts()) == (None, Counts(delayed=1, taken=2)), "the pauses grow"
-    assert (await old.get(1), await old.counts()) == (None, Counts(dead=1, taken=2))
+    assert (await old.get(1), await old.counts()) == (None, Counts(delayed=1, taken=2)), "it outlasts a deployment"
+    strict: Any = Mails.on(world.node(1), "q", attempts=3)
+    await strict.nack(await strict.get(), error="bounced")
     await new.put("c")
     for _ in range(3):
         await old.nack(await old.get())
     letters = await old.dead_letters()
-    assert [(each.item, "cannot read" in each.error) for each in letters] == [(None, True), ("c", False)]
+    assert [(each.item, "bounced" in each.error) for each in letters] == [(None, True), ("c", False)]
     assert await old.retry(first)
     assert (await new.get()).item == Mail("x")
