@@ -267,7 +267,7 @@ class Reach:
                 value = next((each for each in piece.holder.__bases__ if each.__name__ == use.path[0]), value)
             label = self._object(value) if isinstance(value, type | FunctionType) else use.path[0]
             return self._word(label, use.path[1:], use)
-        if use.path in (("globals",), ("eval",), ("exec",)):
+        if use.path in (("globals",), ("eval",), ("exec",), ("sys", "modules")):
             self._add_module(piece.module)
         words = []
         for module, path in self.program.resolve(piece.module, use, self.trail):

@@ -346,6 +346,10 @@ def _effects(statements: Iterable[ast.AST], scope: Scope) -> Iterator[Effect]:
             yield from effect("assigns", node)
         elif isinstance(node, ast.AugAssign):
             yield from effect("may change", node.target)
+        elif isinstance(node, ast.For):  # for row in TABLE.values(): row.fee = 1
+            changed = {use.path[:1] for verb, use, _ in _effects(node.body, {}) if verb == "assigns"}
+            if changed.intersection(map(path_of, ast.walk(node.target))):
+                yield from effect("may change", node.iter)
         elif isinstance(node, ast.Expr) and isinstance(node.value, ast.Call):
             yield from call(node.value.func, _arguments(node.value), True)
         elif isinstance(node, ast.Call):

@@ -72,6 +72,8 @@ def test_nothing_else_counts(project: Project) -> None:
         ({"self.bonus()": "getattr(self, who)()"}, "907", "807"),
         ({"self.bonus()": "vars_of(self)", "module.gold()": "module.unused()"}, "907", "807"),
         ({"    def buy": "    @logged\n    def buy", "+ 107": "+ args[0].unused()"}, "907", "807"),
+        ({"RATES.update(d=116)": "RATES['d'] = {}\nfor row in RATES['d'].values(): row.fee = 116"}, "116", "216"),
+        ({"self.bonus()": "getattr(sys.modules[__name__], who).code"}, "906", "806"),
         ({"self.bonus()": "globals()[who].code"}, "906", "806"),
     ],
 )
