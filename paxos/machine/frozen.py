@@ -30,13 +30,15 @@ from paxos.machine.source import checksum_of, source_of
 from paxos.machine.syntax import says_nothing, text_of
 
 __all__ = [
-    "INIT", "KEPT", "Copy", "Facts", "Package", "copies_of", "folder_of", "packages_in", "series_of",
-    "text_checksum",
+    "INIT", "KEPT", "PRUNED", "Copy", "Facts", "Package", "copies_of", "folder_of", "history_of",
+    "packages_in", "series_of", "text_checksum",
 ]  # fmt: skip
 
 #: Classes in memory that count as copies of a class, the oldest first. The simulator and tests fill it.
 KEPT: Final[dict[type, tuple[type, ...]]] = {}
 INIT: Final = "__init__.py"
+#: The folder's own ``__init__.py`` keeps this line for each pruned copy, with its name, checksum and conversion.
+PRUNED: Final = "# pruned: {}, {}, {}."
 _FOLDER: Final = "paxos_frozen"
 _RESTORE: Final = "Restore it from your version control. Or delete it, and make it again with `paxos freeze --from`"
 
@@ -50,6 +52,7 @@ class Copy:
     conversion: str
     load: Callable[[], type]
     """Returns the class, and always the same one. Raises ConfigError."""
+    class_name: str
 
 
 class Facts(msgspec.Struct, frozen=True, rename="upper"):
@@ -209,14 +212,25 @@ def _on_disk(owner: type) -> list[Copy]:
     bases = {(home_of(base).name, base.__name__) for base in owner.__mro__[1:]} if packages else set()
     own = series_of(owner, packages) if packages else []
     found = [each for each in packages if (each.facts.module, each.facts.name) in bases and each not in own] + own
-    return [Copy(each.folder.name, each.facts.checksum, each.facts.conversion, each.load) for each in found]
+    return [
+        Copy(each.folder.name, each.facts.checksum, each.facts.conversion, each.load, each.facts.name) for each in found
+    ]
 
 
 def _kept(kind: type) -> Copy:
     source = source_of(kind)
-    return Copy(kind.__name__, source.checksum, source.conversion, lambda: kind)
+    return Copy(kind.__name__, source.checksum, source.conversion, lambda: kind, kind.__name__)
 
 
 def copies_of(owner: type) -> Sequence[Copy]:
     """Returns the copies of a class, the oldest first. The first call reads their files, but imports none. Raises ConfigError."""
     return [*_on_disk(owner), *map(_kept, KEPT.get(owner, ()))]
+
+
+def history_of(owner: type) -> list[tuple[str, str, str]]:
+    """Returns the name, the checksum and the conversion of each copy, also of the pruned ones. The oldest comes first."""
+    found, text = [(each.name, each.checksum, each.conversion) for each in copies_of(owner)], ""
+    if found and (folder := folder_of(owner)) and (folder / INIT).exists():
+        text = (folder / INIT).read_text("utf-8")
+    series = "|".join(re.escape(name.rpartition("_")[0]) for name, _, _ in found)
+    return re.findall(PRUNED.format(rf"((?:{series})_\d+)", r"(\w+)", r"(\w*)"), text) + found

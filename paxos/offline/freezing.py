@@ -14,7 +14,7 @@ from paxos.codec.classes import type_name
 from paxos.codec.leaves import leaf_of
 from paxos.errors import ConfigError, error_text, listed
 from paxos.machine.conversion import check_conversion
-from paxos.machine.frozen import INIT, Package, folder_of, packages_in, series_of
+from paxos.machine.frozen import INIT, PRUNED, Package, folder_of, packages_in, series_of
 from paxos.machine.imported import is_installed, is_standard
 from paxos.machine.mistakes import refusal_of
 from paxos.machine.program import Target
@@ -192,6 +192,8 @@ class Series:
             count = min(count, first or 0)
         for each in self._copies[:count]:
             self._check_folder()
+            with (self._folder / INIT).open("a", encoding="utf-8") as file:  # an old backup must not miss a conversion
+                print(PRUNED.format(each.folder.name, each.facts.checksum, each.facts.conversion), file=file)
             shutil.rmtree(each.folder)
             yield f"removed {_shown(each.folder)}"
         if count:

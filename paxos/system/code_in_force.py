@@ -18,7 +18,7 @@ from paxos.machine.schema import HOOK, TIMER, Schema, schema_of
 from paxos.machine.source import source_of
 from paxos.machine.statemachine import StateMachine, has_marks, stores_state
 from paxos.system.records import GroupSchema
-from paxos.system.schemas import FIRST, GUIDE, NO_SCHEMAS, Code, NodeCode, Schemas, Version
+from paxos.system.schemas import FIRST, GUIDE, NO_SCHEMAS, Code, NodeCode, Schemas, Stop, Version
 from paxos.system.version_table import VersionTable
 
 __all__ = ["CodeInForce", "Taking"]
@@ -190,6 +190,8 @@ class CodeInForce:
         choices = {id_: self._choose(version, id_) for id_ in self._machines}
         if any(found is None and self._applies(id_) for id_, (found, _) in choices.items()):
             raise self.missing(version, "the log needs")
+        if any(self._loses_hook(version, id_, each) for id_, each in choices.items()):
+            raise self.missing(version, f"accepted code must keep the upgrade_from of version {version}. The log needs")
         self.converting = True
         for id_, (found, _) in choices.items():
             machine = self._machines[id_]
@@ -210,6 +212,18 @@ class CodeInForce:
                 self._took_over(id_, version)
         self.converting, self.converted_at, self.begun = False, instance if self.begun else -1, True
         self._note(version, choices)
+
+    def _loses_hook(self, version: int, id_: int, choice: _Choice) -> bool:
+        """Whether live code that stands in would leave out a sound conversion. That changes the whole state."""
+        if not (choice.stands_in and self.begun and self._applies(id_)):
+            return False
+        schemas = self.schemas()
+        accepted, hook = schemas.accepted[self.kind], schemas.schema(self.kind, version).get(id_, {}).get(HOOK, "")
+        if accepted.version < schemas.newest(self.kind) or accepted.stop == Stop(version, converting=True):
+            return False
+        own = self._code.schema[id_][HOOK]
+        corrects = bool(own and accepted.stop)  # the conversion may have been the cause of a later stop
+        return schemas.hook_version(self.kind, id_, hook) == version and hook != own and not corrects
 
     def _convert(self, version: int, id_: int, found: type) -> None:
         machine = self._machines[id_]

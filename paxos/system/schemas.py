@@ -20,7 +20,7 @@ from paxos.log import quarantine_mark
 from paxos.log._files import Files
 from paxos.logs import logger
 from paxos.machine.conversion import check_conversion
-from paxos.machine.frozen import copies_of
+from paxos.machine.frozen import copies_of, history_of
 from paxos.machine.inspection import NEWEST
 from paxos.machine.replicated import new_object, state_in
 from paxos.machine.rules import CONVERT
@@ -263,7 +263,8 @@ class Schemas(msgspec.Struct, frozen=True, omit_defaults=True):
                 if (copy := self._passed_over(kind, id_, stored, code)) and not may_lag:
                     raise TypeError(
                         f"the frozen copy {copy} has an {CONVERT} that has never run in this cluster. Deploy that release "
-                        "first, and upgrade. If this code replaces that conversion, delete that copy"
+                        "first, and upgrade. If this code replaces that conversion, delete that copy, or its line in "
+                        "paxos_frozen/__init__.py if it was pruned"
                     )
                 if stored[STORAGE] == IN_ATTRIBUTES and not copy:
                     check_conversion(stored, own, code.states[id_], hook=ran > newest)
@@ -276,12 +277,19 @@ class Schemas(msgspec.Struct, frozen=True, omit_defaults=True):
                 ) from None
 
     def _passed_over(self, kind: str, id_: int, stored: Schema, code: Code) -> str | None:
-        """Returns the name of a copy after the one in force, if this code would leave out its ``upgrade_from``."""
-        copies = copies_of(code.states[id_].rules.owner)
-        checksums = [copy.checksum for copy in copies]
-        for copy in copies[checksums.index(stored[CODE]) :] if stored[CODE] in checksums else ():
-            if copy.conversion != code.schema[id_][HOOK] and self.hook_version(kind, id_, copy.conversion) == NEWEST:
-                return copy.name
+        """Returns the name of a copy after the one in force, if this code would leave out its ``upgrade_from``.
+
+        Raises TypeError if this code brings back the ``upgrade_from`` of a release from before the cluster.
+        """
+        history, own = history_of(code.states[id_].rules.owner), code.schema[id_][HOOK]
+        checksums = [checksum for _, checksum, _ in history]
+        for at, (name, _, hook) in enumerate(history) if stored[CODE] in checksums else ():
+            if self.hook_version(kind, id_, hook) == NEWEST:
+                is_later = at >= checksums.index(stored[CODE])
+                if is_later and hook != own:
+                    return name
+                if not is_later and hook == own and stored[STORAGE] != ON_DISK:
+                    raise TypeError(f"its {CONVERT} (of {name}) is older than the state of this cluster. Remove it")
         return None
 
     # -- the file

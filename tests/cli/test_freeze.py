@@ -12,9 +12,11 @@ from pathlib import Path
 import pytest
 
 import paxos
-from nodes import book
+from nodes import DEADLINE, book
 from paxos.cli.app import run
+from paxos.machine.choice import Choice
 from paxos.machine.frozen import copies_of
+from paxos.offline.freezing import Series
 from paxos.testing import SimCluster, frozen_copies
 from projects import MART, Project, project_in
 
@@ -124,6 +126,7 @@ def test_copies_follow_a_class_that_is_renamed_and_moved(project: Project, freez
     Path("mart/moved.py").write_text(Path("mart/state.py").read_text().replace("Shop", "Store").replace("124", "224"))
     Path("mart/state.py").unlink()
     assert [each.name for each in copies_of(project.load("mart.moved:Store"))] == ["shop_0001"]
+    assert Choice({4: project.load("mart.moved:Store")()}).of_client(["Shop"], True, None) == 4, "for old clients"
     freeze(name="mart.moved:Store")
     assert written() == ["mart_other_shop_0001", "shop_0001", "shop_0002"]
 
@@ -189,6 +192,25 @@ def test_callers_get_the_classes_of_the_live_code(project: Project, freeze: Free
 
     with SimCluster(frozen_copies(shop)[-1]) as cluster:
         cluster.run(deployment(cluster))
+
+
+def test_an_old_state_does_not_pass_over_a_pruned_conversion(project: Project, freeze: Freeze, tmp_path: Path) -> None:
+    def start() -> None:
+        shop = project.load()
+        with paxos.SyncNode.open(tmp_path / "1", node_id=1, cluster=book(1), state_machine=shop) as node:
+            node.execute(shop.buy("ann"), timeout=DEADLINE)
+
+    freeze()
+    start()
+    hook = HOOK.replace("spent", "paid")
+    for old, new in ("    def _shown", hook), (hook, "    limit: int = 9\n\n    def _shown"):
+        project.edit(old, new)
+        freeze()
+    shop = project.load()
+    list(Series(shop()).prune([copies_of(shop)[-1].checksum], {}))
+    assert written() == ["shop_0003"]
+    with pytest.raises(paxos.VersionRefused, match="shop_0002 has an upgrade_from that has never run"):
+        start()
 
 
 def test_pruning_keeps_what_the_cluster_and_a_backup_need(

@@ -188,6 +188,18 @@ def test_a_release_must_not_pass_over_the_conversion_of_an_earlier_one(release: 
     play(story, old)
 
 
+def test_older_code_does_not_convert_a_state_that_has_begun_after_it(release: Release) -> None:
+    earlier = release(0, IN_CENTS)
+    first = release(copies=(earlier,))
+
+    async def story(bank: Service) -> None:
+        await bank.at(1).execute(first.deposit(700))
+        with pytest.raises(paxos.SchemaDiffers, match="older than the state of this cluster"):
+            await bank.upgrade(release(0, IN_CENTS, (earlier, first)))
+
+    play(story, first, nodes=1)
+
+
 def test_older_code_drops_nothing_silently(release: Release) -> None:
     old = release()
     new = release(0, "    limit: int = 9", (old,))
@@ -499,6 +511,24 @@ def test_accepted_code_may_raise_where_the_old_code_has_succeeded(release: Relea
     with opened(tmp_path / "killed", new, "") as (node, _):
         assert node.execute(new.deposit(1), timeout=DEADLINE) == 2
         assert node.status().alarms == {"command-failed": 1}
+
+
+@both_kinds
+def test_accepted_code_must_keep_a_conversion_that_no_checkpoint_has(
+    release: Release, tmp_path: Path, kind: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(deployment, "CHECKPOINTS", 0)
+    old, killed = release(), tmp_path / "killed"
+    with opened(tmp_path / "node", old, kind) as (_, bank):
+        bank.execute(old.deposit(7), timeout=DEADLINE)
+    with opened(tmp_path / "node", release(0, IN_CENTS), kind) as (_, bank):
+        assert bank.execute(old.deposit(2), timeout=DEADLINE) == 702
+        shutil.copytree(tmp_path / "node", killed)
+    accept(killed)
+    with pytest.raises(paxos.SchemaDiffers, match="keep the upgrade_from"), opened(killed, release(1), kind):
+        pass
+    with opened(killed, release(1, IN_CENTS), kind) as (_, bank):
+        assert bank.read(old.get(), timeout=DEADLINE) == 701
 
 
 def test_a_start_with_the_old_code_takes_the_leave_back(release: Release, tmp_path: Path) -> None:

@@ -25,6 +25,14 @@ DEPLOYMENTS = (
         hunt=_TEST + "an_upgrade_from_runs_once_also_if_its_code_returns",
     ),
     Mutant(
+        "accepted-code-loses-hook",
+        "38: accepted code replays an upgrade without its upgrade_from",
+        "system/code_in_force.py:_loses_hook",
+        "hook != own",
+        "False",
+        hunt=_TEST + "accepted_code_must_keep_a_conversion_that_no_checkpoint_has",
+    ),
+    Mutant(
         "timer-of-missing-code-lost",
         "38: a node without the old code passes over its timer",
         "system/agreed.py:_is_due",
