@@ -18,6 +18,7 @@ from paxos.cluster.kinds import Kinds
 from paxos.errors import ConfigError, PaxosError, SchemaDiffers, UnknownVersion, kind_title, listed
 from paxos.group.group import Group
 from paxos.logs import logger
+from paxos.machine.frozen import lacks_own_copy
 from paxos.machine.mistakes import refusal_of
 from paxos.system.agreed import FIRST
 from paxos.system.records import Bind, Knows
@@ -103,6 +104,14 @@ class SchemaChecks:
         Raises ConfigError if the ``row`` of this node does not fit into a value.
         """
         self._check_open()
+        for owner in {
+            state.rules.owner: None for code in self.codes.values() if code for state in code.states.values()
+        }:
+            if lacks_own_copy(owner):
+                logger.warning(
+                    "no frozen copy has the present code of %s, which the next rolling deployment needs. Run `paxos freeze`. If "
+                    "another module changes globals of this code, or passes them on, give that module as MODULE", owner.__name__,
+                )  # fmt: skip
         if row.texts and (size := len(row.encode())) > (limit := self._first.proposals.max_value):
             raise ConfigError(
                 f"the schemas of the state machines have {size} bytes, but a value may have only {limit}. Raise the option "

@@ -31,7 +31,7 @@ from paxos.machine.syntax import says_nothing, text_of
 
 __all__ = [
     "INIT", "KEPT", "PRUNED", "Copy", "Facts", "Package", "copies_of", "folder_of", "history_of",
-    "packages_in", "series_of", "text_checksum",
+    "lacks_own_copy", "packages_in", "series_of", "text_checksum",
 ]  # fmt: skip
 
 #: Classes in memory that count as copies of a class, the oldest first. The simulator and tests fill it.
@@ -225,6 +225,11 @@ def _kept(kind: type) -> Copy:
 def copies_of(owner: type) -> Sequence[Copy]:
     """Returns the copies of a class, the oldest first. The first call reads their files, but imports none. Raises ConfigError."""
     return [*_on_disk(owner), *map(_kept, KEPT.get(owner, ()))]
+
+
+def lacks_own_copy(owner: type) -> bool:
+    """Returns whether the source tree has copies of a class, but none with its present code."""
+    return bool(copies := _on_disk(owner)) and all(each.checksum != source_of(owner).checksum for each in copies)
 
 
 def history_of(owner: type) -> list[tuple[str, str, str]]:

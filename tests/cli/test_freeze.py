@@ -194,6 +194,18 @@ def test_callers_get_the_classes_of_the_live_code(project: Project, freeze: Free
         cluster.run(deployment(cluster))
 
 
+def test_a_node_warns_if_no_copy_has_its_code(
+    project: Project, freeze: Freeze, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    project.write({"mart/web.py": "from mart.state import Shop\nfrom mart.fees import RATES\nRATES['web'] = 1"})
+    for module in "state", "web":
+        freeze(name=f"mart.{module}:Shop")
+        caplog.clear()
+        shop = project.load("mart.web:Shop")
+        with paxos.SyncNode.open(tmp_path / module, node_id=1, cluster=book(1), state_machine=shop):
+            assert ("no frozen copy has the present code" in caplog.text) == (module == "state")
+
+
 def test_an_old_state_does_not_pass_over_a_pruned_conversion(project: Project, freeze: Freeze, tmp_path: Path) -> None:
     def start() -> None:
         shop = project.load()
