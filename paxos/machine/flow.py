@@ -217,6 +217,16 @@ class Flow:
         changes = name in _TAKES or (name in _CHANGES and for_effect)
         return node.func if changes and isinstance(node.func, ast.Attribute) else None
 
+    def changes_default(self, node: ast.AST) -> bool:
+        """Whether a step changes a parameter such as ``seen=[]``."""
+        name = getattr(getattr(self.changed_by(node), "value", None), "id", "")
+        if name not in self.parameters or len(self._values(name)) > 1:
+            return False
+        given = self.node.args
+        parameters, defaults = given.posonlyargs + given.args + given.kwonlyargs, given.defaults + given.kw_defaults
+        pairs = zip(parameters[::-1], defaults[::-1], strict=False)
+        return any(each.arg == name and isinstance(default, ast.List | ast.Dict) for each, default in pairs)
+
     def is_only_shown(self, node: ast.AST) -> bool:
         """Whether a value goes only into logs, metrics and transient attributes, which may differ between nodes."""
         match statement := self.statement(node):

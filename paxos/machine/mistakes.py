@@ -45,6 +45,8 @@ _QUERY: Final = (
     "changes the state in a query, which runs on one node only. Use a command, a copy, or a paxos.Transient attribute"
 )
 _CACHE: Final = "keeps results, which would be out of date on some nodes. Remove the cache"
+_DEFAULT: Final = "changes the default of a parameter, which no checkpoint has. Use None as the default"
+_STOPS: Final = "is an OSError, which stops the nodes. Name its class in raises= of the command"
 
 #: What is wrong with each function, by the name of its real module.
 _FUNCTIONS: Final = {
@@ -78,6 +80,8 @@ _NOT_STORED: Final = {
     **dict.fromkeys(["builtins.map", "builtins.filter", "builtins.iter", "builtins.zip", "builtins.reversed"], _CODE),
     **dict.fromkeys(["itertools.count", "itertools.cycle", "_thread.allocate_lock"], _CODE),
 }
+#: People raise these for the rules of their domain.
+_OS_ERRORS: Final = PermissionError, TimeoutError, FileExistsError, FileNotFoundError
 _CONSTRUCTORS: Final = "__new__", "__init__", "__post_init__", "__attrs_post_init__", "model_post_init"
 _CONTAINERS: Final = dict, list, set, deque, bytearray, OrderedSet
 
@@ -252,6 +256,8 @@ class _Scan:
             return None
         if not _is_at_import(flow, node) and self._changes_shared(flow, node):
             return _SHARED
+        if flow.name not in self._rules.commands.methods and flow.changes_default(node):  # a command gets copies
+            return _DEFAULT
         if not isinstance(getattr(node, "ctx", None), ast.Load | None):
             hides = flow.definition.member_of and path_of(node) in [("self", name) for name in hooks_of(self._owner)]
             return "hides a method of each paxos.Replicated. Use another name" if hides else None
@@ -293,6 +299,15 @@ class _Scan:
         has_cache = hasattr(type(inspect.getattr_static(kind, method.name, None)), "cache_clear")
         return has_cache and kind.__hash__ is object.__hash__
 
+    def _expects(self, error: type) -> bool:
+        """Whether any command declares an exception, or any code may catch it."""
+        declared = {each for command in self._rules.commands.methods.values() for each in command.raises}
+        nodes = [node for flows in self._named.values() for flow in flows for node in flow.parents]
+        heads = [node.type or ast.Name("Exception") for node in nodes if isinstance(node, ast.ExceptHandler)]
+        heads += [node for node in nodes if isinstance(node, ast.Call) and called(node) == "suppress"]
+        caught = {name for head in heads for each in ast.walk(head) for name in path_of(each)}
+        return any(base.__name__ in caught or base in declared - {Exception} for base in error.__mro__)
+
     def _of_global(self, flow: Flow, node: ast.expr) -> str | None:
         value, holder, call = flow.definition.resolve(node), flow.definition.resolve(node, -1), flow.call_of(node)
         name, arguments = _name_of(value), [*call.args, *call.keywords] if call else []
@@ -310,6 +325,8 @@ class _Scan:
             return _SET
         if hasattr(type(value), "cache_clear") and ("self",) in map(path_of, arguments) and flow.definition.member_of:
             return _CACHE
+        if isinstance(value, type) and issubclass(value, _OS_ERRORS):
+            return _STOPS if isinstance(flow.parents[call or node], ast.Raise) and not self._expects(value) else None
         if name in _NEED_ARGUMENTS:
             least, why = _NEED_ARGUMENTS[name]
             return why if (call or is_factory) and len(arguments) < least else None
