@@ -131,6 +131,8 @@ class Cluster:
         self._drops.follow_table()
         if self.versions.starting:
             self.versions.continue_start()
+            if not self.versions.starting:
+                self.deployment.tell_of_copies()
         if (self._reporting is None or self._reporting.done()) and self._must_report_kinds():
             self._reporting = first.tasks.start(self._report_kinds())
 

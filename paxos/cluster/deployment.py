@@ -135,8 +135,9 @@ class Deployment:
         for group in () if self._others() else self._of_kind(kind):
             if isinstance(group.error, UnknownVersion):
                 raise SchemaDiffers(
-                    f"{group.error}. The log has values after the last checkpoint, as it does after a kill. If the new code "
-                    "may apply them again, run `paxos admin accept-code DIRECTORY`, which names the risk"
+                    f"{group.error}. The log has values after the last checkpoint, as it does after a kill, or after an "
+                    "exit without close(). If the new code may apply them again, run `paxos admin accept-code DIRECTORY`, "
+                    "which names the risk"
                 )
             if group.error is not None:
                 raise SchemaDiffers(f"the new code cannot come into force: {error_repr(group.error)}") from group.error
@@ -155,6 +156,12 @@ class Deployment:
                 first.proposals.submit_cluster_record(NOBODY, Raise(members, kind=kind).encode(), AGAIN)
 
     # -- before and after the upgrade
+
+    def tell_of_copies(self) -> None:
+        """Call this when the node has caught up. A script with one node may end before :meth:`tend` says anything."""
+        for kind in () if self._others() else self._versions.deployed():
+            if self._first.agreed.versions.rules_of(kind).code and not self._versions.lacks(kind):
+                logger.warning("%s runs its earlier code until the upgrade; see %s", kind_title(kind), GUIDE)
 
     def _tell_why_not_in_force(self) -> None:
         reasons, alarms = list(self._versions.waits_for(self._versions.deployed())), self._first.alarms

@@ -246,6 +246,17 @@ def test_soon_after_an_upgrade_no_start_needs_the_old_code(release: Release, kin
     play(story, old, kind)
 
 
+def test_a_short_script_learns_that_its_edit_is_not_in_force(
+    release: Release, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    old, cluster = release(1), book(1)
+    for code, total in (release(), 7), (old, 13), (old, 19), (release(2, copies=(old,)), 25):
+        assert "earlier code" not in caplog.text
+        with paxos.SyncNode.open(tmp_path / "data", node_id=1, cluster=cluster, state_machine=code) as node:
+            assert node.execute(code.deposit(7), timeout=DEADLINE) == total
+    assert "the first group runs its earlier code until the upgrade" in caplog.text
+
+
 def test_code_that_is_not_in_force_is_logged_and_later_raises_an_alarm(
     release: Release, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
