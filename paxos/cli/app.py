@@ -9,7 +9,7 @@ from typing import Final
 
 import click
 
-from paxos import PaxosError, __version__
+from paxos import ConfigError, PaxosError, SchemaDiffers, __version__
 from paxos.cli.output import complain
 
 #: Each subcommand is the object ``command`` in the module with its name.
@@ -63,7 +63,7 @@ def cli(ctx: click.Context) -> None:
 
 
 def run(arguments: Sequence[str] | None, command: click.Command = cli) -> int:
-    """Runs the command line. Prints an error as one line on stderr, and returns the exit status."""
+    """Runs the command line. Prints an error on stderr, and returns the exit status."""
     try:
         given = list(arguments) if arguments is not None else None
         status = command.main(given, prog_name=command.name, standalone_mode=False)
@@ -79,7 +79,10 @@ def run(arguments: Sequence[str] | None, command: click.Command = cli) -> int:
         complain("paxos: terminated")
         return 143
     except (PaxosError, OSError) as error:
-        complain(f"paxos: {' '.join(str(error).split()) or type(error).__name__}")
+        # These errors may show code to copy, or a list of wrong lines.
+        text = str(error) if isinstance(error, ConfigError | SchemaDiffers) else " ".join(str(error).split())
+        for line in f"paxos: {text or type(error).__name__}".split("\n"):
+            complain(line)
         return 1
     except SystemExit as error:
         return error.code if isinstance(error.code, int) else 1

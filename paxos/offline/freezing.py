@@ -164,10 +164,10 @@ class Series:
             if before[STORAGE] == IN_ATTRIBUTES:
                 check_conversion(before, schema_of(state), state, hook=bool(hook and not ran))
         except TypeError as error:
-            used = f". The present {CONVERT} came with {ran[0]}, and does not run again" if hook and ran else ""
+            used = f"The present {CONVERT} came with {ran[0]}. " if hook and ran else ""
             raise ConfigError(
-                f"{self._owner.__name__} cannot follow {_shown(last.folder)}: {error}{used}. If no node has ever run the code "
-                "of that copy, you can delete the copy instead"
+                f"{self._owner.__name__} cannot follow {_shown(last.folder)}: {error}\n\n{used}If no node has ever run the "
+                "code of that copy, you can delete the copy instead"
             ) from None
         yield f"changes since {last.folder.name}:"
         yield from (f"- {each}" for each in differences(before, schema_of(state)))

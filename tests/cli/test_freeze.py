@@ -88,7 +88,7 @@ def test_each_change_of_the_rules_gets_a_copy(project: Project, freeze: Freeze) 
     assert "no upgrade is needed" in freeze()
     assert "809" in (COPIES / "shop_0001/mart/state.py").read_text()
     project.edit("paid", "spent")
-    assert "upgrade_from" in freeze(status=1)
+    assert "\n    def upgrade_from(self, old) -> None:\n" in freeze(status=1)
     assert written() == ["shop_0001"]
     project.edit("    def _shown", HOOK)
     assert "upgrade_from runs at the upgrade" in freeze()
