@@ -345,6 +345,8 @@ class CheckpointManager:
 
     def refusal(self) -> str | None:
         """Returns the reason why no checkpoint is possible now, or None if a checkpoint is possible."""
+        if self._state.stopped and self._state.machines.agreed.typed.has_missed:
+            return "this node lacks the code in force"
         if self._state.stopped:
             return "the state machine of this node has failed, perhaps in the middle of an instance"
         applied, chain = self._state.applied, self._state.chain

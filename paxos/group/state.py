@@ -40,7 +40,7 @@ class State(enum.Enum):
 
 
 class Change(enum.Enum):
-    """What can happen to a group."""
+    """The events in the life of a group."""
 
     LOSE_STATE = enum.auto()
     RECOVER = enum.auto()

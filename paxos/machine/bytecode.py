@@ -21,7 +21,7 @@ _DETERMINISTIC: Final = ("builtins", "collections", "decimal", "fractions", "fun
 
 
 class Uses(NamedTuple):
-    """What a function does with one of its parameters."""
+    """The uses of one parameter in a function."""
 
     reads: set[str]
     writes: set[str]

@@ -146,7 +146,7 @@ def _choices(text: str, aliases: Mapping[str, str]) -> Iterator[tuple[str, list[
 
 
 class OldClass:
-    """What a schema says about one class."""
+    """One class, as a schema describes it."""
 
     def __init__(self) -> None:
         self.style, self.bases = "", list[str]()

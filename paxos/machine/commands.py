@@ -134,9 +134,9 @@ def with_copies(owner: type) -> Iterator[type]:
 
 def classes_of(owner: type) -> list[type]:
     """Returns a class, and then its earlier releases that callers in this process may use, as in the simulator."""
-    from paxos.machine.frozen import KEPT
+    from paxos.machine.frozen import EARLIER_CLASSES
 
-    return [owner, *KEPT.get(owner, ())]
+    return [owner, *EARLIER_CLASSES.get(owner, ())]
 
 
 def takes_calls_of(owner: type, caller: type) -> bool:

@@ -10,11 +10,11 @@ from typing import Any, Final, Literal
 from paxos.machine.source import Definition
 from paxos.machine.syntax import FUNCTIONS, bindings, path_of
 
-__all__ = ["ALLOW", "Flow", "Home", "called"]
+__all__ = ["ALLOW", "Flow", "Storage", "called"]
 
 ALLOW: Final = "# paxos: allow"
 #: To what a value belongs. A "shared" one is in a module or in a class. "": to the running call, or it is not known.
-Home = Literal["state", "transient", "shared", ""]
+Storage = Literal["state", "transient", "shared", ""]
 
 _ALLOW: Final = re.compile(r"#\s*paxos:\s*allow\b")
 _LOGS: Final = {"print", "debug", "info", "warning", "error", "exception", "critical", "observe", "set_attribute"}
@@ -36,7 +36,7 @@ def called(node: object) -> str:
 class Flow:
     """A function, or a statement of a class or a module.
 
-    ``holder`` is the name of its class. ``home_of`` tells the home of an attribute of ``self``, from its path. ``hints`` are
+    ``holder`` is the name of its class. ``storage_of`` tells where an attribute of ``self`` is, from its path. ``hints`` are
     the annotations of the state machine.
     """
 
@@ -45,10 +45,10 @@ class Flow:
         definition: Definition,
         node: Any,
         holder: str,
-        home_of: Callable[[Flow, list[str]], Home],
+        storage_of: Callable[[Flow, list[str]], Storage],
         hints: dict[str, Any],
     ) -> None:
-        self.definition, self.node, self.holder, self._home_of = definition, node, holder, home_of
+        self.definition, self.node, self.holder, self._storage_of = definition, node, holder, storage_of
         self._hints = hints if definition.member_of else {}
         self.name = next((name for name, _ in bindings(node)), definition.name)
         self.is_function = isinstance(node, FUNCTIONS)
@@ -132,7 +132,7 @@ class Flow:
 
     # -- where a value comes from
 
-    def home(self, node: ast.AST) -> Home:
+    def storage(self, node: ast.AST) -> Storage:
         """Returns to what the value of an expression such as ``self.orders[3].items`` belongs."""
         path: list[str] = []
         while not self.definition.is_global(node):
@@ -142,13 +142,13 @@ class Flow:
                 case ast.Attribute(attr="__class__") | ast.Call(func=ast.Name(id="type")):
                     return "shared"
                 case ast.Name(id="self"):
-                    return self._home_of(self, path)
+                    return self._storage_of(self, path)
                 case ast.Name():
-                    homes: set[Home] = {
-                        each or "" for each in self._answers(self.home, self._values(node.id, items=True))
+                    storages: set[Storage] = {
+                        each or "" for each in self._answers(self.storage, self._values(node.id, items=True))
                     }
-                    home = homes.pop() if len(homes) == 1 else ""
-                    return self._home_of(self, ["", *path]) if home == "state" else home
+                    storage = storages.pop() if len(storages) == 1 else ""
+                    return self._storage_of(self, ["", *path]) if storage == "state" else storage
                 case ast.Attribute(value=node, attr=name):
                     path = [name, *path]
                 case ast.Subscript() if not (isinstance(node.slice, ast.Slice) and isinstance(node.ctx, ast.Load)):
@@ -233,18 +233,18 @@ class Flow:
             case ast.Expr(value=ast.Call(func=function) as call):
                 if called(labels := getattr(function, "value", None)) == "labels":
                     function = vars(labels)["func"]
-                home, name = self.home(function), called(call)
+                storage, name = self.storage(function), called(call)
                 return (
-                    home == "transient"
-                    or (name in _LOGS and home != "state")
-                    or (name in _METRICS and home == "shared")
+                    storage == "transient"
+                    or (name in _LOGS and storage != "state")
+                    or (name in _METRICS and storage == "shared")
                 )
             case ast.If():
                 return all(self._answers(self.is_only_shown, [*statement.body, *statement.orelse]))
             case ast.Assign(targets=[target]) | ast.AnnAssign(target=target) | ast.AugAssign(target=target):
                 if reads := self._reads(statement):
                     return all(self._answers(self.is_only_shown, reads))
-                return self.home(target) == "transient"
+                return self.storage(target) == "transient"
         return False
 
     def is_stored(self, node: ast.AST) -> bool:
@@ -253,11 +253,11 @@ class Flow:
             case ast.Assign(targets=[ast.Name() as name]) | ast.AnnAssign(target=ast.Name() as name):
                 return self._values(name.id) == [node] and any(self._answers(self.is_stored, self._reads(parent)))
             case ast.Assign(targets=[target, *_]) | ast.AnnAssign(target=target):
-                return self.home(target) == "state" and not isinstance(getattr(target, "slice", None), ast.Slice)
+                return self.storage(target) == "state" and not isinstance(getattr(target, "slice", None), ast.Slice)
             case ast.Subscript(ctx=ast.Store()):
-                return node is parent.slice and self.home(parent) == "state"
+                return node is parent.slice and self.storage(parent) == "state"
             case ast.Call() if node in parent.args and called(parent) in _ADDS:
-                return self.home(parent.func) == "state"
+                return self.storage(parent.func) == "state"
             case ast.Tuple() | ast.List() | ast.Dict() | ast.DictComp() | ast.ListComp():
                 return self.is_stored(parent)
         return (
@@ -296,13 +296,13 @@ class Flow:
         """Whether a step in a loop does. To delete or to count does not."""
         match node:
             case ast.Assign(targets=[ast.Subscript() as target]):
-                return self.home(target) == "state"
+                return self.storage(target) == "state"
             case ast.Call(func=ast.Attribute(value=ast.Name(id=name), attr="append")) if (
                 len(values := self._values(name)) == 1
             ):
                 return any(self._answers(self._keeps_order, values))
             case ast.Call(func=ast.Attribute(value=value, attr=name)) if name in _ADDS:
-                return self.home(value) == "state" and not isinstance(value, ast.Subscript)
+                return self.storage(value) == "state" and not isinstance(value, ast.Subscript)
             case ast.Subscript(value=ast.Attribute(attr=name), ctx=ast.Store()):  # it adds the keys that it lacks
                 return str(self._hints.get(name)).startswith("collections.Counter")
             case ast.Return():

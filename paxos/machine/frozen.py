@@ -24,18 +24,29 @@ import msgspec
 
 from paxos.codec.caching import cached
 from paxos.errors import ConfigError, error_text
-from paxos.machine.imported import FROZEN, home_of, is_standard
+from paxos.machine.imported import FROZEN, defining_file, is_standard
 from paxos.machine.rules import rules_of
 from paxos.machine.source import checksum_of, source_of
 from paxos.machine.syntax import says_nothing, text_of
 
 __all__ = [
-    "INIT", "KEPT", "PRUNED", "Copy", "Facts", "Package", "copies_of", "folder_of", "history_of",
-    "lacks_own_copy", "packages_in", "series_of", "text_checksum",
+    "EARLIER_CLASSES",
+    "INIT",
+    "PRUNED",
+    "Copy",
+    "Facts",
+    "Package",
+    "copies_of",
+    "folder_of",
+    "history_of",
+    "lacks_own_copy",
+    "packages_in",
+    "series_of",
+    "text_checksum",
 ]  # fmt: skip
 
 #: Classes in memory that count as copies of a class, the oldest first. The simulator and tests fill it.
-KEPT: Final[dict[type, tuple[type, ...]]] = {}
+EARLIER_CLASSES: Final[dict[type, tuple[type, ...]]] = {}
 INIT: Final = "__init__.py"
 #: The folder's own ``__init__.py`` keeps this line for each pruned copy, with its name, checksum and conversion.
 PRUNED: Final = "# pruned: {}, {}, {}."
@@ -56,7 +67,7 @@ class Copy:
 
 
 class Facts(msgspec.Struct, frozen=True, rename="upper"):
-    """What a node must know of a copy before it loads it."""
+    """The facts about a copy that a node needs before it loads the copy."""
 
     module: str
     name: str
@@ -158,7 +169,7 @@ class Package(importlib.abc.SourceLoader):
 
 def folder_of(owner: type) -> Path | None:
     """Returns the folder for the copies of a class: in its top package, or else beside its module."""
-    file = home_of(owner)
+    file = defining_file(owner)
     if not file.path or is_standard(owner.__module__) or file.name.startswith(FROZEN):
         return None
     # The folders decide, not the name of the module: a file of a package may run as a script.
@@ -187,7 +198,7 @@ def series_of(owner: type, packages: Sequence[Package]) -> list[Package]:
 
     A wrong choice runs no wrong code, because a node takes a copy only by its checksum.
     """
-    file, commands = home_of(owner), rules_of(owner).commands.methods.keys()
+    file, commands = defining_file(owner), rules_of(owner).commands.methods.keys()
 
     def likeness(package: Package) -> float:
         facts = package.facts
@@ -209,7 +220,7 @@ def series_of(owner: type, packages: Sequence[Package]) -> list[Package]:
 def _on_disk(owner: type) -> list[Copy]:
     packages = packages_in(folder) if (folder := folder_of(owner)) else []
     # The nodes may have run a base of this class before.
-    bases = {(home_of(base).name, base.__name__) for base in owner.__mro__[1:]} if packages else set()
+    bases = {(defining_file(base).name, base.__name__) for base in owner.__mro__[1:]} if packages else set()
     own = series_of(owner, packages) if packages else []
     found = [each for each in packages if (each.facts.module, each.facts.name) in bases and each not in own] + own
     return [
@@ -217,14 +228,14 @@ def _on_disk(owner: type) -> list[Copy]:
     ]
 
 
-def _kept(kind: type) -> Copy:
+def _in_memory(kind: type) -> Copy:
     source = source_of(kind)
     return Copy(kind.__name__, source.checksum, source.conversion, lambda: kind, kind.__name__)
 
 
 def copies_of(owner: type) -> Sequence[Copy]:
     """Returns the copies of a class, the oldest first. The first call reads their files, but imports none. Raises ConfigError."""
-    return [*_on_disk(owner), *map(_kept, KEPT.get(owner, ()))]
+    return [*_on_disk(owner), *map(_in_memory, EARLIER_CLASSES.get(owner, ()))]
 
 
 def lacks_own_copy(owner: type) -> bool:

@@ -20,9 +20,9 @@ from paxos.errors import ConfigError
 __all__ = [
     "FROZEN",
     "File",
+    "defining_file",
     "file_of",
     "files_at",
-    "home_of",
     "is_installed",
     "is_standard",
     "loaded_files",
@@ -138,6 +138,6 @@ def files_at(kind: type) -> Mapping[str, File]:
     return _noted.get(kind, {})
 
 
-def home_of(kind: type) -> File:
+def defining_file(kind: type) -> File:
     """Returns the file that has defined a class."""
     return files_at(kind).get(kind.__module__) or file_of(kind.__module__)

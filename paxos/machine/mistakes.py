@@ -20,7 +20,7 @@ from paxos.codec.classes import class_constants, describe, own_classes
 from paxos.codec.ordered_set import OrderedSet
 from paxos.errors import ConfigError
 from paxos.hints import annotated_names
-from paxos.machine.flow import ALLOW, Flow, Home, called
+from paxos.machine.flow import ALLOW, Flow, Storage, called
 from paxos.machine.hooks import hooks_of
 from paxos.machine.rules import CONVERT, rules_of
 from paxos.machine.source import reached
@@ -113,7 +113,7 @@ class _Scan:
                 if isinstance(node, ast.ClassDef):
                     waiting += [(each, node.name) for each in node.body]
                 else:
-                    flow = Flow(definition, node, holder, self._home, self._rules.hints)
+                    flow = Flow(definition, node, holder, self._storage, self._rules.hints)
                     self._named.setdefault(flow.name, []).append(flow)
 
     def mistakes(self) -> Iterator[tuple[Flow, Any, str]]:
@@ -138,7 +138,7 @@ class _Scan:
                         if why:
                             yield flow, flow.call_of(node) or node, why
 
-    def _home(self, flow: Flow, path: list[str]) -> Home:
+    def _storage(self, flow: Flow, path: list[str]) -> Storage:
         if self._transient.intersection(path):
             return "transient"
         if flow.holder not in self._stored or path[:1] == ["paxos"]:
@@ -174,7 +174,7 @@ class _Scan:
             for outer in self._named.get("".join(path_of(decorator)[-1:]), ()):
                 for node in outer.parents:
                     if isinstance(node, ast.FunctionDef) and (node.args.vararg or node.decorator_list):
-                        yield Flow(outer.definition, node, flow.holder, self._home, self._rules.hints)
+                        yield Flow(outer.definition, node, flow.holder, self._storage, self._rules.hints)
 
     def _callees(self, flow: Flow, node: ast.AST) -> list[Flow]:
         if flow.definition.is_global(node):
@@ -188,7 +188,7 @@ class _Scan:
     def _callees_with_state(self, flow: Flow, node: ast.AST) -> list[Flow]:
         if not isinstance(node, ast.Attribute) or _is_optional(flow, node):
             return []
-        if called(node.value) != "super" and flow.home(node.value) != "state":
+        if called(node.value) != "super" and flow.storage(node.value) != "state":
             return []
         commands = self._rules.commands.methods  # a query that calls one gets TypeError
         return [
@@ -208,7 +208,7 @@ class _Scan:
         if isinstance(kind := getattr(hint, "__origin__", hint), type):
             return self._members(kind.__mro__, [node.attr], functions=True)
         if (
-            flow.home(node.value) == "transient"
+            flow.storage(node.value) == "transient"
             or node.attr in ("get", "keys", "values", "items")
             or node.attr[:2] == "__"
         ):
@@ -249,7 +249,7 @@ class _Scan:
         changed, path = flow.changed_by(node), path_of(getattr(node, "func", node))
         if isinstance(node, ast.Call) and len(path) == 3 and self._rules.hints.get(path[1]) is random.Random:
             changed = None if path[2] == "getstate" else node.func  # a draw changes its generator
-        return _QUERY if changed and flow.home(changed) == "state" and not _is_optional(flow, node) else None
+        return _QUERY if changed and flow.storage(changed) == "state" and not _is_optional(flow, node) else None
 
     def _in_command(self, flow: Flow, node: ast.AST) -> str | None:
         if not isinstance(node, ast.expr):
@@ -275,7 +275,7 @@ class _Scan:
                 return counts and not isinstance(flow.parents[node], ast.Expr)
             if changed is node.func:
                 return isinstance(holder, _CONTAINERS)  # a metric has add(), too
-        return changed is not None and flow.home(changed) == "shared"
+        return changed is not None and flow.storage(changed) == "shared"
 
     def _of_value(self, flow: Flow, node: ast.expr) -> str | None:
         if flow.is_set(node):

@@ -26,9 +26,9 @@ from paxos.kernel import process_start
 from paxos.machine.imported import (
     FROZEN,
     File,
+    defining_file,
     file_of,
     files_at,
-    home_of,
     is_installed,
     is_standard,
     loaded_files,
@@ -140,7 +140,7 @@ _module: Final = cached(Module)
 
 
 class Target(NamedTuple):
-    """What a name stands for: a global name of a module, and then attributes. With an empty path, it is the module itself.
+    """The meaning of a name: a global name of a module, and then attributes. With an empty path, it is the module itself.
 
     Without a module, the path is the full name of something in a library.
     """
@@ -158,7 +158,7 @@ class Program:
 
     def __init__(self, owner: type) -> None:
         self._noted = files_at(owner)
-        self._home = home_of(owner)
+        self._root_file = defining_file(owner)
         self._own = {owner.__module__.partition(".")[0]: not is_standard(owner.__module__)}  # it may be __main__
         self._changes: dict[Module, dict[Target, list[ast.stmt]]] = {}
         self._loaded: list[File] = []
@@ -166,20 +166,20 @@ class Program:
 
     def is_own(self, name: str) -> bool:
         """Whether a module is the user's. The answer is the same in a checkout and after an installation."""
-        top, home = name.partition(".")[0], self._home.name.partition(".")[0]
+        top, definer = name.partition(".")[0], self._root_file.name.partition(".")[0]
         if top not in self._own:
             if not top or is_standard(top):
                 self._own[top] = False
-            elif top == home or top.startswith(FROZEN) or home.startswith(FROZEN):
-                self._own[top] = top == home
+            elif top == definer or top.startswith(FROZEN) or definer.startswith(FROZEN):
+                self._own[top] = top == definer
             else:
-                place, beside = self._place(top), self._place(home)
+                place, beside = self._place(top), self._place(definer)
                 self._own[top] = place is not None and _belongs(place, beside or Path())
         return self._own[top]
 
     def _file(self, name: str) -> File | None:
-        if name == self._home.name:
-            return self._home
+        if name == self._root_file.name:
+            return self._root_file
         if name not in sys.modules and (script := file_of("__main__")).name == name:
             return script  # to import it would run it again
         return self._noted.get(name) or (file_of(name) if name in sys.modules else None)
@@ -278,15 +278,15 @@ class Program:
             return
         seen.add((node, calls))
         for verb, use, arguments in effects_of(node, calls):
-            for home, path in self._globals(module, use):
-                value = home.names.get(path[0])
+            for definer, path in self._globals(module, use):
+                value = definer.names.get(path[0])
                 if verb != "assigns" and isinstance(inspect.getattr_static(value, path[-1], None), Declaration):
                     continue  # `Counter.add(1)` only makes a command
                 if verb == "assigns" or (verb == "may change" and _can_change(value, path[1:])):
-                    yield Target(home, path[:1])
+                    yield Target(definer, path[:1])
                 elif verb != "may change":
-                    for function in _called(home, path):
-                        yield from self.changed_by(home, function, 1 if verb == "calls" else 2, seen)
+                    for function in _called(definer, path):
+                        yield from self.changed_by(definer, function, 1 if verb == "calls" else 2, seen)
                         given = [each for argument in arguments for each in self._globals(module, argument)]
                         yield from (Target(at, name) for at, name in given if _is_table(at.names.get(name[0])))
 
@@ -295,12 +295,12 @@ class Program:
         for statement, alias in use.imports:
             if (module.origin(statement) if isinstance(statement, ast.ImportFrom) else alias.name) not in sys.modules:
                 return []
-        return [(home, path) for home, path in self.resolve(module, use, set()) if home and path]
+        return [(definer, path) for definer, path in self.resolve(module, use, set()) if definer and path]
 
     def loaded(self) -> list[File]:
         """Returns the loaded files that may be the user's, in the order in which their imports end."""
         if not self._loaded:
-            files = {**loaded_files(self._home), **self._noted}
+            files = {**loaded_files(self._root_file), **self._noted}
             self._loaded = [files[name] for name in sorted(files, key=lambda name: name.endswith("main__"))]
         return self._loaded
 
@@ -368,12 +368,12 @@ def _has_table(kind: type) -> bool:
 # -- distributions
 
 
-def _belongs(place: Path, home: Path) -> bool:
-    """Whether the module at ``place`` is of the same distribution as that at ``home``, or of none."""
-    if is_installed(str(place)) and place.parent != home.parent:
+def _belongs(place: Path, definer: Path) -> bool:
+    """Whether the module at ``place`` is of the same distribution as that at ``definer``, or of none."""
+    if is_installed(str(place)) and place.parent != definer.parent:
         return False
     own = _distributions(place)
-    return bool(own & _distributions(home)) if own else not is_installed(str(place))
+    return bool(own & _distributions(definer)) if own else not is_installed(str(place))
 
 
 @cached

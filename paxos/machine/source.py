@@ -26,7 +26,7 @@ from paxos.machine.imported import files_at, is_standard
 from paxos.machine.methods import Declaration
 from paxos.machine.program import Module, Program, Target, Trail, functions_in
 from paxos.machine.rules import CONVERT, rules_of, subclasses
-from paxos.machine.syntax import FUNCTIONS, Use, bindings, in_order, is_plain_method, lines_of, locals_of, text_of
+from paxos.machine.syntax import FUNCTIONS, Use, bindings, in_order, is_ordinary_method, lines_of, locals_of, text_of
 
 __all__ = ["ROOTS", "Definition", "Reach", "Source", "checksum_of", "reached", "source_of"]
 
@@ -87,11 +87,11 @@ class Definition:
         module, path = self._piece.module, use.path
         names = ChainMap(self._outline.around(self._piece.holder), module.names, vars(builtins))
         if use.imports:
-            home, path = self._outline.program.resolve(module, use, set())[0]
-            if home is None and is_standard(path[0]):
+            definer, path = self._outline.program.resolve(module, use, set())[0]
+            if definer is None and is_standard(path[0]):
                 with contextlib.suppress(ImportError):
                     __import__(path[0])
-            names = ChainMap(home.names if home else sys.modules)
+            names = ChainMap(definer.names if definer else sys.modules)
         path = path[:end]
         value = names.get(path[0]) if path else None
         for name in path[1:]:
@@ -143,7 +143,7 @@ class _Outline:
             return name.replace("post_", "")
         if is_inherited and not name.endswith("__"):
             return "hook"
-        return "" if is_plain_method(node) and not name.endswith("__") else "class"
+        return "" if is_ordinary_method(node) and not name.endswith("__") else "class"
 
     def locate(self, value: type | FunctionType) -> list[Piece]:
         """Returns the definition of a class or a function. There may be none, or several with its name."""
@@ -254,7 +254,7 @@ class Reach:
             # A decorator gets the object, too. So does a function that is assigned in the class body.
             is_method = any(hasattr(vars(piece.holder).get(name), "__get__") for name in _names(piece.node))
             is_wrapped = (
-                is_method and not is_plain_method(piece.node) and getattr(piece.node, "value", True) is not None
+                is_method and not is_ordinary_method(piece.node) and getattr(piece.node, "value", True) is not None
             )
             self._gives_self |= text.gives_self or is_wrapped
 
@@ -303,9 +303,9 @@ class Reach:
     def _global(self, module: Module, name: str) -> str:
         if (key := Target(module, (name,))) not in self.labels:
             statements = module.defining(name)
-            for kind, (home, node, _) in self.outline.classes.items():
+            for kind, (definer, node, _) in self.outline.classes.items():
                 if (
-                    home is module
+                    definer is module
                     and kind.__qualname__ == name
                     and (node in statements or module.names.get(name) is kind)
                 ):
@@ -343,10 +343,10 @@ class Reach:
 
     def _add_changes(self, target: Target) -> None:
         """Adds the statements that fill a global at the import, and the subclasses that a class keeps track of."""
-        home, (name,), label = target.module, target.path, self.labels[target]
-        assert home is not None
-        value, is_machine = home.names.get(name), label.startswith("<")
-        modules = {*self._modules, *self.program.may_fill(home, name)}
+        definer, (name,), label = target.module, target.path, self.labels[target]
+        assert definer is not None
+        value, is_machine = definer.names.get(name), label.startswith("<")
+        modules = {*self._modules, *self.program.may_fill(definer, name)}
         found = [Piece(module, each) for module in modules for each in self._changes(target, module)]
         if isinstance(value, type) and not is_machine and self.program.is_own(value.__module__):
             registers = "__init_subclass__" in vars(value) or self.program.is_own(type(value).__module__)
@@ -356,13 +356,13 @@ class Reach:
             if Piece(module, node) in found:  # a decorator registers methods
                 found.remove(Piece(module, node))
                 self._add(
-                    each for each in self.outline.members if each.holder is kind and not is_plain_method(each.node)
+                    each for each in self.outline.members if each.holder is kind and not is_ordinary_method(each.node)
                 )
         if found:
             self._gives_self |= is_machine
             pieces = {*self.pieces.get(label, ()), *found}
             order = {each: at for at, each in enumerate(self.program.loaded())}
-            order[home.file] = -1
+            order[definer.file] = -1
             self.pieces[label] = sorted(
                 pieces, key=lambda each: (order.get(each.module.file, len(order)), _start(each.node))
             )

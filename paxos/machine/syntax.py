@@ -1,4 +1,4 @@
-"""What a piece of source says, which names it uses, and which it changes. Nothing here looks at a running program.
+"""Reads a piece of source: its normal form, and the names that it uses and changes. Nothing here looks at a running program.
 
 The checksums of code are made of these words. So a change of the words makes all frozen copies useless.
 """
@@ -14,7 +14,7 @@ from typing import Any, Final, Literal, NamedTuple, TypeGuard
 from paxos.codec.caching import cached
 
 __all__ = [
-    "FUNCTIONS", "Import", "Use", "bindings", "effects_of", "in_order", "is_plain_method", "lines_of", "locals_of",
+    "FUNCTIONS", "Import", "Use", "bindings", "effects_of", "in_order", "is_ordinary_method", "lines_of", "locals_of",
     "path_of", "says_nothing", "text_of",
 ]  # fmt: skip
 
@@ -22,7 +22,7 @@ FUNCTIONS: Final = (ast.FunctionDef, ast.AsyncFunctionDef, ast.Lambda)
 _COMPREHENSIONS: Final = (ast.ListComp, ast.SetComp, ast.DictComp, ast.GeneratorExp)
 _WITHOUT_MEANING: Final = frozenset({"ctx", "kind", "type_comment", "simple", "str"})
 _NAME: Final = re.compile(r"\w+")
-_PLAIN_DECORATORS: Final = frozenset({
+_ORDINARY_DECORATORS: Final = frozenset({
     "abstractmethod", "cache", "cached_property", "classmethod", "command", "contextmanager", "deleter", "final", "lru_cache",
     "overload", "override", "property", "query", "setter", "staticmethod",
 })  # fmt: skip
@@ -148,14 +148,14 @@ def says_nothing(node: object) -> bool:
 def in_order(body: Iterable[ast.stmt]) -> list[ast.stmt]:
     """Sorts the methods of a class. Fields keep their order, and so do methods that a decorator may register."""
     members = [each for each in body if not says_nothing(each)]
-    assigned = {name for each in members if not is_plain_method(each) for name, _ in bindings(each)}
-    return sorted(members, key=lambda each: each.name if is_plain_method(each) and each.name not in assigned else "")
+    assigned = {name for each in members if not is_ordinary_method(each) for name, _ in bindings(each)}
+    return sorted(members, key=lambda each: each.name if is_ordinary_method(each) and each.name not in assigned else "")
 
 
-def is_plain_method(node: ast.AST) -> TypeGuard[ast.FunctionDef | ast.AsyncFunctionDef]:
+def is_ordinary_method(node: ast.AST) -> TypeGuard[ast.FunctionDef | ast.AsyncFunctionDef]:
     """Whether a statement defines a function that only its name leads to."""
     return isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef) and all(
-        "".join(path_of(getattr(each, "func", each))[-1:]) in _PLAIN_DECORATORS for each in node.decorator_list
+        "".join(path_of(getattr(each, "func", each))[-1:]) in _ORDINARY_DECORATORS for each in node.decorator_list
     )
 
 

@@ -74,9 +74,11 @@ class Extract:
             for piece in reach.pieces.get(label, ())
             if piece.module is not target.module
         }
-        home, commands = reach.outline.classes[owner].module.name, sorted(rules_of(owner).commands.methods)
+        definer, commands = reach.outline.classes[owner].module.name, sorted(rules_of(owner).commands.methods)
         imports = [each.name for each in reach.program.loaded() if each in fillers]
-        facts = Facts(home, owner.__name__, commands, imports, source.checksum, source.conversion, text_checksum(files))
+        facts = Facts(
+            definer, owner.__name__, commands, imports, source.checksum, source.conversion, text_checksum(files)
+        )
         lines = [
             f"{name} = {json.dumps(value, ensure_ascii=False)}\n" for name, value in msgspec.to_builtins(facts).items()
         ]

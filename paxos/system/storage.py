@@ -1,4 +1,4 @@
-"""What a group asks of the place where its state machines keep their state."""
+"""The interface between a group and the place where its state machines keep their state."""
 
 from __future__ import annotations
 

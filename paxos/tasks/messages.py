@@ -228,7 +228,7 @@ class MemberTable(Message, frozen=True):
 
 
 class Report(Message, frozen=True):
-    """What the code of the sender knows."""
+    """Describes the code of the sender."""
 
     asked: Time  # the time of the question, by the clock of the node that has asked
     format: U32  # the newest format that the sender knows

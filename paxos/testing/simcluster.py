@@ -39,7 +39,7 @@ from paxos.errors import (
     error_repr,
 )
 from paxos.machine.commands import Command
-from paxos.machine.frozen import KEPT
+from paxos.machine.frozen import EARLIER_CLASSES
 from paxos.machine.inspection import known_versions
 from paxos.machine.replicated import Replicated, serving
 from paxos.machine.statemachine import NoMachine, StateMachine, StateMachineFactory, make_machines
@@ -268,7 +268,7 @@ class SimCluster:
         self._began = 0
         self.closed = False
         self._releases: dict[tuple[str, int], list[type]] = {}  # by kind and state machine: the classes so far
-        self._kept: list[type] = []  # the classes that this cluster has given copies
+        self._with_copies: list[type] = []  # the classes that this cluster has given copies
         direct, drifts, below = self._below(nodes, options)
         self.cluster = _Cluster(self, nodes=nodes, seed=seed * 0x9E3779B1 + 1, direct=direct, **below)
         self.loop = SimLoop(self.cluster.world)
@@ -371,8 +371,8 @@ class SimCluster:
         self.loop.abandon()
         self._nodes.clear()
         self.cluster.close()
-        for kind in self._kept:
-            del KEPT[kind]
+        for kind in self._with_copies:
+            del EARLIER_CLASSES[kind]
 
     def __enter__(self) -> Self:
         return self
@@ -690,9 +690,9 @@ class SimCluster:
                 make = make.func
             earlier = self._releases.setdefault((kind, id_), [])
             if isinstance(make, type) and issubclass(make, Replicated) and make not in earlier:
-                if earlier and make not in KEPT:
-                    KEPT[make] = tuple(earlier)
-                    self._kept.append(make)
+                if earlier and make not in EARLIER_CLASSES:
+                    EARLIER_CLASSES[make] = tuple(earlier)
+                    self._with_copies.append(make)
                 earlier.append(make)
 
     def set_clock(self, node: int, ahead: float) -> None:

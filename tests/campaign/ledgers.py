@@ -13,7 +13,7 @@ from campaign.poisoned_values import Poisoned
 from campaign.stumbling_calls import Stumble
 from paxos.codec.classes import Transient
 from paxos.machine.commands import command, query
-from paxos.machine.frozen import KEPT
+from paxos.machine.frozen import EARLIER_CLASSES
 from paxos.machine.replicated import Replicated
 
 __all__ = [
@@ -208,8 +208,8 @@ def _release(ledger: Any, *copies: Code) -> Code:
     class WithThread(Plain):
         own_thread = True
 
-    KEPT[Plain] = tuple(each.plain for each in copies)
-    KEPT[WithThread] = tuple(each.with_thread for each in copies)
+    EARLIER_CLASSES[Plain] = tuple(each.plain for each in copies)
+    EARLIER_CLASSES[WithThread] = tuple(each.with_thread for each in copies)
     return Code(Plain, WithThread)
 
 

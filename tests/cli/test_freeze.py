@@ -225,6 +225,7 @@ def test_an_old_state_does_not_pass_over_a_pruned_conversion(project: Project, f
         start()
 
 
+@pytest.mark.proof
 def test_pruning_keeps_what_the_cluster_and_a_backup_need(
     project: Project, freeze: Freeze, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

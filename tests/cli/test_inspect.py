@@ -31,7 +31,7 @@ from paxos.checkpoints.chosen import ChosenLog
 from paxos.cli import main
 from paxos.cli.files import exit_on_sigterm
 from paxos.kv import KvServer, KvStateMachine
-from paxos.machine.frozen import KEPT
+from paxos.machine.frozen import EARLIER_CLASSES
 from paxos.offline import StoppedNode, StoredGroup, to_json
 from paxos.offline.history import _Values
 from paxos.recipes import Counter, Dict
@@ -251,7 +251,7 @@ def test_commands_and_states_of_an_older_version(tmp_path: Path, tool: Tool, mon
         assert await tool.state(*shop) == {"total": 5}
         assert await tool.calls(*shop) == [("add", {"name": "a", "count": 4}), ("deliver", {"count": 1})]
         assert await tool.state(*shop, "--instance", closed_at, "stock") == {"a": 4}
-        monkeypatch.setitem(KEPT, Shop, ())  # the frozen copy is pruned
+        monkeypatch.setitem(EARLIER_CLASSES, Shop, ())  # the frozen copy is pruned
         assert "the state needs the code of version 1" in await tool("state", *shop, "--instance", closed_at, status=1)
         assert await tool.state(*shop) == {"total": 5}
         old, new = await tool.history(*shop)

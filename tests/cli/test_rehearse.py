@@ -23,7 +23,7 @@ import paxos
 from disk_machines import OnDisk
 from nodes import DEADLINE, book, cluster, until
 from paxos.cli import main
-from paxos.machine.frozen import KEPT
+from paxos.machine.frozen import EARLIER_CLASSES
 from paxos.node import shutdown_checksums
 from process_cluster import wait_until
 from releases import follows
@@ -155,7 +155,7 @@ def app_with_fault(monkeypatch: pytest.MonkeyPatch) -> Callable[[str], str]:
     def app(text: str) -> str:
         name, _, fault = text.partition(" ")
         monkeypatch.setenv("FAULT", fault)
-        monkeypatch.setitem(KEPT, Bank, () if fault == "pruned" else (OldBank,))
+        monkeypatch.setitem(EARLIER_CLASSES, Bank, () if fault == "pruned" else (OldBank,))
         return f"{__name__}:{name}"
 
     return app

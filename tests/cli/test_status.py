@@ -87,7 +87,7 @@ def test_a_failed_group_is_named_with_its_alarm_until_it_is_dropped(
         said = capsys.readouterr().out
         assert "has failed on node 1" in said
         assert "alarm apply-failed at node 1" in said
-        assert "what to do: Correct the state machine" in said
+        assert "what to do: Remove the cause" in said
         words = " ".join(said.split())
         assert "The exception: ValueError(" in words
         assert "node.group('shop').admin.skip(" in words

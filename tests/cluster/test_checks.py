@@ -148,19 +148,20 @@ class Polls(paxos.Replicated):
 
     @paxos.command
     def fill(self, size: int) -> None:
-        self.polls["a"].update(dict.fromkeys(range(size), self.weight()))
+        self.polls["a"].update(dict.fromkeys(range(size), self.weight))
 
     @paxos.query
     def votes(self, choice: int) -> int:
         return self.polls["a"][choice]
 
-    def weight(self) -> int:
-        return 1
+    weight: paxos.Transient[int] = 1
 
 
-class HeavyPolls(Polls):
-    def weight(self) -> int:
-        return 2
+def heavy_polls() -> Polls:
+    """Makes a change that no checksum of the code shows."""
+    polls = Polls()
+    polls.weight = 2
+    return polls
 
 
 @groups
@@ -169,7 +170,7 @@ def test_samples_of_a_typed_state_stop_only_the_node_that_differs(group: str, si
     c = Checked(Polls, group=group)
 
     async def story() -> None:
-        await c.code(HeavyPolls, 3)
+        await c.code(heavy_polls, 3)
         for node in (1, 2):
             assert await c.at(node).read(Polls.votes(-node), timeout=20) == 0
         await c.at(1).execute(Polls.fill(size), timeout=20)

@@ -21,7 +21,7 @@ from failing import Failing
 from mirror_machines import Prices
 from nodes import DEADLINE, Cluster
 from paxos.checkpoints import maker
-from paxos.machine.frozen import KEPT
+from paxos.machine.frozen import EARLIER_CLASSES
 from paxos.node import closing
 from paxos.offline import newcluster
 from paxos.recipes import Dict
@@ -544,7 +544,7 @@ class Corrected(Bank):
 
 
 def test_a_correction_begins_with_its_upgrade(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(KEPT, Corrected, (Bank,))
+    monkeypatch.setitem(EARLIER_CLASSES, Corrected, (Bank,))
     sim = Banks("", "", "")
 
     async def story() -> None:

@@ -23,6 +23,7 @@ from paxos.testing.cluster import MS, Cluster
 from paxos.testing.faults import Fault, Faults
 
 
+@pytest.mark.proof
 @pytest.mark.parametrize(("first", "seeds"), [(0, 4), *nightly((100, 150))])
 def test_random_faults_violate_no_guarantee_of_any_group(first: int, seeds: int) -> None:
     total = Outcome()

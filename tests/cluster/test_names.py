@@ -94,6 +94,7 @@ async def works(group: paxos.Group) -> list[object]:
     return results
 
 
+@pytest.mark.proof
 def test_a_name_is_not_free_while_cut_off_nodes_can_use_its_group() -> None:
     async def story(sim: SimCluster) -> None:
         old = await shop_on_3_to_5(sim)

@@ -134,6 +134,10 @@ class Fake(StubEngine):
     def present(self) -> Fake:
         return self
 
+    @property
+    def sure(self) -> int:
+        return self.applied + 1
+
     def send(self, node: int, data: bytes) -> None: ...
 
     def propose_unapplied(self, *arguments: object) -> None:

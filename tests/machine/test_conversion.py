@@ -16,7 +16,7 @@ from typing_extensions import override
 import paxos
 from nodes import DEADLINE, Cluster, book, run
 from paxos.checkpoints import maker
-from paxos.machine.frozen import KEPT
+from paxos.machine.frozen import EARLIER_CLASSES
 from paxos.offline import restore
 from paxos.testing import SimCluster, simulate
 from releases import follows, named
@@ -337,7 +337,7 @@ def test_clients_with_the_old_and_the_new_class(tmp_path: Path) -> None:
 
 
 def without_copies() -> Any:
-    return mock.patch.dict(KEPT, {Venue: ()})
+    return mock.patch.dict(EARLIER_CLASSES, {Venue: ()})
 
 
 def opened(path: Path, machine: Any, **options: Any) -> paxos.SyncNode:

@@ -9,6 +9,7 @@ from proof import idle_leases
 from proof.idle_leases import idle
 
 
+@pytest.mark.proof
 def test_a_thousand_idle_seconds_violate_no_lease() -> None:
     found = idle(1000)
     assert found["leaders"] > 3, "leases have moved between nodes"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeVar
 
-from paxos.machine.frozen import KEPT
+from paxos.machine.frozen import EARLIER_CLASSES
 
 C = TypeVar("C", bound=type)
 
@@ -14,7 +14,7 @@ def follows(*earlier: type) -> Callable[[C], C]:
     """Lets classes count as the frozen copies of a class, the oldest first. ``SimCluster.deploy`` needs no such mark."""
 
     def mark(kind: C) -> C:
-        KEPT[kind] = earlier
+        EARLIER_CLASSES[kind] = earlier
         return kind
 
     return mark

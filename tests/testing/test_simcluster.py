@@ -235,7 +235,10 @@ def test_every_option_of_a_node_is_honoured_or_refused(
     make = simcluster._options
     monkeypatch.setattr(simcluster, "_options", lambda *given: read.append(Read(make(*given))) or read[-1])
     sim_cluster(Counter)
-    assert read[-1].names == {field.name for field in (*fields(Options), *fields(paxos.Tuning))} - {*refused, "spin"}
+    assert read[-1].names - {"join"} == {field.name for field in (*fields(Options), *fields(paxos.Tuning))} - {
+        *refused,
+        "spin",
+    }
 
 
 def test_tuning_changes_only_what_it_names(sim_cluster: MakeSimCluster) -> None:
