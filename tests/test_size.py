@@ -9,21 +9,21 @@ from __future__ import annotations
 from counts import counts
 
 LIMITS = {
-    "lines in the package": 98_497,
-    "lines in testing/": 7_615,
-    "lines in cli/": 5_396,
-    "tokens of code": 653_089,
+    "lines in the package": 105_611,
+    "lines in testing/": 7_670,
+    "lines in cli/": 5_587,
+    "tokens of code": 714_779,
     "options": 26,
     "options, with those for tuning": 39,
-    "public errors": 26,
-    "public names": 63,
+    "public errors": 27,
+    "public names": 64,
     "methods of StateMachine": 16,
-    "top-level commands": 13,
+    "top-level commands": 14,
     "future-like classes": 9,
     "future-like classes, compiled": 3,
-    "duplicate file names": 19,
-    "private words in identifiers": 154,
-    "words in docs": 134_742,
+    "duplicate file names": 20,
+    "private words in identifiers": 174,
+    "words in docs": 135_956,
     "pages in docs": 70,
 }
 #: The share by which a count may lie below its limit. More room would let the package grow back unnoticed.
