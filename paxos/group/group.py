@@ -30,7 +30,7 @@ from paxos.engine.engine_events import (
     PeerMessage,
     ReadAnswer,
 )
-from paxos.errors import OutcomeUnknown, PaxosError
+from paxos.errors import Diverged, OutcomeUnknown, PaxosError
 from paxos.group.applier import Applier
 from paxos.group.checks import Checks
 from paxos.group.divergence import Divergence
@@ -390,6 +390,9 @@ class Group:
         if failed or change in (Change.LEAVE, Change.DROP):
             self.reads.end()
             self.publisher.end()
+        if change is Change.FAIL and isinstance(self.error, Diverged) and self.checkpoints.running:
+            # The unfinished checkpoint may have the outcome that a verdict has overruled (rule 64).
+            self.state.fail(self.error, self.state.cause.text, differs=True)
 
     def _follow_failure(self) -> None:
         """Tells the parts that work for a failed group. The group may have failed on the thread that opens the node."""

@@ -325,7 +325,8 @@ class _Scan:
             return _SET
         if hasattr(type(value), "cache_clear") and ("self",) in map(path_of, arguments) and flow.definition.member_of:
             return _CACHE
-        if isinstance(value, type) and issubclass(value, _OS_ERRORS):
+        is_at_start = flow.definition.member_of and flow.name in _CONSTRUCTORS  # no command could declare its errors
+        if isinstance(value, type) and issubclass(value, _OS_ERRORS) and not is_at_start:
             return _STOPS if isinstance(flow.parents[call or node], ast.Raise) and not self._expects(value) else None
         if name in _NEED_ARGUMENTS:
             least, why = _NEED_ARGUMENTS[name]

@@ -289,7 +289,10 @@ class Schemas(msgspec.Struct, frozen=True, omit_defaults=True):
                 if is_later and hook != own:
                     return name
                 if not is_later and hook == own and stored[STORAGE] != ON_DISK:
-                    raise TypeError(f"its {CONVERT} (of {name}) is older than the state of this cluster. Remove it")
+                    raise TypeError(
+                        f"its {CONVERT} (of {name}) is older than the state of this cluster. Remove it. But if the state "
+                        "still needs it, the copies are out of order: keep it, and delete that copy, which never ran here"
+                    )
         return None
 
     # -- the file

@@ -194,7 +194,7 @@ def test_older_code_does_not_convert_a_state_that_has_begun_after_it(release: Re
 
     async def story(bank: Service) -> None:
         await bank.at(1).execute(first.deposit(700))
-        with pytest.raises(paxos.SchemaDiffers, match="older than the state of this cluster"):
+        with pytest.raises(paxos.SchemaDiffers, match=r"older than the state of this cluster.*still needs"):
             await bank.upgrade(release(0, IN_CENTS, (earlier, first)))
 
     play(story, first, nodes=1)

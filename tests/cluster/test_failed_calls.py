@@ -282,6 +282,22 @@ def test_an_overruled_node_keeps_no_wrong_checksum_and_offers_no_wrong_checkpoin
     sim.play(story)
 
 
+def test_an_overruled_node_offers_no_checkpoint_that_ends_after_the_verdict() -> None:
+    sim = Banks(*ALL[:2], "")
+
+    async def story() -> None:
+        group = sim[3]._runtime.first
+        group.checkpoints._maker.slow_down(10**10)
+        sim.deafen(3)
+        assert await sim[3].execute(Bank.transfer(30)) == 30
+        await sim[3].admin.checkpoint()
+        assert group.checkpoints.newest
+        assert group.state.cause.compared
+        assert await sim.views(1, 2) == {(70, 0)}
+
+    sim.play(story)
+
+
 def test_without_a_majority_for_one_outcome_all_stop() -> None:
     sim = Banks("KeyError", "ValueError", "late")
 
