@@ -9,10 +9,10 @@ from __future__ import annotations
 from counts import counts
 
 LIMITS = {
-    "lines in the package": 105_618,
+    "lines in the package": 105_655,
     "lines in testing/": 7_670,
     "lines in cli/": 5_587,
-    "tokens of code": 714_841,
+    "tokens of code": 715_122,
     "options": 26,
     "options, with those for tuning": 39,
     "public errors": 27,
@@ -23,7 +23,7 @@ LIMITS = {
     "future-like classes, compiled": 3,
     "duplicate file names": 20,
     "private words in identifiers": 174,
-    "words in docs": 135_991,
+    "words in docs": 136_018,
     "pages in docs": 70,
 }
 #: The share by which a count may lie below its limit. More room would let the package grow back unnoticed.

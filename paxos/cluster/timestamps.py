@@ -11,10 +11,11 @@ from typing import Final, NamedTuple, Protocol
 
 from paxos.errors import how_to_name
 from paxos.group.group import Group
-from paxos.group.leader_calls import propose_timestamp
+from paxos.group.leader_calls import has_majority, propose_timestamp
 from paxos.machine.inspection import UNVERSIONED
 from paxos.members.known_leader import Leader
 from paxos.system.agreed import PAUSED
+from paxos.tasks.messages import Closes
 from paxos.tasks.runner import Tasks
 
 __all__ = ["Timestamps"]
@@ -28,6 +29,10 @@ LONGEST: Final = 3600
 #: Only the clocks of running processes know the time since the last timestamp, so restarts lose it. Therefore a leader writes
 #: it down after this share of the wait for a timer, but after at least so many seconds, and at most ``LONGEST``.
 SHARE, SAVE_AFTER = 1 / 20, 60
+#: A close writes no timestamp for a timer that is due within this many ns. It might wake the timer after the last checkpoint.
+SHORT: Final = 10**9
+#: A node that has begun to close counts as gone for this many ns.
+CLOSE: Final = 5 * 10**9
 #: Seconds between the instances that bring a new version to idle groups.
 APART: Final = 0.002
 #: The engine is told again if the wall clock has moved by this many ns against the steady clock.
@@ -81,6 +86,11 @@ class Timestamps:
         #: The groups whose state machines have ``wake_at``.
         self.with_timers: dict[int, Group] = {}
         self._ahead: dict[int, None] = {}  # the groups whose agreed time has raised the alarm
+        self._closing = 0, 0  # the last node that has begun to close, and the time until which it counts as gone
+        first.peers.on(Closes, self._note_closing)
+
+    def _note_closing(self, node: int, message: Closes) -> None:
+        self._closing = node, self._tasks.now() + CLOSE
 
     def forget(self, group: Group) -> None:
         """Call this when a group is closed."""
@@ -156,6 +166,22 @@ class Timestamps:
         if (left := self._left(group)) is not None:
             self._set_timer(group, max(min(left, LONGEST), least))
 
+    def save_time(self, group: Group) -> None:
+        """Call this when the node begins to close. Otherwise a timer could lose the time that it has waited."""
+        due = group.agreed.due
+        if (
+            due is not None
+            and due - group.agreed.times.steady > SHORT
+            and has_majority(group)
+            and not self._loses_majority(group)
+        ):
+            propose_timestamp(group)
+
+    def _loses_majority(self, group: Group) -> bool:
+        """Whether a timestamp might be chosen only after a restart. Its timer would then need the old code."""
+        node, until = self._closing
+        return self._tasks.now() < until and not has_majority(group, without=node)
+
     def _pauses(self, group: Group) -> bool:
         """Whether a group waits for new code. One that has missed the last upgrade must first get that, or say why it cannot."""
         agreed, versions = group.agreed, self._versions
@@ -191,7 +217,7 @@ class Timestamps:
         left = self._left(group)
         if left is None:
             return
-        if left <= 0:
+        if left <= 0 and not self._loses_majority(group):
             # A leader whose live code is in force does not know that this node waits for the first timestamp.
             propose_timestamp(group, as_follower=group.agreed.typed.waits and not group.agreed.typed.begun)
         self.update(group, AGAIN if left <= 0 else SOON)

@@ -6,12 +6,13 @@ import contextlib
 from functools import partial
 
 from paxos.errors import ConfigError, NotAvailable, OutcomeUnknown, PaxosError
+from paxos.group.divergence import electorate
 from paxos.group.group import Group
 from paxos.members.known_leader import LEASE_MAX, Leader, Leadership, ask
 from paxos.system.records import EMPTY
 from paxos.tasks.completion import NOBODY, Completion
 
-__all__ = ["hand_over", "propose_timestamp", "set_lease"]
+__all__ = ["hand_over", "has_majority", "propose_timestamp", "set_lease"]
 
 
 def hand_over(group: Group, node_id: int, completion: Completion) -> None:
@@ -48,6 +49,14 @@ def hand_over(group: Group, node_id: int, completion: Completion) -> None:
     else:  # the other node may just have started, so only this one knows how long the timer has waited
         propose_timestamp(group)
         group.upkeep.background.later(0.05, partial(ask_core, 0.05))
+
+
+def has_majority(group: Group, without: int = 0) -> bool:
+    """Returns whether this node is connected to a majority of the voters, also ``without`` one other node."""
+    if not group.engine.node.formed():
+        return False
+    (others, votes), up = electorate(group.engine), group.engine.node.peers()
+    return 2 * (sum([up.get(node, False) for node in others - {without}]) + votes) > len(others) + votes
 
 
 def propose_timestamp(group: Group, *, as_follower: bool = False) -> None:

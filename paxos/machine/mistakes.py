@@ -81,7 +81,7 @@ _NOT_STORED: Final = {
     **dict.fromkeys(["itertools.count", "itertools.cycle", "_thread.allocate_lock"], _CODE),
 }
 #: People raise these for the rules of their domain.
-_OS_ERRORS: Final = PermissionError, TimeoutError, FileExistsError, FileNotFoundError
+_OS_ERRORS: Final = PermissionError, TimeoutError, FileExistsError, FileNotFoundError, ConnectionError
 _CONSTRUCTORS: Final = "__new__", "__init__", "__post_init__", "__attrs_post_init__", "model_post_init"
 _CONTAINERS: Final = dict, list, set, deque, bytearray, OrderedSet
 

@@ -8,20 +8,21 @@ Like each checkpoint, they have the checksums that no record has yet. So the com
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from functools import partial
 from typing import Final
 
 from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.checkpoints.progress import Copy
 from paxos.checkpoints.snapshot import Cut, Writing
+from paxos.cluster.timestamps import Timestamps
 from paxos.errors import CheckpointFailed, error_repr, group_title
-from paxos.group.divergence import electorate
 from paxos.group.group import Group
-from paxos.group.leader_calls import propose_timestamp
+from paxos.group.leader_calls import has_majority
 from paxos.logs import logger
 from paxos.members.member_table import true_from
 from paxos.tasks.background import Workers
+from paxos.tasks.messages import Closes
 
 __all__ = ["SETTLE", "SETTLE_STEP", "Closing"]
 
@@ -54,15 +55,17 @@ class Closing:
         self._until: int | None = None
         self._goals: dict[int, int] = {}  # by group: the instances that were chosen when its own proposals had ended
 
-    def settle(self, groups: Iterable[Group]) -> bool:
+    def settle(self, first: Group, groups: Collection[Group], timestamps: Timestamps) -> bool:
         """Refuses new proposals. Returns whether the node may stop applying. Call this on the applying thread."""
         if self._until is None:
             self._until = self._now() + int(SETTLE * 1e9)
+            if any(group.agreed.due is not None for group in groups):
+                for node in first.engine.node.peers():
+                    first.peers.send(node, Closes())
         waits = False
         for group in groups:
             if not group.proposals.closing:
-                if group.agreed.due is not None:  # otherwise the timer could lose the time that it has waited
-                    propose_timestamp(group)
+                timestamps.save_time(group)
                 group.proposals.begin_close()
             waits = waits or self._waits(group)
         return not waits or self._now() >= self._until
@@ -71,7 +74,7 @@ class Closing:
         applier, engine = group.applier, group.engine
         if not (applier.machines.typed_in_memory or group.agreed.has_timers) or applier.stopped or applier.suspended:
             return False
-        if (group.proposals.waiting or applier.unproven()) and _has_majority(group):
+        if (group.proposals.waiting or applier.unproven()) and has_majority(group):
             return True
         # Other nodes may propose for ever, so the goal does not move.
         return group.applied + 1 < self._goals.setdefault(group.id, engine.chosen())
@@ -116,13 +119,6 @@ class Closing:
         regular = [each.instance for each in older if not each.at_close]
         for instance in store.surplus(self._kept, (), base + regular):
             store.remove(instance)
-
-
-def _has_majority(group: Group) -> bool:
-    if not group.engine.node.formed():
-        return False
-    (others, votes), up = electorate(group.engine), group.engine.node.peers()
-    return 2 * (sum([up.get(node, False) for node in others]) + votes) > len(others) + votes
 
 
 def _needs_checkpoint(group: Group) -> bool:

@@ -305,7 +305,9 @@ class NodeRuntime:
 
     def settle(self) -> bool:
         """Refuses new proposals. Call this on the applying thread, between calls of ``drain``, until it returns True."""
-        return self.first.closed or self._closing.settle(self.groups.running.values())
+        return self.first.closed or self._closing.settle(
+            self.first, self.groups.running.values(), self.cluster.versions.timestamps
+        )
 
     def refuse_calls(self) -> None:
         """Makes all groups refuse new calls. May be called on any thread."""

@@ -247,6 +247,10 @@ class AskReport(Report, frozen=True):
     """Asks for a report, and contains that of the sender."""
 
 
+class Closes(Message, frozen=True):
+    """The sender has begun to close, so its votes may end at any moment."""
+
+
 class SpareMe(Message, frozen=True):
     """The sender has handed over all its groups, and wants no leaderships for a while."""
 
@@ -296,7 +300,7 @@ class Facts(Message, frozen=True):
 ALL: Final = (
     AskOffer, Offer, AskManifestPart, ManifestPart, AskPiece, Piece, AskChain, Chain, ResultChecksums, AskSkip, SkipReply,
     RequestChange, ChangeDone, ChangeDenied, AskMembers, MemberTable, AskReport, Report, SpareMe, AskCopy, CopyPart,
-    AskResults, Objection, AskToJoin, JoinAnswer, AskFacts, Facts, AskFailures, Failures,
+    AskResults, Objection, AskToJoin, JoinAnswer, AskFacts, Facts, AskFailures, Failures, Closes,
 )  # fmt: skip
 #: The messages that need no state machine. A group handles them also while a method of its state machines hangs.
 WITHOUT_STATE: Final = (
