@@ -121,6 +121,9 @@ class Fetcher:
         needed = self._applier.applied + 1 if applies else self._engine.chosen()
         if self._checkpoints.running and (self._applier.hangs or self._checkpoints.pinned):
             needed = max(needed, self._applier.applied + 2)  # a snapshot that hangs occupies the files of its instance
+        resumes_from = self._applier.state.cause.resumes_from or 0
+        if self._applier.machines.agreed.typed.has_missed and resumes_from > self._checkpoints.newest:
+            needed = resumes_from  # the other nodes may lack the code, too, and then cannot make a later checkpoint
         for _ in range(LEADER_WAITS + 2):
             if self._checkpoints.newest >= needed or await self._fetch(lambda: needed):
                 break

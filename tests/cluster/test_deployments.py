@@ -351,7 +351,7 @@ def test_a_new_release_of_a_recipe_needs_no_copy_and_its_rules_begin_at_the_upgr
 
 @both_kinds
 @pytest.mark.parametrize("nodes", [1, 3])
-@pytest.mark.parametrize("seed", [0, *proofs(*range(1, 6))])
+@pytest.mark.parametrize("seed", [0, *proofs(*range(1, 8))])
 def test_edit_stop_and_start_need_nothing_more(release: Release, kind: str, nodes: int, seed: int) -> None:
     codes = [release(0, TIMER), release(1, TIMER + IN_CENTS), release(2, TIMER + IN_CENTS)]
 
