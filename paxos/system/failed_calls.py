@@ -51,8 +51,12 @@ class Raised:
 
 def comparisons_in(runs: Runs) -> list[Check | Verdict]:
     """Returns the records of an instance that judge earlier instances."""
-    found = [decode(data) for id_, run in runs if id_ == SYSTEM for data in run if data.startswith(_BEGINNINGS)]
-    return [record for record in found if isinstance(record, Check | Verdict)] if found else []
+    found = []
+    for id_, run in runs:
+        for data in run if id_ == SYSTEM else ():
+            if data.startswith(_BEGINNINGS) and isinstance(record := decode(data), Check | Verdict):
+                found.append(record)
+    return found
 
 
 def as_verdict(record: Check | Verdict, judged: int) -> Verdict | None:
