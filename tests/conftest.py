@@ -188,6 +188,13 @@ def _free_memory() -> None:
         _LIBC.malloc_trim(0)
 
 
+def _forget_temporary_modules() -> None:
+    """The files of modules that a test has written are deleted. Later mirrors would take that for a deployment."""
+    if (same_code := sys.modules.get("paxos.checkpoints.same_code")) is not None:
+        for file in [file for file in same_code._seen if "/pytest-of-" in file]:
+            del same_code._seen[file]
+
+
 @pytest.fixture(autouse=True)
 def nothing_left() -> Iterator[None]:
     """Cleans up after each test. It is one fixture, because each further one costs the whole run some seconds."""
@@ -197,6 +204,7 @@ def nothing_left() -> Iterator[None]:
     finally:
         if (scripted := sys.modules.get("scripted_engine")) is not None:
             scripted.end_tasks()  # nobody closes a node with a scripted engine
+        _forget_temporary_modules()
         _free_memory()
 
 
