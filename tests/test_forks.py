@@ -6,6 +6,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from nodes import book
 
 PROGRAM = """
@@ -115,6 +117,7 @@ print("fine")
 """
 
 
+@pytest.mark.proof
 def test_in_a_forked_child_every_method_but_close_raises(tmp_path: Path) -> None:
     """The node of the parent continues."""
     run = [sys.executable, "-W", "ignore", "-c", PROGRAM, str(tmp_path / "1"), book(1)[1]]

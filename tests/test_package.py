@@ -73,6 +73,7 @@ def test_a_client_loads_no_engine_and_no_server() -> None:
     assert not {"zstandard", "google_crc32c", "multiprocessing", *UNUSED} & loaded
 
 
+@pytest.mark.proof
 def test_a_node_loads_no_client_and_no_server() -> None:
     loaded = loaded_by("import paxos; paxos.Replicated, paxos.Node, paxos.SyncNode")
     assert not {"paxos.rpc", "paxos.client", "paxos.server"} & loaded
@@ -103,6 +104,7 @@ with paxos.SyncNode.open("data", node_id=1, cluster={1: "127.0.0.1:%d"}, state_m
 """
 
 
+@pytest.mark.proof
 def test_calls_and_the_end_of_a_node_import_nothing(tmp_path: Path) -> None:
     """A late import would fail if the process had no free descriptor."""
     assert loaded_by(SERVED % (str(tmp_path), free_port())) == set()

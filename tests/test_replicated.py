@@ -201,6 +201,7 @@ class Forgetful(Aliasing):
         return self.calls
 
 
+@pytest.mark.proof
 @pytest.mark.processes
 def test_shared_objects_and_sets_in_results_are_deterministic() -> None:
     check_determinism(Aliasing, [Aliasing.add(1), Aliasing.add(2)], hash_seeds=(1,))

@@ -251,6 +251,7 @@ def test_the_state_machine_may_be_renamed(size: int) -> None:
     assert one.digest() == other.digest()
 
 
+@pytest.mark.proof
 def test_any_sample_fits_any_state() -> None:
     """The state may change in any way between choosing and taking."""
     machines = [holding(SHAPES[shape](SIZE)) for shape in ("dict", "list", "bytes", "nested", "defaultdict", "deque")]

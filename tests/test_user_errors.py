@@ -180,6 +180,7 @@ def options(path: Path) -> dict[str, Any]:
     return {"node_id": 1, "cluster": book(1), "state_machine": MACHINES, "kinds": {"k": MACHINES}, "serve": serve}
 
 
+@pytest.mark.proof
 @pytest.mark.parametrize(("group", "new_loop"), [("", asyncio.new_event_loop), ("a", uvloop.new_event_loop)])
 def test_asyncio(tmp_path: Path, group: str, new_loop: Callable[[], asyncio.AbstractEventLoop]) -> None:
     async def story(given: dict[str, Any]) -> None:
@@ -193,6 +194,7 @@ def test_asyncio(tmp_path: Path, group: str, new_loop: Callable[[], asyncio.Abst
         runner.run(story(options(tmp_path)))
 
 
+@pytest.mark.proof
 @pytest.mark.parametrize("group", ["", "a"])
 def test_threads(tmp_path: Path, group: str) -> None:
     given = options(tmp_path)

@@ -353,6 +353,7 @@ def test_a_mirror_ignores_the_values_of_other_groups(tmp_path: Path) -> None:
     run(story())
 
 
+@pytest.mark.proof
 @pytest.mark.usefixtures("large_states")
 def test_a_checkpoint_needs_no_free_descriptors(tmp_path: Path) -> None:
     """The program that the node runs in has used them up, for example for its clients."""
@@ -370,6 +371,7 @@ def test_a_checkpoint_needs_no_free_descriptors(tmp_path: Path) -> None:
     run(story())
 
 
+@pytest.mark.proof
 def test_a_checkpoint_holds_several_state_machines(tmp_path: Path) -> None:
     factory = {
         0: machines.Journal,
@@ -398,6 +400,7 @@ def test_a_checkpoint_holds_several_state_machines(tmp_path: Path) -> None:
     run(story())
 
 
+@pytest.mark.proof
 def test_a_mirror_starts_from_the_newest_checkpoint_that_verifies(tmp_path: Path) -> None:
     """Damaged checkpoints are skipped, and so are those of another cluster or above the wanted instance. Without a
     usable one the mirror starts at the beginning of the log."""

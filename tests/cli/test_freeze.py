@@ -46,6 +46,7 @@ def written() -> list[str]:
     return sorted(each.name for each in COPIES.glob("*_0*"))
 
 
+@pytest.mark.proof
 def test_a_copy_works_without_the_live_modules(
     project: Project, freeze: Freeze, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -69,6 +70,7 @@ def test_a_copy_works_without_the_live_modules(
     assert not {"mart", "mart_taxes"} & {*sys.modules}
 
 
+@pytest.mark.proof
 def test_new_code_with_a_mistake_gets_no_copy(project: Project, freeze: Freeze) -> None:
     project.edit("103, 104", "hash('a'), 104")
     assert "fees.py" in freeze(status=1)
@@ -100,6 +102,7 @@ def test_each_change_of_the_rules_gets_a_copy(project: Project, freeze: Freeze) 
     assert written() == ["shop_0001", "shop_0002", "shop_0003"]
 
 
+@pytest.mark.proof
 @pytest.mark.parametrize(
     ("old", "new"),
     [
@@ -168,6 +171,7 @@ def test_a_copy_from_an_earlier_checkout(project: Project, freeze: Freeze, check
     assert "shop_0002 has the present code" in freeze("--check")
 
 
+@pytest.mark.proof
 def test_callers_get_the_classes_of_the_live_code(project: Project, freeze: Freeze) -> None:
     freeze()
     project.edit("101", "201")

@@ -33,6 +33,7 @@ async def _live(path: Path) -> None:
         assert status in (0, 3), "a busy machine may have a slow disk"
 
 
+@pytest.mark.proof
 def test_the_tools_know_all_groups(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     asyncio.run(_live(tmp_path))
     directory = tmp_path / "1"

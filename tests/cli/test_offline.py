@@ -251,6 +251,7 @@ def test_log_prints_the_value_of_an_instance(directory: Path, capsys: pytest.Cap
     assert "has accepted no value for it" in told["why"]
 
 
+@pytest.mark.proof
 def test_log_ends_silently_if_nobody_reads_its_output(directory: Path) -> None:
     reader, writer = os.pipe()
     os.close(reader)

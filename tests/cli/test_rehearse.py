@@ -247,6 +247,7 @@ def test_code_without_a_frozen_copy_converts_the_checkpoint_of_the_close(rehears
         assert (group["lacks_code"], group["upgrade"]["new"]) == (True, 2)
 
 
+@pytest.mark.proof
 def test_a_running_node_a_backup_and_an_upgrade_in_the_log(rehearse: Rehearse, tmp_path: Path) -> None:
     def opened(code: Any) -> paxos.SyncNode:
         kinds = {"bank": code}

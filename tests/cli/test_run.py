@@ -93,6 +93,7 @@ def test_run_stops_at_a_signal_and_starts_again(tmp_path: Path, number: signal.S
         assert client.get("k") == b"v"
 
 
+@pytest.mark.proof
 def test_one_node_runs_a_class_a_kind_a_database_and_redis(tmp_path: Path) -> None:
     """The module is beside the file of settings, and not in the current folder."""
     (tmp_path / "beside.py").write_text(Path(demo_app.__file__).read_text())
@@ -163,6 +164,7 @@ def test_run_refuses_a_directory_of_another_node_or_in_use(tmp_path: Path) -> No
     assert str(data) in one_line(third.stderr)
 
 
+@pytest.mark.proof
 def test_run_waits_for_the_name_of_its_address_for_clients(tmp_path: Path) -> None:
     served = Served(tmp_path / "data")
     arguments = [*served.arguments[:-1], f"--set=redis.bind=not-yet.invalid:{served.resp}"]
@@ -173,6 +175,7 @@ def test_run_waits_for_the_name_of_its_address_for_clients(tmp_path: Path) -> No
         assert process.wait(DEADLINE) == 0
 
 
+@pytest.mark.proof
 def test_run_ends_without_its_directory_but_not_at_sighup(tmp_path: Path) -> None:
     with Served(tmp_path / "data") as served, served.client() as client:
         set_until_ready(client, "k", "v")
@@ -359,6 +362,7 @@ def test_run_ends_if_its_upkeep_fails(tmp_path: Path, monkeypatch: pytest.Monkey
     asyncio.run(body())
 
 
+@pytest.mark.proof
 def test_demo_proves_that_nothing_is_lost(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PAXOS_PATH", "/dev/null/data-of-a-real-node")
     done = run("demo", "--json", "--seconds", "0.5")
@@ -454,6 +458,7 @@ def test_a_leader_without_leases_ends_a_lease_of_earlier_options(tmp_path: Path)
     asyncio.run(main())
 
 
+@pytest.mark.proof
 def test_a_node_serves_and_ends_although_nobody_reads_its_output(tmp_path: Path) -> None:
     """A hanging log collector must not stop a node. The node must also end if its log fails."""
     served = Served(tmp_path / "data")
@@ -479,6 +484,7 @@ def test_a_node_serves_and_ends_although_nobody_reads_its_output(tmp_path: Path)
     os.close(writer)
 
 
+@pytest.mark.proof
 def test_no_file_of_a_node_takes_the_place_of_a_closed_stream(tmp_path: Path) -> None:
     served = Served(tmp_path / "data")
     command = ["sh", "-c", 'exec "$@" <&- >&- 2>&-', "-", sys.executable, "-m", "paxos", *served.arguments]

@@ -69,6 +69,7 @@ def test_a_leader_with_a_blocked_gil_stays_leader_below_stuck_limit(tmp_path: Pa
         assert leader.call("status")["role"] == "leader"
 
 
+@pytest.mark.proof
 def test_a_leader_blocked_beyond_stuck_limit_loses_the_leadership(tmp_path: Path) -> None:
     with workers(tmp_path, stuck_limit=1.0) as (leader, others):
         old = leader.call("status")["node_id"]

@@ -576,6 +576,7 @@ def test_a_corrected_conversion_replaces_one_that_has_stopped_a_group(
         assert [node.group(name).read(old.get(), timeout=DEADLINE) for name in "ab"] == [700, 800]
 
 
+@pytest.mark.proof
 def test_corrected_code_replaces_code_on_which_no_majority_agrees(release: Release, tmp_path: Path) -> None:
     old, new = release("self.__hash__()"), release()
 

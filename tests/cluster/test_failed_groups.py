@@ -55,6 +55,7 @@ def test_the_leader_of_a_group_that_has_failed_everywhere_can_be_removed(name: s
         sim.run(story())
 
 
+@pytest.mark.proof
 @pytest.mark.parametrize("code", [Fussy, ThreadFussy])
 def test_a_first_group_that_has_failed_everywhere_holds_up_no_other_group(code: Any) -> None:
     """Rule 17. The table of groups is state of the first group, but it depends on no state machine of the user."""

@@ -6,6 +6,8 @@ import shutil
 import struct
 from pathlib import Path
 
+import pytest
+
 import paxos
 from engines import HOUR, Engines
 from frames import membership, row
@@ -31,6 +33,7 @@ def begin(path: Path, instance: int) -> None:
     old.close()
 
 
+@pytest.mark.proof
 def test_nodes_work_at_instances_above_32_bits(tmp_path: Path) -> None:
     instance = (1 << 32) - 2
     begin(tmp_path, instance)

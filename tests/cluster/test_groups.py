@@ -253,6 +253,7 @@ def test_a_wiped_node_gets_all_groups_back(tmp_path: Path) -> None:
     run(tmp_path, story, kinds=KINDS)
 
 
+@pytest.mark.proof
 def test_the_log_is_deleted_when_all_groups_have_checkpoints(tmp_path: Path) -> None:
     async def story(c: Cluster) -> None:
         group = await c.nodes[1].create_group("a", kind="journal", timeout=DEADLINE)

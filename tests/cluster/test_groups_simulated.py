@@ -546,6 +546,7 @@ def test_a_group_keeps_its_majority_if_a_voter_loses_its_log_while_another_leave
     write(cluster, group, b"after")
 
 
+@pytest.mark.proof
 def test_the_first_values_of_a_new_group_meet_no_second_election(cluster: Cluster) -> None:
     """All nodes make the group at the same moment. If two of them stand for election, the first winner loses its values."""
     for replica in cluster.replicas:

@@ -159,6 +159,7 @@ def test_a_group_that_hangs_stays_within_its_share(name: str) -> None:
     play(story)
 
 
+@pytest.mark.proof
 @pytest.mark.parametrize("method", ["apply", pytest.param("restore", marks=PROOF)])
 def test_a_group_that_hangs_follows_a_replacement_and_can_be_dropped(method: str) -> None:
     """Rule 17. No log and no checkpoint has the values that the new node needs."""

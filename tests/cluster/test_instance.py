@@ -83,6 +83,7 @@ def test_commands_and_wake_see_the_same_instance_on_all_nodes() -> None:
         world.run(story(world))
 
 
+@pytest.mark.proof
 def test_check_determinism_sets_the_instance() -> None:
     history: Sequence[Sequence[bytes]] = [[b"a"], [], [b"b", b"c"]]
     check_determinism(Numbered, history, hash_seeds=(1,))

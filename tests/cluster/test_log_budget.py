@@ -360,6 +360,7 @@ def test_mirrors_that_hang_are_few() -> None:
     play(story, nodes=1, first=1)
 
 
+@pytest.mark.proof
 @pytest.mark.parametrize("groups", [100, *nightly(1000)])
 def test_many_groups_under_writes_keep_the_log_within_twice_its_budget(groups: int) -> None:
     """The writes fill the budget in one second."""

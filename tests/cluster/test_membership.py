@@ -20,6 +20,7 @@ from ports import free_port
 from process_cluster import wait_until
 
 
+@pytest.mark.proof
 def test_a_cluster_grows_to_five_and_shrinks_while_clients_write(tmp_path: Path) -> None:
     async def main() -> None:
         async with Fleet(tmp_path) as f, f.written():
@@ -44,6 +45,7 @@ def test_a_cluster_grows_to_five_and_shrinks_while_clients_write(tmp_path: Path)
     run(main)
 
 
+@pytest.mark.proof
 def test_all_nodes_are_replaced_while_clients_write(tmp_path: Path) -> None:
     async def main() -> None:
         async with Fleet(tmp_path) as f, f.written():

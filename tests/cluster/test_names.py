@@ -152,6 +152,7 @@ def test_a_late_record_does_not_drop_a_new_group() -> None:
     assert (list(table.rows), table.dropping) == ([2], {})
 
 
+@pytest.mark.proof
 def test_a_forced_drop_needs_no_node_of_the_group() -> None:
     async def story(sim: SimCluster) -> None:
         await sim.node(3).create_group("shop", kind="account", voters=[3])

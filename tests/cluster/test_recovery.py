@@ -310,6 +310,7 @@ def test_a_checkpoint_of_another_cluster_is_refused(tmp_path: Path) -> None:
     asyncio.run(main())
 
 
+@pytest.mark.proof
 def test_an_interrupted_transfer_continues_after_a_restart(tmp_path: Path) -> None:
     """The state has 8 MB and is sent at 2 MB a second. The node is closed meanwhile."""
 

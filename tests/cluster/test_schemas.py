@@ -425,6 +425,7 @@ def test_a_command_that_comes_too_late_leaves_its_key_unused() -> None:
     play(story, nodes=1)
 
 
+@pytest.mark.proof
 @pytest.mark.parametrize("seed", range(3))
 def test_calls_during_an_upgrade_are_applied_once_or_leave_their_keys_unused(seed: int) -> None:
     async def call(node: paxos.Node, key: str, command: Any) -> str | None:
@@ -654,6 +655,7 @@ def chosen_by_main() -> Shop:
     return _chosen[0]()
 
 
+@pytest.mark.proof
 @pytest.mark.processes
 def test_a_mirror_with_another_schema_makes_no_checkpoint(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture

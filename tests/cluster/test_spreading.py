@@ -8,6 +8,8 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import Any
 
+import pytest
+
 from calls import leader_of
 from campaign.callback import Callback
 from campaign.workload import Registers
@@ -43,6 +45,7 @@ def test_groups_stay_at_the_node_with_the_highest_priority() -> None:
         assert (led(cluster, groups), len(cluster.leaders)) == ({2: 6}, before)
 
 
+@pytest.mark.proof
 def test_busy_groups_spread_and_then_stay() -> None:
     with cluster_of() as cluster:
         groups = make(cluster, 9)
@@ -70,6 +73,7 @@ def test_a_node_hands_over_all_groups_and_gets_none_for_a_minute() -> None:
         assert led(cluster, groups) == {1: 2, 2: 2, 3: 2}
 
 
+@pytest.mark.proof
 def test_a_new_disk_gets_its_votes_in_endangered_groups_first_and_dead_groups_delay_nothing() -> None:
     with cluster_of(nodes=5) as cluster:
         make(cluster, 10, 1, 2)  # these lose their majority

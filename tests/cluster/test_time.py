@@ -102,6 +102,7 @@ def test_a_timer_keeps_the_fast_path_and_fires_in_time(sim_cluster: Any, named: 
     world.run(story())
 
 
+@pytest.mark.proof
 @pytest.mark.parametrize("ahead", [3600, -3600])
 def test_one_wrong_clock_neither_moves_nor_stops_the_time(sim_cluster: Any, ahead: int) -> None:
     world = sim_cluster(Timer)

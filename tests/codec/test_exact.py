@@ -51,6 +51,7 @@ def state(box: Any) -> list[object]:
     return [box.items, vars(box)]
 
 
+@pytest.mark.proof
 @rounds(40, 200)
 def test_a_restored_copy_and_a_live_one_take_the_same_commands(examples: int) -> None:
     @drawing(examples)
@@ -80,6 +81,7 @@ def test_a_restored_copy_and_a_live_one_take_the_same_commands(examples: int) ->
     holds()
 
 
+@pytest.mark.proof
 @rounds(40, 200)
 def test_arguments_and_results_arrive_exactly(examples: int) -> None:
     @drawing(examples)
@@ -222,6 +224,7 @@ def summaries() -> list[object]:
     return [*found, box.digest()]
 
 
+@pytest.mark.proof
 @pytest.mark.processes
 def test_checksums_and_calls_do_not_depend_on_the_hash_seed() -> None:
     program = f"import runpy; print(runpy.run_path({__file__!r}, run_name='other')['summaries']())"

@@ -288,6 +288,7 @@ def for_each_change(examples: int, test: Any) -> None:
     holds()
 
 
+@pytest.mark.proof
 @rounds(30, 300)
 def test_under_one_version_a_change_is_refused_or_harmless(examples: int) -> None:
     def test(old_plan: Plan, new_plan: Plan, name: str, dice: Random) -> None:

@@ -259,6 +259,7 @@ def check(path: Path, wanted: Callable[[CodeType], bool], play: Callable[[Path, 
         shutil.rmtree(path / "node")
 
 
+@pytest.mark.proof
 def test_a_thread_switch_during_close_leaves_no_call_behind(tmp_path: Path) -> None:
     check(tmp_path, lambda code: code.co_qualname in MISSING)
 

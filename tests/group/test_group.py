@@ -292,6 +292,7 @@ def test_a_timeout_may_be_infinite() -> None:
 # ---- the APIs ----
 
 
+@pytest.mark.proof
 def test_the_status_is_never_older_than_the_events(make_engines: MakeEngines) -> None:
     """The engine of a new leader handed over the news of its leadership, and the instances before it, before it updated
     the status. The node concluded that its own state machine was ahead of the cluster, and stopped it for good."""

@@ -134,6 +134,7 @@ def test_a_slow_snapshot_delays_only_its_own_group(tmp_path: Path) -> None:
     run(tmp_path, story, kinds={"slow": gated(gate), "plain": Plain})
 
 
+@pytest.mark.proof
 def test_methods_of_one_group_never_run_at_the_same_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Values, reads and checkpoints of a busy group take turns."""
     monkeypatch.setattr(_reads, "ANSWERED_AT_ONCE", 1)  # so that reads often wait for their turn
@@ -201,6 +202,7 @@ def test_calls_end_in_time_while_apply_is_slow(tmp_path: Path) -> None:
     run(tmp_path, story, kinds={"slow": gated(gate)})
 
 
+@pytest.mark.proof
 def test_a_slow_group_gets_its_values_when_it_takes_them(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The values of a slow state machine stay in the log, so that they do not fill the memory."""
     monkeypatch.setattr(own_thread, "DEFERRED_BYTES", 50_000)

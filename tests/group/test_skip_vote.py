@@ -268,6 +268,7 @@ def test_a_node_that_has_applied_the_value_builds_its_state_again(tmp_path: Path
     run(tmp_path, story)
 
 
+@pytest.mark.proof
 def test_a_node_without_the_necessary_log_fetches_a_state_without_the_value(tmp_path: Path) -> None:
     """It has applied the value, and has deleted all log below a later checkpoint (rule 34)."""
 

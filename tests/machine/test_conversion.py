@@ -363,6 +363,7 @@ def test_a_backup_has_the_layout_of_its_version(tmp_path: Path, upgraded: bool) 
         assert (node.execute(Venue.cancel("ada")), node.read(Venue.traced())) == ("1A", ["1 to 2"])
 
 
+@pytest.mark.proof
 @pytest.mark.processes
 @pytest.mark.usefixtures("replay_after_close")
 def test_a_mirror_converts_the_state_as_its_node_does(

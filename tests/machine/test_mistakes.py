@@ -59,6 +59,7 @@ def definitions(text: str) -> str:
     )
 
 
+@pytest.mark.proof
 def test_no_class_of_the_pages_the_examples_and_the_recipes_is_refused(load: Load) -> None:
     texts = [block.code for block in examples() if block.language == "python"]
     texts += [file.read_text() for file in (TOP / "examples").glob("*.py")]

@@ -60,6 +60,7 @@ def test_requests_that_arrive_together_are_judged_once(monkeypatch: pytest.Monke
     assert len(judged) == 2 * MOST, "a repeated request is kept"
 
 
+@pytest.mark.proof
 def test_requests_above_the_limit_are_refused() -> None:
     engine = OutsiderEngine(table(*MEMBERS), False)
     g = group(engine)

@@ -236,6 +236,7 @@ def test_a_tick_costs_idle_groups_nothing() -> None:
     assert turns(runtime, 3) == [0, 1]
 
 
+@pytest.mark.proof
 def test_busy_groups_do_not_keep_others_from_being_compared() -> None:
     """A node compares the values of 50 groups in a second. It began with the same groups each time."""
     engine = Other()
@@ -246,6 +247,7 @@ def test_busy_groups_do_not_keep_others_from_being_compared() -> None:
     assert min(turns(runtime, 3)) > 0
 
 
+@pytest.mark.proof
 def test_timed_checkpoints_of_many_groups_begin_a_few_at_a_time() -> None:
     engine = Other()
     runtime = node_of(engine)

@@ -68,6 +68,7 @@ def state(node: paxos.SyncNode) -> dict[str, list[bytes]]:
     return {name: group.read(None, timeout=DEADLINE) for name, group in groups.items()}
 
 
+@pytest.mark.proof
 def test_a_backup_under_writes_is_restored_with_equal_state(tmp_path: Path) -> None:
     acknowledged: dict[str, int] = {}
     stop = threading.Event()

@@ -58,6 +58,7 @@ async def everywhere(cluster: Cluster, name: str, expected: list[bytes], nodes: 
     await until(there, f"the nodes {nodes} have the values of group {name}")
 
 
+@pytest.mark.proof
 def test_a_new_cluster_has_all_groups_with_their_values(tmp_path: Path) -> None:
     async def live(c: Cluster) -> None:
         for name, voters in (("saved", None), ("logged", None), ("gone", None), ("pair", [1, 2])):

@@ -11,6 +11,7 @@ from proof.explore import main
 from proof.explore_groups import CI, SCOPES, WINDOW, WRITTEN, Cluster, Scope, explore
 
 
+@pytest.mark.proof
 @pytest.mark.parametrize(
     "scope", [pytest.param(scope, marks=[] if scope is CI[0] else [pytest.mark.proof], id=scope.name) for scope in CI]
 )

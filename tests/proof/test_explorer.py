@@ -157,6 +157,7 @@ def test_command_lists_all_scopes_and_refuses_others(capsys: pytest.CaptureFixtu
     assert "no such scope: no-such-scope" in capsys.readouterr().err
 
 
+@pytest.mark.proof
 def test_command_says_when_it_gave_up(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["again", "--max-states", "1000"]) == 0
     assert "again: not complete, " in capsys.readouterr().out

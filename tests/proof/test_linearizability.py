@@ -114,6 +114,7 @@ def test_the_checker_agrees_with_the_definition(history: list[Operation]) -> Non
         assert (violation is None) == expected, f"{type(model).__name__}: {violation}"
 
 
+@pytest.mark.proof
 @settings(max_examples=200)
 @given(histories())
 def test_a_reported_violation_is_minimal_and_true(history: list[Operation]) -> None:

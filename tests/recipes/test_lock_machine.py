@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
+import pytest
 from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 
@@ -118,6 +119,7 @@ STEPS = st.lists(
 )
 
 
+@pytest.mark.proof
 @settings(max_examples=60, deadline=None, derandomize=True, phases=[Phase.generate])  # shrinking takes minutes
 @given(STEPS)
 def test_the_state_machine_follows_the_model(steps: list[tuple[Any, ...]]) -> None:

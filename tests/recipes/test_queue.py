@@ -103,6 +103,7 @@ STEPS = st.tuples(
 )
 
 
+@pytest.mark.proof
 @settings(max_examples=60, deadline=None, derandomize=True)
 @given(st.lists(STEPS, min_size=30, max_size=80))
 def test_the_state_machine_follows_a_model(steps: list[tuple[str, str, int, int, bool]]) -> None:

@@ -72,6 +72,7 @@ def test_a_wrong_configuration_of_some_nodes_violates_no_guarantee(kind: str) ->
     assert outcome.world["astray"] or kind == "clone"
 
 
+@pytest.mark.proof
 @pytest.mark.parametrize(
     ("first", "seeds"), [(0, 20 if CHECKED else 50), pytest.param(50, 550, marks=pytest.mark.proof)]
 )
@@ -278,6 +279,7 @@ def test_a_follower_ahead_of_the_cluster_stops_when_its_proposal_is_chosen() -> 
 # ---- regressions ----
 
 
+@pytest.mark.proof
 def test_a_log_opens_after_a_crash_while_its_torn_end_was_erased() -> None:
     """The write that ends a segment is torn: its records are on disk, but its padding is what the recycled file held
     before. Recovery returns the next segment and erases the torn write, but the power fails after only the padding is

@@ -110,6 +110,7 @@ def test_another_process_can_import_the_factory(factory: Callable[[], Names]) ->
     check_determinism(factory, [NAMES[:2], [], NAMES[2:]], hash_seeds=(7,))
 
 
+@pytest.mark.proof
 @pytest.mark.processes
 def test_an_answer_in_set_order_is_found() -> None:
     with pytest.raises(
@@ -124,6 +125,7 @@ def test_an_answer_in_set_order_is_found() -> None:
     assert error.replicas[1].startswith("one with PYTHONHASHSEED=")
 
 
+@pytest.mark.proof
 @pytest.mark.processes
 def test_the_state_is_compared_after_each_instance() -> None:
     with pytest.raises(Nondeterministic, match=r"the state \(digest\(\)\) differs at instance") as caught:
@@ -142,6 +144,7 @@ def test_differences_inside_one_process_are_found() -> None:
     assert (caught.value.instance, caught.value.index) == (1, 1)
 
 
+@pytest.mark.proof
 @pytest.mark.processes
 def test_differences_between_processes_are_found() -> None:
     check_determinism(Process, NAMES, hash_seeds=())
@@ -150,6 +153,7 @@ def test_differences_between_processes_are_found() -> None:
     assert caught.value.instance == 0
 
 
+@pytest.mark.proof
 @pytest.mark.processes
 def test_an_equal_exception_on_all_replicas_is_not_a_difference() -> None:
     with pytest.raises(StateMachineFailed, match=r"Raises raised KeyError: .*\(at instance 2, on all replicas alike\)"):
@@ -185,6 +189,7 @@ def test_canonical_refuses_values_without_a_unique_text() -> None:
             canonical(value)
 
 
+@pytest.mark.proof
 @pytest.mark.processes
 def test_the_history_of_a_simulation_can_be_checked(sim_cluster: Callable[..., SimCluster]) -> None:
     cluster = sim_cluster(Unordered)

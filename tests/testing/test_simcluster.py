@@ -284,6 +284,7 @@ def test_a_closed_cluster_frees_its_disks_and_keeps_its_hash() -> None:
 # -- the loop
 
 
+@pytest.mark.proof
 def test_sleeps_and_timeouts_take_simulated_time(sim_cluster: MakeSimCluster) -> None:
     cluster = sim_cluster(Counter, limit=100_000)
 

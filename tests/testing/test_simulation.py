@@ -80,6 +80,7 @@ def test_random_follows_the_seed_and_is_restored_afterwards() -> None:
 # -- @simulate
 
 
+@pytest.mark.proof
 def test_a_correct_state_machine_passes() -> None:
     seen: set[int] = set()
 
@@ -120,6 +121,7 @@ def planted(seeds: int = 40) -> Any:
     return pays_twice
 
 
+@pytest.mark.proof
 def test_a_planted_bug_is_found_shrunk_and_repeated() -> None:
     pays_twice = planted()
     with pytest.raises(SimulationFailed, match="paid twice") as caught:
@@ -238,6 +240,7 @@ def test_a_test_that_chooses_no_value_fails() -> None:
         idle()
 
 
+@pytest.mark.proof
 def test_a_failed_run_writes_a_timeline(monkeypatch: pytest.MonkeyPatch) -> None:
     written: list[tuple[str, int, int]] = []
     monkeypatch.setattr(
@@ -325,6 +328,7 @@ def test_other_misuse_of_the_simulation_is_refused(sim_cluster: MakeSimCluster) 
             cluster.partition(*groups)
 
 
+@pytest.mark.proof
 def test_the_simulator_is_imported_only_on_demand() -> None:
     code = (
         "import sys, paxos\n"
