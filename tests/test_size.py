@@ -9,10 +9,10 @@ from __future__ import annotations
 from counts import counts
 
 LIMITS = {
-    "lines in the package": 105_662,
+    "lines in the package": 105_667,
     "lines in testing/": 7_670,
-    "lines in cli/": 5_587,
-    "tokens of code": 715_162,
+    "lines in cli/": 5_592,
+    "tokens of code": 715_214,
     "options": 26,
     "options, with those for tuning": 39,
     "public errors": 27,

@@ -87,7 +87,12 @@ async def _get_ready(node: paxos.Node, settings: Settings, missing: dict[str, st
             missing[name] = missing.pop(name)  # a name that is taken must not hold up the other groups
             await asyncio.sleep(_AGAIN)
     redis = f", and for Redis clients at {settings.redis.bind}" if settings.redis else ""
-    status = await node.status()
+    # A class may fail only in the replay. But a long replay must not keep the operator from the address.
+    status, give_up_at = await node.status(), loop.time() + _TELL_EVERY
+    logged = status.chosen
+    while status.applied < logged and not status.state_machine_error and loop.time() < give_up_at:
+        await asyncio.sleep(0.01)
+        status = await node.status()
     state = "applies no values of its class (see its log), but listens" if status.state_machine_error else "is ready"
     say(
         f"paxos: node {settings.node_id} {state} at {settings.serve}{redis}, "
