@@ -71,7 +71,7 @@ class _Round:
         self.checksums: dict[tuple[int, int], Checksums] = {}
         #: The newest answer of each node, also of this one.
         self.heard: dict[int, Failures] = {}
-        #: What a majority has had, and the time since which this is known.
+        #: The outcome on a majority, and the time since which it is known.
         self.agreed: tuple[Verdict, int] | None = None
         self.proposed: Future[object] | None = None
 

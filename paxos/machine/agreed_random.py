@@ -21,7 +21,7 @@ VALIDATING: Final[set[int]] = set()
 class AgreedRandom:
     """The class of ``self.paxos.random``. Its methods mean the same as those of :class:`random.Random`.
 
-    It has its own algorithms, because those of Python may change. Whoever has the log can compute its numbers.
+    It has its own algorithms, because those of Python may change. Its numbers can be computed from the log.
     """
 
     __slots__ = ("_draws", "_seed", "_seed_now")

@@ -48,7 +48,7 @@ _CACHE: Final = "keeps results, which would be out of date on some nodes. Remove
 _DEFAULT: Final = "changes the default of a parameter, which no checkpoint has. Use None as the default"
 _STOPS: Final = "is an OSError, which stops the nodes. Name its class in raises= of the command"
 
-#: What is wrong with each function, by the name of its real module.
+#: The reason to refuse each function, by the name of its real module.
 _FUNCTIONS: Final = {
     name: why
     for why, names in {
