@@ -117,10 +117,7 @@ class _Form(NamedTuple):
 
 
 class Method:
-    """A command or a query of a class. ``table`` is for its arguments.
-
-    ``results`` has the tables for its result: that of its class, and then those of the older classes.
-    """
+    """A command or a query of a class. ``table`` is for its arguments, and ``results`` for its result."""
 
     def __init__(
         self,
@@ -129,7 +126,7 @@ class Method:
         declaration: Declaration,
         signature: Signature,
         table: Table,
-        results: Sequence[Table],
+        results: Table,
     ) -> None:
         self.owner, self.name, self.what = owner, name, signature.what
         self.function, self.raises = declaration.function, declaration.raises
@@ -138,7 +135,7 @@ class Method:
         self.table = table
         self._results = results
         #: Decodes an outcome of this method. Raises the exception that it may contain.
-        self.result = usual_reader(results[0].decode_result, self._outcome)
+        self.result = usual_reader(results.decode_result, self._outcome)
         self._forms: dict[tuple[str, ...], _Form] = {}
 
     def _form(self, names: tuple[str, ...]) -> _Form:
@@ -223,7 +220,7 @@ class Method:
         if type(data) is not bytes:
             kind = TypeError if self._declared is None else Applied
             raise kind(f"{self.what} got the result {brief(data)}, which does not come from a paxos.Replicated")
-        return outcomes.decoded(data, self.what, self._results, self._declared)
+        return outcomes.decoded(data, self.what, [self._results], self._declared)
 
     def arguments(self, data: bytes) -> dict[str, Any]:
         """Returns copies of the arguments that a valid call gives, by name."""

@@ -71,7 +71,7 @@ class Rules:
 
         def calls(noun: str, found: dict[str, Declaration], table: Table) -> Calls:
             methods = {
-                name: Method(owner, name, each, signatures[name], table, [self.results]) for name, each in found.items()
+                name: Method(owner, name, each, signatures[name], table, self.results) for name, each in found.items()
             }
             for method in methods.values():
                 _check_defaults(method)
