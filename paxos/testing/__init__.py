@@ -16,11 +16,13 @@ if TYPE_CHECKING:
     from paxos.testing.faults import Fault
     from paxos.testing.loop import NotEnded, NotSimulated, SimLoop
     from paxos.testing.simcluster import SimCluster
+    from paxos.testing.simlinks import Link
     from paxos.testing.simulation import NothingChosen, Report, SimulationFailed, simulate
 
 __all__ = [
     "Diverged",
     "Fault",
+    "Link",
     "Nondeterministic",
     "NotEnded",
     "NotSimulated",
@@ -43,6 +45,7 @@ _NAMES_IN = {
     "faults": ("Fault",),
     "loop": ("NotEnded", "NotSimulated", "SimLoop"),
     "simcluster": ("SimCluster",),
+    "simlinks": ("Link",),
     "simulation": ("NothingChosen", "Report", "SimulationFailed", "simulate"),
 }
 _MODULE_OF = {name: module for module, names in _NAMES_IN.items() for name in names}

@@ -118,6 +118,10 @@ class World:
 
         ``late`` is (share, time). This share of frames takes up to ``time`` longer, so later frames can overtake them.
         """  # fmt: skip
+    def link(self, source: int, target: int, delay: int, rate: int, loss: float) -> None:
+        """Sets one direction of a link. A world with links needs all of them before its first node starts."""
+    def carried(self, source: int, target: int) -> int:
+        """The bytes that one direction of a link has taken so far. 0 in a world without links."""
     def picky(self, shares: Mapping[int, float]) -> None:
         """Sets the share of lost frames for each type of frame.
 

@@ -21,6 +21,7 @@ from paxos.testing._random cimport random_between, random_next
 from paxos.testing._simdisk cimport (
     SimDataDir, TROUBLE_CRASH, TROUBLE_FULL, TROUBLE_READ, TROUBLE_SYNC, simdisk_flip, simdisk_put, simdisk_wipe,
 )
+from paxos.testing._wires cimport Wire
 from paxos.testing._world cimport (
     EVENT_CALL, EVENT_DOWN, EVENT_FRAME, EVENT_RESUME, RUN_CALL, RUN_ENDED, RUN_FAILED, RUN_PYTHON, RUN_UNTIL, SimNode,
     World as CWorld, heap_push, world_addresses, world_ended, world_free, world_hello, world_host, world_init,
@@ -233,6 +234,20 @@ cdef class World:
             handle.log.make_spare()
 
     # -- the network
+
+    def link(self, source, target, int64_t delay, int64_t rate, double loss):
+        cdef uint32_t i, peer = self.node(target).id - 1
+        cdef SimNode *n
+        for i in range(self.w.process_count):
+            n = &self.w.nodes[i]
+            if n.wires == NULL:
+                n.wires = <Wire *>xzalloc(self.w.node_count * sizeof(Wire))
+            if n.id == source + 1:
+                n.wires[peer].delay, n.wires[peer].rate, n.wires[peer].loss = delay, rate, loss
+
+    def carried(self, source, target):
+        cdef SimNode *n = self.node(source)
+        return 0 if n.wires == NULL else n.wires[self.node(target).id - 1].carried
 
     def picky(self, shares):
         cdef int i

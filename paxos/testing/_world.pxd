@@ -7,6 +7,7 @@ from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from paxos.engine._state cimport Host
 from paxos.testing._judge cimport Judge
 from paxos.testing._simdisk cimport SimDisk
+from paxos.testing._wires cimport Wire
 
 cdef extern from *:
     """
@@ -109,6 +110,7 @@ cdef struct SimNode:                # one process and its machine. Behind the me
     uint32_t lines[31]              # by node id - 1: index of the process to which the connection leads
     uint32_t accepted               # mask of the processes from which this node accepts frames
     uint32_t places[31]             # place of each other node in the newest membership that this node knows
+    Wire *wires                     # by node id - 1: the links from this machine; NULL in a world without links
     int64_t clock_base              # local time = clock_base + (now - clock_since) * (1 + ppm / 1e6)
     int64_t clock_since
     int64_t clock_ppm

@@ -6,8 +6,8 @@ If the round has logged records, the node then writes them to its simulated disk
 until the write ends. All disk calls of a write happen at the simulated end of the write. The process may end during any
 of these calls (see process_end). Then the remaining calls do not happen.
 
-The network may lose, delay, duplicate and reorder single frames. These faults are harsher than those of TCP. Each
-connection begins with a HELLO, as in production.
+The network may lose, delay, duplicate and reorder single frames. These faults are harsher than those of TCP. A world
+with links models TCP instead (see _wires). Each connection begins with a HELLO, as in production.
 """
 cimport cython
 from libc.errno cimport ENOSPC
@@ -45,6 +45,7 @@ from paxos.testing._judge cimport (
 )
 from paxos.testing._random cimport random_between, random_chance, random_next
 from paxos.testing._simdisk cimport simdisk_free, simdisk_init, simdisk_process_ended
+from paxos.testing._wires cimport Wire, wire_carry
 
 cdef enum:
     MICROSECOND = 1000
@@ -186,17 +187,53 @@ cdef void leases_sent(SimNode *n, const Frame *frame) noexcept nogil:
 
 # ---- the network ----
 
+cdef inline int64_t distance(const SimNode *n, uint32_t peer) noexcept nogil:
+    """Returns the delay of the link to the node with the id `peer` + 1."""
+    return 0 if n.wires == NULL else n.wires[peer].delay
+
+
+cdef void dial_later(SimNode *n, uint32_t peer, int64_t wait) noexcept nogil:
+    """Begins to connect after `wait`. The handshakes of TCP and of the nodes each take a round trip."""
+    heap_push(n.world, n.world.now + wait + 4 * distance(n, peer), EVENT_DIAL, n.index, peer, n.life, NULL, 0)
+
+
+cdef void tell_down(SimNode *n, uint32_t index, int64_t wait, bint refused) noexcept nogil:
+    """Lets another process notice that its connection to this node has ended."""
+    cdef SimNode *other = &n.world.nodes[index]
+    heap_push(n.world, n.world.now + wait + distance(n, other.id - 1), EVENT_DOWN, index, n.id - 1, other.life, NULL,
+              refused)
+
+
+cdef void travel(World *w, uint32_t source, uint32_t target, uint8_t *data, size_t size) noexcept nogil:
+    """Schedules the arrival of a frame, which may be damaged or late. The event owns `data`."""
+    cdef Wire *wires = w.nodes[source].wires
+    cdef int64_t delay
+    if random_chance(&w.random, w.corrupt):
+        data[random_next(&w.random) % size] ^= <uint8_t>(1 << random_next(&w.random) % 8)
+        w.corrupted += 1
+    delay = random_between(&w.random, w.delay_low, w.delay_high)
+    if random_chance(&w.random, w.late):
+        delay += random_between(&w.random, 0, w.late_ns)
+        w.late_count += 1
+    if wires != NULL:
+        delay = wire_carry(&wires[w.nodes[target].id - 1], w.now, size, delay, w.loss, &w.random) - w.now
+    heap_push(w, w.now + delay, EVENT_FRAME, target, source, 0, data, size)
+
+
 cdef void post(World *w, uint32_t source, uint32_t target, const uint8_t *head, size_t size,
                const Value *value) noexcept nogil:
     cdef size_t whole = size + (value.size if value != NULL else 0)
     cdef uint8_t *data
-    cdef int64_t delay
     cdef int copies = 1, i
-    if (w.cut[source] & bit(target) or random_chance(&w.random, w.loss)
+    if w.nodes[source].wires != NULL:
+        if w.cut[source] & bit(target):
+            hang_up(&w.nodes[target], source)
+            return
+    elif (w.cut[source] & bit(target) or random_chance(&w.random, w.loss)
             or random_chance(&w.random, w.picky[(<const Frame *>head).type & 31])):
         w.lost += 1
         return
-    if random_chance(&w.random, w.duplicate):
+    elif random_chance(&w.random, w.duplicate):
         copies = 2
         w.duplicated += 1
     for i in range(copies):
@@ -204,14 +241,7 @@ cdef void post(World *w, uint32_t source, uint32_t target, const uint8_t *head, 
         memcpy(data, head, size)
         if value != NULL:
             memcpy(data + size, value.data, value.size)
-        if random_chance(&w.random, w.corrupt):
-            data[random_next(&w.random) % whole] ^= <uint8_t>(1 << random_next(&w.random) % 8)
-            w.corrupted += 1
-        delay = random_between(&w.random, w.delay_low, w.delay_high)
-        if random_chance(&w.random, w.late):
-            delay += random_between(&w.random, 0, w.late_ns)
-            w.late_count += 1
-        heap_push(w, w.now + delay, EVENT_FRAME, target, source, 0, data, whole)
+        travel(w, source, target, data, whole)
 
 
 cdef inline uint32_t node_at(const SimNode *n, uint32_t place) noexcept nogil:
@@ -268,9 +298,8 @@ cdef void link_report(void *context, Status *status) noexcept nogil:
 
 cdef void hang_up(SimNode *n, uint32_t index) noexcept nogil:
     """Closes the connection from another process to this node."""
-    cdef World *w = n.world
     n.accepted &= ~bit(index)
-    heap_push(w, w.now + w.delay_low, EVENT_DOWN, index, n.id - 1, w.nodes[index].life, NULL, 0)
+    tell_down(n, index, n.world.delay_low, False)
 
 
 cdef void link_members(void *context, const Membership *m) noexcept nogil:
@@ -294,8 +323,7 @@ cdef void link_members(void *context, const Membership *m) noexcept nogil:
             if w.nodes[k].id == i + 1 and n.accepted & bit(k):
                 hang_up(n, k)
         if place != NOWHERE:
-            heap_push(w, w.now + random_between(&w.random, MICROSECOND, 5 * MILLISECOND), EVENT_DIAL, n.index, i,
-                      n.life, NULL, 0)
+            dial_later(n, i, random_between(&w.random, MICROSECOND, 5 * MILLISECOND))
 
 
 cdef void dial(World *w, SimNode *n, uint32_t peer) noexcept nogil:
@@ -321,12 +349,14 @@ cdef void dial(World *w, SimNode *n, uint32_t peer) noexcept nogil:
             w.astray += 1           # another node answers at this address (rule 29)
             answers = False
     if not answers:
-        heap_push(w, w.now + random_between(&w.random, 10 * MILLISECOND, 300 * MILLISECOND), EVENT_DIAL, n.index, peer,
-                  n.life, NULL, 0)
+        dial_later(n, peer, random_between(&w.random, 10 * MILLISECOND, 300 * MILLISECOND))
         round_peer(n.host, place, False)        # the network reports a failed attempt like a lost connection
         return
     n.connected |= bit(peer)
     n.lines[peer] = target
+    if n.wires != NULL:
+        n.wires[peer].first = w.order
+        n.wires[peer].free_at = n.wires[peer].arrival = w.now + w.delay_low       # behind the HELLO
     copies_answer(n.host, <const Frame *>members)
     if not membership_has(&w.nodes[target].host.formation.members, n.id, n.inc_hi, n.inc_lo):
         size = formation_members(&w.nodes[target].host.formation, members)      # it refuses this node, and proves why
@@ -371,7 +401,7 @@ cdef void down(World *w, SimNode *n, uint32_t peer, bint refused) noexcept nogil
     w.nodes[n.lines[peer]].accepted &= ~bit(n.index)
     if place_of(n, peer) != NOWHERE:
         round_peer(n.host, place_of(n, peer), False)
-    heap_push(w, w.now + wait * 10 if refused else w.now + wait, EVENT_DIAL, n.index, peer, n.life, NULL, 0)
+    dial_later(n, peer, wait * 10 if refused else wait)
 
 
 cdef void take(SimNode *n, uint32_t index) noexcept nogil:
@@ -385,7 +415,7 @@ cdef void take(SimNode *n, uint32_t index) noexcept nogil:
         return                      # the new connection has ended already
     n.accepted |= bit(index)
     if not n.connected & bit(w.nodes[index].id - 1):        # the peer is alive, so this node need not wait any more
-        heap_push(w, w.now, EVENT_DIAL, n.index, w.nodes[index].id - 1, n.life, NULL, 0)
+        dial_later(n, w.nodes[index].id - 1, 0)
 
 
 cdef void dial_back(SimNode *n, uint32_t peer) noexcept nogil:
@@ -393,7 +423,7 @@ cdef void dial_back(SimNode *n, uint32_t peer) noexcept nogil:
     if n.connected & bit(peer):
         greet(n.world, n, peer, n.lines[peer])
     else:
-        heap_push(n.world, n.world.now, EVENT_DIAL, n.index, peer, n.life, NULL, 0)
+        dial_later(n, peer, 0)
 
 
 cdef void arrived(SimNode *n, const Event *e) noexcept nogil:
@@ -418,7 +448,7 @@ cdef void arrived(SimNode *n, const Event *e) noexcept nogil:
             w.refused += 1          # the sender has a wrong address; its other connection to this node stays
             return
     elif good:
-        if not n.accepted & bit(e.other):
+        if not n.accepted & bit(e.other) or (n.wires != NULL and e.order < w.nodes[e.other].wires[n.id - 1].first):
             w.lost += 1             # the connection has ended, or its HELLO has not arrived yet
             return
         good = round_frame(n.host, frame) in (ROUND_TAKEN, ROUND_NO_GROUP)
@@ -426,8 +456,7 @@ cdef void arrived(SimNode *n, const Event *e) noexcept nogil:
         # The frame was refused, so the connection ends.
         w.refused += 1
         n.accepted &= ~bit(e.other)
-        heap_push(w, w.now + random_between(&w.random, w.delay_low, w.delay_high), EVENT_DOWN, e.other, n.id - 1,
-                   w.nodes[e.other].life, NULL, 1)
+        tell_down(n, e.other, random_between(&w.random, w.delay_low, w.delay_high), True)
         return
     mark(w, e.since, EVENT_FRAME, n.index, e.other, frame.type, e.size)
 
@@ -650,8 +679,7 @@ cdef int world_start(SimNode *n) noexcept nogil:
         return end
     for i in range(w.node_count):
         if i != n.id - 1:
-            heap_push(w, w.now + random_between(&w.random, MICROSECOND, 5 * MILLISECOND), EVENT_DIAL, n.index, i,
-                      n.life, NULL, 0)
+            dial_later(n, i, random_between(&w.random, MICROSECOND, 5 * MILLISECOND))
     world_wake(n)
     return RUN_UNTIL
 
@@ -705,6 +733,7 @@ cdef int world_stand(SimNode *n, uint32_t group) noexcept nogil:
             continue
         memset(&e, 0, sizeof(e))
         e.kind = EVENT_FRAME
+        e.order = w.order
         e.node = n.index
         e.other = node_at(n, place)
         e.size = sizeof(Frame) + sizeof(PrevoteReply)
@@ -839,6 +868,7 @@ cdef void world_free(World *w) noexcept nogil:
     for i in range(w.process_count):
         world_clear(&w.nodes[i])
         free(w.nodes[i].inbox.items)
+        free(w.nodes[i].wires)
         simdisk_free(&w.nodes[i].disk)
     judge_free(&w.judge)
     memset(w, 0, sizeof(World))
@@ -861,5 +891,4 @@ cdef void world_ended(SimNode *n, bint power) noexcept nogil:
             continue
         w.nodes[i].accepted &= ~bit(n.index)
         if world_leads(&w.nodes[i], n):
-            heap_push(w, w.now + random_between(&w.random, 1000, 5_000_000), EVENT_DOWN, i, n.id - 1,
-                      w.nodes[i].life, NULL, 0)
+            tell_down(n, i, random_between(&w.random, 1000, 5_000_000), False)

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import logging
 import random
+from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
@@ -50,6 +51,7 @@ from paxos.tasks.completion import Completion
 from paxos.testing._sim import SimEngine, Violation, World
 from paxos.testing.simbackground import SimBackground, SimMaker, SimWorkers
 from paxos.testing.simfolders import Folder, TemporaryFolder, image_of
+from paxos.testing.simlinks import Link, Links, each_direction
 
 __all__ = ["MS", "SECOND", "Cluster", "Disk", "Diverged", "Replica", "Violation", "quiet"]
 
@@ -440,6 +442,7 @@ class Cluster:
     A node may stop applying values only because of an
     error in ``may_raise``. With ``parts=(a, b)``, values of more than ``a`` bytes travel in parts of ``b`` bytes.
     ``disks`` has the files with which nodes begin, by node id. The judge of the protocol is then off.
+    With ``links``, the network behaves like TCP; see :class:`paxos.testing.SimCluster`.
     ``options`` are those of the engine, and ``node_options`` are those of the Python side; see :class:`paxos.Options`.
     """
 
@@ -459,6 +462,7 @@ class Cluster:
         kinds: Mapping[str, Factory] | None = None,
         parts: tuple[int, int] | None = None,
         disks: Mapping[int, Disk] | None = None,
+        links: Links | None = None,
         **options: Any,
     ) -> None:
         self.factory = factory
@@ -474,6 +478,9 @@ class Cluster:
         self.seed = seed
         self.files = TemporaryFolder()
         self.world = World(nodes, seed, first)
+        self.links: dict[tuple[int, int], Link] = {}  # by the ids of sender and receiver; empty without ``links``
+        if links is not None:
+            self._lay(links)
         self.replicas = [Replica(self, index) for index in range(nodes)]
         self.copies: dict[int, Replica] = {}  # copies that run beside their nodes, by the index of their machine
         self.world.on_python = self._on_python
@@ -637,6 +644,20 @@ class Cluster:
         for copy in self.copies.values():
             if copy.up:
                 self.crash(copy)
+
+    def set_links(self, links: Links) -> None:
+        """Replaces all links. Bytes that a socket has taken keep their time of arrival."""
+        assert self.links, "this cluster was made without links"
+        self._lay(links)
+
+    def _lay(self, links: Links) -> None:
+        self.links = each_direction(links, self.nodes)
+        for (a, b), link in self.links.items():
+            self.world.link(a - 1, b - 1, int(link.round_trip * SECOND / 2), int(link.rate), link.loss)
+
+    def carried(self) -> Counter[tuple[int, int]]:
+        """The bytes that each link has taken so far, by the ids of sender and receiver."""
+        return Counter({(a, b): self.world.carried(a - 1, b - 1) for a, b in self.links})
 
     def cut(self, sources: Sequence[Replica], targets: Sequence[Replica], both: bool = True) -> None:
         """Drops all frames from the sources to the targets. With ``both``, also drops frames in the other direction."""

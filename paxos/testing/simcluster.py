@@ -47,6 +47,7 @@ from paxos.testing.cluster import MS, SECOND, Cluster, Diverged, Factory, Machin
 from paxos.testing.connections import Connections
 from paxos.testing.faults import GROUPS, KINDS, Fault, Faults, draw
 from paxos.testing.loop import Blocking, SimLoop
+from paxos.testing.simlinks import Links, each_direction
 
 if TYPE_CHECKING:
     from paxos.testing._sim import SimEngine
@@ -228,6 +229,9 @@ class SimCluster:
         :meth:`settle`.
     :param limit: the maximum number of simulated seconds for one :meth:`run`.
     :param schedule: faults that replace the faults of the seed.
+    :param links: a :class:`Link` for all pairs of nodes, or links by pairs of ids, such as ``{(1, 3): Link(rate=250_000)}``.
+        A pair holds for both directions, unless the reverse pair is there, too. Other pairs get ``Link()``. Without
+        ``links``, bytes cost no time, and faults lose, duplicate and reorder single frames.
     :param options: as for :meth:`paxos.Node.open`, except ``require_mount``, ``tuning.spin`` and those for ports and TLS.
         If ``tuning`` does not name ``window``, ``batch_bytes`` or ``direct_io``, the seed decides them. By default, values
         and the log are small, and ``tuning.log_hold``, ``tuning.scrub_rate`` and ``max_wait`` are 0.
@@ -246,11 +250,12 @@ class SimCluster:
         invariant: Invariant | None = None,
         limit: float | None = None,
         schedule: Sequence[Fault] | None = None,
+        links: Links | None = None,
         **options: Unpack[NodeOptions],
     ) -> None:
         if not isinstance(seed, int) or isinstance(seed, bool) or seed < 0:
             raise ConfigError(f"seed={seed!r} must be a whole number, 0 or more")
-        self.check(machine, nodes=nodes, seconds=seconds, options=options, kinds=kinds)
+        self.check(machine, nodes=nodes, seconds=seconds, options=options, kinds=kinds, links=links)
         self.seed = seed
         self.seconds = seconds
         self.limit = seconds + LIMIT if limit is None else limit
@@ -270,7 +275,7 @@ class SimCluster:
         self._releases: dict[tuple[str, int], list[type]] = {}  # by kind and state machine: the classes so far
         self._with_copies: list[type] = []  # the classes that this cluster has given copies
         direct, drifts, below = self._below(nodes, options)
-        self.cluster = _Cluster(self, nodes=nodes, seed=seed * 0x9E3779B1 + 1, direct=direct, **below)
+        self.cluster = _Cluster(self, nodes=nodes, seed=seed * 0x9E3779B1 + 1, direct=direct, links=links, **below)
         self.loop = SimLoop(self.cluster.world)
         self.loop.on_iteration(self._raise_failure)
         self.faults = Faults(self.cluster, self._started)
@@ -288,6 +293,7 @@ class SimCluster:
         seconds: float,
         options: NodeOptions,
         kinds: Mapping[str, StateMachineFactory] | None = None,
+        links: Links | None = None,
     ) -> None:
         """Raises ConfigError if one of these parameters is invalid."""
         Kinds.check_mapping(kinds)
@@ -299,6 +305,8 @@ class SimCluster:
             raise ConfigError(f"nodes={nodes!r}: a simulated cluster has 1 to 31 nodes")
         if not isinstance(seconds, int | float) or not 0 <= seconds <= 86400:
             raise ConfigError(f"seconds={seconds!r} must be from 0 to 86400 simulated seconds")
+        if links is not None:
+            each_direction(links, nodes)
         _options(options, TUNING)
 
     def _below(self, nodes: int, options: NodeOptions) -> tuple[list[bool], list[int], dict[str, Any]]:

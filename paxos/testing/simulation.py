@@ -28,6 +28,7 @@ from paxos.testing.cluster import SECOND
 from paxos.testing.faults import Fault, fewest
 from paxos.testing.settings import Settings, current
 from paxos.testing.simcluster import Invariant, SimCluster, fault_kinds, schedule_for
+from paxos.testing.simlinks import Links
 from paxos.testing.trace import write as write_trace
 
 __all__ = ["NothingChosen", "Report", "Simulated", "SimulationFailed", "simulate"]
@@ -141,6 +142,7 @@ class _Plan:
     seconds: float
     invariant: Invariant | None
     limit: float | None
+    links: Links | None
     options: NodeOptions
 
     @property
@@ -158,7 +160,7 @@ class _Plan:
         whole = self.schedule(seed)
         cluster = SimCluster(
             self.machine, kinds=self.kinds, nodes=self.nodes, seed=seed, faults=self.faults, seconds=self.seconds,
-            invariant=self.invariant, limit=self.limit,
+            invariant=self.invariant, limit=self.limit, links=self.links,
             schedule=[whole[number] for number in keep], **self.options,
         )  # fmt: skip
         error: BaseException | None = None
@@ -289,6 +291,7 @@ def simulate(
     seconds: float = 10.0,
     invariant: Invariant | None = None,
     limit: float | None = None,
+    links: Links | None = None,
     **options: Unpack[NodeOptions],
 ) -> Callable[[Body[P]], Simulated[P]]:
     """Turns ``async def test(cluster, ...)`` into a test that runs once per seed. :class:`SimCluster` explains the
@@ -309,7 +312,7 @@ def simulate(
     """
     fault_kinds(faults)
     chosen_seeds = _seeds(seeds)
-    SimCluster.check(machine, nodes=nodes, seconds=seconds, options=options, kinds=kinds)
+    SimCluster.check(machine, nodes=nodes, seconds=seconds, options=options, kinds=kinds, links=links)
 
     def decorate(body: Body[P]) -> Simulated[P]:
         if not inspect.iscoroutinefunction(body):
@@ -319,7 +322,7 @@ def simulate(
         at = 1 if parameters and parameters[0].name == "self" else 0
         if len(parameters) <= at:
             raise TypeError(f"@simulate: {body.__name__}() must take the cluster as its first parameter")
-        plan = _Plan(machine, kinds, body, at, chosen_seeds, nodes, faults, seconds, invariant, limit, options)
+        plan = _Plan(machine, kinds, body, at, chosen_seeds, nodes, faults, seconds, invariant, limit, links, options)
 
         @functools.wraps(body)
         def test(*args: P.args, **kwargs: P.kwargs) -> None:
