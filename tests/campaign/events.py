@@ -196,8 +196,12 @@ class Events:
             await sim.settle()
 
         async def subscribe(caller: Caller, group: str) -> None:
-            async with callers.handle(caller, group).events("none"):
-                self.hits["subscriptions after the faults"] += 1
+            if group:
+                caller.handles.pop(group, None)
+            handle = callers.handle(caller, group)
+            for _ in range(2):  # new handles share one channel, and those that know the id of their group share another
+                async with handle.events("none"):
+                    self.hits["subscriptions after the faults"] += 1
 
         # The subscriptions of a client may still use a connection that loses its bytes. Only a call shows this.
         for caller, scene in itertools.product(filter(callers.can_be_served, callers.clients), self._scenes):
