@@ -119,11 +119,11 @@ class Fetcher:
     async def _fetch_instead_of_making(self, applies: bool) -> None:
         # Another node makes a checkpoint when it is asked. Under writes, it could never meet a demand that rises each time.
         needed = self._applier.applied + 1 if applies else self._engine.chosen()
+        if (rescue := self._needed_for_rescue()) is not None and rescue > self._checkpoints.newest:
+            # This fetch takes the place of the search. Perhaps no node can make a later checkpoint.
+            needed = rescue
         if self._checkpoints.running and (self._applier.hangs or self._checkpoints.pinned):
             needed = max(needed, self._applier.applied + 2)  # a snapshot that hangs occupies the files of its instance
-        resumes_from = self._applier.state.cause.resumes_from or 0
-        if self._applier.machines.agreed.typed.has_missed and resumes_from > self._checkpoints.newest:
-            needed = resumes_from  # the other nodes may lack the code, too, and then cannot make a later checkpoint
         for _ in range(LEADER_WAITS + 2):
             if self._checkpoints.newest >= needed or await self._fetch(lambda: needed):
                 break
@@ -150,17 +150,21 @@ class Fetcher:
             await self._changed.until(lambda: state.cause.resumes_from is not None or self._is_behind())
             await self._group_tasks.sleep(pause)
             pause = min(2 * pause, LONGEST_PAUSE)
-            behind, resumes_from = self._is_behind(), state.cause.resumes_from
-            lowest = max(resumes_from or 0, self._first_of_others if behind else self._engine.first_instance())
-            needed = self._skips.first_without_skipped(lowest)
-            if needed is not None and (behind or resumes_from is not None) and not state.differs:
-                await self._fetch_once(needed, urgent=behind)
+            if (needed := self._needed_for_rescue()) is not None and self._may_fetch():
+                await self._fetch_once(needed)
 
-    async def _fetch_once(self, needed: int, *, urgent: bool) -> None:
-        if self._may_fetch() and self._applier.stopped:
-            ended: Future[bool] = Future()
-            self._catching_up = self._tasks.start(self._fetch(lambda: needed, urgent), ended)
-            await ended
+    def _needed_for_rescue(self) -> int | None:
+        """Returns the lowest instance of a checkpoint that lets a failed group apply or vote again. None: there is none."""
+        state, behind = self._applier.state, self._is_behind()
+        if not state.stopped or state.differs or (state.cause.resumes_from is None and not behind):
+            return None
+        first = self._first_of_others if behind else self._engine.first_instance()
+        return self._skips.first_without_skipped(max(state.cause.resumes_from or 0, first))
+
+    async def _fetch_once(self, needed: int) -> None:
+        ended: Future[bool] = Future()
+        self._catching_up = self._tasks.start(self._fetch(lambda: needed, urgent=self._is_behind()), ended)
+        await ended
 
     # -- one fetch
 

@@ -247,3 +247,55 @@ def test_a_checkpoint_under_removed_rules_does_not_end_the_search() -> None:
 
     with Failing(Sum, tuning=paxos.Tuning(log_hold=1000)) as sim:
         sim.run(story())
+
+
+def test_a_fetch_for_a_long_log_also_rescues() -> None:
+    """The other nodes have a checkpoint after the failed instance, but cannot make a later one."""
+
+    async def story() -> None:
+        await sim.make("g")
+        for node in (1, 2):
+            await sim.install(node, Sum)
+        await sim.total(3, "g")
+        await sim.poison("g", 3)
+        fetcher: Any = sim.node(3)._runtime.groups.running[1].fetcher
+        fetcher._searching.cancel()  # it gets no turn while the other fetch repeats
+        await move_on(sim, "g", 1, 2)
+        total = await sim.at(1, "g").execute(b"1")
+        for node in (1, 2):
+            sim.node(node)._runtime.groups.running[1].checkpoints.able = False
+        await sim.sleep(1)
+        fetcher._replace_making(False)  # as the manager does while the log is long
+        assert await sim.total(3, "g") == total
+
+    with Failing(tuning=paxos.Tuning(log_hold=1000)) as sim:
+        sim.run(story())
+
+
+def test_a_fetched_checkpoint_leaves_a_newer_stored_state_alone() -> None:
+    """Rule 16. A node has lost its log, but not the database of its state machine."""
+
+    class Stored(Sum):
+        def __init__(self) -> None:
+            self.total = 102
+
+        def last_applied(self) -> int:
+            return last
+
+    async def story() -> None:
+        nonlocal last
+        await sim.make("", busy=True)
+        await sim.cut_log("", await move_on(sim, "", 1, 2) - 1, 1, 2)
+        for node in (1, 2):
+            sim.node(node)._runtime.first.checkpoints.able = False
+        await sim.sleep(1)
+        assert await sim.node(1).propose(b"1") == 102
+        last = (await sim.node(1).status()).applied - 1
+        await sim.wipe(3)
+        await sim.install(3, Sum, Stored)
+        assert await sim.total(3, "") == 102
+        assert 0 < sim.node(3)._runtime.first.checkpoints.newest < last + 1
+
+    last = -1
+    with Failing(Sum) as sim:
+        sim.run(story())

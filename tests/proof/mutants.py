@@ -667,6 +667,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
         "group/group.py:_handle_event",
         "self.guard(self.fetcher.catch_up)",
         "pass",
+        hunt="test system/test_marks.py::test_a_fetched_checkpoint_replaces_an_older_state",
     ),
     Mutant(
         "restores-what-is-ahead",
@@ -674,6 +675,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
         "group/recovery.py:older",
         " if instance < manifest.instance - 1]",
         "]",
+        hunt="test cluster/test_rescue.py::test_a_fetched_checkpoint_leaves_a_newer_stored_state_alone",
     ),
     Mutant(
         "checkpoint-of-states-apart",
