@@ -299,10 +299,13 @@ class _Scan:
         has_cache = hasattr(type(inspect.getattr_static(kind, method.name, None)), "cache_clear")
         return has_cache and kind.__hash__ is object.__hash__
 
-    def _expects(self, error: type) -> bool:
-        """Whether any command declares an exception, or any code may catch it."""
-        declared = {each for command in self._rules.commands.methods.values() for each in command.raises}
+    def _expects(self, raiser: Flow, error: type) -> bool:
+        """Whether a command that may run a function declares its exception, or any code may catch it."""
         nodes = [node for flows in self._named.values() for flow in flows for node in flow.parents]
+        commands = self._rules.commands.methods
+        is_nested = any(isinstance(node, ast.Attribute) and node.attr == raiser.name for node in nodes)
+        is_alone = raiser.definition.member_of and raiser.name in commands and not is_nested
+        declared = {each for name in ([raiser.name] if is_alone else commands) for each in commands[name].raises}
         heads = [node.type or ast.Name("Exception") for node in nodes if isinstance(node, ast.ExceptHandler)]
         heads += [node for node in nodes if isinstance(node, ast.Call) and called(node) == "suppress"]
         caught = {name for head in heads for each in ast.walk(head) for name in path_of(each)}
@@ -327,7 +330,8 @@ class _Scan:
             return _CACHE
         is_at_start = flow.definition.member_of and flow.name in _CONSTRUCTORS  # no command could declare its errors
         if isinstance(value, type) and issubclass(value, _OS_ERRORS) and not is_at_start:
-            return _STOPS if isinstance(flow.parents[call or node], ast.Raise) and not self._expects(value) else None
+            is_raised = isinstance(flow.parents[call or node], ast.Raise)
+            return _STOPS if is_raised and not self._expects(flow, value) else None
         if name in _NEED_ARGUMENTS:
             least, why = _NEED_ARGUMENTS[name]
             return why if (call or is_factory) and len(arguments) < least else None
