@@ -204,7 +204,7 @@ async def _upgrade(client: Operator, group: str | None) -> None:
         raise
     after = await client.status()
     new = _versions(after)
-    shown = sorted({*counts, *new}) if only is None else [only]
+    shown = sorted({*counts, *(kind for kind in new if new[kind] != old[kind])}) if only is None else [only]
     for kind in shown:
         groups = f" ({counts[kind]} group{'' if counts[kind] == 1 else 's'})" if kind else ""
         click.echo(f"{kind_title(kind)}{groups}: version {new[kind]} of the rules{_change(old[kind], new[kind])}")

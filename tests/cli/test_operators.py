@@ -309,10 +309,10 @@ async def test_a_repeated_skip_for_the_first_group_leaves_other_groups_alone(sit
 @story
 async def test_upgrade_raises_one_kind_or_all_kinds(site: Site) -> None:
     kinds = {"a": "bank", "b": "bank", "c": "shop"}
-    async with site.running(machine=Bank, bank=Bank, shop=Bank):
+    async with site.running(machine=Bank, bank=Bank, shop=Bank, idle=Bank):
         for name, kind in kinds.items():
             await site.group(name, kind)
-    async with site.running(machine=FeeBank, bank=FeeBank, shop=FeeBank) as node:
+    async with site.running(machine=FeeBank, bank=FeeBank, shop=FeeBank, idle=Bank) as node:
 
         async def fees() -> list[int]:
             groups = [node, *map(node.group, kinds)]
@@ -325,7 +325,7 @@ async def test_upgrade_raises_one_kind_or_all_kinds(site: Site) -> None:
         said = await site.paxos("admin", "upgrade", "--group", "")
         assert said.splitlines()[0] == "the first group: version 2 of the rules (before: 1)"
         assert await fees() == [1, 1, 1, 0]
-        assert (await site.paxos("admin", "upgrade")).splitlines()[:3] == [
+        assert (await site.paxos("admin", "upgrade")).splitlines()[:3] == [  # without the kind "idle"
             "the first group: version 2 of the rules, as before",
             "kind 'bank' (2 groups): version 2 of the rules, as before",
             "kind 'shop' (1 group): version 2 of the rules (before: 1)",

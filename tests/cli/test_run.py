@@ -12,6 +12,7 @@ import shutil
 import signal
 import subprocess
 import sys
+import threading
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from pathlib import Path
@@ -31,6 +32,7 @@ from paxos.cli.redis_port import _set_lease
 from paxos.cli.run import serve
 from paxos.kv import OK, KvServer, KvStateMachine
 from paxos.kv.values import OP_GET, encode_exec, encode_key, encode_set
+from support.failing import Bug, Sum
 
 pytestmark = pytest.mark.processes
 
@@ -346,6 +348,36 @@ def test_a_node_whose_class_applies_nothing_does_not_say_that_it_is_ready(tmp_pa
         assert "applies no values" in said[0]
 
     asyncio.run(body())
+
+
+def test_a_node_is_not_ready_before_its_replay_has_ended(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    asked, said, status = threading.Event(), list[str](), paxos.Node.status
+
+    class Late(Sum):
+        own_thread = True
+
+        def apply(self, instance: int, value: bytes) -> int:
+            assert asked.wait(DEADLINE)
+            raise Bug
+
+    async def status_before_failure(node: paxos.Node) -> paxos.NodeStatus:
+        found = await status(node)
+        asked.set()
+        return found
+
+    async def body() -> None:
+        addresses, stop = book(1), asyncio.Event()
+        async with paxos.Node.open(tmp_path / "1", node_id=1, cluster=addresses, state_machine=Sum) as node:
+            await node.execute(b"1", timeout=DEADLINE)
+        monkeypatch.setattr(paxos.Node, "status", status_before_failure)
+        settings = load(None, {"node_id": "1", "cluster": f"1={addresses[1]}", "path": f"{tmp_path}/1"})
+        task = asyncio.create_task(serve(settings, {"state_machine": Late}, said.append, stop))
+        await until(lambda: bool(said), "the node has started")
+        stop.set()
+        await task
+
+    asyncio.run(body())
+    assert "applies no values" in said[0]
 
 
 def test_run_ends_if_its_upkeep_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
