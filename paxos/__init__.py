@@ -10,6 +10,7 @@ The package loads each public name at its first use, so ``import paxos`` is fast
 
 from __future__ import annotations
 
+import atexit
 import importlib
 import os
 import sys
@@ -165,3 +166,9 @@ if not TYPE_CHECKING:  # if a type checker saw this function, it would accept an
 
 def __dir__() -> list[str]:
     return sorted({*globals(), *__all__})
+
+
+@atexit.register  # at this import, so that the exit handlers of the program still have their nodes
+def _at_exit() -> None:
+    if (sync := sys.modules.get("paxos.api.sync")) is not None:
+        sync.close_at_exit()

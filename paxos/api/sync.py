@@ -9,7 +9,7 @@ import time
 from collections.abc import Mapping
 from contextvars import copy_context
 from types import TracebackType
-from typing import Self, Unpack
+from typing import Final, Self, Unpack
 
 from paxos.api.common import AnyNode, metrics_server, open_endpoint
 from paxos.api.group import SyncFirstGroup
@@ -27,7 +27,18 @@ from paxos.tasks.completion import FOREVER
 from paxos.tasks.greenlets import refuse_greenlets
 from paxos.tasks.loop_thread import LoopThread
 
-__all__ = ["SyncNode"]
+__all__ = ["SyncNode", "close_at_exit"]
+
+#: The exit of the process waits this many seconds for a method of a state machine.
+_AT_EXIT: Final = 5.0
+_open: Final[set[SyncNode]] = set()
+
+
+def close_at_exit() -> None:
+    """Without the checkpoint of a close, the next start would need the present code."""
+    for node in [*_open]:
+        if not node._forked:
+            node._close(_AT_EXIT)
 
 
 class SyncNode(SyncFirstGroup, AnyNode):
@@ -36,7 +47,7 @@ class SyncNode(SyncFirstGroup, AnyNode):
     You may call them on any thread, except on the thread of the node, which runs the state machine; see :class:`SyncGroup`.
 
     A node runs only in the process that opened it. In a forked child process, all methods except :meth:`close` raise
-    :exc:`NodeClosed`.
+    :exc:`NodeClosed`. A normal exit of the process closes the node, without ``stop_delay``.
     """
 
     _engine: Engine
@@ -90,6 +101,7 @@ class SyncNode(SyncFirstGroup, AnyNode):
                 node._server = Server(endpoint, node._local, here=False)
                 node._serving = LoopThread(f"paxos-serve-{node_id}")
                 node._serving.run(node._server.start())
+            _open.add(node)
             return node._opened(checked, metrics)
 
     def _wait_until_open(self) -> None:
@@ -146,6 +158,7 @@ class SyncNode(SyncFirstGroup, AnyNode):
             self._engine.group(0).poke()
             self._thread.join(min(timeout, SETTLE))
             self._closed = True
+            _open.discard(self)
             self._runtime.refuse_calls()
             server, serving = self._server, self._serving
             if server is not None and serving is not None:

@@ -11,6 +11,8 @@ from __future__ import annotations
 import contextlib
 import itertools
 import logging
+import os
+import shlex
 from typing import Final
 
 from paxos.cluster.groups import Groups
@@ -19,7 +21,7 @@ from paxos.errors import PaxosError, SchemaDiffers, UnknownVersion, VersionRefus
 from paxos.group.group import Group
 from paxos.logs import logger
 from paxos.system.records import Raise
-from paxos.system.schemas import GUIDE
+from paxos.system.schemas import BYTES, GUIDE
 from paxos.tasks.completion import NOBODY
 from paxos.tasks.runner import Task, Tasks
 
@@ -120,23 +122,24 @@ class Deployment:
     def _check_others(self, kind: str, since: int) -> None:
         """Raises SchemaDiffers if another member runs the code in force. Its next value would stop this node."""
         schemas = self._versions.schemas
-        version = schemas.heard.newest(kind)
+        version, code = schemas.heard.newest(kind), schemas.codes[kind] or BYTES
         for node, report in self._versions.reports(since).items():
             if report.serves.get(kind) == version:
                 raise SchemaDiffers(
                     f"node {node} runs version {version} of {kind_title(kind)}, but this node has other code, and no frozen copy "
-                    f"of that version: {schemas.changes(kind)}. For a rolling deployment, add the copy with `paxos freeze "
-                    "MODULE:CLASS --from OLD_CHECKOUT`. Or start the old code again, stop all nodes in order, and then start "
-                    f"all with the new code; see {GUIDE}"
+                    f"of that version: {schemas.changes(kind)}. For a rolling deployment, add the copy with "
+                    f"{code.freeze_command}. Or start the old code again, stop all nodes in order, and then start all with "
+                    f"the new code; see {GUIDE}"
                 )
 
     def _check_own_log(self, kind: str) -> None:
         """Raises SchemaDiffers if a group has failed, and no other node can have a checkpoint for it."""
         for group in () if self._others() else self._of_kind(kind):
             if isinstance(group.error, UnknownVersion):
+                directory = shlex.quote(os.path.dirname(self._first.engine.files().path))
                 raise SchemaDiffers(
                     f"{group.error}. The log has values after the last checkpoint, as it does after a kill, or after an "
-                    "exit without close(). If the new code may apply them again, run `paxos admin accept-code DIRECTORY`, "
+                    f"exit without close(). If the new code may apply them again, run `paxos admin accept-code {directory}`, "
                     "which names the risk"
                 )
             if group.error is not None:

@@ -31,7 +31,7 @@ LONGEST: Final = 3600
 SHARE, SAVE_AFTER = 1 / 20, 60
 #: A close writes no timestamp for a timer that is due within this many ns. It might wake the timer after the last checkpoint.
 SHORT: Final = 10**9
-#: A node that has begun to close counts as gone for this many ns.
+#: A node that has begun to close counts as gone until its connection has ended, but at most for this many ns.
 CLOSE: Final = 5 * 10**9
 #: Seconds between the instances that bring a new version to idle groups.
 APART: Final = 0.002
@@ -86,11 +86,17 @@ class Timestamps:
         #: The groups whose state machines have ``wake_at``.
         self.with_timers: dict[int, Group] = {}
         self._ahead: dict[int, None] = {}  # the groups whose agreed time has raised the alarm
-        self._closing = 0, 0  # the last node that has begun to close, and the time until which it counts as gone
+        self._closing: dict[int, int] = {}  # by node: the time until which it counts as gone
         first.peers.on(Closes, self._note_closing)
 
     def _note_closing(self, node: int, message: Closes) -> None:
-        self._closing = node, self._tasks.now() + CLOSE
+        self._closing[node] = self._tasks.now() + CLOSE
+
+    def _forget_closed(self) -> None:
+        """The next connection of a node is that of a new process."""
+        if self._closing:
+            now, up = self._tasks.now(), self._engine.peers()
+            self._closing = {node: until for node, until in self._closing.items() if now < until and up.get(node)}
 
     def forget(self, group: Group) -> None:
         """Call this when a group is closed."""
@@ -104,6 +110,7 @@ class Timestamps:
 
         Call this before the engine starts, and then once in a second.
         """
+        self._forget_closed()
         wall = self._wall()
         offset = wall - self._tasks.now()  # in this order, a pause cannot make the wall clock seem later
         if self._wall_offset is None or abs(offset - self._wall_offset) > MOVED:
@@ -168,19 +175,14 @@ class Timestamps:
 
     def save_time(self, group: Group) -> None:
         """Call this when the node begins to close. Otherwise a timer could lose the time that it has waited."""
-        due = group.agreed.due
-        if (
-            due is not None
-            and due - group.agreed.times.steady > SHORT
-            and has_majority(group)
-            and not self._loses_majority(group)
-        ):
+        due, seen = group.agreed.due, self._seen.get(group.id)
+        if due is not None and seen is not None and due - seen.steady - (self._tasks.now() - seen.at) > SHORT:
             propose_timestamp(group)
 
     def _loses_majority(self, group: Group) -> bool:
         """Whether a timestamp might be chosen only after a restart. Its timer would then need the old code."""
-        node, until = self._closing
-        return self._tasks.now() < until and not has_majority(group, without=node)
+        self._forget_closed()
+        return group.agreed.due is not None and not has_majority(group, without=self._closing)
 
     def _pauses(self, group: Group) -> bool:
         """Whether a group waits for new code. One that has missed the last upgrade must first get that, or say why it cannot."""

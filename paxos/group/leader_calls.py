@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Iterable
 from functools import partial
 
 from paxos.errors import ConfigError, NotAvailable, OutcomeUnknown, PaxosError
@@ -51,12 +52,12 @@ def hand_over(group: Group, node_id: int, completion: Completion) -> None:
         group.upkeep.background.later(0.05, partial(ask_core, 0.05))
 
 
-def has_majority(group: Group, without: int = 0) -> bool:
-    """Returns whether this node is connected to a majority of the voters, also ``without`` one other node."""
+def has_majority(group: Group, without: Iterable[int] = ()) -> bool:
+    """Returns whether this node is connected to a majority of the voters, also ``without`` some other nodes."""
     if not group.engine.node.formed():
         return False
     (others, votes), up = electorate(group.engine), group.engine.node.peers()
-    return 2 * (sum([up.get(node, False) for node in others - {without}]) + votes) > len(others) + votes
+    return 2 * (sum([up.get(node, False) for node in others.difference(without)]) + votes) > len(others) + votes
 
 
 def propose_timestamp(group: Group, *, as_follower: bool = False) -> None:

@@ -29,6 +29,8 @@ __all__ = ["SETTLE", "SETTLE_STEP", "Closing"]
 #: The longest wait for the values under way, and the time between two looks at them, in seconds.
 SETTLE = 2.0
 SETTLE_STEP: Final = 0.002
+#: A node still votes for this many ns after its ``Closes``. A timestamp may be on its way, and a stop drops unsent messages.
+LINGER: Final = 20 * 10**6
 #: The time limit for the checkpoints of all groups, in seconds.
 WRITE = 5.0
 #: A small state has at most this many bytes in a checkpoint, before the compression.
@@ -53,6 +55,7 @@ class Closing:
         self._workers = workers
         self._kept = kept
         self._until: int | None = None
+        self._earliest = 0
         self._goals: dict[int, int] = {}  # by group: the instances that were chosen when its own proposals had ended
 
     def settle(self, first: Group, groups: Collection[Group], timestamps: Timestamps) -> bool:
@@ -62,7 +65,8 @@ class Closing:
             if any(group.agreed.due is not None for group in groups):
                 for node in first.engine.node.peers():
                     first.peers.send(node, Closes())
-        waits = False
+                    self._earliest = self._now() + LINGER
+        waits = self._now() < self._earliest
         for group in groups:
             if not group.proposals.closing:
                 timestamps.save_time(group)

@@ -21,6 +21,7 @@ from paxos.log._files import Files
 from paxos.logs import logger
 from paxos.machine.conversion import check_conversion
 from paxos.machine.frozen import copies_of, history_of
+from paxos.machine.imported import file_of, is_standard
 from paxos.machine.inspection import NEWEST
 from paxos.machine.replicated import new_object, state_in
 from paxos.machine.rules import CONVERT
@@ -79,6 +80,14 @@ class Code:
     def title(self) -> str:
         """The names of the classes, for messages."""
         return " and ".join(state.rules.owner.__name__ for state in self.states.values())
+
+    @property
+    def freeze_command(self) -> str:
+        """The command that adds a copy of earlier code, for messages."""
+        owners = [state.rules.owner for state in self.states.values()]
+        own = [each for each in owners if not is_standard(file_of(each.__module__).name)]  # a recipe has no copies
+        names = " ".join(f"{file_of(each.__module__).name}:{each.__qualname__}" for each in own or owners)
+        return f"`paxos freeze {names} --from OLD_CHECKOUT`"
 
     def copies(self) -> list[str]:
         """Returns the checksums of the frozen copies."""

@@ -7,6 +7,7 @@ import contextlib
 import itertools
 import logging
 import shutil
+import subprocess
 import sys
 from collections.abc import Callable, Coroutine, Iterator
 from functools import partial
@@ -370,6 +371,78 @@ def test_edit_stop_and_start_need_nothing_more(release: Release, kind: str, node
     play(story, codes[0], kind, nodes=nodes, seed=seed)
 
 
+@pytest.mark.parametrize("nodes", [3, 5])
+def test_a_leader_leaves_no_due_timer_in_its_log_while_its_majority_closes(release: Release, nodes: int) -> None:
+    async def story(bank: Service) -> None:
+        await bank.world.sleep(0.1)
+        *others, leader = sorted(bank.world.nodes, key=lambda node: node._runtime.first.leads())
+        closes = asyncio.gather(*(node.close() for node in others))
+        await bank.world.sleep(0.002)
+        submitted = leader._runtime.first.engine.submitted()
+        await closes
+        await bank.world.sleep(0.3)
+        assert leader._runtime.first.engine.submitted() == submitted
+        await leader.close()
+        await bank.deploy(new := release(1, TIMER), *range(1, nodes + 1))
+        await bank.world.sleep(3)
+        assert await bank.at(1).execute(new.deposit(10)) == 9
+
+    play(story, release(0, TIMER.replace("0.02", "0.001")), nodes=nodes)
+
+
+def test_the_leader_hears_that_an_idle_node_closes(release: Release) -> None:
+    async def story(bank: Service) -> None:
+        await bank.world.sleep(0.5)
+        follower, leader = sorted(bank.world.nodes, key=lambda node: node._runtime.first.leads())
+        await follower.close()
+        assert leader._runtime.cluster.versions.timestamps._closing
+
+    play(story, release(0, TIMER.replace("0.02", "3")), nodes=2)
+
+
+def test_a_node_that_has_started_again_holds_up_no_timer(release: Release) -> None:
+    code = release(0, TIMER)
+
+    async def story(bank: Service) -> None:
+        ticks = await bank.at(1).read(code.get("ticks"))
+        await bank.world.sleep(0.1)
+        follower = 3 - (await bank.at(1).status()).leader_id
+        await bank.at(follower).close()
+        await bank.world.sleep(0.3)
+        await bank.world.start(follower)
+        await bank.world.sleep(3)
+        assert await bank.at(1).read(code.get("ticks")) > ticks + 30
+
+    play(story, code, nodes=2)
+
+
+@pytest.mark.parametrize(("waited", "timestamps"), [(0.5, 1), (2.5, 0)])
+def test_a_close_writes_no_timestamp_shortly_before_a_timer(release: Release, waited: float, timestamps: int) -> None:
+    async def story(bank: Service) -> None:
+        await bank.world.sleep(waited)
+        runtime = bank.at(1)._runtime
+        before = runtime.first.engine.submitted()
+        runtime.settle()
+        assert runtime.first.engine.submitted() - before == timestamps
+
+    play(story, release(0, TIMER.replace("0.02", "3")), nodes=1, check_results=False)
+
+
+@pytest.mark.processes
+def test_a_script_that_does_not_close_its_node_can_be_edited(tmp_path: Path) -> None:
+    main = f"""
+import atexit, threading
+def refuse(thread): raise RuntimeError("since Python 3.12, no thread starts at the exit")
+atexit.register(setattr, threading.Thread, "start", refuse)
+atexit.register(lambda: print(node.execute(Bank.deposit(10), timeout={DEADLINE})))
+node = paxos.SyncNode.open("data", node_id=1, cluster={book(1)}, state_machine=Bank, serve="unix:socket")
+"""
+    for fee, total in [(0, 10), (1, 19)]:
+        (tmp_path / "script.py").write_text(BANK.format(fee=fee, more=main))
+        ended = subprocess.run([sys.executable, "script.py"], cwd=tmp_path, capture_output=True, text=True, check=False)
+        assert (ended.stdout, "Traceback" in ended.stderr) == (f"{total}\n", False), ended.stderr
+
+
 @both_kinds
 def test_calls_wait_until_all_members_have_the_new_code(release: Release, kind: str) -> None:
     old, new = release(), release(1)
@@ -401,7 +474,9 @@ def test_a_node_without_a_copy_does_not_open_beside_the_old_code(release: Releas
     async def story(bank: Service) -> None:
         await bank.at(3).execute(old.deposit(7))
         await bank.world.node(3).close()
-        with pytest.raises(paxos.SchemaDiffers, match=r"runs version 1.*Bank.deposit has changed.*paxos freeze"):
+        with pytest.raises(
+            paxos.SchemaDiffers, match=r"runs version 1.*Bank.deposit has changed.*freeze bank\d+:Bank "
+        ):
             await bank.deploy(release(1), 3)
         await bank.deploy(old, 3)
         assert await bank.at(3).execute(old.deposit(1)) == 8
@@ -501,7 +576,10 @@ def test_one_step_lets_a_killed_single_node_go_on(
             bank.admin.checkpoint()
         bank.execute(old.deposit(7), timeout=DEADLINE)
         shutil.copytree(tmp_path / "node", killed)
-    with pytest.raises(paxos.SchemaDiffers, match="paxos admin accept-code"), opened(killed, new, kind):
+    with (
+        pytest.raises(paxos.SchemaDiffers, match=f"{new.__module__}:Bank --from.*accept-code {killed}`"),
+        opened(killed, new, kind),
+    ):
         pass
     assert "an acknowledged write may get another effect" in accept(killed)
     for _ in range(2):
