@@ -20,12 +20,13 @@ from paxos.group._batches import Collector
 from paxos.group._reads import Read
 from paxos.group.large_values import Budget, InOrder, LargeValues
 from paxos.group.numbers import Numbers
-from paxos.group.slow import Course, SlowCalls, SlowCommand
+from paxos.group.slow import CONVERSION, Course, SlowCalls, SlowCommand
 from paxos.group.state import GroupState, node_closed
 from paxos.machine.choice import Choice
 from paxos.machine.methods import label_of
 from paxos.machine.statemachine import RESERVED, StateMachine, command_check, stores_state, validates
 from paxos.machine.validation import validated
+from paxos.system.agreed import Agreed
 from paxos.system.records import CALLS, SKIPS, SYSTEM
 from paxos.tasks.background import Background
 from paxos.tasks.completion import NOBODY, Completion, Many, Part, cuts, fail, nanoseconds
@@ -85,6 +86,7 @@ class Proposals(Callers):
 
     # A node may have thousands of groups. With slots, the attributes share few cache lines.
     __slots__ = (
+        "_agreed",
         "_background",
         "_engine",
         "_held",
@@ -100,7 +102,6 @@ class Proposals(Callers):
         "keyed",
         "large",
         "machines",
-        "max_value",
         "numbers",
         "slow",
     )
@@ -115,9 +116,10 @@ class Proposals(Callers):
         budget: Budget,
         background: Background,
         slow: SlowCalls,
+        agreed: Agreed,
     ) -> None:
         super().__init__(slow.meter)
-        self.slow = slow
+        self.slow, self._agreed = slow, agreed
         self._engine = engine
         self._state = state
         self._background = background
@@ -127,7 +129,6 @@ class Proposals(Callers):
         self._late_at = 0  # the time of the next search for proposals that are late
         self._no_room: str | None = None  # why this node takes no values for the user's state machines
         self._rider: tuple[Completion, bytes] | None = None  # a record that waits for the next proposal
-        self.max_value = options.max_value
         self._names = map(f"{start} {{}}".format, itertools.count())
         self._validating = frozenset(id_ for id_, machine in machines.items() if validates(machine))
         self.large = LargeValues(self, engine, state.node_id, start, budget, background)
@@ -143,6 +144,11 @@ class Proposals(Callers):
         # thread always finds the proposal there.
         self.lock = threading.Lock()
         self.follow_state()
+
+    @property
+    def max_value(self) -> int:
+        """The most bytes of a value."""
+        return self._options.max_value
 
     def under_way(self) -> bool:
         """Returns whether a proposal waits for its outcome. May be called on any thread."""
@@ -199,7 +205,7 @@ class Proposals(Callers):
         except PaxosError as error:
             self.counted(error)
             raise
-        if len(value) > self.max_value:
+        if len(value) > self._options.max_value:
             raise self._too_large(value)
         if machine in self._validating:
             (value,) = self.validate((value,), machine)
@@ -246,7 +252,7 @@ class Proposals(Callers):
         """Returns the values as bytes. Checks them all, because an error must not end a call that has submitted some."""
         values = [value if type(value) is bytes else memoryview(value).tobytes() for value in values]
         for value in values:
-            if len(value) > self.max_value:
+            if len(value) > self._options.max_value:
                 raise self._too_large(value)
         return values
 
@@ -479,7 +485,8 @@ class Proposals(Callers):
 
     def slow_apply(self, begun: int, ended: int, name: str = "", calls: int = 0, time: int = 0) -> None:
         if 2 * time < ended - begun:  # for example the commit of a state on disk, or many different commands
-            name, calls, time = "apply", 1, ended - begun
+            has_converted = self._agreed.typed.converted_at == self._agreed.context.instance
+            name, calls, time = CONVERSION if has_converted else "apply", 1, ended - begun
         self.slow.ran(SlowCommand(self._state.name, name, calls, time / 1e9), ended, apart=self._own_thread())
 
     def slow_write(

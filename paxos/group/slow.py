@@ -16,7 +16,7 @@ from paxos.alarm import Alarms
 from paxos.engine._meter import Meter
 from paxos.engine._node_engine import NodeEngine
 
-__all__ = ["PARTS", "Course", "SlowCall", "SlowCalls", "SlowCommand", "Slowness"]
+__all__ = ["CAUSES", "CONVERSION", "PARTS", "Course", "SlowCall", "SlowCalls", "SlowCommand", "Slowness"]
 
 #: For this long after a line, only a call that is twice as slow gets a line.
 QUIET: Final = 5 * 10**9
@@ -30,13 +30,16 @@ PARTS: Final = {
     "event loop": "Other code has held up the thread that applies values. Move slow work to another thread",
     "apply": "Make the command faster, or split its work. With own_thread = True, a command holds up only its own group",
 }
+CONVERSION: Final = "the conversion of the state"
+#: The advice for each cause of a delay.
+CAUSES: Final = PARTS | {CONVERSION: "Nothing: an upgrade converts the state only once"}
 
 
 class SlowCommand(Struct, frozen=True):
     """A run of equal commands in one instance, or a query."""
 
     group: str
-    #: Such as ``Bank.audit``. If no single command is the cause: ``apply`` or ``read``.
+    #: Such as ``Bank.audit``. If no single command is the cause: ``apply``, ``read`` or ``CONVERSION``.
     name: str
     calls: int
     seconds: float

@@ -178,7 +178,9 @@ class _GroupBuilder:
         # Time limits must hold during a slow `apply`. So proposals and reads use the background of the node.
         state = GroupState(engine, self._own[0], name, own)
         start = f"{self._start} {next(self._builds)}"
-        proposals = Proposals(engine, state, own, options, start, self._budget, platform.background, self._slow)
+        proposals = Proposals(
+            engine, state, own, options, start, self._budget, platform.background, self._slow, machines.agreed
+        )
         parts = engine, state, machines, last, proposals, alarms
         if any([machine.own_thread for machine in own.values()]):
             applier: Applier = ThreadApplier(*parts, platform.workers, guard, options.stuck_limit)

@@ -14,7 +14,7 @@ from msgspec import Struct
 from paxos.alarm import ADVICE
 from paxos.cluster.groups import Groups
 from paxos.errors import NodeClosed
-from paxos.group.slow import PARTS
+from paxos.group.slow import CAUSES
 from paxos.members.member_table import Member, node_names
 from paxos.members.wait_reasons import waits_for
 from paxos.node.runtime import NodeRuntime
@@ -157,7 +157,7 @@ def _slow(facts: dict[int, Facts]) -> list[Problem]:
     # The first entry of each node comes first, so that a short list shows all nodes.
     found = sorted((place, node, *each) for node, told in facts.items() for place, each in enumerate(told.slow))
     return [
-        Problem(f"node {node}: {printable(text)}", PARTS.get(cause, "Look at the problems and the log of this node"))
+        Problem(f"node {node}: {printable(text)}", CAUSES.get(cause, "Look at the problems and the log of this node"))
         for _, node, cause, text in found
     ]
 

@@ -17,6 +17,7 @@ from paxos.cluster.missing_voters import MissingVoters
 from paxos.cluster.timestamps import FAR_AHEAD
 from paxos.errors import NodeClosed
 from paxos.group.group import Group
+from paxos.group.slow import CONVERSION
 from paxos.machine.schema import CODE
 from paxos.node.certificates import CertificateAlarms
 from paxos.release import __version__
@@ -170,7 +171,7 @@ class Survey:
 
     def _slow(self) -> list[tuple[str, str]]:
         slow = self._first.proposals.slow.recent()
-        found = [("apply", str(each)) for each in slow.commands[:3]]
+        found = [(CONVERSION if each.name == CONVERSION else "apply", str(each)) for each in slow.commands[:3]]
         found += [(each.cause, str(each)) for each in slow.calls[:2]]
         return [(cause, printable(text)) for cause, text in found]
 

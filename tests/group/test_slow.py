@@ -244,3 +244,24 @@ def test_the_limit_0_turns_it_off() -> None:
         assert s.recent() == Slowness()
 
     play(story, limit=0)
+
+
+class Converting(Bank):
+    def upgrade_from(self, old: Any) -> None:
+        STALL[0](self)
+
+
+def test_a_slow_conversion_is_no_slow_command() -> None:
+    async def story() -> None:
+        await sim.execute(Bank.deposit(1))
+        node = await sim.deploy(1, Converting)
+        await node.admin.upgrade()
+        await node.execute(Converting.deposit(1))
+        overview = take_overview(node._runtime, 0)
+        assert overview is not None
+        assert overview.slow[0].text.startswith("node 1: the conversion of the state in the first group took")
+        assert "only once" in overview.slow[0].advice
+
+    with SimCluster(Bank, nodes=1, slow_call=0.2) as sim:
+        STALL[:] = [lambda machine: sim.cluster.world.clock(0, jump=NS)]
+        sim.run(story())
