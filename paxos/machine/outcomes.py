@@ -15,6 +15,7 @@ from types import MappingProxyType
 from typing import Any, Final
 
 from paxos.codec._values import SUMMED
+from paxos.codec.caching import cached
 from paxos.codec.classes import slots_in, type_name
 from paxos.codec.errors import Malformed, Unavailable, Unknown, Unstorable
 from paxos.codec.table import Table
@@ -132,9 +133,6 @@ def _parts(error: BaseException, table: Table, levels: int) -> tuple[object, ...
         except Unstorable:
             return table.encode_result(error_text(value) if isinstance(value, BaseException) else _shown(value), False)
 
-    classes = [
-        (original(kind.__module__), type_name(kind)) for kind in type(error).__mro__ if issubclass(kind, BaseException)
-    ]
     attributes = dict(vars(error))
     for name, slot in _slots(type(error)).items():
         if slot.__objclass__ is AttributeError and name == "obj":  # Python puts it there, and it may be the whole state
@@ -147,7 +145,12 @@ def _parts(error: BaseException, table: Table, levels: int) -> tuple[object, ...
         members = [_parts(each, table, levels - 1) for each in error.exceptions] if levels else []
     arguments = error.args[:1] if members is not None else error.args
     named = {name: sendable(value) for name, value in attributes.items() if type(name) is str}
-    return classes, error_text(error), [*map(sendable, arguments)], named, members
+    return [*_class_names(type(error))], error_text(error), [*map(sendable, arguments)], named, members
+
+
+@cached
+def _class_names(kind: type) -> list[tuple[str, str]]:
+    return [(original(each.__module__), type_name(each)) for each in kind.__mro__ if issubclass(each, BaseException)]
 
 
 def _shown(value: object) -> str:
@@ -157,6 +160,7 @@ def _shown(value: object) -> str:
         return f"<{type(value).__name__}>"
 
 
+@cached
 def _slots(kind: type) -> dict[str, Any]:
     """Returns the attributes of an exception that are not in its dict, such as ``errno``."""
     skipped = (BaseException, BaseExceptionGroup)
