@@ -165,9 +165,10 @@ class Cluster:
 
     def _must_report_kinds(self) -> bool:
         """Whether the table needs the kinds of this node. A cluster without groups needs none, so ``kinds=`` is free there."""
-        known = self._table.kinds.get(self._first.node_id) == self.kinds
+        if not self.steps.any() or self._table.kinds.get(self._first.node_id) == self.kinds:
+            return False
         # The versions come first, because the first group of a kind begins with the highest one that its nodes know.
-        return not known and self.steps.any() and self._first.leadership.settled and self.versions.reported
+        return self._first.leadership.settled and self.versions.reported
 
     async def _report_kinds(self) -> None:
         while self._must_report_kinds():

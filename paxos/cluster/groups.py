@@ -109,7 +109,7 @@ class Groups:
         if self._early and self._engine.formed():
             self._early = False
             self._unstarted = self.table.rows.copy()
-        until = self._engine.now() + limit
+        until = self._engine.now() + limit if self._unstarted else 0
         while self._unstarted:
             self._start(next(iter(self._unstarted.values())))
             if self._unstarted and self._engine.now() >= until:

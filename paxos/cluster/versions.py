@@ -258,11 +258,12 @@ class Versions:
 
     def notice(self, group: Group) -> None:
         """Call this after a group has handled events. Its agreed state may have changed."""
+        agreed = group.applier.machines.agreed  # each read comes here, and properties are slow
         # A new leader of a group with a timer has work to do, too.
-        if (group.agreed.news or group.agreed.due is not None) and not group.applier.applying:
-            group.agreed.clear_news()
+        if (agreed.news or agreed.due is not None) and not group.applier.applying:
+            agreed.clear_news()
             self._update(group)
-        if group.state.error is not None and self.formed:
+        if group.state.cause.error is not None and self.formed:
             self.schemas.note_stop(group)
 
     def _update_group(self, group: Group) -> None:

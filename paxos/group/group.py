@@ -277,10 +277,12 @@ class Group:
 
     def _handle_events(self) -> bool:
         """Returns whether the events have only brought values and ended proposals."""
-        events, applier, only_values = self._events, self.applier, True
+        events, applier, verdicts, only_values = self._events, self.applier, self.verdicts, True
         # Take one event at a time. If an exception such as Ctrl-C ends this method, later events must not be lost.
         # `apply` may still run on its own thread.
-        while not applier.applying and (event := self.verdicts.next_event(events)) is not None:
+        while (events or verdicts.busy) and not applier.applying:
+            if (event := verdicts.next_event(events) if verdicts.busy else events.popleft()) is None:
+                break
             if type(event) is Chosen:
                 if applier.suspended or self.recovery.awaits_schema(event.runs):
                     applier.pass_over(event.instance, event.settled)

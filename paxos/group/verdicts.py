@@ -48,7 +48,7 @@ CATCH_UP: Final = 8
 OVERDUE: Final = 40
 #: A majority waits this many ns for a node that has taken calls.
 SILENT: Final = 3 * 10**9
-#: The time between two samples is at least this many times as long as a sample takes.
+#: The time between two samples is at least this many times as long as a sample takes. The same holds for choosing.
 SPACING: Final = 40
 #: The same exception of the same method raises one alarm in this many ns.
 QUIET: Final = 60 * 10**9
@@ -85,7 +85,7 @@ class Verdicts:
     __slots__ = (
         "_alarmed", "_alarms", "_applier", "_background", "_backlog", "_calls", "_engine", "_leadership", "_peers",
         "_proposals", "_questions", "_read", "_reads", "_records", "_released", "_replayed", "_results", "_round",
-        "_sampled",
+        "_sample", "_sampled", "busy",
     )  # fmt: skip
 
     def __init__(
@@ -109,15 +109,20 @@ class Verdicts:
         self._records: list[tuple[int, Check | Verdict]] = []  # those in the backlog, with their instances
         self._read = 0  # `_records` is complete below this instance
         self._questions: dict[int, AskFailures] = {}  # by node: those that this node cannot answer yet
-        self._sampled = 0  # the time at which this node has last chosen a sample
+        self._sampled = 0  # the time at which this node has last asked for a sample
+        self._sample: tuple[Samples, int] = [], 0  # that sample, and the time until which it serves again
         self._alarmed: dict[str, int] = {}  # the time of the last alarm for each text
         self._replayed = engine.recovered().chosen
-        peers.on(AskFailures, self._questions.__setitem__)
+        #: Whether all events must pass :meth:`next_event`. It is a flag, so that calls without an error pay nothing.
+        self.busy = False
+        self._calls.watch(self._note_work)
+        peers.on(AskFailures, self._on_question)
         peers.on(Failures, self._on_answer)
 
-    @property
-    def busy(self) -> bool:
-        """Whether all instances must pass :meth:`next_event`."""
+    def _note_work(self) -> None:
+        self.busy = True
+
+    def _has_work(self) -> bool:
         calls = self._calls
         return bool(calls.raised or calls.unreported or self._round or self._backlog or self._questions)
 
@@ -127,10 +132,10 @@ class Verdicts:
         """Takes from ``events``, and returns what the group must handle next. None: nothing, or the group must wait."""
         applier = self._applier
         while events:
-            if type(event := events.popleft()) is not Chosen or not self.busy:
+            if type(event := events.popleft()) is not Chosen or not self._has_work():
                 return event
             self._keep(event)
-        while self.busy and not applier.applying and not applier.state.closed:
+        while self._has_work() and not applier.applying and not applier.state.closed:
             if applier.stopped or applier.suspended:
                 self._answer_questions()
             elif self._is_released():
@@ -143,6 +148,7 @@ class Verdicts:
             elif self._backlog and round_.goal <= self._backlog[0].instance == applier.applied + 1:
                 return None
             return self._backlog.popleft() if self._backlog else None
+        self.busy = applier.applying or self._has_work()  # a call may fail on another thread just now
         return None
 
     def _keep(self, event: Chosen) -> None:
@@ -252,6 +258,10 @@ class Verdicts:
 
     # -- all members
 
+    def _on_question(self, node: int, question: AskFailures) -> None:
+        self.busy = True
+        self._questions[node] = question
+
     def _answer_questions(self) -> None:
         applier, calls = self._applier, self._calls
         if max(self._read, applier.applied + 1) < self._results.tail_end and not applier.stopped:
@@ -301,17 +311,21 @@ class Verdicts:
         """Returns the bytes that a record has for its failures, and also for its samples."""
         return max(self._proposals.max_value - OVERHEAD, 0) // 2
 
+    def _due_sample(self) -> Samples:
+        """Returns the sample for a question, if one is due. To choose a sample takes several times as long as to take it."""
+        now, (samples, until) = self._engine.now(), self._sample
+        if self._results.revision is None or now - self._sampled < SPACING * self._results.cost:
+            return []
+        self._sampled = now
+        if now >= until:
+            samples = self._results.choose(self._applier.checksum, min(LARGEST, self._room() * 3 // 4))  # base64
+            self._sample = samples, now + SPACING * (self._engine.now() - now)
+        return samples
+
     def _ask(self, round_: _Round, end: int) -> None:
         if round_.question is None or round_.question.end != end:
             self._reads.prompt()  # otherwise the others hear only after some ms that the instance is chosen
-            samples: Samples = []
-            if (
-                self._results.revision is not None
-                and self._engine.now() - self._sampled >= SPACING * self._results.cost
-            ):
-                self._sampled = self._engine.now()
-                samples = self._results.choose(self._applier.checksum, min(LARGEST, self._room() * 3 // 4))  # base64
-            round_.question = AskFailures(round_.first, end, samples)
+            round_.question = AskFailures(round_.first, end, self._due_sample())
         if not self._computes(round_, round_.question.samples):
             round_.asks = False
             for node in self._engine.node.peers():

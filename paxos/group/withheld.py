@@ -27,7 +27,8 @@ class Withheld:
     def note_takers(self, instance: int, nodes: Sequence[int]) -> None:
         """Notes the nodes that have taken the calls of an instance. The fast path does so only if a call has failed."""
         for node in nodes:
-            self._takers[node] = max(instance, self._takers.get(node, 0))
+            if instance >= self._takers.get(node, 0):
+                self._takers[node] = instance
 
     def takers_since(self, instance: int) -> set[int]:
         """Returns the nodes that have taken calls of this instance, or of later ones."""

@@ -168,7 +168,7 @@ class NodeRuntime:
                 self._written |= applied
                 if events or engine.poked or self.cluster.versions.starting:
                     self._queue(events)
-            if watched := self._shutdown_checksums.watched:
+            if applied and (watched := self._shutdown_checksums.watched):
                 for id_ in applied:
                     if id_ in watched:
                         self._shutdown_checksums.notice(self.groups.running[id_])
@@ -208,7 +208,7 @@ class NodeRuntime:
             if (group := running.get(id_)) is not None:  # else it was dropped, or could not be made
                 group.handle(events or (), self.cluster.versions.notice if id_ else self.cluster.notice)
                 noted = self._shutdown_checksums.watched.get(id_)
-                if noted is not None and (noted != group.applied or group.applier.applying):
+                if noted is not None and (noted != group.applier.applied or group.applier.applying):
                     self._shutdown_checksums.notice(group)
                 if events is None and group.checkpoints.under_way:
                     group.guard(group.checkpoints.start_if_due)

@@ -79,7 +79,7 @@ class FailedCalls:
     ``revision`` is that of :class:`paxos.system.results.Results`. Any thread may read ``doubt``.
     """
 
-    __slots__ = ("_agreed", "_reports", "_revision", "doubt", "judged", "open", "raised", "unreported")
+    __slots__ = ("_agreed", "_reports", "_revision", "_watcher", "doubt", "judged", "open", "raised", "unreported")
 
     def __init__(self, machines: Mapping[int, StateMachine], agreed: Agreed, revision: int | None) -> None:
         self._agreed = agreed
@@ -94,6 +94,7 @@ class FailedCalls:
         self.doubt: int | None = None
         #: The instance and the exception for each text of ``Raised.errors`` that has got its verdict. The node takes them out.
         self.unreported: dict[str, tuple[int, Exception]] = {}
+        self._watcher: Callable[[], object] = int
         self._reports = []
         if not any(
             map(stores_state, machines.values())
@@ -104,6 +105,10 @@ class FailedCalls:
                     REPORTS[id(root)] = report = partial(self._note, id_, root)
                     self._reports.append(report)
 
+    def watch(self, call: Callable[[], object]) -> None:
+        """Calls ``call`` whenever a doubt begins, on the thread of the state machine."""
+        self._watcher = call
+
     def _note(self, machine: int, root: Replicated, name: str, index: int | None, error: Exception) -> None:
         instance, kind = self._agreed.context.instance, type_name(type(error))
         what = f"{type(root).__name__}.{name} has raised {kind}"
@@ -111,6 +116,7 @@ class FailedCalls:
             self.raised[instance] = Raised()
             self.open[instance] = Failure(instance, 0, what.encode()[:_LONGEST_NAME].decode(errors="ignore"))
         if self.doubt is None:
+            self._watcher()
             self.doubt = instance
         raised, before = self.raised[instance], self.open[instance]
         total = zlib.crc32(f"{machine} {index} {name} {kind};".encode(), before.checksum)

@@ -170,7 +170,7 @@ class GroupTable:
     @property
     def unused(self) -> bool:
         """Whether no record about groups has ever changed the table."""
-        return self.newest == 0 and not self.kinds and not self.leaving
+        return self.next_id == 1 and not self.kinds and not self.leaving
 
     def was_dropped(self, group: int) -> bool:
         """Returns whether a group with this id once existed, and was dropped.

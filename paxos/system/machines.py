@@ -133,11 +133,12 @@ class Machines(Storage):
             # A timestamp alone is no work for the system state machine. The fast path must give the same state as this method.
             stamped = bool(runs) and runs[-1][0] == SYSTEM and len(runs[-1][1]) == 1 and is_stamp(runs[-1][1][0])
             values = runs[:-1] if stamped else runs
+            for id_, _ in values:
+                if id_ in (SYSTEM, CALLS):
+                    step = self.system.unwrap(instance, runs)
+                    values = step.runs
+                    break
             ids = [id_ for id_, _ in values]
-            if SYSTEM in ids or CALLS in ids:
-                step = self.system.unwrap(instance, runs)
-                values = step.runs
-                ids = [id_ for id_, _ in values]
             agreed.check_values(ids)
             if ids == [self._only]:  # the usual case in a node with many groups
                 results = [self._apply_one(ids[0], instance, values[0][1])]

@@ -72,6 +72,8 @@ class PartTable:
 
     def expire(self, instance: int) -> None:
         """Drops the parts of values that nobody will join any more, because their node has failed."""
+        if not self._waiting:  # the usual case; each call with a key comes here
+            return
         for node in [node for node, waiting in self._waiting.items() if instance - waiting.used > LIFETIME]:
             del self._waiting[node]
 
