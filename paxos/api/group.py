@@ -100,7 +100,12 @@ class Group:
         """
         done = self._expect(timeout)
         self._calls.execute(done, value, key, timeout, machine)
-        return await done
+        try:
+            return await done
+        except BaseException:
+            # The traceback has this frame. With a cycle, frequent errors would keep the garbage collector busy.
+            del done
+            raise
 
     @overload
     async def execute_many(

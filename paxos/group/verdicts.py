@@ -115,12 +115,15 @@ class Verdicts:
         self._replayed = engine.recovered().chosen
         #: Whether all events must pass :meth:`next_event`. It is a flag, so that calls without an error pay nothing.
         self.busy = False
-        self._calls.watch(self._note_work)
+        self._calls.watch(self._on_doubt)
         peers.on(AskFailures, self._on_question)
         peers.on(Failures, self._on_answer)
 
-    def _note_work(self) -> None:
+    def _on_doubt(self) -> None:
+        """Runs in the middle of an instance, on the thread of the state machine."""
         self.busy = True
+        if self._leadership.leader_id == self._applier.state.node_id and not self._applier.own_thread:
+            self._reads.prompt()  # so the others apply the instance at the same time
 
     def _has_work(self) -> bool:
         calls = self._calls
@@ -237,7 +240,8 @@ class Verdicts:
         return bool(self._calls.unreported) or (self._round is not None and self._round.first != self._calls.doubt)
 
     def _release(self) -> None:
-        if self._round is not None and self._round.proposed is not None:
+        round_, own = self._round, self._applier.state.node_id
+        if round_ and round_.proposed is not None and self._applier.withheld.takers_since(round_.first) - {own}:
             self._reads.prompt()  # the callers at other nodes wait for the verdict, too
         self._round, now = None, self._engine.now()
         for what in list(self._calls.unreported):
@@ -324,7 +328,8 @@ class Verdicts:
 
     def _ask(self, round_: _Round, end: int) -> None:
         if round_.question is None or round_.question.end != end:
-            self._reads.prompt()  # otherwise the others hear only after some ms that the instance is chosen
+            if end > round_.first + 1 or self._applier.own_thread:  # else `_on_doubt` has done it
+                self._reads.prompt()  # otherwise the others hear only after some ms that the instance is chosen
             round_.question = AskFailures(round_.first, end, self._due_sample())
         if not self._computes(round_, round_.question.samples):
             round_.asks = False

@@ -116,8 +116,8 @@ class FailedCalls:
             self.raised[instance] = Raised()
             self.open[instance] = Failure(instance, 0, what.encode()[:_LONGEST_NAME].decode(errors="ignore"))
         if self.doubt is None:
-            self._watcher()
             self.doubt = instance
+            self._watcher()
         raised, before = self.raised[instance], self.open[instance]
         total = zlib.crc32(f"{machine} {index} {name} {kind};".encode(), before.checksum)
         self.open[instance] = Failure(instance, total, before.what)

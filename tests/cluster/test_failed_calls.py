@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import builtins
+import gc
 import itertools
 import os
 import traceback
+import weakref
 from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import MagicMock
 
 import pytest
 from typing_extensions import override
@@ -21,6 +24,7 @@ from failing import Failing
 from mirror_machines import Prices
 from nodes import DEADLINE, Cluster
 from paxos.checkpoints import maker
+from paxos.group.verdicts import Verdicts
 from paxos.machine.frozen import EARLIER_CLASSES
 from paxos.node import closing
 from paxos.offline import newcluster
@@ -169,6 +173,38 @@ def test_the_call_fails_and_the_group_goes_on(options: dict[str, Any], nodes: in
         assert "in transfer" in "".join(traceback.format_exception(alarm.error))
 
     sim.play(story)
+
+
+def test_a_failed_call_leaves_no_cycle_and_no_slow_path() -> None:
+    sim = Banks(*ALL)
+
+    async def story() -> None:
+        for _ in range(2):  # the first call of a node takes another path
+            try:
+                await sim[1].execute(Bank.transfer(1))
+            except paxos.CommandFailed as error:
+                failed = weakref.ref(error)
+        await sim.sleep(1)
+        assert failed() is None
+        assert all(each.groups.first.applier.fast_path for each in sim.cluster.replicas)
+
+    gc.disable()
+    try:
+        sim.play(story)
+    finally:
+        gc.enable()
+
+
+def test_frequent_verdicts_use_a_chosen_sample_again() -> None:
+    def choose(seed: int, room: int) -> list[int]:
+        verdicts._engine.now.return_value += 10
+        return [verdicts._engine.now()]
+
+    verdicts: Any = Verdicts(*[MagicMock(max_value=1000) for _ in range(9)])
+    verdicts._results.configure_mock(cost=1, choose=choose)
+    for now, sample in (100, [110]), (139, []), (140, [110]), (500, [510]):
+        verdicts._engine.now.return_value = now
+        assert verdicts._due_sample() == sample
 
 
 def test_the_error_of_a_nested_command_fails_the_call_and_is_kept_however_large() -> None:
