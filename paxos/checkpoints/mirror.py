@@ -71,8 +71,9 @@ GUARD: Final = (
 )
 
 _BOOT: Final = (
-    "import sys; from multiprocessing.connection import Connection; c = Connection(int(sys.argv[1])); "
-    "sys.path[:] = c.recv(); from paxos.checkpoints.mirror import _serve; _serve(c)"
+    "import gc, sys; gc.disable(); "  # the imports make no garbage
+    "from multiprocessing.connection import Connection; c = Connection(int(sys.argv[1])); "
+    "sys.path[:] = c.recv(); from paxos.checkpoints.mirror import _serve; gc.freeze(); gc.enable(); _serve(c)"
 )
 
 _child = False  # True in a mirror process

@@ -12,15 +12,35 @@ Exit status:
 
 from __future__ import annotations
 
+import gc
+import importlib
 import sys
 from collections.abc import Sequence
 
 __all__ = ["main"]
 
 
+def _import_command() -> None:
+    """Imports the command of this process, and hides its modules from the garbage collector.
+
+    They live until the end. The passes over them, during the imports and at the exit, would take a third of a short command.
+    """
+    gc.disable()
+    try:
+        from paxos.cli.app import SUBCOMMANDS
+
+        if sys.argv[1:] and sys.argv[1] in SUBCOMMANDS:
+            importlib.import_module(f"paxos.cli.{sys.argv[1]}")
+        gc.freeze()
+    finally:
+        gc.enable()
+
+
 def main(arguments: Sequence[str] | None = None) -> int:
     """Runs the command line with ``arguments`` (default: the arguments of this process). Returns the exit status."""
     try:
+        if arguments is None:
+            _import_command()
         from paxos.cli.app import run
 
         return run(arguments)
