@@ -82,6 +82,8 @@ class File:
 
 
 _files: Final[dict[str, File]] = {}
+#: What `loaded_files` has left out, by whether the program is installed. Else each class would look into thousands of modules.
+_left_out: Final[dict[bool, dict[str, object]]] = {False: {}, True: {}}
 _noted: Final[weakref.WeakKeyDictionary[type, Mapping[str, File]]] = weakref.WeakKeyDictionary()
 
 
@@ -117,11 +119,15 @@ def is_installed(path: str) -> bool:
 def loaded_files(beside: File) -> dict[str, File]:
     """Returns the loaded modules that may be of the same program as ``beside``, in the order in which their imports ended."""
     everywhere = is_installed(beside.path)
-    return {
-        name: file_of(name)
-        for name, module in sys.modules.copy().items()
-        if not is_standard(name) and (everywhere or not is_installed(str(_globals(module).get("__file__"))))
-    }
+    files, left_out = {}, _left_out[everywhere]
+    for name, module in sys.modules.copy().items():
+        if left_out.get(name, False) is module:
+            continue
+        if is_standard(name) or (not everywhere and is_installed(str(_globals(module).get("__file__")))):
+            left_out[name] = module
+        else:
+            files[name] = file_of(name)
+    return files
 
 
 def note_files(kind: type) -> None:

@@ -8,6 +8,7 @@ which ``protocol/_membership.pyx`` reads and writes, too.
 from __future__ import annotations
 
 import enum
+import functools
 import struct
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
@@ -160,6 +161,7 @@ class Table(Struct, frozen=True):
     rows: tuple[Row, ...] = ()
 
     @classmethod
+    @functools.lru_cache(maxsize=64)  # the regular work reads the same few tables again and again
     def decode(cls, data: bytes) -> Table:
         """Decodes the engine's membership. Raises ValueError if the bytes are not valid."""
         try:

@@ -204,7 +204,7 @@ class _Cluster(Cluster):
             return
         replica = self.replicas[index]
         replica.folder.process_ended()  # before the Node object closes its state machines properly
-        self.owner._note_failure(replica)
+        self.owner._note_failure([replica])
         self.owner._cut_off(replica)  # first, because the waiting calls must get their errors
         super()._on_ended(index)
 
@@ -425,20 +425,19 @@ class SimCluster:
         if self._invariant is not None and self._invariant(self, node) is False:
             raise AssertionError(f"the invariant does not hold on node {node}")
 
-    def _note_failure(self, replica: Replica) -> None:
-        """Remembers the error if a state machine of this node has failed."""
-        if self._failure is not None or replica.group is None:
-            return
-        for (
-            group
-        ) in replica.runtime.groups.running.values():  # a plain loop, because each turn of the event loop runs it
-            if (error := group.error) is not None and not isinstance(error, self.cluster.may_raise):
-                break
-            # The group would go on, but a test that does not listen to alarms would miss the bug.
-            if self.cluster.on_alarm is None and (calls := group.applier.failed_calls).doubt is not None:
-                error = next(iter(calls.raised[calls.doubt].errors.values()))
-                break
-        else:
+    def _note_failure(self, replicas: Sequence[Replica]) -> None:
+        """Remembers the first error of a state machine. Each turn of the event loop runs this twice, so it avoids calls."""
+        listens = self.cluster.on_alarm is not None
+        for replica in replicas:
+            for group in replica.runtime.groups.running.values() if replica.group is not None else ():
+                if (error := group.state.cause.error) is not None and not isinstance(error, self.cluster.may_raise):
+                    self._fail(replica, error)
+                # The group would go on, but a test that does not listen to alarms would miss the bug.
+                elif not listens and (calls := group.applier.failed_calls).doubt is not None:
+                    self._fail(replica, next(iter(calls.raised[calls.doubt].errors.values())))
+
+    def _fail(self, replica: Replica, error: BaseException) -> None:
+        if self._failure is not None:
             return
         if isinstance(error, AssertionError):
             self._failure = error
@@ -447,8 +446,7 @@ class SimCluster:
             self._failure.__cause__ = error
 
     def _raise_failure(self) -> None:
-        for replica in self.cluster.replicas:
-            self._note_failure(replica)
+        self._note_failure(self.cluster.replicas)
         error = self._failure or self.loop.failure
         if error is not None:
             raise error
