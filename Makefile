@@ -41,8 +41,10 @@ PY     := $(BIN)/python
 # Tests wait for disks and timers more than for processors, so there are more workers than those. With four workers, two
 # processors were idle for a quarter of `make test`. Proofs mostly compute.
 WORKERS ?= $(if $(filter test,$@),7,4)
-# No test needs the plugins of these two packages, and each worker would pay for them.
-PYTEST   = $(PY) -m pytest -n $(WORKERS) --dist worksteal -p no:benchmark -p no:anyio
+# Only the plugins that tests need. If pytest looked for plugins, it would also compile all of Hypothesis and of this package a
+# second time, to rewrite their assertions.
+PLUGINS := --disable-plugin-autoload $(addprefix -p ,xdist timeout random_order hypothesispytest paxos.testing.plugin)
+PYTEST   = $(PY) -m pytest -n $(WORKERS) --dist worksteal $(PLUGINS)
 PROOF   := PYTHONPATH=tests:tests/support $(PY) -m
 
 # The modules below tests/proof are built as well. A wheel has none of them.

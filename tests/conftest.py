@@ -16,6 +16,7 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Generator, Iterator
+from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -29,8 +30,11 @@ if TYPE_CHECKING:
     from engines import Engines, MakeEngines
 
 LARGE = 300 << 20  # bytes; the tests alone, without what they do, take 180 MiB
+GROWTH = 32 << 20  # bytes; a process that stays large must not walk through its heap after each test
 ENDING = 20.0  # seconds for the threads and processes of a test to end after it
 _LIBC = ctypes.CDLL(None)
+_trimmed = 0  # the bytes of this process after it last gave memory back
+_lasting = 0  # so many files at the start of same_code._seen are not temporary
 SMALL_LOGS = Path(__file__).resolve().parent / "support" / "small_logs"
 
 # An example may take any time. The checked build is several times slower, so it runs fewer examples of the same kinds.
@@ -142,7 +146,12 @@ def _same_signals() -> Iterator[None]:
 def _children() -> dict[int, str]:
     """The command lines of the child processes, without the servers that ``multiprocessing`` keeps until the end."""
     found = {}
-    if sys.platform != "linux":
+    if sys.platform == "linux":
+        try:
+            os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+        except ChildProcessError:
+            return {}  # the usual case, and much cheaper than the files below
+    else:
         import psutil
 
         for child in psutil.Process().children():
@@ -178,21 +187,29 @@ def _same_threads_and_processes() -> Iterator[None]:
         time.sleep(0.005)
 
 
+def _resident() -> int:
+    with open("/proc/self/statm", "rb", buffering=0) as statm:
+        return int(statm.read(100).split()[1]) * resource.getpagesize()
+
+
 def _free_memory() -> None:
     """Gives memory that a test has freed back to the system. The C library keeps it, and the next tests add to that."""
+    global _trimmed
     if not hasattr(_LIBC, "malloc_trim"):  # only glibc has it
         return
-    with open("/proc/self/statm") as statm:
-        pages = int(statm.read().split()[1])
-    if pages * resource.getpagesize() > LARGE:
+    if _resident() > max(LARGE, _trimmed + GROWTH):
         _LIBC.malloc_trim(0)
+        _trimmed = _resident()
 
 
 def _forget_temporary_modules() -> None:
     """The files of modules that a test has written are deleted. Later mirrors would take that for a deployment."""
+    global _lasting
     if (same_code := sys.modules.get("paxos.checkpoints.same_code")) is not None:
-        for file in [file for file in same_code._seen if "/pytest-of-" in file]:
-            del same_code._seen[file]
+        seen = same_code._seen
+        for file in [file for file in islice(reversed(seen), len(seen) - _lasting) if "/pytest-of-" in file]:
+            del seen[file]
+        _lasting = len(seen)
 
 
 @pytest.fixture(autouse=True)

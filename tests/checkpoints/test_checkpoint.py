@@ -146,8 +146,9 @@ def test_data_is_compressed_only_if_that_saves_space(store: CheckpointStore, dat
     check(store, manifest, {(1, ""): data, (2, ""): data})
 
 
-@pytest.mark.parametrize("data", [noise(1, 2 * MIB + 100), words(150_000)], ids=["plain", "zstd"])
-def test_a_stream_can_be_read_in_parts_of_any_size(store: CheckpointStore, data: bytes) -> None:
+@pytest.mark.parametrize("form", ["plain", "zstd"])
+def test_a_stream_can_be_read_in_parts_of_any_size(store: CheckpointStore, form: str) -> None:
+    data = noise(1, 2 * MIB + 100) if form == "plain" else words(150_000)
     manifest = write(store, 9, {(1, ""): data})
     for size in (1, 1000, MIB - 1, MIB + 1, 3 * MIB):
         with store.open_stream(manifest, 1) as stream:

@@ -123,7 +123,8 @@ def test_an_unfinished_command_needs_only_the_memory_of_its_bytes() -> None:
 
 @pytest.mark.parametrize(
     "data",
-    [b"\r\n" * (1 << 19), wire([[b"SET", b"k", b"*1234567\r\n" * 90_000]]), wire([[b"DEL", *[b"k"] * 99_998]]),
+    [b"\r\n" * (1 << 19), wire([[b"SET", b"k", b"*1234567\r\n" * 90_000]]),
+     b"*99999\r\n$3\r\nDEL\r\n" + b"$1\r\nk\r\n" * 99_998,
      b"*" + b"\n" * (1 << 20), b"ping\r\n" * 100_000, b"'a' " * 16_000 + b"\n", wire([[b"SET", b"k", bytes(LIMIT)]])],
     ids=["empty lines", "a value like headers", "many words", "an invalid header", "inline commands", "quotes", "a large value"],
 )  # fmt: skip
