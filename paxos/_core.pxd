@@ -31,9 +31,6 @@ cdef int replica_restore(Replica *r, uint8_t type, uint64_t instance, const uint
 cdef void replica_start(Replica *r, int64_t now) noexcept nogil
 # Handles a frame that has arrived. frame_check must have accepted the frame.
 cdef void replica_receive(Replica *r, int64_t now, const Frame *frame) noexcept nogil
-# Reports that a large frame is arriving in pieces. `frame` contains only the header and the fixed part of the body.
-# Both are still unchecked, so the replica only waits longer for the frame. This step adds no effects.
-cdef void replica_arriving(Replica *r, int64_t now, const Frame *frame) noexcept nogil
 # Submits a chunk of proposals. `chunk` holds a ChunkHead and the values. The core takes over the caller's reference to
 # `chunk`. `seq` numbers the chunks of this process from 1 without gaps.
 # If the chunk is not chosen, EFFECT_SETTLED reports its outcome, at the latest shortly after `deadline`.

@@ -69,11 +69,11 @@ from paxos.protocol._codec cimport out_clear, out_free, value_check, value_copy,
 from paxos.protocol._election cimport (
     election_collects, election_extend, election_give_up, election_has_quorum, election_leaps, election_leader_heard,
     election_leader_lost, election_prevote, election_prevote_reply, election_promise, election_promise_value,
-    election_relieved, election_report_arriving, election_start, election_tick, election_transferred, election_won,
+    election_relieved, election_start, election_tick, election_transferred, election_won,
 )
 from paxos.protocol._learner cimport (
-    learner_accept_arriving, learner_advance, learner_ask, learner_base, learner_heard, learner_install,
-    learner_log_truncated, learner_learned, learner_learned_arriving, learner_notice, learner_restore,
+    learner_advance, learner_ask, learner_base, learner_heard, learner_install,
+    learner_log_truncated, learner_learned, learner_notice, learner_restore,
     learner_restore_base, learner_restore_value, learner_serve, learner_serve_expected, learner_tick, learner_watermark,
     learner_wonder,
 )
@@ -81,6 +81,7 @@ from paxos.protocol._leadership cimport (
     leadership_answered, leadership_best, leadership_bound, leadership_fit, leadership_freed, leadership_grant,
     leadership_hand, leadership_now, leadership_leave, leadership_tell,
 )
+from paxos.protocol._links cimport LinkState
 from paxos.protocol._membership cimport (
     membership_advance, membership_first, membership_has, membership_install, membership_index, membership_self,
     remote_leader, votes,
@@ -98,6 +99,7 @@ from paxos.protocol._sleep cimport sleep_asked, sleep_asks, sleep_disturbed, sle
 from paxos.protocol._replica cimport (
     Chunk, LITTLE_ROOM, Options, Pending, ROLE_FOLLOWER, ROLE_LEADER, ROLE_PREPARING, ROOM, Replica, Slot, frame_begin,
     frame_end, in_ring, others, send_reject, set_leader, slot_free, slot_take,
+    slack_of_voters,
 )
 from paxos.protocol._types cimport (
     ALPHA, Accept, Accepted, Ballot, FRAME_ACCEPT, FRAME_ACCEPTED, FRAME_FORWARD, FRAME_FORWARD_REFUSED,
@@ -110,6 +112,8 @@ from paxos.protocol._types cimport (
     value_unref, xzalloc,
 )
 
+cdef LinkState _unmeasured[32]      # the links of a replica whose host measures none
+
 
 # ---- creating and freeing a replica ----
 
@@ -117,6 +121,7 @@ cdef Replica *replica_new(const Options *options, const Membership *members, uin
                           uint64_t inc_lo, uint32_t restart_count, uint64_t seed) noexcept nogil:
     cdef Replica *r = <Replica *>xzalloc(sizeof(Replica))
     r.options = options[0]
+    r.links = _unmeasured
     r.members = members[0]
     if r.members.version == 0:
         membership_first(&r.members)
@@ -178,7 +183,7 @@ cdef void _step_down(Replica *r) noexcept nogil:
     r.role = ROLE_FOLLOWER
     r.hand_to = 0
     if was_leader:
-        r.election_deadline = r.now + r.options.election_max    # the next leader needs time to win
+        r.election_deadline = r.now + r.options.election_max + slack_of_voters(r)   # the next leader needs time to win
         proposer_step_down(r)
         read_index_step_down(r)
         memset(&none, 0, sizeof(Ballot))
@@ -195,6 +200,7 @@ cdef void _follow(Replica *r, const Ballot *ballot, bint settled) noexcept nogil
         r.pending_scan = r.pending_first    # the new leader may take chunks that an older leader refused
         r.read_due = r.now
         r.settle_old = True
+        r.leader_chosen = 0
     set_leader(r, ballot.node, ballot, settled or (r.leader_settled and not changed))
     election_leader_heard(r, ballot)
 
@@ -205,7 +211,8 @@ cdef void _receive_prepare(Replica *r, uint32_t index, const Prepare *body) noex
     leadership_freed(r, &body.released)
     if ballot_compare(&body.ballot, &r.promised) > 0:
         _step_down(r)
-        r.election_deadline = r.now + r.options.election_max        # the candidate needs time to win
+        r.election_deadline = r.now + r.options.election_max + slack_of_voters(r)   # the candidate needs time to win
+    r.promised_at = r.now
     acceptor_prepare(r, index, body)
 
 
@@ -318,6 +325,7 @@ cdef void _receive_heartbeat(Replica *r, uint32_t index, const Frame *frame, con
         return
     r.leader_every = <int64_t>min(body.every, <uint64_t>HEARTBEAT_MAX)
     _follow(r, &body.ballot, body.settled != 0)
+    r.leader_chosen = frame.chosen
     if body.settled != 0:
         r.leader_settled_at = body.settled
     learner_notice(r, &body.ballot, body.own_from, frame.chosen)
@@ -420,23 +428,7 @@ cdef void replica_receive(Replica *r, int64_t now, const Frame *frame) noexcept 
     learner_heard(r, index, frame)
     _finish(r)
     if level and r.role == ROLE_LEADER:
-        proposer_resend(r, bit(index), 0)
-
-
-cdef void replica_arriving(Replica *r, int64_t now, const Frame *frame) noexcept nogil:
-    cdef const uint8_t *data = <const uint8_t *>frame + sizeof(Frame)
-    cdef uint32_t index = membership_index(&r.members, frame.sender)
-    _now(r, now)
-    if index == NOWHERE or index == r.self:
-        return
-    if frame.type == FRAME_LEARNED:
-        learner_learned_arriving(r, index, frame.length)
-    elif frame.inc_hi != r.members.members[index].inc_hi or frame.inc_lo != r.members.members[index].inc_lo:
-        return                      # the sender is not a member, so its frame will not count
-    elif frame.type == FRAME_ACCEPT:
-        learner_accept_arriving(r, index, <const Accept *>data, frame.length)
-    elif frame.type == FRAME_PROMISE_VALUE:
-        election_report_arriving(r, &(<const PromiseValue *>data).ballot, frame.length)
+        proposer_resend(r, bit(index), True)
 
 
 cdef void replica_submit(Replica *r, int64_t now, uint64_t seq, Value *chunk, int64_t deadline) noexcept nogil:
@@ -502,7 +494,7 @@ cdef int64_t replica_deadline(Replica *r) noexcept nogil:
     if r.role != ROLE_LEADER:
         due = min(due, r.election_deadline)
     if election_collects(r):
-        due = min(due, r.prepare_sent + r.options.resend)
+        due = min(due, r.prepare_due)
     if r.learning:
         due = min(due, r.learn_deadline)
     if r.granting != 0:
@@ -523,7 +515,7 @@ cdef void replica_peer(Replica *r, int64_t now, uint32_t index, bint up) noexcep
         return
     r.down &= ~bit(index)
     if r.role == ROLE_LEADER:
-        proposer_resend(r, bit(index), 0)
+        proposer_resend(r, bit(index), True)
         proposer_heartbeat(r, bit(index), True)
     elif r.leader == r.members.members[index].node:
         proposer_forward_again(r)

@@ -15,6 +15,7 @@ from libc.string cimport memcpy, memset
 from paxos.protocol._codec cimport crc32c, value_check, value_copy
 from paxos.engine._queues cimport EVENT_AHEAD, queues_chosen, queues_event, queues_room
 from paxos.engine._state cimport PEER_BACKLOG, TAIL, ReadJob
+from paxos.protocol._links cimport LANE_BULK
 from paxos.log._segment_pool cimport pool_no_room
 from paxos.log._store cimport index_chain, index_get, store_read
 from paxos.protocol._types cimport (
@@ -225,13 +226,11 @@ cdef bint cache_serve(Host *h, Group *g, uint32_t index) noexcept nogil:
     cdef size_t used = 0
     cdef size_t size
     cdef Value *payload
-    cdef int64_t waiting
     memset(&body, 0, sizeof(body))
-    waiting = h.link.waiting(h.link.context, index)
-    if waiting < 0:
+    if not h.link.connected(h.link.context) & bit(index):
         g.reading &= ~bit(index)    # the peer asks again after it has reconnected
         return False
-    if waiting > PEER_BACKLOG:
+    if h.links[index].waiting[<int>LANE_BULK] > PEER_BACKLOG:
         return False
     while job.next < job.end:
         position = index_get(&g.index, job.next)

@@ -287,6 +287,9 @@ cdef void make_replica(Host *h, Group *g, const Membership *members) noexcept no
     g.replica = replica_new(&h.options, members, h.formation.sig_lo, h.formation.inc_hi, h.formation.inc_lo,
                             h.restart_count, h.seed if h.seed else 1)
     g.replica.disk_full = h.disk_full
+    g.replica.links = h.links
+    if g.id != 0:
+        g.replica.link_indexes = g.member_indexes
 
 
 cdef int restore_record(Group *g, uint8_t type, uint64_t instance, const uint8_t *body, uint32_t size,

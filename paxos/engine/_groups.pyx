@@ -24,7 +24,7 @@ from paxos.engine._state cimport group_of, may_stand
 from paxos.engine._peer_clocks cimport peer_clocks_reached
 from paxos.log._store cimport highs_free, index_free, store_append
 from paxos.protocol._membership cimport membership_read
-from paxos.protocol._replica cimport Replica
+from paxos.protocol._replica cimport Replica, slack_of_voters
 from paxos.protocol._batch_timestamps cimport STAMP_KIND
 from paxos.protocol._types cimport (
     Dropped, FRAME_JOIN, Frame, GROUP_MAX, Join, Membership, RECORD_DROPPED, bit, popcount, xrealloc, xzalloc,
@@ -91,7 +91,7 @@ cdef void groups_make(Host *h, uint32_t id, const Value *members) noexcept nogil
     # All nodes make the group at the same moment. If two of them stood for election, the first winner would soon lose the
     # leadership, and the outcome of its first values would be unknown. So the nodes stand one after the other,
     # in another order for each group.
-    g.replica.election_deadline += (<uint64_t>g.replica.self + id) % m.count * h.options.election_min
+    g.replica.election_deadline += (<uint64_t>g.replica.self + id) % m.count * (h.options.election_min + slack_of_voters(g.replica))
 
 
 cdef bint group_stamp(Host *h, Group *g) noexcept nogil:
@@ -113,7 +113,7 @@ cdef bint group_stamp(Host *h, Group *g) noexcept nogil:
             return False
     # Only Python knows which version a group needs. Python may never start the group, for example after the state machine
     # of the first group has failed. Then another node must lead.
-    if not g.served and h.now - r.elected_at > h.options.election_max:
+    if not g.served and h.now - r.elected_at > h.options.election_max + slack_of_voters(r):
         g.unserved = True
         group_stand(h, g)
     return g.served and not g.timestamps_wait

@@ -16,7 +16,7 @@ from typing_extensions import disjoint_base
 from paxos.engine._meter import Meter, _Histogram
 from paxos.engine._receiver import Callers, Receiver
 from paxos.engine.engine_events import Event
-from paxos.engine.engine_status import EngineStatus, Recovered
+from paxos.engine.engine_status import EngineLink, EngineStatus, Recovered
 from paxos.log._files import Files
 from paxos.log._scrub import SegmentScrub
 from paxos.log.quarantine_mark import NONE_WRONG as NONE_WRONG
@@ -145,6 +145,10 @@ class NodeEngine:
         """Returns the signature of the cluster, as 32 hexadecimal digits."""
     def peers(self) -> dict[int, bool]:
         """Returns for each other member of the cluster whether the connection to that member is up."""
+    def links(self) -> dict[int, EngineLink]:
+        """Returns the link to each other member of the cluster."""
+    def log_write(self) -> int:
+        """Returns how many ns a log write of this node takes, smoothed over the last few."""
     def new_meter(self) -> Meter:
         """Returns a meter that uses the clock of this engine, and knows its log writes."""
     def histograms(self) -> tuple[_Histogram, _Histogram]:

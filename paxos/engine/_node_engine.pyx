@@ -27,7 +27,7 @@ from paxos.engine._round cimport host_free, host_restore, host_restore_first, ho
 from paxos.log._data_dir cimport DataDir
 from paxos.log._segments cimport LogStore
 from paxos.engine._receiver cimport Callers, receive_events
-from paxos.engine._state cimport Group, Host
+from paxos.engine._state cimport LinkFigures, Group, Host
 from paxos.log._store cimport index_chain
 from paxos.protocol._starts cimport starts_own
 from paxos.engine._pending_proposals cimport (
@@ -38,7 +38,7 @@ from paxos.protocol._types cimport (
     popcount, value_new, xalloc,
 )
 
-from paxos.engine.engine_status import EngineStatus, Recovered
+from paxos.engine.engine_status import EngineLink, EngineStatus, Recovered
 from paxos.engine._replay import voters_in
 from paxos.engine.known_members import Others, decide, newest, others_of, save
 from paxos.log.quarantine_mark import NONE_WRONG, distrusted, mark, set_aside
@@ -512,6 +512,25 @@ cdef class NodeEngine:
         cdef Status s
         self.read_status(&s)
         return peers_in(&s, self.host.options.node)
+
+    def links(self):
+        cdef Status s
+        cdef LinkFigures *link
+        cdef uint32_t i
+        self.read_status(&s)
+        links = {}
+        for i in range(s.members):
+            if s.nodes[i] not in (0, self.host.options.node):
+                link = &self.host.timings.links[i]
+                links[s.nodes[i]] = EngineLink(
+                    connected=bool(s.connected >> i & 1), round_trip=shared_get(&link.round_trip),
+                    queued=shared_get(&link.queued), bulk_received=shared_get(&link.bulk_received),
+                    bulk_arriving=bool(shared_get(&link.bulk_arriving)), log_write=shared_get(&link.log_write),
+                )
+        return links
+
+    def log_write(self):
+        return shared_get(&self.host.log_write)
 
     def new_meter(self):
         cdef Meter meter = Meter()

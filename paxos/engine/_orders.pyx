@@ -22,16 +22,16 @@ from paxos.engine._step_log cimport step_log_switch
 from paxos.log._store cimport index_chain
 from paxos.protocol._codec cimport chain_next, crc32c
 from paxos.protocol._formation cimport STATE_FORMED
+from paxos.protocol._links cimport LANE_BULK
 from paxos.protocol._membership cimport membership_index, membership_read
 from paxos.protocol._replica cimport Replica, Slot, slot_of
-from paxos.protocol._types cimport FRAME_PEER_MESSAGE, NOWHERE, Frame, Membership, Value, bit, value_unref
+from paxos.protocol._types cimport FRAME_PEER_MESSAGE, NOWHERE, PIECE_MIN, Frame, Membership, Value, bit, value_unref
 
 
 cdef void send_peer_message(Host *h, uint32_t group, uint32_t node, Value *bytes) noexcept nogil:
     cdef uint8_t out[72]
     cdef Frame f
     cdef uint32_t i
-    cdef int64_t waiting
     frame_head(h, &f, FRAME_PEER_MESSAGE, sizeof(out) + bytes.size)
     f.group = group
     memset(out, 0, sizeof(out))
@@ -42,8 +42,8 @@ cdef void send_peer_message(Host *h, uint32_t group, uint32_t node, Value *bytes
         h.link.send(h.link.context, 0, out, sizeof(out), bytes)
         return
     for i in range(h.formation.members.count):
-        waiting = h.link.waiting(h.link.context, i)
-        if h.formation.members.members[i].node == node and 0 <= waiting <= PEER_BACKLOG:
+        if h.formation.members.members[i].node == node and (
+                f.length <= PIECE_MIN or h.links[i].waiting[<int>LANE_BULK] <= PEER_BACKLOG):
             h.link.send(h.link.context, bit(i), out, sizeof(out), bytes)
 
 

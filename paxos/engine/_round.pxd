@@ -27,8 +27,6 @@ cdef void host_free(Host *h) noexcept nogil                     # frees everythi
 cdef void round_begin(Host *h, int64_t now) noexcept nogil
 cdef int round_hello(Host *h, const Frame *frame) noexcept nogil        # handles a HELLO; returns a RefuseReason
 cdef int round_frame(Host *h, const Frame *frame) noexcept nogil        # handles any other verified frame
-# Call this when the first part of a large frame has arrived: the header and at least sizeof(PromiseValue) more bytes.
-cdef void round_arriving(Host *h, const Frame *frame) noexcept nogil
 cdef void round_peer(Host *h, uint32_t index, bint up) noexcept nogil   # handles a new or lost connection to a member
 cdef bint round_steps(Host *h) noexcept nogil                   # returns True if the node stops now
 cdef bint round_writes(Host *h) noexcept nogil                  # returns whether round_write must be called next

@@ -26,7 +26,7 @@ from libc.stdlib cimport free
 from libc.string cimport memcpy, memset, strerror
 from paxos.protocol._codec cimport out_free
 from paxos._core cimport (
-    replica_arriving, replica_deadline, replica_durable, replica_peer, replica_pump, replica_receive,
+    replica_deadline, replica_durable, replica_peer, replica_pump, replica_receive,
     replica_restore_base, replica_seal, replica_tick,
 )
 from paxos.engine._alive cimport alive_deadline, alive_heard, alive_check
@@ -56,8 +56,9 @@ from paxos.engine._member_gossip cimport members_heard, members_join, members_me
 from paxos.protocol._proposer cimport proposer_crowded
 from paxos.engine._old_copies cimport copies_hello, copies_log, copies_restore, copies_tell, copies_told
 from paxos.engine._prune cimport prune_full, prune_idle_groups, prune_next, prune_rotates
-from paxos.engine._state cimport PEER_BACKLOG, Group, Host, arrays_ahead, busy_ahead, group_ahead, group_of
-from paxos.protocol._replica cimport ROLE_LEADER, Replica
+from paxos.engine._state cimport PEER_BACKLOG, Group, Host, LinkFigures, arrays_ahead, busy_ahead, group_ahead, group_of
+from paxos.protocol._links cimport LANE_BULK, LinkState
+from paxos.protocol._replica cimport ROLE_LEADER, Replica, slack_of_voters
 from paxos.protocol._starts cimport starts_heard, starts_newest
 from paxos.log._store cimport (
     STORE_NO_ROOM, store_flush, store_full, store_pending, store_recycle, store_rotate,
@@ -78,7 +79,7 @@ cdef enum:
     MILLISECOND = 1000000
     FORMATION_TICK = 100            # ms between two calls of formation_tick()
     SEAL_AFTER = 100                # the log is sealed after this many ms without a write
-    STAYS = 500                     # maximum ms that a stopping leader waits for a new leader
+    STAYS = 500                     # maximum ms that a stopping leader waits for a new leader, besides round trips
     NOTICE_SHARE = 200000           # each busy group lets the notices of all groups but the first wait for this many ns
     PING_AFTER = 1                  # after this many s without a drain(), the engine asks Python to call drain()
     GAP = 3                         # s. A longer pause between two rounds means that the whole process was probably
@@ -203,12 +204,6 @@ cdef int round_frame(Host *h, const Frame *frame) noexcept nogil:
     replica_receive(g.replica, h.now, frame)
     execute_effects(h, &g.replica.out, g)
     return ROUND_TAKEN
-
-
-cdef void round_arriving(Host *h, const Frame *frame) noexcept nogil:
-    cdef Group *g = group_of(h, frame.group)
-    if formation_admits(&h.formation, frame) and g != NULL and g.replica != NULL:
-        replica_arriving(g.replica, h.now, frame)
 
 
 cdef int round_hello(Host *h, const Frame *frame) noexcept nogil:
@@ -376,6 +371,19 @@ cdef void tell_groups(Host *h) noexcept nogil:
             queues_tell(&h.queues, h.busy[i].id, &s)
 
 
+cdef void tell_links(Host *h) noexcept nogil:
+    cdef const LinkState *link
+    cdef LinkFigures *figures
+    cdef uint32_t i
+    for i in range(h.formation.members.count):
+        link, figures = &h.links[i], &h.timings.links[i]
+        shared_set(&figures.round_trip, link.round_trip)
+        shared_set(&figures.queued, link.waiting[0] + link.waiting[1] + link.in_flight)
+        shared_set(&figures.bulk_received, link.bulk_received)
+        shared_set(&figures.bulk_arriving, link.backlog[<int>LANE_BULK])
+        shared_set(&figures.log_write, link.log_write)
+
+
 cdef void publish_restored(Host *h) noexcept nogil:
     """Call this at the end of recovery. Python may ask for the state of a group before the first round ends."""
     h.queues.status.formed = h.formation.state == STATE_FORMED
@@ -477,6 +485,7 @@ cdef void flush(Host *h) noexcept nogil:
     shared_set(&h.timings.round_at, h.now)
     if h.store.writes != writes:
         histogram_add(&h.timings.log_write, h.now - begun)
+        shared_set(&h.log_write, h.log_write + (h.now - begun - h.log_write) // 4)
     for i in range(h.busy_count):
         busy_ahead(h, i)
         g = h.busy[i]
@@ -552,7 +561,7 @@ cdef void stopping(Host *h) noexcept nogil:
         r = h.groups[i].replica
         if (r != NULL and r.role == ROLE_LEADER and r.leader_settled
                 and (r.asleep or leadership_best(r) != NOWHERE)):
-            h.stop_at = h.now + min(h.options.election_min, STAYS * <int64_t>MILLISECOND)
+            h.stop_at = max(h.stop_at, h.now + min(h.options.election_min, STAYS * <int64_t>MILLISECOND) + slack_of_voters(r))
     h.may_lead = False
     groups_stand(h)
 
@@ -666,6 +675,7 @@ cdef void round_end(Host *h) noexcept nogil:
                 break               # one frame per round is enough: a peer that catches up must not delay other work
         if g.replica.members.lease:
             tell_lease(h, g)        # the lease may be longer now
+    tell_links(h)
     publish(h, blocked)
     shared_set(&h.timings.round_at, h.now)
     shared_set(&h.timings.stuck_since, h.stuck_since)
@@ -674,7 +684,6 @@ cdef void round_end(Host *h) noexcept nogil:
 
 cdef int64_t round_deadline(Host *h) noexcept nogil:
     cdef int64_t when = h.now + PING_AFTER * <int64_t>SECOND
-    cdef int64_t waiting
     cdef uint32_t i, k
     cdef size_t n
     cdef Group *g
@@ -709,10 +718,8 @@ cdef int64_t round_deadline(Host *h) noexcept nogil:
         if cache_behind(g) and queues_room(&h.queues):
             return h.now
         for k in range(h.formation.members.count if g.reading else 0):
-            if g.reading & bit(k):
-                waiting = h.link.waiting(h.link.context, k)
-                if waiting <= PEER_BACKLOG:
-                    return h.now
+            if g.reading & bit(k) and h.links[k].waiting[<int>LANE_BULK] <= PEER_BACKLOG:
+                return h.now
     return when
 
 

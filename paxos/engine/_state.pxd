@@ -12,20 +12,20 @@ from paxos.engine._ids cimport Ids, ids_get
 from paxos.engine._queues cimport Queues, Status, Submission
 from paxos.protocol._formation cimport Formation
 from paxos.engine._prefetch cimport prefetch
+from paxos.protocol._links cimport LinkState
 from paxos.protocol._replica cimport Options, Replica
 from paxos.log._store cimport Highs, Index, Store
 from paxos.protocol._types cimport Ballot, Dropped, Effect, Membership, Value
 
 cdef enum:
     TAIL = 4096                     # maximum number of chosen values in memory for Python; a power of two
-    PEER_BACKLOG = 4194304          # if more bytes than this wait for a peer, the peer gets no values from the log
+    PEER_BACKLOG = 4194304          # if more bytes than this wait in LANE_BULK for a peer, no more are added
 
 cdef struct Link:                   # sends frames to other members; frames may be lost. `index`: the place of a member
     void *context
     void (*send)(void *context, uint32_t peers, const uint8_t *head, size_t size, Value *value) noexcept nogil
     void (*flush)(void *context, int64_t now) noexcept nogil            # sends the frames given to send()
     uint32_t (*connected)(void *context) noexcept nogil                 # bit i: member i is connected
-    int64_t (*waiting)(void *context, uint32_t index) noexcept nogil    # unsent bytes; -1: no connection
     void (*report)(void *context, Status *status) noexcept nogil        # fills in the network counters
     void (*members)(void *context, const Membership *m) noexcept nogil  # takes a new membership
 
@@ -123,11 +123,19 @@ cdef struct LogBacklog:
     size_t count
     size_t capacity
 
+cdef struct LinkFigures:            # what Python may read of a LinkState; see EngineLink
+    int64_t round_trip
+    int64_t queued
+    int64_t bulk_received
+    int64_t bulk_arriving
+    int64_t log_write
+
 cdef struct Timings:                # for metrics and health checks. Any thread may read the fields with shared_get
     Histogram log_write
     Histogram round_trip
     int64_t round_at                # time when the last round ended
     int64_t stuck_since             # Host.stuck_since at that time
+    LinkFigures links[32]
 
 cdef struct PeerClock:                   # the wall clock of another node; see _walls
     uint32_t node                   # 0: the entry is empty
@@ -232,6 +240,8 @@ cdef struct Host:
     uint8_t *scratch
     size_t scratch_size
     Timings timings
+    int64_t log_write               # smoothed duration of a log write. Any thread may read it with shared_get
+    LinkState links[32]             # per member of the first group; the Link keeps them up to date
 
 
 cdef inline Group *group_of(const Host *h, uint32_t id) noexcept nogil:

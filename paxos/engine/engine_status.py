@@ -16,6 +16,22 @@ class Recovered(Struct, frozen=True):
     chosen: int
 
 
+class EngineLink(Struct, frozen=True, kw_only=True):
+    """What a node has measured of its link to another node."""
+
+    connected: bool
+    #: In ns, without the time in queues. 0: not measured yet.
+    round_trip: int
+    #: The bytes of data that wait for the peer, or are in flight.
+    queued: int
+    #: The bytes of long messages and fetched values from the peer so far. Parts of a message count.
+    bulk_received: int
+    #: True if the peer has said last that more such bytes wait for this node.
+    bulk_arriving: bool
+    #: The ns that a log write of the peer takes.
+    log_write: int
+
+
 class EngineStatus(Struct, frozen=True, kw_only=True):
     """The state of a group and its node at one moment. :class:`paxos.NodeStatus` describes the fields that both have.
 

@@ -11,6 +11,7 @@ from paxos.network._pieces cimport Transfer
 from paxos.network._resolver cimport Lookup
 from paxos.network._sockets cimport Address
 from paxos.network._tls cimport Tls, TlsContext
+from paxos.protocol._links cimport LinkState
 
 cdef enum:                          # why a frame or a connection was refused; also used as an index into Net.refused
     REASON_MAGIC = 0                # reasons 0 to 5 are equal to a FrameError minus FRAME_BAD_MAGIC
@@ -63,7 +64,7 @@ cdef struct Conn:
     size_t start
     size_t end
     size_t capacity
-    Transfer transfer               # the large frame that is arriving in pieces
+    Transfer transfers[2]           # per lane: the large frame that is arriving in pieces
     Address address
     Tls *tls                        # NULL: the connection is plain, or `undecided`
     bint undecided                  # true until the first byte shows whether the other side speaks TLS
@@ -122,6 +123,8 @@ cdef struct Net:
     uint64_t random
     int64_t now
     Queues *queues
+    LinkState *links                # Host.links
+    const int64_t *log_write        # Host.log_write
     int64_t waits_since             # time when this node began to wait until the cluster is formed; 0: before that
     int64_t told_missing            # time of the last log message about nodes that are missing for the formation
     uint32_t peer_count

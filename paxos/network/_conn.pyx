@@ -104,7 +104,8 @@ cdef Conn *conn_new(int fd, int kind, int state, int64_t now, int64_t deadline, 
 
 
 cdef void conn_free(Conn *conn) noexcept nogil:
-    transfer_free(&conn.transfer)
+    transfer_free(&conn.transfers[0])
+    transfer_free(&conn.transfers[1])
     tls_free(conn.tls)
     free(conn.buffer)
     free(conn)

@@ -170,6 +170,7 @@ cdef class Engine(NodeEngine):
         if credentials is not None:
             net.tls = self.context(credentials)
         net.insecure = insecure
+        net.links, net.log_write = h.links, &h.log_write
         text = own.encode("ascii")
         snprintf(h.formation.address, sizeof(h.formation.address), "%s", <const char *>text)
         for node, address in book.items():

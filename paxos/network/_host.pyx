@@ -30,19 +30,19 @@ from paxos.network._net cimport (
     net_read, net_refuse, net_refused, net_same, net_send, net_stranger, net_sweep, net_tick,
 )
 from paxos.protocol._membership cimport membership_alone, membership_index
-from paxos.network._pieces cimport transfer_under_way
+from paxos.network._outqueue cimport out_fill, out_open
 from paxos.engine._member_gossip cimport members_told
 from paxos.engine._old_copies cimport copies_answer
 from paxos.engine._alive cimport long_write_pause
 from paxos.engine._prefetch cimport prefetch
 from paxos.engine._round cimport (
-    ROUND_NOT_ADMITTED, ROUND_NO_GROUP, ROUND_TOO_LARGE, round_arriving, round_begin, round_deadline, round_end,
+    ROUND_NOT_ADMITTED, ROUND_NO_GROUP, ROUND_TOO_LARGE, round_begin, round_deadline, round_end,
     round_frame, round_hello, round_peer, round_start, round_steps, round_write, round_writes,
 )
 from paxos.engine._state cimport Group, Host, arrays_ahead, group_ahead, group_of
 from paxos.protocol._types cimport (
     FRAME_HELLO, FRAME_MEMBERS, FRAME_PEER_MESSAGE, FRAME_PIECE, FRAME_REFUSE, Frame, Hello, MAX_MEMBERS, Member, Membership,
-    NOWHERE, PromiseValue, Refuse, Value, WIRE_OLDEST, WIRE_VERSION, bit, value_new, value_unref,
+    NOWHERE, Refuse, Value, WIRE_OLDEST, WIRE_VERSION, bit, value_new, value_unref,
 )
 
 cdef extern from "<unistd.h>" nogil:
@@ -79,11 +79,6 @@ cdef void fatal(Host *h, const char *what, int error) noexcept nogil:
     _exit(EXIT_LOG)
 
 
-cdef int64_t _waiting(void *context, uint32_t index) noexcept nogil:
-    cdef Net *net = <Net *>context
-    return <int64_t>net.peers[index].out.bytes if net.peers[index].greeted else -1
-
-
 cdef void _report(void *context, Status *s) noexcept nogil:
     cdef const Net *net = <const Net *>context
     s.frames_sent = net.frames_sent
@@ -116,7 +111,6 @@ cdef void native_init(Native *n) noexcept nogil:
     n.host.link.send = _send
     n.host.link.flush = net_flush
     n.host.link.connected = net_connected
-    n.host.link.waiting = _waiting
     n.host.link.report = _report
     n.host.link.members = net_members
 
@@ -341,16 +335,10 @@ cdef void frames_ahead(const Host *h, const Conn *conn) noexcept nogil:
 cdef void read_frames(Native *n, Conn *conn) noexcept nogil:
     cdef uint64_t begun = n.net.bytes_received
     cdef const Frame *frame
-    cdef const Frame *arriving
     while conn.more and n.net.bytes_received - begun < ROUND_BYTES:
         net_read(&n.net, conn)
         while True:
             frame = net_frame(&n.net, conn)
-            # The replica must know which large frame is arriving. A small frame can overtake the large one. Without
-            # this call, the small frame could make the replica request the same data again.
-            arriving = transfer_under_way(&conn.transfer, sizeof(Frame) + sizeof(PromiseValue))
-            if arriving != NULL:
-                round_arriving(&n.host, arriving)
             if frame == NULL:
                 break
             if n.host.group_count > 1:
@@ -435,10 +423,12 @@ cdef void greet(Native *n) noexcept nogil:
     for i in range(n.net.peer_count):
         if up & bit(i):
             n.net.peers[i].greeted = True
+            out_open(&n.net.peers[i].out, n.net.now)
             if size == 0:
                 size = formation_members(&n.host.formation, members)
             if size != 0:
                 net_send(&n.net, bit(i), members, size, NULL)
+            out_fill(&n.net.peers[i].out, n.net.now)        # the first probe. A peer may take it only after the members
         if down & bit(i):
             round_peer(&n.host, i, False)
         if up & bit(i):

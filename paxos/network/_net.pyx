@@ -7,10 +7,10 @@ The module _dial connects to other nodes. Incoming connections have these limits
   most one log message in ten seconds.
 - Before the handshake, a connection may use one page of memory, and the buffers of TLS. The handshake must
   finish within a few seconds.
-- After the handshake, a connection has a larger buffer, and memory for one large frame that arrives in pieces.
+- After the handshake, a connection has a larger buffer, and memory for one large frame in each lane.
 
 The queue of frames for a peer is limited, too. If it is full, new frames are dropped and counted. The protocol
-tolerates lost frames. Large frames are sent in pieces, so that small frames do not have to wait for them.
+tolerates lost frames.
 """
 from libc.errno cimport EAGAIN, ECONNABORTED, EINTR, EMFILE, ENFILE, ENOBUFS, ENOMEM, EPERM, EPROTO, ETIMEDOUT, errno
 from libc.stdint cimport INT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
@@ -32,12 +32,13 @@ from paxos.engine._queues cimport Queues, queues_log
 from paxos.log._reserve cimport FOR_LOG, reserve_lend, reserve_refill
 from paxos.network._dial cimport connected, dial_due, dial_failed, dial_named, dial_to
 from paxos.network._gate cimport gate_admits, gate_charge, gate_clock, gate_pause, gate_tick
-from paxos.network._outqueue cimport out_drop, out_holds, out_push
-from paxos.network._pieces cimport TRANSFER_MORE, TRANSFER_WHOLE, transfer_done, transfer_take
+from paxos.network._outqueue cimport out_deadline, out_drop, out_heard, out_init, out_lane, out_push
+from paxos.network._pieces cimport TRANSFER_MORE, TRANSFER_WHOLE, Transfer, piece_lane, transfer_done, transfer_take
 from paxos.network._resolver cimport lookup_drop
 from paxos.network._sockets cimport SHUT_WR, address_pointer, address_room, close, shutdown
 from paxos.network._stream cimport stream_flush, stream_read, stream_send, stream_take_renewed, stream_waits
 from paxos.network._tls cimport context_free
+from paxos.protocol._links cimport LANE_CONTROL
 from paxos.protocol._types cimport (
     FRAME_PIECE, FRAME_PREVOTE, FRAME_PROMISE, FRAME_WHOLE, Frame, Membership, Refuse, Value, bit, xrealloc,
 )
@@ -49,7 +50,7 @@ cdef enum:
     COMPLAIN_EVERY = 60             # s
     SMALL_BUFFER = 4096             # size of the read buffer before the handshake, and for answers to a HELLO
     BUFFER = 262144                 # size of the read buffer after the handshake
-    OUT_RESERVE = 4194304           # part of each peer's queue that is reserved for small frames, in bytes
+    OUT_RESERVE = 4194304           # part of each peer's queue that is reserved for control frames, in bytes
     TYPE_AT = 13                    # offset of Frame.type; the head of a frame to send may not be aligned
 
 # ---- accepting ----
@@ -208,22 +209,29 @@ cdef const Frame *whole_frame(Net *net, Conn *conn) noexcept nogil:
     cdef const Frame *frame
     cdef int state
     cdef int error = 0
-    transfer_done(&conn.transfer)
+    cdef Transfer *transfer
+    # Only members may send pieces and probes, and only on connections that this node accepted. The caller refuses others.
+    cdef bint member = conn.state == CONN_OPEN and conn.kind == CONN_ACCEPTED and conn.peer != NO_PEER
+    transfer_done(&conn.transfers[0])
+    transfer_done(&conn.transfers[1])
     while True:
         frame = next_frame(net, conn)
         if frame == NULL:
+            if member and conn.start != conn.end:
+                net.links[conn.peer].data_at = net.now      # even one piece may take long, if the link has just become thin
             return NULL
-        # Only members may send pieces, and only on connections that this node accepted. The caller refuses other
-        # pieces.
-        if frame.type != FRAME_PIECE or conn.state != CONN_OPEN or conn.kind != CONN_ACCEPTED or conn.peer == NO_PEER:
+        if member and frame.sender == conn.node and out_heard(&net.peers[conn.peer].out, net.now, frame):
+            continue
+        if frame.type != FRAME_PIECE or not member:
             net.frames_received += 1
             return frame
-        state = transfer_take(&conn.transfer, frame, net.max_frame, &error)
+        transfer = &conn.transfers[piece_lane(frame)]
+        state = transfer_take(transfer, frame, net.max_frame, &error)
         if state == TRANSFER_MORE:
             continue
         if state == TRANSFER_WHOLE:
             net.frames_received += 1
-            return <const Frame *>conn.transfer.data
+            return <const Frame *>transfer.data
         note(net, REASON_PIECE if error == FRAME_OK else error - FRAME_BAD_MAGIC + REASON_MAGIC, conn)
         drop(net, conn)
         return NULL
@@ -353,6 +361,7 @@ cdef void net_members(void *context, const Membership *m) noexcept nogil:
         for k in range(PEER_PLACES):
             lookup_drop(p.places[k].lookup)
         memset(p, 0, sizeof(Peer))
+        out_init(&p.out, net.node, &net.links[i], net.log_write)
         net.came_up &= ~bit(i)
         p.node = m.members[i].node
         p.accepted = accepted
@@ -443,7 +452,7 @@ cdef void net_send(void *context, uint32_t peers, const uint8_t *head, size_t si
     cdef uint32_t i
     cdef Peer *p
     cdef size_t whole = size + (value.size if value != NULL else 0)
-    cdef bint large = whole > FRAME_WHOLE
+    cdef uint64_t room = net.max_out - (0 if out_lane(head[TYPE_AT], whole) == LANE_CONTROL else <uint64_t>OUT_RESERVE)
     cdef bint elects = FRAME_PREVOTE <= head[TYPE_AT] <= FRAME_PROMISE
     for i in range(net.peer_count):
         if not peers & bit(i):
@@ -453,12 +462,10 @@ cdef void net_send(void *context, uint32_t peers, const uint8_t *head, size_t si
             continue                # there is no connection. The frame is lost, which the protocol tolerates
         if elects and p.dialled.deadline == INT64_MAX:
             p.dialled.deadline = net.now + MILLISECOND      # see replace_forgotten in _host
-        if large and out_holds(&p.out, head, size, value):
-            continue                # the queue already contains this frame, and sending it once is enough
-        if p.out.bytes + whole > net.max_out - (<uint64_t>OUT_RESERVE if large else 0):
+        if p.out.bytes + net.links[i].waiting[0] + net.links[i].waiting[1] + whole > room:
             net.dropped += 1
             continue
-        out_push(&p.out, head, size, value)
+        out_push(&p.out, net.now, head, size, value)
         net.frames_sent += 1
 
 
@@ -512,6 +519,8 @@ cdef int64_t net_deadline(const Net *net) noexcept nogil:
             when = min(when, net.peers[i].asked if net.peers[i].asked else net.peers[i].next_dial)
         else:
             when = min(when, net.peers[i].dialled.deadline)
+            if not net.peers[i].dialled.blocked:
+                when = min(when, out_deadline(&net.peers[i].out))
     for i in range(net.accepted_count):
         when = min(when, net.accepted[i].deadline)
     return when

@@ -1,175 +1,49 @@
 # cython: language_level=3
-"""The queue of frames for one peer. Each frame has a head, and may have a value that several queues share.
+"""The queue of frames for one peer. Control frames pass data of any size.
 
-One system call sends several parts of memory. Neighbouring small frames form one part if possible. Frames larger than
-FRAME_WHOLE wait in a second list and are sent in pieces. If a piece was sent only partly, the rest of the piece is sent
-first. Then all waiting small frames are sent, and only then the next piece:
+    control frames --------------------------------------+
+    LANE_DATA --- three quarters ---+                    +--> ready bytes, in order --> socket
+    LANE_BULK --- one quarter ------+-- in pieces, while the window has room (_flow)
 
-    rest of a piece | small frames | next piece
+A lane keeps the order of the frames of each group. A short frame may pass those of other groups.
 
-The header and the checksum of a piece are made just before the piece is sent. The bytes of the large frame are never
-copied.
+A control frame may tell of a value that still waits in a lane. So a probe first tells the peer that frames wait, and the
+peer does not ask for the value.
 """
-from libc.stdint cimport uint8_t, uint32_t
+from libc.stdint cimport INT64_MAX
 from libc.stdlib cimport free
 from libc.string cimport memcmp, memcpy, memmove, memset
+from paxos.network._flow cimport flow_deadline, flow_open, flow_probe, flow_probed, flow_receipt, flow_sent, flow_step
+from paxos.network._pieces cimport piece_lane
 from paxos.protocol._codec cimport crc32c
-from paxos.network._sockets cimport iovec
+from paxos.protocol._links cimport LANE_BULK, LANE_CONTROL, LANE_DATA, LANES
 from paxos.protocol._types cimport (
-    WIRE_VERSION, FRAME_PIECE, FRAME_WHOLE, Frame, Piece, Value, value_ref, value_unref, xalloc, xrealloc,
+    FRAME_ACCEPT, FRAME_FORWARD, FRAME_LEARNED, FRAME_MAGIC, FRAME_PEER_MESSAGE, FRAME_PIECE, FRAME_PROBE,
+    FRAME_PROMISE_VALUE, FRAME_RECEIPT, PIECE_MIN, WIRE_VERSION, Piece, Probe, value_ref, value_unref, xalloc, xrealloc,
 )
 
 cdef enum:
-    PART = 65536                    # when a part has this many bytes, no further frame is added to it
-    PIECE_BYTES = 130992            # bytes of a large frame in one piece; with headers, a piece has FRAME_WHOLE bytes
-    PIECE_PARTS = 3                 # maximum parts of a piece: its header, the head of the large frame, and the value
+    PART = 65536                    # when a part of memory has this many bytes, no further frame is added to it
+    READY = 131072                  # the lanes wait while this many bytes are ready, because nothing can pass those
+    STUCK = 1048576                 # with more ready bytes, the peer does not read. It gets no probes or receipts
+    DATA_SHARE = 3                  # bytes of LANE_DATA for each byte of LANE_BULK, if both wait
+
+cdef struct ProbeFrame:
+    Frame frame
+    Probe body
+
+cdef struct PieceFrame:
+    Frame frame
+    Piece body
 
 
-# ---- large frames ----
+# ---- ready bytes ----
 
-cdef void large_pop(OutQueue *q) noexcept nogil:
-    cdef Large *gone = q.large
-    q.large = gone.next
-    if q.large == NULL:
-        q.last = NULL
-    q.offset = 0
-    value_unref(gone.value)
-    free(gone)
-
-
-cdef void large_push(OutQueue *q, const uint8_t *head, size_t size, Value *value) noexcept nogil:
-    cdef Large *large = <Large *>xalloc(sizeof(Large) + size)
-    large.next = NULL
-    large.value = value_ref(value)
-    large.head_size = size
-    memcpy(large.head, head, size)
-    if q.last == NULL:
-        q.large = large
-    else:
-        q.last.next = large
-    q.last = large
-
-
-cdef bint out_holds(const OutQueue *q, const uint8_t *head, size_t size, const Value *value) noexcept nogil:
-    cdef const Large *large = q.large
-    cdef const Frame *frame = <const Frame *>head
-    while large != NULL:
-        # The bytes after the frame header identify a message of a group, for example by ballot and instance.
-        if (large.value == value and large.head_size == size and (<const Frame *>large.head).type == frame.type
-                and (<const Frame *>large.head).group == frame.group and memcmp(large.head + sizeof(Frame), head + sizeof(Frame), size - sizeof(Frame)) == 0):
-            return True
-        large = large.next
-    return False
-
-
-cdef int slices(const Large *large, size_t begin, size_t size, iovec *iov) noexcept nogil:
-    """Fills iov with `size` bytes of a large frame, from offset `begin` on. Returns the number of parts, at most 2."""
-    cdef int n = 0
-    cdef size_t some
-    if size and begin < large.head_size:
-        some = min(size, large.head_size - begin)
-        iov[n].iov_base = <void *>(large.head + begin)
-        iov[n].iov_len = some
-        n += 1
-        begin += some
-        size -= some
-    if size:
-        iov[n].iov_base = large.value.data + (begin - large.head_size)
-        iov[n].iov_len = size
-        n += 1
-    return n
-
-
-cdef void cut(OutQueue *q) noexcept nogil:
-    """Makes the next piece of the first large frame."""
-    cdef const Large *large = q.large
-    cdef size_t total = large.head_size + (large.value.size if large.value != NULL else 0)
-    cdef size_t size = min(total - q.offset, <size_t>PIECE_BYTES)
-    cdef const Frame *inner = <const Frame *>large.head
-    cdef Frame frame
-    cdef Piece piece
-    cdef iovec iov[2]
-    cdef int i
-    if q.offset == 0:
-        q.transfer += 1
-    memset(&frame, 0, sizeof(Frame))
-    frame.magic = inner.magic
-    frame.length = <uint32_t>(sizeof(q.piece) + size)
-    frame.version = WIRE_VERSION
-    frame.type = FRAME_PIECE
-    frame.sender = inner.sender
-    frame.signature = inner.signature
-    frame.inc_hi = inner.inc_hi
-    frame.inc_lo = inner.inc_lo
-    piece.transfer = q.transfer
-    piece.total = <uint32_t>total
-    piece.offset = q.offset
-    memcpy(q.piece, &frame, sizeof(Frame))
-    memcpy(q.piece + sizeof(Frame), &piece, sizeof(Piece))
-    frame.crc = crc32c(0, q.piece + 12, sizeof(q.piece) - 12)
-    for i in range(slices(large, q.offset, size, iov)):
-        frame.crc = crc32c(frame.crc, iov[i].iov_base, iov[i].iov_len)
-    memcpy(q.piece, &frame, sizeof(Frame))
-    q.piece_size = sizeof(q.piece) + size
-    q.piece_sent = 0
-    q.offset += <uint32_t>size
-    q.bytes += sizeof(q.piece)
-
-
-cdef int piece_iovecs(OutQueue *q, iovec *iov) noexcept nogil:
-    cdef size_t head = sizeof(q.piece)
-    cdef size_t body = q.piece_size - head
-    cdef size_t skip = 0
-    cdef int n = 0
-    if q.piece_sent < head:
-        iov[0].iov_base = q.piece + q.piece_sent
-        iov[0].iov_len = head - q.piece_sent
-        n = 1
-    else:
-        skip = q.piece_sent - head
-    return n + slices(q.large, q.offset - body + skip, body - skip, iov + n)
-
-
-cdef size_t piece_consume(OutQueue *q, size_t size) noexcept nogil:
-    """Counts `size` bytes as sent. Returns how many of them do not belong to the current piece."""
-    cdef size_t some = min(size, q.piece_size - q.piece_sent)
-    cdef const Large *large = q.large
-    q.piece_sent += some
-    if q.piece_size and q.piece_sent == q.piece_size:
-        q.piece_size = 0
-        q.piece_sent = 0
-        if q.offset == large.head_size + (large.value.size if large.value != NULL else 0):
-            large_pop(q)
-    return size - some
-
-
-# ---- the queue ----
-
-cdef void out_reset(OutQueue *q) noexcept nogil:
-    cdef size_t i
-    for i in range(q.first, q.count):
-        value_unref(q.items[i].value)
-    while q.large != NULL:
-        large_pop(q)
-    q.first = 0
-    q.count = 0
-    q.used = 0
-    q.sent = 0
-    q.transfer = 0
-    q.piece_size = 0
-    q.piece_sent = 0
-    q.bytes = 0
-
-
-cdef void out_push(OutQueue *q, const uint8_t *head, size_t size, Value *value) noexcept nogil:
+cdef void append(OutQueue *q, const void *head, size_t size, Value *value, size_t offset, size_t length) noexcept nogil:
+    """Makes a head ready, and after it `length` bytes of a value."""
     cdef OutItem *item
     cdef size_t i
     cdef size_t base
-    cdef size_t whole = size + (value.size if value != NULL else 0)
-    if whole > FRAME_WHOLE:
-        q.bytes += whole
-        large_push(q, head, size, value)
-        return
     if q.first == q.count:
         q.first = 0
         q.count = 0
@@ -185,14 +59,14 @@ cdef void out_push(OutQueue *q, const uint8_t *head, size_t size, Value *value) 
             q.size = (q.used + size) * 2 if q.size else 65536 + size
             q.arena = <uint8_t *>xrealloc(q.arena, q.size)
     memcpy(q.arena + q.used, head, size)
-    q.bytes += whole
+    q.bytes += size + length
     if q.count > q.first and q.items[q.count - 1].value == NULL and q.items[q.count - 1].head_size < PART:
         # The heads are next to each other in memory, so several small frames can form one part. The size of a part is
         # limited, because its memory can be reused only after the whole part was sent. Without the limit, the arena
         # would grow forever if the queue never became empty.
         item = &q.items[q.count - 1]
         item.head_size += size
-        item.value = value_ref(value)
+        item.value, item.offset, item.size = value_ref(value), offset, length
         q.used += size
         return
     if q.count == q.capacity:
@@ -207,7 +81,7 @@ cdef void out_push(OutQueue *q, const uint8_t *head, size_t size, Value *value) 
     q.count += 1
     item.head = q.used
     item.head_size = size
-    item.value = value_ref(value)
+    item.value, item.offset, item.size = value_ref(value), offset, length
     q.used += size
 
 
@@ -216,12 +90,9 @@ cdef int out_iovecs(OutQueue *q, iovec *iov, int room) noexcept nogil:
     cdef size_t i
     cdef size_t skip = q.sent
     cdef OutItem *item
-    cdef bint begun = q.piece_sent != 0
-    if begun:
-        n = piece_iovecs(q, iov)
     for i in range(q.first, q.count):
         if n + 2 > room:
-            return n
+            break
         item = &q.items[i]
         if skip < item.head_size:
             iov[n].iov_base = q.arena + item.head + skip
@@ -230,37 +101,251 @@ cdef int out_iovecs(OutQueue *q, iovec *iov, int room) noexcept nogil:
             skip = 0
         else:
             skip -= item.head_size
-        if item.value != NULL and skip < item.value.size:
-            iov[n].iov_base = item.value.data + skip
-            iov[n].iov_len = item.value.size - skip
+        if skip < item.size:
+            iov[n].iov_base = item.value.data + item.offset + skip
+            iov[n].iov_len = item.size - skip
             n += 1
         skip = 0
-    if begun or q.large == NULL or n + PIECE_PARTS > room:
-        return n
-    if q.piece_size == 0:
-        cut(q)
-    return n + piece_iovecs(q, iov + n)
+    return n
 
 
 cdef void out_consume(OutQueue *q, size_t size) noexcept nogil:
     cdef OutItem *item
-    cdef size_t whole
     q.bytes -= size
-    if q.piece_sent:
-        size = piece_consume(q, size)
     q.sent += size
     while q.first < q.count:
         item = &q.items[q.first]
-        whole = item.head_size + (item.value.size if item.value != NULL else 0)
-        if q.sent < whole:
+        if q.sent < item.head_size + item.size:
             return
-        q.sent -= whole
+        q.sent -= item.head_size + item.size
         value_unref(item.value)
         q.first += 1
-    if q.sent:
-        size = q.sent
-        q.sent = 0
-        piece_consume(q, size)      # the remaining bytes belong to a single piece
+
+
+cdef void header(const OutQueue *q, Frame *frame, uint8_t type, size_t length) noexcept nogil:
+    memset(frame, 0, sizeof(Frame))
+    frame.magic = FRAME_MAGIC
+    frame.length = <uint32_t>length
+    frame.version = WIRE_VERSION
+    frame.type = type
+    frame.sender = q.node
+
+
+# ---- probes ----
+
+cdef void append_probe(OutQueue *q, uint8_t type, ProbeFrame *out) noexcept nogil:
+    if q.flow.opened != 0 and q.bytes < STUCK:
+        header(q, &out.frame, type, sizeof(ProbeFrame))
+        out.frame.crc = crc32c(0, <uint8_t *>out + 12, sizeof(ProbeFrame) - 12)
+        append(q, out, sizeof(ProbeFrame), NULL, 0, 0)
+
+
+cdef void probe(OutQueue *q, int64_t now) noexcept nogil:
+    cdef ProbeFrame out
+    cdef int lane
+    memset(&out, 0, sizeof(out))
+    flow_probe(&q.flow, q.link, now, &out.body)
+    for lane in range(<int>LANES):
+        q.lanes[lane].announced = q.lanes[lane].first != NULL
+        if q.lanes[lane].announced:
+            out.body.oldest[lane] = q.lanes[lane].first.queued_at
+    append_probe(q, FRAME_PROBE, &out)
+
+
+cdef inline void probe_news(OutQueue *q, int64_t now) noexcept nogil:
+    """Sends a probe if a lane has filled or emptied, or if enough bytes have no probe behind them."""
+    if (q.lanes[0].announced != (q.lanes[0].first != NULL) or q.lanes[1].announced != (q.lanes[1].first != NULL)
+            or q.flow.sent - q.flow.probed >= <uint64_t>flow_step(q.link)):
+        probe(q, now)
+
+
+cdef int64_t out_deadline(const OutQueue *q) noexcept nogil:
+    return flow_deadline(&q.flow, q.link) if q.bytes == 0 else INT64_MAX       # else the socket reports when it has room
+
+
+cdef bint out_heard(OutQueue *q, int64_t now, const Frame *frame) noexcept nogil:
+    cdef ProbeFrame out
+    cdef int lane
+    if frame.type == FRAME_RECEIPT:
+        flow_receipt(&q.flow, q.link, now, <const Probe *>(frame + 1))
+        return True
+    if frame.type == FRAME_PROBE:
+        memcpy(&out.body, frame + 1, sizeof(Probe))
+        flow_probed(&q.flow, q.link, now, q.log_write[0], &out.body)
+        append_probe(q, FRAME_RECEIPT, &out)
+        return True
+    lane = piece_lane(frame) if frame.type == FRAME_PIECE else out_lane(frame.type, frame.length)
+    if lane == LANE_CONTROL:
+        q.link.control_at = now
+    else:
+        q.link.data_at = now
+    if lane == LANE_BULK:
+        q.link.bulk_received += frame.length
+    return False
+
+
+# ---- the lanes ----
+
+cdef int out_lane(uint8_t type, size_t size) noexcept nogil:
+    if type in (FRAME_ACCEPT, FRAME_FORWARD, FRAME_PROMISE_VALUE):
+        return LANE_DATA
+    if type == FRAME_LEARNED or (type == FRAME_PEER_MESSAGE and size > PIECE_MIN):
+        return LANE_BULK
+    return LANE_CONTROL if size <= READY else LANE_DATA     # a refusal of very many chunks needs pieces
+
+
+cdef inline size_t size_of(const Value *value) noexcept nogil:
+    return value.size if value != NULL else 0
+
+
+cdef void lane_pop(OutLane *lane) noexcept nogil:
+    cdef Waiting *gone = lane.first
+    lane.first = gone.next
+    lane.offset = 0
+    lane.frames[(<const Frame *>gone.head).group % 64] -= 1
+    value_unref(gone.value)
+    free(gone)
+
+
+cdef void lane_push(OutLane *lane, int64_t now, const uint8_t *head, size_t size, Value *value) noexcept nogil:
+    cdef Waiting *frame = <Waiting *>xalloc(sizeof(Waiting) + size)
+    frame.next = NULL
+    frame.queued_at = now
+    frame.value = value_ref(value)
+    frame.head_size = size
+    memcpy(frame.head, head, size)
+    lane.frames[(<const Frame *>frame.head).group % 64] += 1
+    if lane.first == NULL:
+        lane.first = frame
+    else:
+        lane.last.next = frame
+    lane.last = frame
+
+
+cdef bint lane_holds(const OutLane *lane, const Frame *frame, const uint8_t *head, size_t size,
+                     const Value *value) noexcept nogil:
+    cdef const Waiting *other = lane.first
+    while other != NULL:
+        # The bytes after the frame header identify a message of a group, for example by ballot and instance.
+        if (other.value == value and other.head_size == size and (<const Frame *>other.head).type == frame.type
+                and (<const Frame *>other.head).group == frame.group
+                and memcmp(other.head + sizeof(Frame), head + sizeof(Frame), size - sizeof(Frame)) == 0):
+            return True
+        other = other.next
+    return False
+
+
+cdef void append_piece(OutQueue *q, int index, size_t size) noexcept nogil:
+    """Makes the next `size` bytes of the first frame of a lane ready. The bytes of its value are not copied."""
+    cdef OutLane *lane = &q.lanes[index]
+    cdef Waiting *frame = lane.first
+    cdef size_t head_at = min(<size_t>lane.offset, frame.head_size)
+    cdef size_t of_head = min(size, frame.head_size - head_at)
+    cdef size_t value_at = lane.offset - head_at
+    cdef PieceFrame out
+    if lane.offset == 0:
+        lane.transfer += 1
+    header(q, &out.frame, FRAME_PIECE, sizeof(out) + size)
+    out.body = Piece(lane.transfer, index, <uint32_t>(frame.head_size + size_of(frame.value)), lane.offset)
+    out.frame.crc = crc32c(crc32c(0, <uint8_t *>&out + 12, sizeof(out) - 12), frame.head + head_at, of_head)
+    if size > of_head:
+        out.frame.crc = crc32c(out.frame.crc, frame.value.data + value_at, size - of_head)
+    append(q, &out, sizeof(out), NULL, 0, 0)
+    append(q, frame.head + head_at, of_head, frame.value, value_at, size - of_head)
+
+
+cdef size_t advance(OutQueue *q, int index, int64_t now) noexcept nogil:
+    """Makes the first frame of a lane ready, or its next piece. Returns the number of bytes."""
+    cdef OutLane *lane = &q.lanes[index]
+    cdef Waiting *frame = lane.first
+    cdef size_t total = frame.head_size + size_of(frame.value)
+    cdef size_t size = min(total - lane.offset, <size_t>flow_step(q.link))
+    if size == total:
+        append(q, frame.head, frame.head_size, frame.value, 0, size_of(frame.value))
+    else:
+        append_piece(q, index, size)
+    lane.offset += <uint32_t>size
+    if lane.offset == total:
+        lane_pop(lane)
+    q.link.waiting[index] -= size
+    q.passed = 0
+    flow_sent(&q.flow, q.link, now, size)
+    return size
+
+
+cdef bint goes_at_once(OutQueue *q, const OutLane *lane, uint32_t group, int64_t size) noexcept nogil:
+    if q.lanes[0].first == NULL and q.lanes[1].first == NULL:
+        return size <= flow_step(q.link) and q.link.in_flight < q.link.window and q.bytes < READY
+    # Short frames need not wait for the long ones of other groups. They get at most half of the link in this way.
+    if lane.frames[group % 64] != 0 or q.passed + size > flow_step(q.link):
+        return False
+    q.passed += size
+    return True
+
+
+cdef void out_push(OutQueue *q, int64_t now, const uint8_t *head, size_t size, Value *value) noexcept nogil:
+    cdef size_t whole = size + size_of(value)
+    cdef Frame frame                # a copy, because `head` may be unaligned
+    memcpy(&frame, head, sizeof(Frame))
+    cdef int lane = out_lane(frame.type, whole)
+    if lane == LANE_CONTROL or goes_at_once(q, &q.lanes[lane], frame.group, whole):
+        probe_news(q, now)
+        append(q, head, size, value, 0, size_of(value))
+        if lane != LANE_CONTROL:
+            flow_sent(&q.flow, q.link, now, whole)
+    elif whole <= PART or not lane_holds(&q.lanes[lane], &frame, head, size, value):
+        lane_push(&q.lanes[lane], now, head, size, value)
+        q.link.waiting[lane] += whole
+
+
+cdef void out_fill(OutQueue *q, int64_t now) noexcept nogil:
+    if q.flow.opened == 0:
+        return
+    probe_news(q, now)
+    while (q.lanes[0].first != NULL or q.lanes[1].first != NULL) and q.bytes < READY and q.link.in_flight < q.link.window:
+        if q.lanes[0].first == NULL or q.lanes[1].first == NULL:
+            advance(q, LANE_BULK if q.lanes[0].first == NULL else LANE_DATA, now)
+        elif q.bulk_credit > 0:
+            q.bulk_credit -= DATA_SHARE * <int64_t>advance(q, LANE_BULK, now)
+        else:
+            q.bulk_credit += <int64_t>advance(q, LANE_DATA, now)
+        probe_news(q, now)
+    if now >= flow_deadline(&q.flow, q.link):
+        probe(q, now)
+
+
+# ---- connections ----
+
+cdef void out_init(OutQueue *q, uint32_t node, LinkState *link, const int64_t *log_write) noexcept nogil:
+    q.node = node
+    q.link = link
+    q.log_write = log_write
+    memset(link, 0, sizeof(LinkState))
+
+
+cdef void out_open(OutQueue *q, int64_t now) noexcept nogil:
+    flow_open(&q.flow, q.link, now)
+
+
+cdef void out_reset(OutQueue *q) noexcept nogil:
+    cdef size_t i
+    if q.flow.opened == 0:
+        return
+    for i in range(q.first, q.count):
+        value_unref(q.items[i].value)
+    for i in range(<size_t>LANES):
+        while q.lanes[i].first != NULL:
+            lane_pop(&q.lanes[i])
+        q.lanes[i].transfer = 0
+        q.lanes[i].announced = False
+        q.link.waiting[i] = 0
+    q.first = 0
+    q.count = 0
+    q.used = 0
+    q.sent = 0
+    q.bytes = 0
+    q.link.in_flight = 0
+    q.flow.opened = 0
 
 
 cdef void out_drop(OutQueue *q) noexcept nogil:

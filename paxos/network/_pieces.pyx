@@ -1,7 +1,7 @@
 # cython: language_level=3
 """Joins the pieces of large frames.
 
-Frames larger than FRAME_WHOLE are sent in pieces, so that small frames can be sent between the pieces. A connection
+Large frames are sent in pieces, so that other frames can be sent between the pieces. Each lane of a connection
 transfers one large frame at a time. Each piece begins where the previous piece ended. The first piece must contain the
 header of the large frame, and the frame size in this header must equal the total size that the piece names.
 
@@ -23,7 +23,7 @@ cdef bint _begins(const Transfer *t, const Frame *frame, const Piece *piece, con
                   size_t size) noexcept nogil:
     """Returns whether this is a valid first piece. It must contain the header of the large frame."""
     cdef Frame inner
-    if piece.offset != 0 or piece.transfer != t.number + 1 or size < sizeof(Frame):
+    if piece.offset != 0 or piece.transfer != <uint32_t>(t.number + 1ULL) or size < sizeof(Frame):
         return False
     memcpy(&inner, data, sizeof(Frame))
     return (inner.magic == FRAME_MAGIC and inner.length == piece.total and inner.sender == frame.sender
@@ -60,10 +60,6 @@ cdef int transfer_take(Transfer *t, const Frame *frame, uint32_t max_frame, int 
     error[0] = frame_check(t.data, t.size, frame.version, max_frame, &need)
     t.total = 0
     return TRANSFER_WHOLE if error[0] == FRAME_OK else TRANSFER_WRONG
-
-
-cdef const Frame *transfer_under_way(const Transfer *t, size_t least) noexcept nogil:
-    return <const Frame *>t.data if t.total != 0 and t.size >= least else NULL
 
 
 cdef void transfer_done(Transfer *t) noexcept nogil:

@@ -8,7 +8,7 @@ from paxos.network._conn cimport (
     CONN_DIALLED, CONN_HANDSHAKE, NO_PEER, REASON_NO_HELLO, REASON_TLS, Conn, Net, Peer, complain, drop, note, note_as,
 )
 from paxos.network._dial cimport dial_failed
-from paxos.network._outqueue cimport out_consume, out_iovecs
+from paxos.network._outqueue cimport out_consume, out_fill, out_iovecs, out_ready
 from paxos.network._sockets cimport MSG_NOSIGNAL, MSG_PEEK, iovec, msghdr, recv, send, sendmsg
 from paxos.network._tls cimport Tls, TlsContext, context_free, tls_flush, tls_new, tls_read, tls_trusted, tls_write
 from paxos.protocol._types cimport bit
@@ -102,7 +102,7 @@ cdef bint stream_send(Net *net, Conn *conn, const uint8_t *frame, size_t size) n
 
 cdef bint stream_waits(const Peer *p) noexcept nogil:
     cdef const Conn *conn = p.dialled
-    return conn != NULL and not conn.blocked and (p.out.bytes != 0 or (conn.tls != NULL and conn.tls.size != 0))
+    return conn != NULL and not conn.blocked and (out_ready(&p.out) or (conn.tls != NULL and conn.tls.size != 0))
 
 
 cdef void stream_flush(Net *net, Peer *p) noexcept nogil:
@@ -112,6 +112,7 @@ cdef void stream_flush(Net *net, Peer *p) noexcept nogil:
     cdef ssize_t n
     cdef int error
     cdef int64_t left = FLUSH_BYTES
+    out_fill(&p.out, net.now)
     while left > 0 and stream_waits(p):
         if conn.tls == NULL:
             memset(&message, 0, sizeof(message))
@@ -127,6 +128,7 @@ cdef void stream_flush(Net *net, Peer *p) noexcept nogil:
             net.bytes_sent += n
             left -= n
             out_consume(&p.out, n)
+            out_fill(&p.out, net.now)
         if error == EAGAIN:
             conn.blocked = True
             if poller_change(&net.poller, conn.fd, READABLE | WRITABLE, conn) != 0:

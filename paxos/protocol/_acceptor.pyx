@@ -77,6 +77,8 @@ cdef bint acceptor_accept(Replica *r, uint32_t index, const Accept *a, Value *va
     if ballot_compare(&a.ballot, &r.promised) < 0:
         send_reject(r, index, &a.ballot)
         return False
+    if a.instance < min(r.chosen, r.leader_chosen) and ballot_compare(&a.ballot, &r.leader_ballot) == 0:
+        return True                 # a heartbeat has overtaken this Accept, and has shown that the leader needs no answer
     if a.instance < r.chosen:
         # This node knows the chosen value of this instance. It sends the value to the leader and does not vote
         # (rule 3).

@@ -11,13 +11,15 @@ from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free
 from libc.string cimport memcpy, memset
 
+from paxos.protocol._links cimport LANES
 from paxos.protocol._types cimport (
     ADDRESS_MAX, ALPHA, Accept, Accepted, Alive, Ballot, Change, ChunkHead, Dropped, Effect, FRAME_ACCEPT,
     FRAME_ACCEPTED, FRAME_ALIVE, FRAME_FORM, FRAME_FORMED, FRAME_FORM_OK, FRAME_FORWARD, FRAME_FORWARD_REFUSED,
     FRAME_HEARTBEAT, FRAME_HEARTBEAT_REPLY, FRAME_HELLO, FRAME_JOIN, FRAME_LEARN, FRAME_LEARNED, FRAME_LOG_TRUNCATED,
     FRAME_MAGIC, FRAME_MEMBERS, FRAME_PEER_MESSAGE, FRAME_PIECE, FRAME_PREPARE, FRAME_PREVOTE, FRAME_PREVOTE_REPLY,
+    FRAME_PROBE, FRAME_RECEIPT, Probe,
     FRAME_PROMISE, FRAME_PROMISE_VALUE, FRAME_READ_INDEX, FRAME_READ_INDEX_REPLY, FRAME_REFUSE, FRAME_REJECT,
-    FRAME_RELIEVE, FRAME_SLEEP, FRAME_STARTS, FRAME_TRANSFER, FRAME_WELCOME, FRAME_WHOLE, Form, Forward, ForwardRefused,
+    FRAME_RELIEVE, FRAME_SLEEP, FRAME_STARTS, FRAME_TRANSFER, FRAME_WELCOME, PIECE_MIN, Form, Forward, ForwardRefused,
     Frame, Heartbeat, HeartbeatReply, Hello, INSTANCE_MAX, Join, LEASE_MAX, Learn, Learned, LogTruncated, MAX_MEMBERS,
     MEMBER_LEAVING, MEMBER_VOTER, Leadership, Member, MembershipHead, MembershipRow, Outbox, PeerMessage, Piece,
     Prepare, Prevote, PrevoteReply, Promise, PromiseValue, ROUND_MAX, ReadIndex, ReadIndexReply, Record, RecordAccept,
@@ -115,7 +117,7 @@ _SIZES = {
     "Change": (sizeof(Change), 8), "MembershipHead": (sizeof(MembershipHead), 56),
     "Leadership": (sizeof(Leadership), 32), "MembershipRow": (sizeof(MembershipRow), 40),
     "RecordBase": (sizeof(RecordBase), 40), "Start": (sizeof(Start), 48),
-    "Dropped": (sizeof(Dropped), 8),
+    "Dropped": (sizeof(Dropped), 8), "Probe": (sizeof(Probe), 64),
 }
 for _name, (_is, _should) in _SIZES.items():
     if _is != _should:
@@ -191,7 +193,7 @@ for _type, _size in {
     FRAME_LEARNED: sizeof(Learned), FRAME_FORWARD: sizeof(Forward), FRAME_FORWARD_REFUSED: sizeof(ForwardRefused),
     FRAME_LOG_TRUNCATED: sizeof(LogTruncated), FRAME_PEER_MESSAGE: sizeof(PeerMessage), FRAME_READ_INDEX: sizeof(ReadIndex),
     FRAME_READ_INDEX_REPLY: sizeof(ReadIndexReply), FRAME_TRANSFER: sizeof(Transfer), FRAME_RELIEVE: sizeof(Relieve),
-    FRAME_SLEEP: sizeof(Sleep), FRAME_ALIVE: sizeof(Alive),
+    FRAME_SLEEP: sizeof(Sleep), FRAME_ALIVE: sizeof(Alive), FRAME_PROBE: sizeof(Probe), FRAME_RECEIPT: sizeof(Probe),
 }.items():
     _fixed[<uint8_t>_type] = _size
 
@@ -422,7 +424,7 @@ cdef int _check_body(uint8_t type, const uint8_t *body, size_t size) noexcept no
         return 0 if refuse.size <= REFUSE_TEXT and refuse.size <= size - fixed else -1
     if type == FRAME_PIECE:
         memcpy(&piece, body, sizeof(Piece))
-        if piece.total <= FRAME_WHOLE or piece.offset >= piece.total:
+        if piece.total <= PIECE_MIN or piece.offset >= piece.total or piece.lane >= LANES:
             return -1
         return 0 if 0 < size - fixed <= piece.total - piece.offset else -1
     return 0 if size == fixed else -1

@@ -12,8 +12,6 @@ cdef void election_prevote_reply(Replica *r, uint32_t index, const PrevoteReply 
 cdef void election_transferred(Replica *r, uint32_t index, const Transfer *body) noexcept nogil
 cdef void election_promise_value(Replica *r, uint32_t index, const PromiseValue *body, Value *value) noexcept nogil
 cdef void election_promise(Replica *r, uint32_t index, const Frame *frame, const Promise *body) noexcept nogil
-# Called while a large PROMISE_VALUE for `ballot` is arriving in pieces.
-cdef void election_report_arriving(Replica *r, const Ballot *ballot, uint32_t size) noexcept nogil
 # Called at the end of each step. Returns True if this node is a candidate and a quorum has promised its ballot. In that
 # case the caller makes this node the leader. If the watermark has moved since the last Prepare, the candidate first
 # asks for new promises.

@@ -27,10 +27,12 @@ from libc.string cimport memset
 
 from paxos.protocol._codec cimport frame_round
 from paxos.protocol._leadership cimport leadership_bound, leadership_fit
-from paxos.protocol._membership cimport electors, remote_leader, votes
+from paxos.protocol._links cimport LANE_DATA, link_crowded, link_sending
+from paxos.protocol._membership cimport electors, membership_index, remote_leader, votes
 from paxos.protocol._replica cimport (
     ROLE_PRE_CANDIDATE, ROLE_FOLLOWER, ROLE_LEADER, ROLE_PREPARING, Replica, Slot, draw, frame_begin, frame_end, in_ring,
-    others, patience, promise_here, set_leader, slot_of, slot_take,
+    others, promise_here, set_leader, slot_of, slot_take,
+    arriving, heard_within, link_to, moving, slack, slack_of_voters,
 )
 from paxos.protocol._types cimport (
     Ballot, FRAME_PREPARE, FRAME_PREVOTE, FRAME_PREVOTE_REPLY, FRAME_RELIEVE, Frame, NOWHERE, Prepare, Prevote,
@@ -52,8 +54,25 @@ cdef int64_t _patience(const Replica *r) noexcept nogil:
     return max(r.options.election_min, 3 * r.leader_every)
 
 
+cdef inline uint32_t _leader_index(const Replica *r) noexcept nogil:
+    return membership_index(&r.members, r.leader)
+
+
+cdef bint _hears_leader(const Replica *r) noexcept nogil:
+    return r.leader != 0 and heard_within(r, _leader_index(r), r.heard_leader, _patience(r))
+
+
+cdef bint _reporting(const Replica *r) noexcept nogil:
+    """Whether the values in the promise of this node are still on their way. A new candidate would need them again."""
+    cdef uint32_t candidate = membership_index(&r.members, r.promised.node)
+    # The reports are queued after the log write of the promise.
+    return (ballot_compare(&r.promised, &r.leader_ballot) > 0 and moving(r, candidate)
+            and link_sending(link_to(r, candidate), r.promised_at + r.options.election_min))
+
+
 cdef void _set_deadline(Replica *r) noexcept nogil:
-    r.election_deadline = (r.now + _patience(r) - r.options.election_min
+    cdef int64_t distance = slack(r, _leader_index(r)) if r.leader != 0 else slack_of_voters(r)
+    r.election_deadline = (r.now + _patience(r) + distance - r.options.election_min
                            + draw(r, r.options.election_min, r.options.election_max))
 
 
@@ -109,17 +128,34 @@ cdef void _ask(Replica *r) noexcept nogil:
     frame_end(r, NULL)
 
 
-cdef void _send_prepare(Replica *r) noexcept nogil:
+cdef void _send_prepare(Replica *r, uint32_t reporting) noexcept nogil:
     """Sends Prepare to the voters that have not promised yet. A repeated Prepare keeps its attempt number, so late
     answers to the first Prepare still count."""
     cdef Prepare *body = <Prepare *>frame_begin(
-        r, FRAME_PREPARE, electors(r) & ~r.promises, r.promise_record, sizeof(Prepare))
+        r, FRAME_PREPARE, electors(r) & ~r.promises & ~reporting, r.promise_record, sizeof(Prepare))
     body.ballot = r.ballot
     body.released = r.released_by
     body.first = r.prepare_from
     body.attempt = r.attempt
     frame_end(r, NULL)
-    r.prepare_sent = r.now
+    r.prepare_due = r.now + r.options.resend + slack_of_voters(r)
+
+
+cdef void _prepare_again(Replica *r) noexcept nogil:
+    """Repeats the Prepare, but not to members whose reports are arriving. While they arrive, the election goes on, and this
+    node refuses other candidates, because those would have to ask for the same values again."""
+    cdef uint32_t i, reporting = 0
+    if r.reports_at == 0:
+        r.reports_at = r.now
+    for i in range(r.members.count):
+        if electors(r) & ~r.promises & bit(i) and arriving(r, i, LANE_DATA, r.reports_at):
+            reporting |= bit(i)
+    _send_prepare(r, reporting)
+    if reporting:
+        r.report_until = r.prepare_due + r.options.resend
+        r.election_deadline = max(r.election_deadline, r.report_until)
+    else:
+        r.reports_at = 0
 
 
 cdef void _begin_attempt(Replica *r, uint64_t first) noexcept nogil:
@@ -141,7 +177,8 @@ cdef void _begin_attempt(Replica *r, uint64_t first) noexcept nogil:
                 value_unref(s.report_value)
                 s.report_value = NULL
                 s.report_ballot.round = 0
-    _send_prepare(r)
+    r.reports_at = 0
+    _send_prepare(r, 0)
 
 
 cdef void _raise(Replica *r) noexcept nogil:
@@ -173,10 +210,17 @@ cdef bint election_leaps(const Replica *r, const Frame *frame) noexcept nogil:
     return known != 0 and frame_round(frame) > known + ROUND_LEAP     # a new node may join a cluster with high rounds
 
 
+cdef bint _held_up(const Replica *r) noexcept nogil:
+    """Whether the heartbeats of the leader are late only because they wait behind its data."""
+    return _hears_leader(r) and link_crowded(link_to(r, _leader_index(r)), r.now, r.options.election_min)
+
+
 cdef void election_tick(Replica *r) noexcept nogil:
     if r.role == ROLE_LEADER or r.now < r.election_deadline:
-        if election_collects(r) and r.now - r.prepare_sent >= r.options.resend:
-            _send_prepare(r)
+        if election_collects(r) and r.now >= r.prepare_due:
+            _prepare_again(r)
+    elif r.role == ROLE_FOLLOWER and (_reporting(r) or _held_up(r)):
+        _set_deadline(r)
     elif not r.may_lead or r.options.priority == 0 or not votes(r) or _used_up(r):
         r.role = ROLE_FOLLOWER
         if not r.may_lead and r.leader != 0:
@@ -201,8 +245,7 @@ cdef void _probe(Replica *r) noexcept nogil:
 cdef void election_prevote(Replica *r, uint32_t index, const Frame *frame, const Prevote *body) noexcept nogil:
     cdef PrevoteReply *reply
     cdef bint hears_leader = r.role == ROLE_LEADER or (
-        r.leader != 0 and r.members.members[index].node != r.leader
-        and r.heard_leader + _patience(r) > r.now) or (
+        r.members.members[index].node != r.leader and _hears_leader(r)) or (
         r.role == ROLE_PREPARING and r.now < r.report_until)
     cdef Relieve *relieve
     if not votes(r) and frame.chosen >= r.chosen:
@@ -242,7 +285,7 @@ cdef void election_prevote_reply(Replica *r, uint32_t index, const PrevoteReply 
     # only if proposals or reads wait on it, and only after a delay that doubles each time (rule 6).
     if is_quorum(&r.members, r.chosen, r.granted) or (
             is_quorum(&r.members, r.chosen, r.promises) and _wants_leader(r)
-            and r.now - r.heard_leader >= r.options.election_max << (r.forced + 1)):
+            and r.now - r.heard_leader >= (r.options.election_max + slack_of_voters(r)) << (r.forced + 1)):
         if not _bound(r):
             if not is_quorum(&r.members, r.chosen, r.granted):
                 r.forced = min(r.forced + 1, <uint32_t>FORCED_MAX)
@@ -287,16 +330,6 @@ cdef void election_promise_value(Replica *r, uint32_t index, const PromiseValue 
         value_unref(s.report_value)
         s.report_value = value
         s.report_ballot = body.accepted
-
-
-cdef void election_report_arriving(Replica *r, const Ballot *ballot, uint32_t size) noexcept nogil:
-    """Extends the election timeout, because a large report is arriving. Until the report is complete, this node refuses
-    other candidates, because they would have to ask for the same large values again."""
-    if not election_collects(r) or ballot_compare(ballot, &r.ballot) != 0:
-        return
-    r.report_until = r.now + r.options.resend + patience(size)
-    if r.election_deadline < r.report_until:
-        r.election_deadline = r.report_until
 
 
 cdef void election_promise(Replica *r, uint32_t index, const Frame *frame, const Promise *body) noexcept nogil:
@@ -367,7 +400,7 @@ cdef void election_leader_lost(Replica *r, uint32_t index) noexcept nogil:
     leader, this node starts an election soon and does not wait for the election timeout."""
     if r.role == ROLE_FOLLOWER and r.leader != 0 and r.members.members[index].node == r.leader:
         r.leader_every = 0
-        r.heard_leader = min(r.heard_leader, r.now - r.options.election_min)
+        r.heard_leader = min(r.heard_leader, r.now - r.options.election_min - slack(r, index))
         r.election_deadline = r.now + draw(r, r.options.heartbeat // 5, r.options.heartbeat)
 
 
@@ -384,7 +417,7 @@ cdef void election_deaf(Replica *r, int64_t time) noexcept nogil:
 cdef uint32_t election_heard(const Replica *r) noexcept nogil:
     cdef uint32_t i, mask = bit(r.self)
     for i in range(r.members.count):
-        if i != r.self and r.heard[i] != 0 and r.now - r.heard[i] < r.options.election_max:
+        if i != r.self and r.heard[i] != 0 and heard_within(r, i, r.heard[i], r.options.election_max):
             mask |= bit(i)
     return mask
 

@@ -30,7 +30,7 @@ from libc.string cimport memcpy, memset
 
 from paxos.protocol._codec cimport out_effect
 from paxos.protocol._membership cimport membership_led, votes
-from paxos.protocol._replica cimport ROLE_LEADER, Replica, frame_begin, frame_end, promise_here
+from paxos.protocol._replica cimport ROLE_LEADER, Replica, frame_begin, frame_end, promise_here, slack, slack_of_voters
 from paxos.protocol._types cimport (
     Ballot, EFFECT_LEADERSHIP, Effect, FRAME_TRANSFER, Frame, HeartbeatReply, Leadership, NOWHERE, Transfer,
     VALUE_LEADER, Value, ballot_compare, bit, is_quorum_of_all, value_new,
@@ -196,7 +196,7 @@ cdef void leadership_freed(Replica *r, const Ballot *released) noexcept nogil:
 cdef bint leadership_fit(const Replica *r, uint32_t index) noexcept nogil:
     """Whether a member can take over at once."""
     return (index != r.self and r.members.voters & bit(index) and r.priority[index] != 0 and not r.down & bit(index)
-            and r.heard[index] != 0 and r.now - r.heard[index] < r.options.election_min
+            and r.heard[index] != 0 and r.now - r.heard[index] < r.options.election_min + slack(r, index)
             and r.members.since[index] <= r.chosen
             and r.known[index] + LEVEL >= r.chosen and r.known[index] >= r.first_instance)
 
@@ -216,7 +216,7 @@ cdef uint32_t leadership_best(const Replica *r) noexcept nogil:
 cdef void leadership_hand(Replica *r, uint32_t index) noexcept nogil:
     r.hand_to = index + 1
     r.handed = False
-    r.hand_until = r.now + r.options.election_min
+    r.hand_until = r.now + r.options.election_min + 2 * slack_of_voters(r)      # the open instances come first
     r.released = True
 
 

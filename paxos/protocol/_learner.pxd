@@ -1,7 +1,7 @@
 # cython: language_level=3
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from paxos.protocol._replica cimport Replica
-from paxos.protocol._types cimport Accept, Ballot, Frame, LogTruncated, Learn, Membership, Value
+from paxos.protocol._types cimport Ballot, Frame, LogTruncated, Learn, Membership, Value
 
 # Handles a notice of the leader: instances own_from to chosen - 1 were chosen under this ballot.
 cdef void learner_notice(Replica *r, const Ballot *ballot, uint64_t own_from, uint64_t chosen) noexcept nogil
@@ -10,10 +10,6 @@ cdef void learner_advance(Replica *r) noexcept nogil
 # Logs the watermark.
 cdef void learner_watermark(Replica *r) noexcept nogil
 cdef void learner_heard(Replica *r, uint32_t index, const Frame *frame) noexcept nogil
-# The next two functions are called while a large frame is arriving in pieces. Until the frame is complete, this node
-# need not ask for the values in it.
-cdef void learner_accept_arriving(Replica *r, uint32_t index, const Accept *a, uint32_t size) noexcept nogil
-cdef void learner_learned_arriving(Replica *r, uint32_t index, uint32_t size) noexcept nogil
 cdef void learner_serve(Replica *r, uint32_t index, const Learn *body) noexcept nogil
 # Answers earlier Learn requests for instances that this node did not know at that time.
 cdef void learner_serve_expected(Replica *r) noexcept nogil

@@ -23,17 +23,19 @@ from libc.string cimport memcpy
 
 from paxos.protocol._codec cimport chain_next, out_effect, value_copy, value_head
 from paxos.protocol._leadership cimport leadership_chosen, leadership_logged
+from paxos.protocol._links cimport LANE_BULK, LANE_DATA
 from paxos.protocol._membership cimport (
     membership_advance, membership_chosen, membership_install, membership_index, membership_read, membership_size,
     membership_write, votes,
 )
 from paxos.protocol._replica cimport (
-    CHUNK_FREE, Pending, ROLE_LEADER, Replica, Slot, draw, frame_begin, frame_end, others, patience, pending_at,
+    CHUNK_FREE, Pending, ROLE_LEADER, Replica, Slot, draw, frame_begin, frame_end, others, pending_at,
     record_add, slot_free, slot_of, slot_take,
+    answer_time, arriving, slack, slack_of_voters,
 )
 from paxos.protocol._batch_timestamps cimport proposed_count
 from paxos.protocol._types cimport (
-    Accept, Ballot, ChunkHead, EFFECT_BEHIND, EFFECT_CHOSEN, EFFECT_DIVERGED, EFFECT_INSTALLED, EFFECT_READ, Effect,
+    Ballot, ChunkHead, EFFECT_BEHIND, EFFECT_CHOSEN, EFFECT_DIVERGED, EFFECT_INSTALLED, EFFECT_READ, Effect,
     FRAME_LOG_TRUNCATED, FRAME_LEARN, Frame, LogTruncated, Learn, Learned, Membership, NOWHERE, RECORD_BASE,
     RECORD_LEARN, RECORD_WATERMARK, RING, RecordBase, RecordLearn, RecordWatermark, VALUE_BATCH, VALUE_CHANGE,
     VALUE_LEADER, Value, ValueHead, ballot_compare, bit, incarnation_tag_of, value_ref, value_unref,
@@ -141,31 +143,6 @@ cdef void learner_heard(Replica *r, uint32_t index, const Frame *frame) noexcept
         e = out_effect(&r.out, EFFECT_DIVERGED)
         e.instance = r.chosen
         e.code = frame.sender
-
-
-cdef void learner_accept_arriving(Replica *r, uint32_t index, const Accept *a, uint32_t size) noexcept nogil:
-    """Delays the next Learn, because the large Accept that is arriving may contain the missing value.
-
-    There is no delay in two cases:
-
-    - The Accept is for a later instance, and the Accept for the next instance has not arrived. Accepts arrive in order,
-      so the missing Accept was lost.
-    - The leader's notices do not cover the next instance. Then this node must fetch the value anyway.
-    """
-    cdef Slot *s = slot_of(r, r.chosen)
-    if r.leader != r.members.members[index].node:
-        return
-    if a.own_from > r.chosen or (
-            a.instance > r.chosen and (s == NULL or ballot_compare(&s.ballot, &r.leader_ballot) != 0)):
-        r.accept_until = 0
-    else:
-        r.accept_from = r.leader
-        r.accept_until = r.now + r.options.resend + patience(size)
-
-
-cdef void learner_learned_arriving(Replica *r, uint32_t index, uint32_t size) noexcept nogil:
-    if r.learning and r.learn_peer == index:
-        r.learn_deadline = r.now + r.options.resend + patience(size)
 
 
 cdef void learner_serve(Replica *r, uint32_t index, const Learn *body) noexcept nogil:
@@ -305,21 +282,29 @@ cdef void learner_wonder(Replica *r) noexcept nogil:
         _send_learn(r, _after(r, r.learn_peer), 0xFFFFFFFFFFFFFFFF)
 
 
+cdef bint _awaits_accept(Replica *r) noexcept nogil:
+    """Whether the news of a chosen value may have overtaken the Accept with this value. After the Accept, this node also
+    waits for the next notice."""
+    cdef uint32_t leader = membership_index(&r.members, r.leader)
+    if r.chosen >= r.gap_end:
+        r.gap_end, r.gap_at = r.heard_chosen, r.now
+    if r.leader != 0 and votes(r) and arriving(r, leader, LANE_DATA, r.gap_at):
+        r.accept_from = r.leader
+        r.accept_until = r.now + r.options.resend + 2 * r.leader_every + slack(r, leader)
+    return r.now < r.accept_until and r.leader == r.accept_from
+
+
 cdef void learner_ask(Replica *r) noexcept nogil:
     if r.shunned and r.now >= r.shunned_until:
         r.shunned = 0
     if r.chosen >= r.learn_end:
         r.learning = False          # the leader's notices have made the answer to the last Learn unnecessary
-    if r.learning or r.heard_chosen <= r.chosen:
-        return
-    if r.now < r.accept_until and r.leader == r.accept_from:
-        # The missing value is arriving, or this node has already accepted it and waits for the notice that it is
-        # chosen.
+    if r.learning or r.heard_chosen <= r.chosen or _awaits_accept(r):
         return
     r.learning = True
     r.learn_end = r.heard_chosen
-    r.learn_deadline = r.now + r.options.resend + draw(r, 0, r.options.resend // 4)
     _send_learn(r, _source(r), r.heard_chosen)
+    r.learn_deadline = r.answer_at = r.now + answer_time(r, r.learn_peer) + draw(r, 0, r.options.resend // 4)
 
 
 cdef uint32_t _after(const Replica *r, uint32_t index) noexcept nogil:
@@ -337,10 +322,13 @@ cdef uint32_t _after(const Replica *r, uint32_t index) noexcept nogil:
 cdef void learner_tick(Replica *r) noexcept nogil:
     if not r.learning or r.now < r.learn_deadline:
         return
+    if arriving(r, r.learn_peer, LANE_BULK, r.answer_at):
+        r.learn_deadline = r.now + r.options.resend
+        return
     # The member has not answered, so this node asks the next one.
     r.learning = False
     r.shunned |= bit(r.learn_peer)
-    r.shunned_until = r.now + r.options.election_max * 4
+    r.shunned_until = r.now + (r.options.election_max + slack_of_voters(r)) * 4
     if r.heard_chosen > r.chosen:
         r.heard_from = _after(r, r.learn_peer)
         learner_ask(r)

@@ -15,7 +15,7 @@ from libc.stdlib cimport free
 
 from paxos.protocol._leadership cimport leadership_best, leadership_hand
 from paxos.protocol._membership cimport membership_follows, membership_index, membership_remove, membership_settled
-from paxos.protocol._replica cimport ROLE_LEADER, Replica
+from paxos.protocol._replica cimport ROLE_LEADER, Replica, slack
 from paxos.protocol._sleep cimport sleep_end
 from paxos.protocol._types cimport MEMBER_LEARNER, MEMBER_VOTER, Member, Membership, NOWHERE, xalloc
 
@@ -47,7 +47,7 @@ cdef void changes_join(Replica *r, uint32_t index, uint64_t inc_hi, uint64_t inc
         r.joiner = index + 1
         r.joiner_hi = inc_hi
         r.joiner_lo = inc_lo
-        r.joiner_until = r.now + r.options.election_max * 4
+        r.joiner_until = r.now + (r.options.election_max + slack(r, index)) * 4
 
 
 cdef bint _joins(Replica *r, Membership *next) noexcept nogil:
@@ -56,7 +56,7 @@ cdef bint _joins(Replica *r, Membership *next) noexcept nogil:
     cdef uint32_t index = r.joiner - 1
     cdef Member *m = &r.members.members[index]
     if (r.now >= r.joiner_until or index == r.self or (m.inc_hi == r.joiner_hi and m.inc_lo == r.joiner_lo)
-            or r.now - r.heard[index] < r.options.election_max):
+            or r.now - r.heard[index] < r.options.election_max + slack(r, index)):
         r.joiner = 0
         return False
     if not _free(r):

@@ -15,9 +15,9 @@ cdef void proposer_pump(Replica *r) noexcept nogil
 # Returns whether this node is the leader, and so many disks of voters are full that a new value might not be chosen.
 cdef bint proposer_crowded(const Replica *r) noexcept nogil
 cdef void proposer_tick(Replica *r) noexcept nogil
-# Sends unanswered Accepts again to the members in `to`. If `age` is not 0, only Accepts that were last sent at least
-# `age` ns ago are sent again.
-cdef void proposer_resend(Replica *r, uint32_t to, int64_t age) noexcept nogil
+# Sends unanswered Accepts again to the members in `to`. Unless they are known to be `lost`, only those are sent whose
+# answer is overdue.
+cdef void proposer_resend(Replica *r, uint32_t to, bint lost) noexcept nogil
 cdef void proposer_heartbeat(Replica *r, uint32_t to, bint wants_reply) noexcept nogil
 cdef void proposer_forwarded(Replica *r, uint32_t index, const Frame *frame) noexcept nogil
 cdef void proposer_forward_refused(Replica *r, const Frame *frame) noexcept nogil

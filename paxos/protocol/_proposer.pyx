@@ -21,23 +21,25 @@ A QUEUED chunk was certainly not executed. A FORWARDED or PROPOSED chunk may be 
 or is in its log (rule 18). A FORWARD names the ballot of the leader that it is meant for. This leader takes each chunk
 at most once (rule 6). It also remembers the chunks that it has refused, so it ignores late copies of them.
 """
-from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from libc.stdint cimport INT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free
 from libc.string cimport memcpy, memset
 
 from paxos.protocol._membership_changes cimport changes_due, changes_forget, changes_tick
 from paxos.protocol._codec cimport out_effect, value_head
 from paxos.protocol._leadership cimport leadership_begin, leadership_tell, leadership_tick, leadership_value
+from paxos.protocol._links cimport LinkState, link_sending
 from paxos.protocol._membership cimport (
     membership_covers, membership_index, membership_settled, membership_value, remote_leader,
 )
 from paxos.protocol._replica cimport (
     CHUNK_FORWARDED, CHUNK_FREE, CHUNK_PROPOSED, CHUNK_QUEUED, Chunk, Origin, Pending, ROLE_LEADER, Replica, Slot,
     accept_here, frame_begin, frame_end, others, patience, pending_at, pending_take, set_leader, slot_of, slot_take,
+    answer_time, link_to, slack_of_voters,
 )
 from paxos.protocol._batch_timestamps cimport STAMP_SIZE, stamp_write
 from paxos.protocol._types cimport (
-    Accept, Accepted, Ballot, CHUNK_WINDOW, ChunkHead, EFFECT_SETTLED, Effect, FRAME_ACCEPT, FRAME_FORWARD,
+    ALPHA, Accept, Accepted, Ballot, CHUNK_WINDOW, ChunkHead, EFFECT_SETTLED, Effect, FRAME_ACCEPT, FRAME_FORWARD,
     FRAME_FORWARD_REFUSED, FRAME_HEARTBEAT, Forward, ForwardRefused, Frame, Heartbeat, Membership, NOWHERE,
     SETTLE_FULL, SETTLE_NOT_AVAILABLE, SETTLE_OVERLOADED, SETTLE_UNKNOWN, VALUE_BATCH, VALUE_NOOP, Value,
     ballot_compare, bit, incarnation_tag_of, is_quorum, is_quorum_of_all, value_new, value_ref, value_unref, voters_at,
@@ -48,6 +50,8 @@ cdef enum:
     FORWARD_BYTES = 1048576         # one FORWARD contains at most this many bytes, or a single larger chunk
     EXPIRE_EVERY = 10000000         # least ns between two checks of the deadlines of chunks
     SECOND = 1000000000
+    DOUBLINGS = 3                   # the pause between two copies of a frame doubles this many times
+    FORWARD_WAIT = 30               # s after which a chunk is forwarded again, although the leader has more to send
     SLOWER = 4                      # the other groups have this many times fewer heartbeats than the first
     NOTICE_DELAY = 1000000          # ns after which a HEARTBEAT sends a new watermark if no Accept has sent it. See also
                                     # Replica.notice_wait
@@ -100,10 +104,55 @@ cdef bint proposer_crowded(const Replica *r) noexcept nogil:
     return r.role == ROLE_LEADER and r.full != 0 and not is_quorum_of_all(&r.members, r.chosen, ~r.full)
 
 
+# ---- flow control ----
+
+cdef int64_t _room(const Replica *r, uint32_t index) noexcept nogil:
+    """Returns how many more bytes should be queued for a member. One window of them keeps the link busy."""
+    cdef const LinkState *link = link_to(r, index)
+    return link.window - link.waiting[0] if link.window else INT64_MAX
+
+
+cdef int64_t _portion(const Replica *r, uint32_t index) noexcept nogil:
+    """Returns the best size of a frame for a member. A node acts only on whole frames, so a thin link needs several at once."""
+    cdef const LinkState *link = link_to(r, index)
+    return 2 * link.window // min(r.options.window, 8) if link.thin else INT64_MAX
+
+
+cdef int64_t _of_quorum(const Replica *r, int64_t (*limit)(const Replica *, uint32_t) noexcept nogil) noexcept nogil:
+    """Returns the highest limit that a quorum reaches. So the slowest nodes never set the pace."""
+    cdef int64_t limits[32]
+    cdef int64_t best = 0
+    cdef uint32_t i, k, mask
+    for i in range(r.members.count):
+        limits[i] = INT64_MAX if i == r.self else 0 if r.down & bit(i) and link_to(r, i).window else limit(r, i)
+    for i in range(r.members.count):
+        if limits[i] <= best:
+            continue
+        mask = 0
+        for k in range(r.members.count):
+            if limits[k] >= limits[i]:
+                mask |= bit(k)
+        if is_quorum(&r.members, r.next_instance, mask):
+            best = limits[i]
+    return best
+
+
+cdef uint32_t _left_behind(const Replica *r) noexcept nogil:
+    """Returns the members that are too far behind to vote, and whose links are full. They fetch the values later."""
+    cdef uint32_t i, mask = 0
+    cdef const LinkState *link
+    for i in range(r.members.count):
+        link = link_to(r, i)
+        if r.known[i] + ALPHA + r.options.window < r.chosen and link.waiting[0] + link.waiting[1] != 0 and link.thin:
+            mask |= bit(i)
+    return mask
+
+
 # ---- proposing ----
 
 cdef void _send_accept(Replica *r, Slot *s, uint32_t to) noexcept nogil:
     cdef Accept *body
+    to &= ~_left_behind(r)
     if to == 0:
         return
     # An Accept depends only on the promise of this node's ballot. So it may be sent before this node's own acceptance
@@ -163,8 +212,8 @@ cdef Chunk *_first_waiting(Replica *r) noexcept nogil:
     return r.queue_head
 
 
-cdef void _propose_batch(Replica *r) noexcept nogil:
-    """Packs as many waiting chunks into one value as a batch may hold, and proposes this value."""
+cdef void _propose_batch(Replica *r, uint64_t most) noexcept nogil:
+    """Packs waiting chunks of up to `most` bytes into one value, and proposes this value."""
     cdef Chunk *c = _first_waiting(r)
     cdef Chunk *picked = NULL
     cdef Chunk **next = &picked
@@ -172,7 +221,7 @@ cdef void _propose_batch(Replica *r) noexcept nogil:
     cdef Pending *p
     cdef Value *value
     cdef uint64_t size = 0, count = 0, at = 0
-    while c != NULL and (picked == NULL or (size + c.bytes.size <= r.options.batch_bytes
+    while c != NULL and (picked == NULL or (size + c.bytes.size <= most
                                             and count + c.bytes.count <= r.options.batch_values)):
         size += c.bytes.size
         count += c.bytes.count
@@ -202,6 +251,17 @@ cdef void _propose_batch(Replica *r) noexcept nogil:
             p.ballot = r.ballot
         _drop(c)
     _propose(r, value)
+
+
+cdef void _propose_batches(Replica *r, uint64_t end) noexcept nogil:
+    """Proposes what the links have room for. The rest stays in the queue, where it is certainly not executed."""
+    cdef int64_t room = _of_quorum(r, _room)
+    cdef uint64_t most = min(<int64_t>r.options.batch_bytes, _of_quorum(r, _portion))
+    cdef uint64_t queued = r.queue_bytes
+    # One instance is always allowed, so other groups cannot keep this one from the links.
+    while (r.queue_head != NULL and r.next_instance < end
+           and (<int64_t>(queued - r.queue_bytes) < room or r.next_instance == r.chosen)):
+        _propose_batch(r, most)
 
 
 cdef void proposer_elected(Replica *r) noexcept nogil:
@@ -268,8 +328,8 @@ cdef void _propose_waiting(Replica *r) noexcept nogil:
     if r.lease_wanted and r.leader_settled and r.next_instance < end:
         _propose(r, leadership_value(r, False, r.lease_wanted - 1))
         r.lease_wanted = 0
-    while r.queue_head != NULL and not r.throttled and r.next_instance < end:
-        _propose_batch(r)
+    if r.queue_head != NULL and not r.throttled and r.next_instance < end:
+        _propose_batches(r, end)
     # The newest change of the voters is complete only after a later instance is chosen. If there are no new values, the
     # leader proposes no-ops up to that instance (rule 7).
     while r.next_instance < membership_settled(r) and r.next_instance < end:
@@ -306,7 +366,25 @@ cdef void proposer_durable(Replica *r) noexcept nogil:
             _count(r, s, r.self)
 
 
-cdef void proposer_resend(Replica *r, uint32_t to, int64_t age) noexcept nogil:
+cdef uint32_t _overdue(Replica *r, Slot *s, uint32_t missing) noexcept nogil:
+    """Returns the members in `missing` that have had the Accept for a while. A member may ignore a frame, for example while
+    its disk is full. The pause doubles with each copy."""
+    cdef uint32_t i, under_way = 0, overdue = 0
+    cdef uint32_t doublings = min(s.rounds - 1, <uint32_t>DOUBLINGS)
+    for i in range(r.members.count):
+        if missing & bit(i) and link_sending(link_to(r, i), s.sent):
+            under_way |= bit(i)
+    if s.under_way & ~under_way:
+        s.arrived = r.now
+    s.under_way = under_way
+    for i in range(r.members.count):
+        if r.now - max(s.sent, s.arrived) >= (answer_time(r, i) + patience(s.value.size)) << doublings:
+            overdue |= bit(i)
+    # A member without a connection gets its copy with the next one.
+    return missing & overdue & ~under_way & ~(r.down if under_way else 0)
+
+
+cdef void proposer_resend(Replica *r, uint32_t to, bint lost) noexcept nogil:
     cdef uint64_t i
     cdef uint32_t missing
     cdef Slot *s
@@ -315,7 +393,9 @@ cdef void proposer_resend(Replica *r, uint32_t to, int64_t age) noexcept nogil:
         if s == NULL or not s.own or s.chosen:
             continue
         missing = to & _acceptors(r, i) & ~s.acks
-        if missing != 0 and (age == 0 or r.now - s.sent >= age + patience(s.value.size)):
+        if not lost:
+            missing = _overdue(r, s, missing)
+        if missing != 0:
             _send_accept(r, s, missing)
             s.rounds += 1
 
@@ -443,9 +523,11 @@ cdef inline Pending *_to_forward(Replica *r, uint64_t seq, int state) noexcept n
     return p if (ballot_compare(&p.ballot, &r.leader_ballot) == 0) == (state == CHUNK_FORWARDED) else NULL
 
 
-cdef uint64_t _forward(Replica *r, uint64_t first, int state) noexcept nogil:
-    """Forwards the chunks from number `first` on that are in state `state`. Returns the number of bytes sent."""
-    cdef uint64_t i = first, seq, size, sent = 0
+cdef uint64_t _forward(Replica *r, uint64_t first, uint64_t end, int state, int64_t room) noexcept nogil:
+    """Forwards the chunks `first` to `end` - 1 that are in state `state`, until `room` bytes are used up. Returns the number
+    of the next chunk."""
+    cdef uint64_t i = first, seq, size
+    cdef uint64_t most = min(<int64_t>FORWARD_BYTES, _portion(r, remote_leader(r)))
     cdef uint32_t count, to = bit(remote_leader(r))
     cdef Pending *p
     cdef Forward *body
@@ -454,17 +536,17 @@ cdef uint64_t _forward(Replica *r, uint64_t first, int state) noexcept nogil:
         first = i
         size = 0
         count = 0
-        while i < r.pending_end:
+        while i < end and room > 0:
             p = _to_forward(r, i, state)
             if p != NULL:
-                if count != 0 and size + p.bytes.size > FORWARD_BYTES:
+                if count != 0 and size + p.bytes.size > most:
                     break
                 size += p.bytes.size
                 count += 1
             i += 1
         if count == 0:
-            return sent
-        sent += size
+            return i
+        room -= <int64_t>size
         body = <Forward *>frame_begin(r, FRAME_FORWARD, to, 0, sizeof(Forward) + size)
         body.ballot = r.leader_ballot
         body.restart_count = r.restart_count
@@ -480,9 +562,52 @@ cdef uint64_t _forward(Replica *r, uint64_t first, int state) noexcept nogil:
         frame_end(r, NULL)
 
 
+cdef uint64_t _oldest_forwarded(Replica *r) noexcept nogil:
+    cdef uint64_t seq = r.pending_first
+    while seq < r.pending_end and _to_forward(r, seq, CHUNK_FORWARDED) == NULL:
+        seq += 1
+    return seq
+
+
+cdef void _plan_forward(Replica *r) noexcept nogil:
+    """Sets the timer for the oldest forwarded chunk. The pause doubles with each copy of this chunk."""
+    cdef uint64_t oldest = _oldest_forwarded(r)
+    cdef int64_t pause = r.options.resend * 3 + answer_time(r, remote_leader(r)) + slack_of_voters(r)
+    r.forward_due = 0
+    if oldest == r.pending_end:
+        return
+    if oldest != r.forward_first:
+        r.forward_first, r.forward_since, r.forward_copies = oldest, r.now, 0
+    r.forward_at, r.forward_end = r.now, r.pending_scan
+    r.forward_due = r.now + ((pause + patience(pending_at(r, oldest).bytes.size)) << r.forward_copies)
+
+
+cdef bint _forward_lost(Replica *r) noexcept nogil:
+    """Whether the leader may have ignored the oldest forwarded chunk. It answers only by choosing the chunk."""
+    cdef const LinkState *link = link_to(r, remote_leader(r))
+    cdef uint64_t oldest = _oldest_forwarded(r)
+    cdef const Pending *next = &r.pending[(oldest + 1) & (r.pending_room - 1)]
+    if next.seq == oldest + 1 and next.chosen != 0:
+        return True                 # a leader proposes chunks in the order of their arrival
+    if oldest != r.forward_first or link_sending(link, r.forward_since):
+        return False
+    # The chunk may be among the data that the leader is sending.
+    return link.backlog_at < r.forward_at or r.now - r.forward_since >= FORWARD_WAIT * <int64_t>SECOND << r.forward_copies
+
+
+cdef void _check_forwarded(Replica *r) noexcept nogil:
+    if _forward_lost(r):
+        _forward(r, r.pending_first, r.forward_end, CHUNK_FORWARDED, INT64_MAX)
+        r.forward_since = r.now
+        r.forward_copies = min(r.forward_copies + 1, <uint32_t>DOUBLINGS)
+    _plan_forward(r)
+
+
 cdef void proposer_forward_again(Replica *r) noexcept nogil:
     if remote_leader(r) != NOWHERE:
-        r.forward_due = r.now + r.options.resend * 4 + patience(_forward(r, r.pending_first, CHUNK_FORWARDED))
+        _forward(r, r.pending_first, r.pending_end, CHUNK_FORWARDED, INT64_MAX)
+        r.forward_first = 0
+        _plan_forward(r)
 
 
 cdef void _notice(Replica *r) noexcept nogil:
@@ -502,7 +627,7 @@ cdef void _notice(Replica *r) noexcept nogil:
 
 
 cdef void proposer_pump(Replica *r) noexcept nogil:
-    cdef uint64_t sent
+    cdef int64_t room
     while r.pending_first < r.pending_end and pending_at(r, r.pending_first) == NULL:
         r.pending_first += 1
     if r.pending_scan < r.pending_first:
@@ -513,13 +638,14 @@ cdef void proposer_pump(Replica *r) noexcept nogil:
             leadership_tell(r)
         _notice(r)
     elif remote_leader(r) != NOWHERE and r.pending_scan < r.pending_end:
-        # Chunks are forwarded only while this node is connected to the leader. Until then they are certainly not
-        # executed.
-        sent = _forward(r, r.pending_scan, CHUNK_QUEUED)
-        r.pending_scan = r.pending_end
+        # Chunks are forwarded only while this node is connected to the leader, and the link has room. Until then they
+        # are certainly not executed.
+        room = _room(r, remote_leader(r))
+        if r.pending_scan == r.pending_first:
+            room = max(room, 1)     # other groups must not keep this one from the link
+        r.pending_scan = _forward(r, r.pending_scan, r.pending_end, CHUNK_QUEUED, room)
         if r.forward_due == 0:
-            r.forward_due = r.now + r.options.resend * 4
-        r.forward_due += patience(sent)
+            _plan_forward(r)
 
 
 cdef void _expire(Replica *r) noexcept nogil:
@@ -560,7 +686,7 @@ cdef void proposer_settle_old(Replica *r, bint wait) noexcept nogil:
             continue
         old = membership_index(&r.members, p.ballot.node)
         if wait and p.state == CHUNK_FORWARDED and old != NOWHERE and not r.down & bit(old):
-            r.settle_due = r.now + r.options.election_min
+            r.settle_due = r.now + r.options.election_min + slack_of_voters(r)
         else:
             _settle(r, p, SETTLE_UNKNOWN)
 
@@ -572,10 +698,10 @@ cdef void proposer_tick(Replica *r) noexcept nogil:
         proposer_settle_old(r, False)
     if r.forward_due != 0 and r.now >= r.forward_due:
         r.forward_due = 0
-        if r.pending_first < r.pending_end:
-            proposer_forward_again(r)
+        if remote_leader(r) != NOWHERE:
+            _check_forwarded(r)
     if r.role == ROLE_LEADER and r.now >= r.heartbeat_due:
-        proposer_resend(r, others(r), r.options.resend)
+        proposer_resend(r, others(r), False)
         if _spared(r):
             r.heartbeat_due = r.accept_at + _every(r)
         else:

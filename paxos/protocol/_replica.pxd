@@ -6,7 +6,8 @@ _core calls the roles (_acceptor, _proposer, _learner and _election), and the ro
 bit i stands for the member at place i.
 """
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
-from paxos.protocol._types cimport Ballot, Learn, Membership, Outbox, Prepare, RING, ReadIndex, Stamp, Value
+from paxos.protocol._links cimport LinkState, link_slack
+from paxos.protocol._types cimport Ballot, Learn, Membership, NOWHERE, Outbox, Prepare, RING, ReadIndex, Stamp, Value
 
 cdef enum Role:
     ROLE_FOLLOWER = 0
@@ -29,7 +30,7 @@ cdef struct Options:                # all times are in ns
     int64_t heartbeat               # time between two heartbeats
     int64_t election_min            # shortest election timeout
     int64_t election_max            # longest election timeout
-    int64_t resend                  # time after which an unanswered message is sent again
+    int64_t resend                  # least time after which an unanswered message is sent again
     uint64_t queue_bytes            # size limit for the queue of a leader
     uint32_t max_frame
     uint32_t priority               # the leader hands over to nodes with a higher priority; 0: this node never leads
@@ -47,6 +48,8 @@ cdef struct Slot:                   # what this node knows about one instance ab
     uint32_t acks                   # if `own`: bits of the members that have durably accepted `value`
     uint32_t rounds                 # if `own`: number of times that the Accept was sent
     int64_t sent                    # if `own`: time when the Accept was last sent
+    uint32_t under_way              # if `own`: bits of the members to which the Accept was on its way at the last look
+    int64_t arrived                 # if `own`: time when it was last seen to have reached one of them
     Ballot report_ballot            # ballot of `report_value`
     Value *report_value             # the value with the highest ballot among all values that promises have reported
     uint32_t reported               # bits of the members that have reported a value in the current attempt
@@ -85,6 +88,8 @@ cdef struct Counters:
 cdef struct Replica:
     Options options
     uint64_t alpha                  # a membership change chosen at instance c is in force from c + alpha on
+    const LinkState *links          # the links of the node; see link_to
+    const uint32_t *link_indexes    # per member: its index in `links`; NULL: its place
     uint32_t self                   # place of this node; NOWHERE: it has no place
     uint32_t restart_count
     uint64_t signature
@@ -115,8 +120,12 @@ cdef struct Replica:
     uint64_t learn_end              # first instance after those that the last Learn asks for
     int64_t learn_deadline          # if the Learn is not answered by this time, this node asks another member
     uint32_t learn_peer             # place of the member that got this node's last Learn
-    int64_t accept_until            # until this time, this node waits for a large Accept that may bring the next value
-    uint32_t accept_from            # id of the node that sends the large Accept
+    int64_t accept_until            # until this time, this node waits for the Accept with the next value, and its notice
+    uint32_t accept_from            # id of the node that sends this Accept
+    uint64_t gap_end                # `heard_chosen` when this node found that it misses instances ...
+    int64_t gap_at                  # ... and the time of that
+    int64_t answer_at               # time by which the member should have queued its answer to the last Learn
+    uint64_t leader_chosen          # watermark in the last heartbeat of the present leader
     uint32_t shunned                # bits of the members that did not answer a recent Learn
     int64_t shunned_until           # time when this node may ask the members in `shunned` again
     uint32_t expecting              # bits of the members whose Learn this node cannot answer yet
@@ -139,7 +148,9 @@ cdef struct Replica:
     int64_t forced_at               # time when this node last started an election although a quorum refused
     uint32_t attempt                # number of the newest request for promises (Prepare)
     uint64_t prepare_from           # first instance in the newest request for promises
-    int64_t prepare_sent            # time when Prepare was last sent
+    int64_t prepare_due             # time when Prepare is sent again
+    int64_t reports_at              # time by which the members should have queued their reports; 0: it has not come
+    int64_t promised_at             # time when this node last answered a Prepare
     int64_t report_until            # until this time, this node waits for a large PROMISE_VALUE
     uint64_t highest_round          # highest round of all ballots that this node has seen
     # proposer
@@ -178,6 +189,11 @@ cdef struct Replica:
     uint64_t pending_scan           # the chunks from this sequence number on must still be forwarded or queued
     int64_t expire_due              # time of the next check for expired chunks; 0: no chunk waits
     int64_t forward_due             # time when unanswered chunks are forwarded again; 0: not planned
+    int64_t forward_at              # time when that was planned ...
+    uint64_t forward_first          # ... the oldest forwarded chunk at that time ...
+    uint64_t forward_end            # ... and the first one that was not forwarded yet
+    int64_t forward_since           # time since which `forward_first` is the oldest chunk, or of its last copy
+    uint32_t forward_copies         # number of these copies
     bint settle_old                 # true if proposer_settle_old has not yet run for the present leader
     int64_t settle_due              # time when this node stops waiting for refusals from an old leader; 0: not waiting
     # reads
@@ -240,9 +256,16 @@ cdef inline bint in_ring(const Replica *r, uint64_t instance) noexcept nogil:
     return instance >= r.chosen and instance - r.chosen < RING
 
 cdef inline int64_t patience(uint64_t size) noexcept nogil:
-    """Returns the extra time in ns that a message of `size` bytes may need on network and disk. The assumed speed is 20
+    """Returns the extra time in ns that a message of `size` bytes may need on a disk. The assumed speed is 20
     MB/s. For messages below 64 KiB, the result is 0."""
     return <int64_t>(size >> 16) * 3276800
+
+cdef inline const LinkState *link_to(const Replica *r, uint32_t index) noexcept nogil:
+    return &r.links[index if r.link_indexes == NULL or index == NOWHERE else r.link_indexes[index]]
+
+cdef inline int64_t slack(const Replica *r, uint32_t index) noexcept nogil:
+    """Returns the ns that the distance of a member adds to a timeout."""
+    return link_slack(link_to(r, index))
 
 cdef enum:
     ROOM = 16                       # first number of slots and of pending chunks of the first group
@@ -257,6 +280,17 @@ cdef Pending *pending_take(Replica *r, uint64_t seq) noexcept nogil
 cdef int64_t draw(Replica *r, int64_t low, int64_t high) noexcept nogil
 # Returns the bits of all members except this node.
 cdef uint32_t others(const Replica *r) noexcept nogil
+# Returns the ns that a member may need for an answer, with its log writes and the queues in both directions.
+cdef int64_t answer_time(const Replica *r, uint32_t index) noexcept nogil
+# Returns the largest slack of the voters that this node can reach. Any of them may be needed for a quorum.
+cdef int64_t slack_of_voters(const Replica *r) noexcept nogil
+# Whether a member that was last heard at the time `heard` must count as alive. Distance lengthens `timeout`. So does data
+# that holds up the frames of the member, for a limited time.
+cdef bint heard_within(const Replica *r, uint32_t index, int64_t heard, int64_t timeout) noexcept nogil
+# Whether data has moved on the link to a member within the longest election timeout.
+cdef bint moving(const Replica *r, uint32_t index) noexcept nogil
+# Whether frames that a member had put into a lane by the time `queued_by` may still be on their way to this node.
+cdef bint arriving(const Replica *r, uint32_t index, int lane, int64_t queued_by) noexcept nogil
 # frame_begin adds a frame to the effects and returns its body, which is all zeros. `after` is the number of the log
 # record that the frame depends on (rule 2), or 0. The caller fills in the body and calls frame_end. frame_end adds the
 # value, if there is one, and writes length and crc.

@@ -7,6 +7,7 @@ from libc.stdlib cimport free
 from libc.string cimport memset
 
 from paxos.protocol._codec cimport crc32c, crc_with_value, out_effect, out_head, value_head
+from paxos.protocol._links cimport DELAY_MAX, link_crowded
 from paxos.protocol._types cimport (
     Ballot, CHUNK_WINDOW, EFFECT_LOG, EFFECT_LEADER, EFFECT_SEND, Effect, FRAME_LEARN, FRAME_LEARNED,
     FRAME_LOG_TRUNCATED, FRAME_MAGIC, FRAME_REJECT, Frame, RECORD_ACCEPT, RECORD_PROMISE, RING, RecordAccept,
@@ -70,6 +71,34 @@ cdef int64_t draw(Replica *r, int64_t low, int64_t high) noexcept nogil:
 
 cdef uint32_t others(const Replica *r) noexcept nogil:
     return r.members.present & ~bit(r.self)
+
+
+cdef int64_t answer_time(const Replica *r, uint32_t index) noexcept nogil:
+    return r.options.resend + 2 * (slack(r, index) + link_to(r, index).log_write)
+
+
+cdef int64_t slack_of_voters(const Replica *r) noexcept nogil:
+    cdef uint32_t i, voters = (r.members.voters | r.members.before) & others(r) & ~r.down
+    cdef int64_t most = 0
+    for i in range(r.members.count):
+        if voters & bit(i):
+            most = max(most, slack(r, i))
+    return most
+
+
+cdef bint heard_within(const Replica *r, uint32_t index, int64_t heard, int64_t timeout) noexcept nogil:
+    cdef int64_t overdue = r.now - heard - timeout - slack(r, index)
+    return overdue < 0 or (overdue < DELAY_MAX and not r.down & bit(index)
+                           and link_crowded(link_to(r, index), r.now, r.options.election_min))
+
+
+cdef bint moving(const Replica *r, uint32_t index) noexcept nogil:
+    return not r.down & bit(index) and r.now - link_to(r, index).data_at < r.options.election_max + 2 * slack(r, index)
+
+
+cdef bint arriving(const Replica *r, uint32_t index, int lane, int64_t queued_by) noexcept nogil:
+    cdef const LinkState *link = link_to(r, index)
+    return link.backlog[lane] and queued_by >= link.arrived_until[lane] and moving(r, index)
 
 
 cdef void *frame_begin(Replica *r, uint8_t type, uint32_t peers, uint64_t after, size_t body) noexcept nogil:

@@ -109,9 +109,21 @@ cdef struct Stamp:                  # the last value of a batch; see _timestamps
     int64_t learned_at              # ... when its clock showed this reading
 
 cdef struct Piece:                  # head of a piece of a large frame; the bytes of the piece follow
-    uint64_t transfer               # number of the large frame; all its pieces contain the same number
+    uint32_t transfer               # number of the large frame in its lane; all its pieces contain the same number
+    uint32_t lane                   # see Lane in _links.pxd
     uint32_t total                  # size of the large frame in bytes
     uint32_t offset                 # position of this piece in the large frame
+
+cdef struct Probe:                  # body of PROBE and RECEIPT; see network/_flow. Times are in ns
+    int64_t sent_at
+    int64_t since                   # time of the last receipt before the probe
+    int64_t oldest[2]               # per lane: time since which its first frame waits; 0: the lane is empty
+    uint64_t position               # bytes of the lanes before the probe, on this connection
+    uint32_t in_flight              # how many of them had no receipt
+    # The receiver of the probe fills in the other fields.
+    uint32_t busy                   # 1: the receipt may wait behind data
+    int64_t arrived_at
+    int64_t log_write               # duration of a log write
 
 cdef struct Prevote:
     Ballot ballot
@@ -395,6 +407,7 @@ cdef enum:
     LEASE_MAX = 60000000000         # longest lease in ns; an election may have to wait this long
     HEARTBEAT_MAX = 60000000000     # longest time between two heartbeats in ns
     FRAME_WHOLE = 131072            # largest frame in bytes that is sent whole; larger frames are sent in pieces
+    PIECE_MIN = 4096                # a frame of up to this many bytes is sent whole even on a thin link
     CHUNK_WINDOW = 65536            # largest number of chunks without an outcome on one node; see also Origin.bits
 
 cdef enum ValueKind:
@@ -410,7 +423,7 @@ cdef enum Role:                     # role of a member
     MEMBER_LEAVING = 3              # a removed voter, which still votes until its removal is in force
 
 cdef enum FrameType:
-    FRAME_HELLO = 1                 # introduces the sender. Frames of types 1 to 11 concern a whole node, not one group
+    FRAME_HELLO = 1                 # introduces the sender. Frames of types 1 to 13 concern a whole node, not one group
     FRAME_REFUSE = 2                # refuses a HELLO and says why
     FRAME_FORM = 3                  # asks a member to log the formation of the new cluster
     FRAME_FORM_OK = 4               # the sender has logged the formation durably
@@ -421,6 +434,8 @@ cdef enum FrameType:
     FRAME_MEMBERS = 9               # sent after a HELLO: the sender's membership, in case the receiver's is older
     FRAME_STARTS = 10               # tells other members which starts the sender knows: see _starts
     FRAME_ALIVE = 11                # shows that the sender is alive, for all its groups: see engine/_alive
+    FRAME_PROBE = 12                # measures the link: see network/_flow
+    FRAME_RECEIPT = 13              # answers a PROBE
     FRAME_PREVOTE = 16              # frames of types from 16 on concern one group: see _core
     FRAME_PREVOTE_REPLY = 17
     FRAME_PREPARE = 18

@@ -288,10 +288,6 @@ cdef uint32_t link_connected(void *context) noexcept nogil:
     return mask
 
 
-cdef int64_t link_waiting(void *context, uint32_t index) noexcept nogil:
-    return 0 if (<SimNode *>context).connected & bit(node_at(<const SimNode *>context, index)) else -1
-
-
 cdef void link_report(void *context, Status *status) noexcept nogil:
     pass
 
@@ -507,7 +503,6 @@ cdef void world_host(SimNode *n, Host *h) noexcept nogil:
     h.link.send = link_send
     h.link.flush = link_flush
     h.link.connected = link_connected
-    h.link.waiting = link_waiting
     h.link.report = link_report
     h.link.members = link_members
     h.hooks.context = n

@@ -1,13 +1,12 @@
 # cython: language_level=3
 """The targets `frames` and `pieces`."""
-from libc.stdint cimport uint8_t, uint32_t, uint64_t, uintptr_t
+from libc.stdint cimport uint8_t, uint32_t, uintptr_t
 from libc.stdlib cimport free
 from libc.string cimport memcmp, memcpy, memset
 
 from fuzz._harness cimport Input, MAX_FRAME, require, seal, take, take_block, take_into, valid
 from paxos.network._pieces cimport (
     TRANSFER_MORE, TRANSFER_WHOLE, TRANSFER_WRONG, Transfer, transfer_done, transfer_free, transfer_take,
-    transfer_under_way,
 )
 from paxos.protocol._codec cimport FRAME_OK, FRAME_SHORT, frame_check, frame_round, value_at
 from paxos.protocol._membership cimport MEMBERSHIP_MAX, membership_read, membership_size, membership_write
@@ -69,7 +68,7 @@ cdef int _send_large(Input *i, Transfer *t) noexcept nogil:
     """Sends a large frame. The input gives its size, the sizes of its pieces, and damage. Returns a TransferState."""
     cdef size_t total = FRAME_WHOLE + 1 + take(i, 2)
     cdef size_t heads = sizeof(Frame) + sizeof(Piece), sent = 0, kept = t.capacity, size, at
-    cdef uint64_t number = t.number + 1
+    cdef uint32_t number = t.number + 1
     cdef int error, state = TRANSFER_MORE
     cdef bint damaged = False
     cdef Frame *frame
@@ -83,7 +82,7 @@ cdef int _send_large(Input *i, Transfer *t) noexcept nogil:
             size = min(size, total - sent)
         frame = <Frame *>xalloc(heads + size)
         _header(frame, FRAME_PIECE)
-        (<Piece *>(frame + 1))[0] = Piece(number, <uint32_t>total, <uint32_t>sent)
+        (<Piece *>(frame + 1))[0] = Piece(number, 0, <uint32_t>total, <uint32_t>sent)
         memcpy(<uint8_t *>frame + heads, large + sent, size)
         if at != 0:
             damaged = True
@@ -94,8 +93,6 @@ cdef int _send_large(Input *i, Transfer *t) noexcept nogil:
         damaged = damaged or sent + size < sizeof(Frame)        # the first piece must hold the whole header
         sent += size
         require(t.capacity <= min(max(kept, 2 * sent, 2 * FRAME_WHOLE), MAX_FRAME), b"only bytes that arrive take memory")
-        if transfer_under_way(t, sizeof(Frame)) != NULL:
-            require(transfer_under_way(t, sizeof(Frame)).length == t.total, b"the arriving frame has the size of its pieces")
     if not damaged and total <= MAX_FRAME:
         require(state == TRANSFER_WHOLE and memcmp(t.data, large, total) == 0, b"right pieces give the large frame")
     return state

@@ -13,7 +13,7 @@ from libc.string cimport memcpy, memset
 from fuzz._harness cimport Input, MAX_FRAME, require, seal, take, take_block
 from fuzz._wire cimport NODES, Parcel, Wire, effect_bytes, first_members, wire_clear, wire_disturb, wire_next, wire_send
 from paxos._core cimport (
-    replica_allow_leading, replica_arriving, replica_base, replica_change, replica_deadline, replica_durable,
+    replica_allow_leading, replica_base, replica_change, replica_deadline, replica_durable,
     replica_free, replica_install, replica_lease, replica_members, replica_new, replica_peer, replica_pump,
     replica_read, replica_receive, replica_replace, replica_restore, replica_restore_base, replica_seal, replica_show,
     replica_start, replica_submit, replica_tick, replica_transfer,
@@ -25,7 +25,7 @@ from paxos.protocol._membership cimport membership_alone, membership_derive, mem
 from paxos.protocol._replica cimport Options, Replica, Slot, slot_of
 from paxos.protocol._types cimport (
     Ballot, ChunkHead, EFFECT_CHOSEN, EFFECT_DIVERGED, EFFECT_READ, EFFECT_SEND, Effect, FRAME_LEARNED, FRAME_MAGIC,
-    FRAME_MEMBERS, FRAME_PEER_MESSAGE, FRAME_PREVOTE, Form, Frame, Learned, Membership, PromiseValue, RECORD_ACCEPT,
+    FRAME_MEMBERS, FRAME_PEER_MESSAGE, FRAME_PREVOTE, Form, Frame, Learned, Membership, RECORD_ACCEPT,
     RECORD_BASE, RECORD_FORMATION, RECORD_FORMED, RECORD_LEARN, RECORD_WATERMARK, RecordWatermark, VALUE_BATCH, Value,
     ValueHead, WIRE_VERSION, bit, incarnation_tag_of, value_new, value_ref, value_unref, xzalloc,
 )
@@ -106,8 +106,6 @@ cdef void _deliver() noexcept nogil:
         membership_read(&members, <uint8_t *>p.frame + heads, p.frame.length - heads)
         replica_members(nodes[p.to], now, &members)
     elif p.frame.type >= FRAME_PREVOTE and p.frame.type != FRAME_PEER_MESSAGE:
-        if p.frame.position and p.frame.length >= sizeof(Frame) + sizeof(PromiseValue):
-            replica_arriving(nodes[p.to], now, p.frame)     # the core ignores `position`, so it serves as a switch
         replica_receive(nodes[p.to], now, p.frame)
     free(p.frame)
     _effects(nodes[p.to])

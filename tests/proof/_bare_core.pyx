@@ -12,12 +12,13 @@ from paxos.protocol._formation cimport (
     formation_restore, formation_start, formation_tick, formation_try,
 )
 from paxos._core cimport (
-    replica_allow_leading, replica_arriving, replica_base, replica_change, replica_deadline, replica_durable,
+    replica_allow_leading, replica_base, replica_change, replica_deadline, replica_durable,
     replica_free, replica_install, replica_lease, replica_members, replica_new, replica_peer, replica_pump,
     replica_read, replica_receive, replica_replace, replica_restore, replica_restore_base, replica_seal, replica_start,
     replica_submit, replica_tick, replica_transfer,
 )
 from paxos.protocol._leadership cimport leadership_lease
+from paxos.protocol._links cimport LinkState
 from paxos.protocol._membership cimport (
     MEMBERSHIP_MAX, membership_derive, membership_first, membership_read, membership_size, membership_write, votes,
 )
@@ -26,7 +27,7 @@ from paxos.protocol._starts cimport Starts, starts_greeted, starts_heard, starts
 from paxos.protocol._types cimport (
     ALPHA, Ballot, ChunkHead, EFFECT_BEHIND, EFFECT_CHOSEN, EFFECT_DIVERGED, EFFECT_FORMED, EFFECT_INSTALLED,
     EFFECT_LOG, EFFECT_LEADER, EFFECT_LEADERSHIP, EFFECT_MEMBERSHIP, EFFECT_READ, EFFECT_READ_INDEX, EFFECT_SEND,
-    EFFECT_SETTLED, Effect, FRAME_HELLO, Frame, Hello, MAX_MEMBERS, Membership, Outbox, PromiseValue, RING, Start,
+    EFFECT_SETTLED, Effect, FRAME_HELLO, Frame, Hello, MAX_MEMBERS, Membership, Outbox, RING, Start,
     VALUE_BATCH, Value, WIRE_VERSION, incarnation_tag_of, value_new,
 )
 
@@ -130,6 +131,7 @@ cdef class Core:
     ``peers`` is a bit mask: bit i stands for the member at place i.
     """
     cdef Replica *replica
+    cdef LinkState links[32]
 
     def __cinit__(self, uint32_t node, members, *, uint32_t group=0, uint64_t signature=1, uint32_t restart_count=1,
                   uint64_t seed=1, uint32_t window=8, uint32_t batch_bytes=1 << 20, uint32_t batch_values=4096,
@@ -164,6 +166,7 @@ cdef class Core:
             options.follow_count += 1
         hi, lo = (m.members[found].inc_hi, m.members[found].inc_lo) if incarnation is None else incarnation
         self.replica = replica_new(&options, &m, signature, hi, lo, restart_count, seed)
+        self.replica.links = self.links
         self.replica.notice_wait = notice_wait
         self.replica.pending_first = self.replica.pending_end = self.replica.pending_scan = seq
 
@@ -199,14 +202,12 @@ cdef class Core:
         replica_receive(self.replica, now, <const Frame *>data)
         return _effects(&self.replica.out)
 
-    def arriving(self, int64_t now, bytes frame not None):
-        """Takes the first bytes of a large frame before the whole frame has arrived.
-
-        ``frame`` must contain at least the header and the fixed part of the body.
-        """
-        if len(frame) < sizeof(Frame) + sizeof(PromiseValue):
-            raise ValueError(f"{len(frame)} bytes may not hold the fixed part of a frame")
-        replica_arriving(self.replica, now, <const Frame *><const char *>frame)
+    def link(self, uint32_t index, **fields):
+        """Changes fields of the LinkState of the member at a place."""
+        cdef dict state = self.links[index]
+        if not fields.keys() <= state.keys():
+            raise TypeError(f"a link has only the fields {list(state)}")
+        self.links[index] = state | fields
 
     def submit(self, int64_t now, uint64_t seq, values, int64_t deadline, uint32_t machine=0):
         """Submits a proposal of this node. ``seq`` is 1 higher for each proposal. The option ``seq`` is the first one."""

@@ -4,18 +4,27 @@ same C functions.
 Only one thread at a time may use an object.
 """
 
-from typing import final
+from typing import Any, final
 
 from paxos.engine._node_engine import NodeEngine
 
 @final
 class SendQueue:
-    """A queue of frames. Small frames are sent in order. Large frames are sent in pieces after them."""
+    """The queue of node 2 for one peer, with an open connection."""
 
+    now: int
+    log_write: int
+    @property
+    def link(self) -> dict[str, Any]:
+        """The fields of the LinkState."""
+    def __init__(self, now: int = ...) -> None: ...
+    def reconnect(self) -> None: ...
+    def heard(self, frame: bytes) -> bool:
+        """Takes a frame from the peer. Returns whether it was a probe or a receipt."""
     def push(self, head: bytes, value: bytes | None = None) -> None:
-        """Appends a frame. Raises ValueError if a large frame has a head of less than 64 bytes."""
-    def holds(self, head: bytes) -> bool:
-        """Returns whether a large frame with this head and with the value of the last push() is in the queue."""
+        """Appends a frame. Raises ValueError if the head has less than 64 bytes."""
+    def push_again(self, head: bytes) -> None:
+        """Appends a frame with the value of the last push()."""
     def front(self, parts: int) -> bytes:
         """Returns the bytes that the next system call would send. One call sends at most ``parts`` parts of memory."""
     def consume(self, size: int) -> None:

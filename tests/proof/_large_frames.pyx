@@ -6,7 +6,8 @@ from paxos.engine._alive cimport long_write_pause
 from paxos.engine._node_engine cimport NodeEngine
 from paxos.engine._queues cimport Clock
 from paxos.network._outqueue cimport (
-    Large, OutItem, OutQueue, out_consume, out_drop, out_holds, out_iovecs, out_push,
+    OutItem, OutQueue, Waiting, out_consume, out_drop, out_fill, out_heard, out_init, out_iovecs, out_open, out_push,
+    out_reset,
 )
 from paxos.network._pieces cimport (
     TRANSFER_MORE, TRANSFER_WRONG, Transfer, transfer_done, transfer_free, transfer_take,
@@ -16,6 +17,7 @@ from paxos.protocol._codec cimport (
     FRAME_BAD_BODY, FRAME_BAD_CRC, FRAME_BAD_LENGTH, FRAME_BAD_MAGIC, FRAME_BAD_TYPE, FRAME_BAD_VERSION, FRAME_OK,
     frame_check,
 )
+from paxos.protocol._links cimport LinkState
 from paxos.protocol._types cimport (
     FRAME_PIECE, FRAME_WHOLE, Frame, VALUE_BATCH, Value, WIRE_VERSION, value_new, value_unref,
 )
@@ -30,6 +32,24 @@ cdef class SendQueue:
     """The queue of frames for one peer."""
     cdef OutQueue queue
     cdef Value *last                # the value of the last push()
+    cdef readonly LinkState link
+    cdef public int64_t now
+    cdef public int64_t log_write
+
+    def __cinit__(self, int64_t now=1_000_000_000):
+        self.now = now
+        out_init(&self.queue, 2, &self.link, &self.log_write)
+        out_open(&self.queue, now)
+
+    def reconnect(self):
+        out_reset(&self.queue)
+        out_open(&self.queue, self.now)
+
+    def heard(self, bytes frame not None):
+        cdef size_t need = 0
+        if frame_check(<const uint8_t *><const char *>frame, len(frame), WIRE_VERSION, FRAME_WHOLE, &need) != FRAME_OK:
+            raise ValueError("not a frame")
+        return bool(out_heard(&self.queue, self.now, <const Frame *><const char *>frame))
 
     def __dealloc__(self):
         out_drop(&self.queue)
@@ -37,19 +57,19 @@ cdef class SendQueue:
 
     def push(self, bytes head not None, bytes value=None):
         cdef Value *v = NULL
-        if len(head) < sizeof(Frame) and len(head) + (len(value) if value is not None else 0) > FRAME_WHOLE:
-            raise ValueError("a large frame has a head")
+        if len(head) < sizeof(Frame):
+            raise ValueError("a frame has a head")
         if value is not None:
             v = value_new(VALUE_BATCH, 1, <uint32_t>len(value))
             memcpy(v.data, <const char *>value, len(value))
-        out_push(&self.queue, <const uint8_t *><const char *>head, len(head), v)
+        out_push(&self.queue, self.now, <const uint8_t *><const char *>head, len(head), v)
         value_unref(self.last)
         self.last = v
 
-    def holds(self, bytes head not None):
+    def push_again(self, bytes head not None):
         if len(head) < sizeof(Frame):
             raise ValueError("a frame has a head")
-        return bool(out_holds(&self.queue, <const uint8_t *><const char *>head, len(head), self.last))
+        out_push(&self.queue, self.now, <const uint8_t *><const char *>head, len(head), self.last)
 
     def front(self, int parts):
         cdef iovec iov[128]
@@ -57,6 +77,7 @@ cdef class SendQueue:
         cdef int n
         if not 3 <= parts <= 128:
             raise ValueError("3 to 128 parts")
+        out_fill(&self.queue, self.now)
         n = out_iovecs(&self.queue, iov, parts)
         return b"".join([(<const char *>iov[i].iov_base)[:iov[i].iov_len] for i in range(n)])
 
@@ -67,14 +88,14 @@ cdef class SendQueue:
 
     @property
     def waiting(self):
-        return self.queue.bytes
+        return self.queue.bytes + self.link.waiting[0] + self.link.waiting[1]
 
     @property
     def memory(self):
-        cdef const Large *large = self.queue.large
+        cdef const Waiting *large = self.queue.lanes[0].first
         cdef size_t size = self.queue.size + self.queue.capacity * sizeof(OutItem)
         while large != NULL:
-            size += sizeof(Large) + large.head_size
+            size += sizeof(Waiting) + large.head_size
             large = large.next
         return size
 

@@ -176,6 +176,8 @@ cdef void _clear_core(Replica *r) noexcept nogil:
     r.first_instance, r.before_base = 0, False
     r.leader_every = 0              # no scope has nodes with different options
     r.accept_until, r.accept_from, r.shunned, r.shunned_until, r.expecting = 0, 0, 0, 0, 0
+    r.gap_end, r.gap_at, r.answer_at, r.leader_chosen, r.reports_at, r.promised_at = 0, 0, 0, 0, 0, 0
+    r.forward_at, r.forward_first, r.forward_end, r.forward_since, r.forward_copies = 0, 0, 0, 0, 0
     memset(r.expected, 0, sizeof(r.expected))
     r.granted, r.forced, r.forced_at, r.report_until, r.elected_at = 0, 0, 0, 0, NOW
     r.joiner, r.joiner_hi, r.joiner_lo, r.joiner_until = 0, 0, 0, 0
@@ -203,7 +205,7 @@ cdef void get_core(Tape *t, Book *b, Replica *r) noexcept nogil:
     r.durable = 0
     r.heard_chosen, r.heard_from, r.learning, r.learn_deadline, r.learn_peer, r.diverged = 0, 0, False, 0, 0, False
     r.learn_end = 0
-    r.election_deadline, r.heard_leader, r.prepare_sent, r.heartbeat_due = FAR, NOW, NOW, FAR
+    r.election_deadline, r.heard_leader, r.prepare_due, r.heartbeat_due = FAR, NOW, NOW + r.options.resend, FAR
     r.accept_at, r.notice_wait, r.awaiting, r.notice_due, r.expire_due, r.forward_due, r.settle_due, r.down = 0, 0, 0, 0, FAR, FAR, FAR, 0
     r.late, r.late_at = 0, 0
     _get_members(t, b, r)

@@ -9,7 +9,7 @@ import google_crc32c
 
 from paxos.protocol._codec import checksum
 
-HELLO, REFUSE, FORM, FORM_OK, FORMED, PIECE, JOIN, WELCOME, MEMBERS, STARTS, ALIVE = range(1, 12)
+HELLO, REFUSE, FORM, FORM_OK, FORMED, PIECE, JOIN, WELCOME, MEMBERS, STARTS, ALIVE, PROBE, RECEIPT = range(1, 14)
 PREVOTE, PREVOTE_REPLY, PREPARE, PROMISE_VALUE, PROMISE, REJECT, ACCEPT, ACCEPTED = range(16, 24)
 HEARTBEAT, HEARTBEAT_REPLY, LEARN, LEARNED, FORWARD, FORWARD_REFUSED = range(24, 30)
 LOG_TRUNCATED = 30
@@ -36,6 +36,7 @@ NAMES = {
     HEARTBEAT_REPLY: "heartbeat_reply", LEARN: "learn", LEARNED: "learned", FORWARD: "forward",
     FORWARD_REFUSED: "forward_refused", LOG_TRUNCATED: "log_truncated", READ_INDEX: "read_index",
     READ_INDEX_REPLY: "read_index_reply", TRANSFER: "transfer", RELIEVE: "relieve", SLEEP: "sleep", ALIVE: "alive",
+    PROBE: "probe", RECEIPT: "receipt",
 }  # fmt: skip
 
 # A start of a node, in HELLO, in STARTS and in the log.
@@ -53,7 +54,9 @@ LAYOUTS: dict[int, list[tuple[str, str]]] = {
     STARTS: START,
     REFUSE: [("reason", "I"), ("size", "I")],
     FORM: [("sig_hi", "Q"), ("sig_lo", "Q"), ("alpha", "I"), ("count", "I")],
-    PIECE: [("transfer", "Q"), ("total", "I"), ("offset", "I")],
+    PROBE: [("sent_at", "q"), ("since", "q"), ("oldest_data", "q"), ("oldest_bulk", "q"), ("bytes_before", "Q"),
+            ("in_flight", "I"), ("busy", "I"), ("arrived_at", "q"), ("log_write", "q")],
+    PIECE: [("transfer", "I"), ("lane", "I"), ("total", "I"), ("offset", "I")],
     JOIN: [("inc_hi", "Q"), ("inc_lo", "Q")],
     PREVOTE: [("ballot", "B"), ("cut_off", "I"), ("zero", "I")],
     PREVOTE_REPLY: [("ballot", "B"), ("promised", "B"), ("granted", "I"), ("zero", "I")],
@@ -80,6 +83,7 @@ LAYOUTS: dict[int, list[tuple[str, str]]] = {
     READ_INDEX_REPLY: [("token", "Q"), ("restart_count", "I"), ("incarnation_tag", "I"), ("index", "Q")],
 }  # fmt: skip
 LAYOUTS[FORM_OK] = LAYOUTS[FORMED] = LAYOUTS[WELCOME] = LAYOUTS[MEMBERS] = LAYOUTS[FORM]
+LAYOUTS[RECEIPT] = LAYOUTS[PROBE]
 
 MEMBERSHIP = [
     ("version", "I"),
