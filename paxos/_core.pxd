@@ -45,8 +45,8 @@ cdef bint replica_transfer(Replica *r, int64_t now, uint32_t node) noexcept nogi
 # Returns False if this node is not the established leader, or if the length is above LEASE_MAX.
 cdef bint replica_lease(Replica *r, int64_t now, uint64_t lease) noexcept nogil
 # Requests a read index: this node may answer a read after it has applied all instances below this number.
-# EFFECT_READ_INDEX brings the answer. `token` identifies the request and must be positive. A new request replaces an
-# earlier one that has no answer yet.
+# EFFECT_READ_INDEX brings the answer. `token` identifies the request and must be positive. Tokens must rise. An answer
+# also holds for all earlier requests, which may get no answer of their own.
 cdef void replica_read(Replica *r, int64_t now, uint64_t token) noexcept nogil
 # Reports that all records up to number `logged` are durable.
 cdef void replica_durable(Replica *r, int64_t now, uint64_t logged) noexcept nogil

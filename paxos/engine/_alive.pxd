@@ -4,7 +4,7 @@ from libc.stdint cimport int64_t
 from paxos.engine._state cimport Host
 from paxos.protocol._types cimport Frame
 
-# Handles an ALIVE frame.
+# Handles a sign of life: see shows_life.
 cdef void alive_heard(Host *h, const Frame *frame) noexcept nogil
 # Call this in every round. Tells the other nodes that this node is alive, and finds silent nodes.
 cdef void alive_check(Host *h) noexcept nogil

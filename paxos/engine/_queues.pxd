@@ -115,6 +115,7 @@ cdef struct GroupStatus:            # the state of one group on this node
     uint32_t leader
     uint64_t leader_round
     bint established
+    int64_t distance                # ns for the round trips to the leader and to a majority, without queues
     uint64_t chosen
     uint64_t heard_chosen           # the highest chosen watermark that any member has sent
     uint32_t chain

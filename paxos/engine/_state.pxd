@@ -15,7 +15,7 @@ from paxos.engine._prefetch cimport prefetch
 from paxos.protocol._links cimport LinkState
 from paxos.protocol._replica cimport Options, Replica
 from paxos.log._store cimport Highs, Index, Store
-from paxos.protocol._types cimport Ballot, Dropped, Effect, Membership, Value
+from paxos.protocol._types cimport Ballot, Dropped, Effect, FRAME_HEARTBEAT, FRAME_HEARTBEAT_REPLY, Frame, Membership, Value
 
 cdef enum:
     TAIL = 4096                     # maximum number of chosen values in memory for Python; a power of two
@@ -181,7 +181,11 @@ cdef struct Host:
     bint dropped_unlogged           # true while the log may lack some of these ids
     uint64_t dropped_segment        # the log has these ids in this segment or in newer ones; 0: there are none
     int64_t alive[32]               # per member of the first group: time until which it counts as alive; 0: unknown
-    int64_t alive_told              # time when this node last told the others that it is alive
+    int64_t alive_every[32]         # per member: Alive.every in its last ALIVE
+    int64_t alive_sent[32]          # per member: time when this node last sent it a sign of life
+    int64_t alive_told              # time when this node last sent ALIVE to all members
+    int64_t alive_period            # Alive.every in these frames
+    int64_t doubted_at              # time when this node last looked for sleeping leaders that miss a member
     uint32_t alive_peers            # bits of the members that were connected in the last round
     PeerClock peer_clocks[32]                  # per member of the first group
     bint wall_known                 # true after Python has told the wall clock. Only then do batches get timestamps
@@ -247,6 +251,11 @@ cdef struct Host:
 cdef inline Group *group_of(const Host *h, uint32_t id) noexcept nogil:
     """Returns a group of this node, or NULL."""
     return h.groups[0] if id == 0 else <Group *>ids_get(&h.ids, id)
+
+
+cdef inline bint shows_life(const Frame *frame) noexcept nogil:
+    """Returns whether this frame is a sign of life, like ALIVE; see _alive."""
+    return frame.group == 0 and frame.type in (FRAME_HEARTBEAT, FRAME_HEARTBEAT_REPLY)
 
 
 cdef inline void group_ahead(const Group *g) noexcept nogil:

@@ -71,9 +71,10 @@ cdef struct Origin:                 # remembers which chunks of one node this le
     uint64_t high                   # highest sequence number received
     uint64_t *bits                  # one bit for each of the last CHUNK_WINDOW sequence numbers; 1: received
 
-cdef struct Asked:                  # the newest request of a member for a read index, as stored by the leader
+cdef struct Asked:                  # a request of a member for a read index, as stored by the leader
     ReadIndex read                  # token 0: no read
     bint answered                   # true after the answer was sent; if the member asks again, the answer is repeated
+    uint32_t member                 # place of the member
     uint64_t round                  # number of the heartbeat round that confirms the read; 0: not sent yet
     uint64_t index                  # chosen watermark of the leader when that round was sent
 
@@ -198,7 +199,9 @@ cdef struct Replica:
     int64_t settle_due              # time when this node stops waiting for refusals from an old leader; 0: not waiting
     # reads
     uint64_t round                  # number of the newest heartbeat round that needs answers: a unique time in ns
-    uint64_t read_token             # token of the read that waits on this node; 0: none
+    uint64_t read_token             # token of the newest read that waits on this node; 0: none
+    Asked *earlier_reads            # requests whose rounds are under way, and whose members have asked again; or NULL
+    uint32_t earlier_count
     int64_t read_due                # time when this node asks the leader for the read index, or asks again
     # leadership: used while this node is the leader
     bint released                   # true after this leader has given up the lease of its ballot for good
