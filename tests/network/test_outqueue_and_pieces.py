@@ -1,16 +1,17 @@
-"""Rule 22: large frames travel in pieces. Tests the queue of a peer, and the check of received pieces."""
+"""Rule 22: large frames travel in pieces. Tests the queue of a peer, its flow control, and the check of received pieces."""
 
 from __future__ import annotations
 
 import struct
-from collections import deque
+from collections import defaultdict, deque
+from collections.abc import Callable, Sequence
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 import frames
-from frames import ACCEPT, FORWARD, HEARTBEAT, HELLO, PIECE
+from frames import ACCEPT, FORWARD, HEARTBEAT, HELLO, LEARNED, PIECE
 from proof._bare_core import check_frame
 from proof._large_frames import Assembly, SendQueue
 
@@ -20,14 +21,13 @@ FIRST = 262_144  # memory that a transfer reserves at first
 ACCEPT_HEAD = 128
 PIECE_HEAD = 80
 PIECE_BYTES = 130_992
-# A piece with its head: at most this is sent before a small frame.
-AHEAD = PIECE_BYTES + PIECE_HEAD
+MS = 1_000_000
 
 
-def large(number: int, size: int) -> bytes:
+def large(number: int, size: int, group: int = 0) -> bytes:
     """An Accept of about this size."""
     value = frames.chunk(2, number + 1, [bytes([number % 251]) * (size - ACCEPT_HEAD - 36)])
-    return frames.frame(ACCEPT, 2, data=value, instance=number, value=(1, 1))
+    return frames.frame(ACCEPT, 2, data=value, instance=number, value=(1, 1), group=group)
 
 
 def small(number: int) -> bytes:
@@ -50,14 +50,26 @@ def piece(data: bytes, transfer: int, total: int, offset: int, sender: int = 2) 
     return frames.frame(PIECE, sender, data=data, transfer=transfer, total=total, offset=offset)
 
 
-class Reader:
-    """The other end of the connection."""
+def fetched(number: int, size: int) -> bytes:
+    value = frames.chunk(2, 1, [bytes(size)])
+    return frames.frame(LEARNED, 2, first=number, count=1, data=frames.VALUE.pack(len(value), 1, 1, 0) + value)
 
-    def __init__(self) -> None:
+
+class End:
+    """One end of a link. ``got`` has the frames that have arrived, by type."""
+
+    def __init__(self, clock: int = 1000 * MS) -> None:
+        self.queue = SendQueue(clock)
         self.stream = b""
-        self.assembly = Assembly(MAX_FRAME)
-        self.small: list[bytes] = []
-        self.large: list[bytes] = []
+        self.lanes = [Assembly(MAX_FRAME), Assembly(MAX_FRAME)]
+        self.got: defaultdict[int, list[bytes]] = defaultdict(list)
+
+    def write(self) -> bytes:
+        data = b""
+        while front := self.queue.front(128):
+            self.queue.consume(len(front))
+            data += front
+        return data
 
     def read(self, data: bytes) -> None:
         self.stream += data
@@ -67,109 +79,163 @@ class Reader:
                 return
             assert code == 0, "every frame on the wire is whole and small"
             frame, self.stream = self.stream[:need], self.stream[need:]
-            if frame[13] != PIECE:
-                self.small.append(frame)
-            elif (whole := self.assembly.take(frame)) is not None:
-                self.large.append(whole)
+            if not self.queue.heard(frame) and (
+                whole := self.lanes[frame[68]].take(frame) if frame[13] == PIECE else frame
+            ):
+                self.got[whole[13]].append(whole)
 
 
+def drain(here: End, there: End) -> None:
+    here.read(there.write())
+    while data := here.write():
+        there.read(data)
+        here.read(there.write())
+
+
+# A frame and its size, or the share of the ready bytes that a system call takes.
 steps = st.lists(
-    st.integers(WHOLE + 1, 4 * WHOLE) | st.just(0) | st.floats(0, 1), max_size=40
-)  # a large frame, a small one, or the share of the waiting bytes that a system call takes
+    st.tuples(st.sampled_from([large, fetched]), st.integers(200, 3 * WHOLE)) | st.none() | st.floats(0, 1)
+)
 
 
 @settings(max_examples=60, deadline=None)
-@given(steps, st.integers(5, 40))
-def test_small_and_large_frames_arrive_whole_and_in_order(steps: list[int | float], parts: int) -> None:
-    queue, reader = SendQueue(), Reader()
-    sent: dict[str, list[bytes]] = {"small": [], "large": []}
-    waiting: deque[int] = deque()  # for each small frame on its way, the bytes that may still be sent before it
+@given(steps, st.integers(3, 40))
+def test_the_frames_of_each_lane_arrive_whole_and_in_order(
+    steps: list[tuple[Callable[[int, int], bytes], int] | float | None], parts: int
+) -> None:
+    here, there = End(), End()
+    sent = defaultdict(list)
     for number, step in enumerate(steps):
         if isinstance(step, float):
-            front = queue.front(parts)
-            assert bool(front) == bool(queue.waiting)
-            size = int(len(front) * step)
-            queue.consume(size)
-            before = len(reader.small)
-            reader.read(front[:size])
-            for _ in range(len(reader.small) - before):
-                waiting.popleft()
-            waiting = deque(left - size for left in waiting)
-            assert all(left >= 0 for left in waiting), "a small frame waits behind more than one piece"
-        elif step:
-            sent["large"].append(large(number, step))
-            push(queue, sent["large"][-1])
+            front = here.queue.front(parts)
+            assert len(front) < 3 * WHOLE + 1000 * len(steps), "a control frame would wait behind too much"
+            here.queue.consume(size := int(len(front) * step))
+            there.read(front[:size])
+            here.read(there.write())
         else:
-            sent["small"].append(small(number))
-            push(queue, sent["small"][-1])
-            waiting.append(AHEAD + (len(waiting) + 1) * len(sent["small"][-1]))
-    while front := queue.front(parts):
-        queue.consume(len(front))
-        reader.read(front)
-    assert queue.waiting == 0
-    assert not reader.stream
-    assert reader.small == sent["small"]
-    assert reader.large == sent["large"]
+            push(here.queue, frame := step[0](number, step[1]) if step else small(number))
+            sent[frame[13]].append(frame)
+    drain(here, there)
+    assert (here.queue.waiting, there.stream) == (0, b"")
+    assert there.got == sent
 
 
-def test_a_small_frame_overtakes_only_frames_that_have_not_begun() -> None:
-    queue = SendQueue()
-    push(queue, large(0, 3 * PIECE_BYTES))
-    push(queue, small(1))
-    assert queue.front(8).startswith(small(1)), "the large frame before it has not begun"
-    queue.consume(len(small(1)))
-    first = queue.front(8)
-    assert len(first) == PIECE_HEAD + PIECE_BYTES
-    queue.consume(1)
-    push(queue, small(2))
-    assert queue.front(8) == first[1:] + small(2)
+def test_control_and_short_frames_of_other_groups_pass_a_full_window() -> None:
+    here, there = End(), End()
+    push(here.queue, large(0, 1 << 20))
+    there.read(data := here.write())
+    assert len(data) < 70_000
+    others = [large(number, 3000, group=1) for number in range(5)]
+    for frame in [large(1, 200), *others, small(1)]:
+        push(here.queue, frame)
+    there.read(here.write())
+    assert there.got == {HEARTBEAT: [small(1)], ACCEPT: others[:2]}
 
 
-def test_an_unsent_piece_waits_for_small_frames() -> None:
-    queue = SendQueue()
-    push(queue, large(0, 3 * PIECE_BYTES))
-    first = queue.front(8)
-    push(queue, small(1))
-    assert queue.front(8) == small(1) + first
+def test_the_peer_knows_of_waiting_data_before_a_frame_overtakes_it() -> None:
+    here, there = End(), End()
+    push(here.queue, large(0, 20_000))
+    push(here.queue, small(1))
+    before, _, after = here.write().partition(small(1))
+    there.read(before)
+    assert there.queue.link["backlog"] == [True, False]
+    there.read(after)
+    assert there.queue.link["backlog"] == [False, False]
 
 
-def test_the_queue_counts_waiting_bytes_and_copies_no_values() -> None:
-    queue, frame = SendQueue(), large(0, 1 << 20)
+def test_the_queue_copies_no_values_and_takes_no_large_frame_twice() -> None:
+    here, frame = End(), large(7, 1 << 20)
+    queue, head = here.queue, frame[:ACCEPT_HEAD]
     push(queue, frame)
-    assert queue.waiting == len(frame)
-    assert queue.memory < 1000, "a value is not copied"
-    assert queue.front(8)
-    assert queue.waiting == len(frame) + PIECE_HEAD, "a piece has a head of its own"
-    while front := queue.front(8):
-        queue.consume(len(front))
-    assert queue.waiting == 0
-    push(queue, frames.frame(FORWARD, 2, data=frames.chunk(2, 1, [bytes(1 << 20)]), count=1))
-    assert queue.memory > 1 << 20, "a frame without a separate value is copied"
-    while front := queue.front(8):
-        queue.consume(len(front))
     assert queue.memory < 1000
+    queue.push_again(
+        frames.frame(ACCEPT, 2, data=frame[ACCEPT_HEAD:], instance=7, value=(1, 1), chosen=5)[:ACCEPT_HEAD]
+    )
+    assert queue.waiting == len(frame), "only its news of chosen instances is newer"
+    for other in (large(8, 1 << 20), large(7, 1 << 20, group=1), head[:13] + bytes([FORWARD]) + head[14:]):
+        queue.push_again(other[:ACCEPT_HEAD])
+    assert queue.waiting == 4 * len(frame)
 
 
-def test_the_queue_knows_large_frames_that_have_not_left() -> None:
-    queue, frame = SendQueue(), large(7, 1 << 20)
-    head = frame[:ACCEPT_HEAD]
-    push(queue, frame)
-    later = frames.frame(ACCEPT, 2, data=frame[ACCEPT_HEAD:], instance=7, value=(1, 1), chosen=5, chain=9)[:ACCEPT_HEAD]
-    other = large(8, 1 << 20)[:ACCEPT_HEAD]
-    assert later != head
-    while front := queue.front(8):
-        assert queue.holds(head)
-        assert queue.holds(later), "only its news of chosen instances is newer"
-        assert not queue.holds(other), "another instance"
-        assert not queue.holds(head[:13] + bytes([FORWARD]) + head[14:])
-        assert not queue.holds(head[:16] + b"\1" + head[17:]), "another group"
-        queue.consume(len(front) - 1)
-        queue.consume(1)
-    assert not queue.holds(head), "it has left"
-    push(queue, frame)
-    push(queue, large(7, 1 << 20))
-    queue.consume(len(queue.front(8)))
-    assert queue.holds(head)
+def test_a_receipt_from_an_earlier_connection_opens_no_window() -> None:
+    here, there = End(), End()
+    push(here.queue, large(0, 1 << 20))
+    there.read(here.write())
+    here.queue.now += MS
+    here.queue.reconnect()
+    assert here.queue.waiting == 0
+    push(here.queue, large(0, 1 << 20))
+    here.write()
+    here.read(there.write())
+    assert here.queue.link["in_flight"] == 65_536
+
+
+# ---- flow control ----
+
+
+class Path:
+    """Two ends with different clocks, and a router that queues any number of bytes. Times are in ms."""
+
+    def __init__(self, round_trip: int, bytes_per_ms: int) -> None:
+        self.ends = End(), End(clock=10**15)
+        self.round_trip, self.rate, self.now = round_trip, bytes_per_ms, 0
+        self.routers = bytearray(), bytearray()
+        self.flying: list[deque[tuple[int, bytes]]] = [deque(), deque()]
+
+    def run(self, time: int, *loads: Sequence[bytes]) -> tuple[float, float]:
+        """Keeps the lanes of the ends filled. Returns the least share of the rate that was used, and the longest queue."""
+        carried, longest = [0, 0], 0
+        for _ in range(time // 5):
+            self.now += 5
+            for i, end in enumerate(self.ends):
+                end.queue.now += 5 * MS
+                while self.flying[1 - i] and self.flying[1 - i][0][0] <= self.now:
+                    end.read(self.flying[1 - i].popleft()[1])
+                for lane, frame in enumerate(loads[i] if i < len(loads) else ()):
+                    while end.queue.link["waiting"][lane] < 200_000:
+                        push(end.queue, frame)
+                self.routers[i].extend(end.write())
+                data = bytes(self.routers[i][: 5 * self.rate])
+                del self.routers[i][: len(data)]
+                self.flying[i].append((self.now + self.round_trip // 2, data))
+                carried[i], longest = carried[i] + len(data), max(longest, len(self.routers[i]))
+        return min(carried[: len(loads)], default=0) / self.rate / time, longest / self.rate
+
+
+LOAD = [large(0, 50_000)]
+
+
+@pytest.mark.parametrize("directions", [1, 2])
+@pytest.mark.parametrize(("round_trip", "rate"), [(10, 125), (40, 1250), (600, 250)])
+def test_the_window_fills_a_link_and_keeps_its_queue_short(round_trip: int, rate: int, directions: int) -> None:
+    path = Path(round_trip, rate)
+    path.run(1000)
+    path.run(2000 + 10 * round_trip, *[LOAD] * directions)
+    used, queue = path.run(10_000, *[LOAD] * directions)
+    assert used > 0.97
+    assert queue < 2 * (round_trip + 80)
+    assert [end.queue.link["round_trip"] // MS for end in path.ends] == [round_trip] * 2, "queues do not count"
+
+
+@pytest.mark.parametrize(("round_trip", "rate"), [(400, 1000), (20, 200)])
+def test_the_window_follows_a_route_that_changes_under_load(round_trip: int, rate: int) -> None:
+    path = Path(20, 1000)
+    path.run(2000, LOAD)
+    path.round_trip, path.rate = round_trip, rate
+    path.run(10_000, LOAD)
+    used, queue = path.run(3000, LOAD)
+    assert used > 0.97
+    assert queue < 2 * (round_trip + 80)
+    assert path.ends[0].queue.link["round_trip"] // MS == pytest.approx(round_trip, rel=0.1)
+
+
+def test_bulk_gets_a_quarter_and_both_ends_see_old_frames_arrive() -> None:
+    path = Path(40, 1000)
+    path.run(5000, [*LOAD, fetched(0, 50_000)])
+    here, there = path.ends
+    assert len(there.got[ACCEPT]) / len(there.got[LEARNED]) == pytest.approx(3, rel=0.1)
+    assert 300 * MS < here.queue.now - here.queue.link["delivered_until"] < 800 * MS
+    assert 200 * MS < there.queue.now - there.queue.link["arrived_until"][0] < 1000 * MS
 
 
 # ---- refused pieces ----

@@ -64,8 +64,8 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
         "prepare-before-durable",
         "1: a Prepare is sent before its ballot is durable",
         "protocol/_election.pyx:_send_prepare",
-        "electors(r) & ~r.promises, r.promise_record, sizeof(Prepare))",
-        "electors(r) & ~r.promises, 0, sizeof(Prepare))",
+        "electors(r) & ~r.promises & ~reporting, r.promise_record, sizeof(Prepare))",
+        "electors(r) & ~r.promises & ~reporting, 0, sizeof(Prepare))",
     ),
     Mutant(
         "ballot-reused-after-restart",
@@ -289,8 +289,8 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
         "beyond-alpha",
         "7: the leader proposes without checking the distance to the last chosen instance",
         "protocol/_proposer.pyx:_propose_waiting",
-        "    while r.queue_head != NULL and not r.throttled and r.next_instance < end:\n",
-        "    while r.queue_head != NULL and r.next_instance < r.chosen + 500:\n",
+        "    if r.queue_head != NULL and not r.throttled and r.next_instance < end:\n        _propose_batches(r, end)\n",
+        "    _propose_batches(r, r.chosen + 500)\n",
     ),
     Mutant(
         "formed-by-a-majority",
@@ -589,7 +589,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
         "lost-accept-not-sent-again",
         "liveness: a lost Accept is never sent again",
         "protocol/_proposer.pyx:proposer_tick",
-        "        proposer_resend(r, others(r), r.options.resend)\n",
+        "        proposer_resend(r, others(r), False)\n",
         "",
     ),
     Mutant(
@@ -599,7 +599,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
         (
             "    r.learning = False\n"
             "    r.shunned |= bit(r.learn_peer)\n"
-            "    r.shunned_until = r.now + r.options.election_max * 4\n"
+            "    r.shunned_until = r.now + (r.options.election_max + slack_of_voters(r)) * 4\n"
             "    if r.heard_chosen > r.chosen:\n"
         ),
         "    if False:\n",

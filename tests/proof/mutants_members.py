@@ -54,7 +54,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "removed-leader-keeps-a-node-out",
         "30: each lost connection to its last leader counts as news of it, although that node was removed",
         "protocol/_election.pyx:election_leader_lost",
-        "min(r.heard_leader, r.now - r.options.election_min)",
+        "min(r.heard_leader, r.now - r.options.election_min - slack(r, index))",
         "r.now - r.options.election_min",
         hunt="test cluster/test_old_copies.py::test_a_node_that_is_added_again_does_not_wait_for_a_removed_one",
     ),

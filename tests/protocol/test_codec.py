@@ -217,8 +217,8 @@ def test_a_refusal_must_have_a_known_reason(reason: int, code: int) -> None:
 @pytest.mark.parametrize(
     ("total", "offset", "size", "code"),
     [
-        (131_073, 0, 1, OK),
-        (131_072, 0, 1, BODY),  # a frame of that size travels whole
+        (4097, 0, 1, OK),
+        (4096, 0, 1, BODY),  # a frame of that size travels whole
         (131_073, 131_072, 1, OK),
         (131_073, 131_073, 1, BODY),
         (131_073, 131_072, 2, BODY),
@@ -229,6 +229,11 @@ def test_a_refusal_must_have_a_known_reason(reason: int, code: int) -> None:
 )
 def test_a_piece_must_lie_within_a_large_frame(total: int, offset: int, size: int, code: int) -> None:
     assert check_frame(frames.frame(PIECE, 2, data=bytes(size), transfer=1, total=total, offset=offset))[0] == code
+
+
+def test_a_piece_must_name_a_lane() -> None:
+    codes = [check_frame(frames.frame(PIECE, 2, data=b"x", lane=lane, total=5000))[0] for lane in (1, 2, 0xFFFFFFFF)]
+    assert codes == [OK, BODY, BODY]
 
 
 def accept(data: bytes, count: int, kind: int = 1) -> int:
