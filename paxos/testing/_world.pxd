@@ -151,6 +151,7 @@ cdef struct World:
     uint64_t late_count             # number of frames that were delayed by `late`
     uint64_t leased                 # number of events after which some node held a lease
     uint64_t silenced               # number of times that a node began to wait for room in its log
+    uint64_t unasked                # number of PREPARE frames that follow no hand-over
     bint recording                  # true while the timeline is recorded
     Mark *marks
     size_t mark_count

@@ -35,8 +35,8 @@ from paxos.log._segment_pool cimport POOL_RETRY, SegmentPool, pool_full, pool_ma
 from paxos.engine._state cimport Group, Host, group_of
 from paxos.protocol._types cimport (
     EFFECT_CHOSEN, EFFECT_INSTALLED, EFFECT_LOG, EFFECT_LEADER, EFFECT_LEADERSHIP, Effect, FRAME_HELLO, FRAME_MAGIC,
-    FRAME_PREVOTE_REPLY, FRAME_PROMISE, FRAME_PROMISE_VALUE, FRAME_TRANSFER, Frame, Hello, Membership, NOWHERE,
-    PrevoteReply, RECORD_LEARN, RECORD_PROMISE, Value, WIRE_VERSION, bit, xalloc, xzalloc,
+    FRAME_PREPARE, FRAME_PREVOTE_REPLY, FRAME_PROMISE, FRAME_PROMISE_VALUE, FRAME_TRANSFER, Frame, Hello, Membership,
+    NOWHERE, Prepare, PrevoteReply, RECORD_LEARN, RECORD_PROMISE, Value, WIRE_VERSION, bit, xalloc, xzalloc,
 )
 from paxos.testing._array cimport array_reach
 from paxos.testing._judge cimport (
@@ -268,6 +268,8 @@ cdef void link_send(void *context, uint32_t peers, const uint8_t *head, size_t s
     if not n.copy:
         judge_sent(&w.judge, n.index, n.life, head, size, value)
         leases_sent(n, <const Frame *>head)
+        if (<const Frame *>head).type == FRAME_PREPARE and (<const Prepare *>(head + sizeof(Frame))).released.round == 0:
+            w.unasked += 1
     for i in range(n.host.formation.members.count):
         if peers & bit(i) and n.connected & bit(node_at(n, i)):
             post(w, n.index, n.lines[node_at(n, i)], head, size, value)

@@ -27,6 +27,7 @@ from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMach
 from paxos.system.answers import MAX_RESULT
 from paxos.testing.cluster import Violation
 from paxos.testing.faults import Fault
+from paxos.testing.simlinks import Links
 
 __all__ = ["ClientCalls", "ClientsCluster", "Notes", "Request", "judge"]
 
@@ -204,7 +205,9 @@ def judge(notes: Notes, entries: Sequence[int]) -> None:
 class ClientsCluster(CallersCluster):
     """The cluster of this workload. The ``first`` nodes form it."""
 
-    def __init__(self, seed: int, nodes: int, first: int, seconds: float, schedule: Sequence[Fault]) -> None:
+    def __init__(
+        self, seed: int, nodes: int, first: int, seconds: float, schedule: Sequence[Fault], links: Links | None
+    ) -> None:
         dice = random.Random(f"clients options {seed}")
         super().__init__(
             KINDS,
@@ -214,6 +217,7 @@ class ClientsCluster(CallersCluster):
             seed=seed,
             seconds=seconds,
             schedule=schedule,
+            links=links,
             tuning=Tuning(
                 batch_bytes=dice.choice([1 << 10, 1 << 14]),
                 log_hold=dice.choice([0, 1000]),

@@ -35,6 +35,7 @@ class SimOptions:
     spares: int
     groups: str
     workload: str
+    links: str
     faults: tuple[str, ...]
     keep: tuple[int, ...] | None
     jobs: int | None
@@ -56,6 +57,7 @@ class SimOptions:
             spares=self.spares,
             groups=None if self.groups == "mixed" else int(self.groups),
             workload=self.workload,
+            links=None if self.links == "mixed" else self.links == "all",
         )
 
 
@@ -163,6 +165,8 @@ def _print(options: SimOptions, total: Outcome, played: int, wall: float) -> Non
     if total.operations["connections"]:
         names = [name for name in report["operations"] if name.startswith(("connections", "fail-overs", "batches"))]
         console.print("clients: " + ", ".join(f"{name} {total.operations[name]:,}" for name in names))
+    if lives := total.world["lives with links"]:
+        console.print(f"links: lives {lives:,}, bursts judged {total.operations['bursts judged']:,}")
     if not total.chosen:
         console.print("[bold]nothing was chosen, so these simulations have tested nothing[/bold]")
 
@@ -209,6 +213,8 @@ def _command(options: SimOptions, seed: int, keep: list[int]) -> str:
         words.append(f"--groups {plan.groups}")
     if plan.workload != "mixed":
         words.append(f"--workload {plan.workload}")
+    if plan.links is not None:
+        words.append(f"--links {options.links}")
     words.append(f"--keep {','.join(map(str, keep)) or 'none'}")
     return " ".join(words)
 
@@ -308,13 +314,16 @@ Examples:
 @click.option("--groups", type=click.Choice([*map(str, range(21)), "mixed"]), default="mixed", metavar="N|mixed",
               show_default=True,
               help="Number of groups besides the first one, at most 20. mixed: a part of the seeds has groups.")  # fmt: skip
-@click.option("--workload", type=click.Choice(["registers", "service", "clients", "events", "files", "sql", "mixed"]),
+@click.option("--workload", type=click.Choice(["registers", "service", "clients", "events", "files", "sql", "traffic", "mixed"]),
               default="mixed", show_default=True,
               help="registers: clients propose bytes. service: clients execute typed commands in groups, with keys, timers, "
               "large values and a rolling upgrade. clients: every call that writes, over connections that break. "
               "events: subscriptions and the recipes, over such connections. "
               "files: the service with its state on disk. sql: writers of a replicated database. "
+              "traffic: large values and a burst in one group, on thin and long links. "
               "mixed: one of them, depending on the seed.")  # fmt: skip
+@click.option("--links", type=click.Choice(["all", "none", "mixed"]), default="mixed", show_default=True,
+              help="Which seeds have links with a rate and a delay, which behave like TCP. mixed: a fifth.")  # fmt: skip
 @click.option("--faults", metavar="all|none|KIND,…", callback=parsed(parse_faults), default="all", show_default=True,
               help="Kinds of faults, or groups of kinds. A wrong name prints a list of all names.")  # fmt: skip
 @click.option(
@@ -346,6 +355,8 @@ def command(**given: Any) -> None:
         raise click.UsageError("--keep and --trace are for one seed: --seeds 17")
     if options.trace is not None and not options.trace.parent.is_dir():
         raise click.UsageError(f"--trace {options.trace}: there is no folder {options.trace.parent}")
+    if options.workload == "traffic" and (options.links == "none" or options.spares):
+        raise click.UsageError("--workload traffic always has links, and no spares")
     if options.ray_address is not None and not options.ray:
         raise click.UsageError("--ray-address goes with --ray")
     if not simulate(options):

@@ -19,7 +19,7 @@ from campaign.dict_users import Board, Watchers
 from campaign.job_users import Handlers, Shop, Workers
 from campaign.lock_users import LockUsers
 from campaign.member_changes import ASKED_FOR
-from campaign.scene import KIND, NOTICED_WITHIN, PASSING, PROMPT, Scene
+from campaign.scene import KIND, NOTICED_WITHIN, PASSING, Scene
 from campaign.subscribers import Herald, Subscribers
 from paxos import Tuning
 from paxos.api.group import Group
@@ -27,6 +27,7 @@ from paxos.errors import OutcomeUnknown, PaxosError, Refused
 from paxos.machine.replicated import Replicated
 from paxos.recipes import Lock, Queue
 from paxos.testing.faults import Fault
+from paxos.testing.simlinks import Links
 
 __all__ = ["Events", "EventsCluster", "scenes_of"]
 
@@ -58,7 +59,9 @@ def scenes_of(seed: int) -> list[type[Scene]]:
 class EventsCluster(CallersCluster):
     """The cluster of this workload. The ``first`` nodes form it."""
 
-    def __init__(self, seed: int, nodes: int, first: int, seconds: float, schedule: Sequence[Fault]) -> None:
+    def __init__(
+        self, seed: int, nodes: int, first: int, seconds: float, schedule: Sequence[Fault], links: Links | None
+    ) -> None:
         dice = random.Random(f"events options {seed}")
         machines = {id_: machine for id_, (scene, machine) in enumerate(SCENES.items()) if scene in scenes_of(seed)}
         if 0 in machines and dice.random() < 0.2:
@@ -71,6 +74,7 @@ class EventsCluster(CallersCluster):
             seed=seed,
             seconds=seconds,
             schedule=schedule,
+            links=links,
             tuning=Tuning(
                 batch_bytes=dice.choice([1 << 10, 1 << 14]),
                 log_hold=dice.choice([0, 0, 1000]),
@@ -106,7 +110,7 @@ class Events:
         await self._all(lambda scene: scene.recover())
         await self._all(lambda scene: scene.probe(SERVED_WITHIN))
         for scene in self._scenes * (2 if len(self._scenes) == 1 else 1):
-            await scene.probe(PROMPT)
+            await scene.probe(scene.prompt)
             await asyncio.sleep(self._dice.uniform(0, 0.1))
         if self._dice.random() < CUT_OFF and not callers.changing and len(sim.nodes) >= 3:
             await self._cut_off()

@@ -17,6 +17,7 @@ from typing import Final
 from campaign.callback import Callback
 from campaign.key_clients import KeyClient, judge_tables
 from campaign.member_changes import ASKED_FOR
+from campaign.sites import round_trips
 from campaign.workload import Probe, Workload
 from paxos.errors import PaxosError, Refused
 from paxos.group.group import Group
@@ -276,7 +277,7 @@ class ManyGroups:
             except Refused as error:
                 self._refused(id_, replica, error)
             begun = self.cluster.now
-            if not self.cluster.run_until(call.done, SERVED_WITHIN):
+            if not self.cluster.run_until(call.done, SERVED_WITHIN + round_trips(self.cluster, 8)):
                 self.cluster.run_until(call.done, ANSWERED_WITHIN)
                 took = (self.cluster.now - begun) / MS
                 raise Violation(

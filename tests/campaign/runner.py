@@ -7,12 +7,13 @@
 last fault, each node must get a value chosen and all nodes must catch up, both within a limited time. At the end,
 ``Workload.judge`` checks all answers to clients.
 
-There are six workloads. ``registers`` proposes bytes below the public API, and checks the protocol and its time limits.
+There are seven workloads. ``registers`` proposes bytes below the public API, and checks the protocol and its time limits.
 ``service`` uses the features above the protocol together, through the public API: see :mod:`campaign.service`.
 ``clients`` makes every call that writes over connections that break: see :mod:`campaign.client_calls`.
 ``events`` runs subscriptions and the recipes over such connections: see :mod:`campaign.events`.
 ``files`` is the service with its state on disk: see :mod:`campaign.disk_ledgers`.
 ``sql`` has writers of a replicated database: see :mod:`campaign.sql_writers`.
+``traffic`` is ``registers`` with large values on thin and long links, and ends with a burst: see :mod:`campaign.traffic`.
 
 A run in which nothing happens proves nothing, so an outcome also reports what happened.
 """
@@ -39,7 +40,9 @@ from campaign.many_groups import KIND, ManyGroups, groups_of
 from campaign.member_changes import Moves, Operator
 from campaign.restores import run_with_restore
 from campaign.service import Service, ServiceCluster
+from campaign.sites import has_links, links_of, round_trips
 from campaign.sql_writers import SqlCluster, SqlWriters
+from campaign.traffic import Meter, judge_burst
 from campaign.workload import Probe, Registers, Workload, machine_for
 from paxos import Tuning
 from paxos.alarm import Alarm
@@ -52,6 +55,7 @@ from paxos.group.leader_calls import hand_over
 from paxos.log._recovery import recover
 from paxos.testing.cluster import MS, SECOND, Cluster, Replica, Violation, quiet
 from paxos.testing.faults import GROUPS, KINDS, Fault, Faults, draw, fewest
+from paxos.testing.simlinks import Links
 
 __all__ = ["Outcome", "Plan", "run", "schedule_of", "shrink", "workload_of"]
 
@@ -101,7 +105,9 @@ class Plan:
     """The number of groups besides the first one. None: a part of the seeds has 2 to 20, a service has 1
     to 3, and the workloads "clients", "events" and "sql" have 0 to 2."""
     workload: str = "registers"
-    """The workload: "registers", "service", "clients", "events", "files", "sql", or "mixed" for one of them, by the seed."""
+    """The workload: "registers", "service", "clients", "events", "files", "sql", "traffic", or "mixed" for one, by the seed."""
+    links: bool | None = False
+    """Whether the nodes have links with a rate and a delay. None: in a part of the seeds. "traffic" always has them."""
 
 
 @dataclass(slots=True)
@@ -144,6 +150,7 @@ class Outcome:
         """Takes the counts of a run that began at the simulated time ``start``, in ns."""
         self.world = Counter(cluster.world.counts())
         self.seconds = (cluster.now - start) / SECOND
+        self.world["lives with links"] = int(bool(cluster.links))
         self.events = self.world["events"]
         self.chosen = cluster.world.chosen
         self.elections = cluster.world.ballots
@@ -261,7 +268,17 @@ def workload_of(plan: Plan, seed: int) -> str:
     workload = dice.choice(["registers", "service"])
     workload = "clients" if dice.random() < 0.2 else workload
     workload = "events" if dice.random() < 1 / 6 else workload
+    if workload == "registers" and _has_links(plan, seed) and not plan.spares and dice.random() < 0.5:
+        workload = "traffic"
     return {14: "files", 15: "sql"}.get(seed % 20, workload)
+
+
+def _has_links(plan: Plan, seed: int) -> bool:
+    return has_links(seed) if plan.links is None else plan.links
+
+
+def _links(plan: Plan, seed: int, first: int) -> Links | None:
+    return links_of(seed, first + plan.spares, harsh=False) if _has_links(plan, seed) else None
 
 
 #: The groups of the faults that ``draw_for_formation`` draws. Crashes come twice as often as the others.
@@ -321,6 +338,7 @@ def run(
         with quiet():
             runs = {
                 "registers": _run_registers,
+                "traffic": _run_traffic,
                 "service": _run_service,
                 "files": _run_service,
                 "clients": _run_clients,
@@ -362,7 +380,10 @@ def _run_service(plan: Plan, outcome: Outcome, inspect: Inspect | None) -> None:
     seed = outcome.seed
     first = _life(plan, random.Random(seed)).nodes
     on_disk = workload_of(plan, seed) == "files"
-    with ServiceCluster(seed, first + plan.spares, first, plan.seconds, outcome.schedule, on_disk=on_disk) as sim:
+    links = _links(plan, seed, first)
+    with ServiceCluster(
+        seed, first + plan.spares, first, plan.seconds, outcome.schedule, on_disk=on_disk, links=links
+    ) as sim:
         leases = lease_of(seed)
         moves = Operator(seed, sim.cluster, sim.faults) if plan.spares else None
         tenants = sim.random.choice([1, 2, 3]) if plan.groups is None else plan.groups
@@ -391,7 +412,7 @@ def _run_clients(plan: Plan, outcome: Outcome, inspect: Inspect | None) -> None:
     seed = outcome.seed
     first = _life(plan, random.Random(seed)).nodes
     cluster, workload = _WITH_CLIENTS[workload_of(plan, seed)]
-    with cluster(seed, first + plan.spares, first, plan.seconds, outcome.schedule) as sim:
+    with cluster(seed, first + plan.spares, first, plan.seconds, outcome.schedule, _links(plan, seed, first)) as sim:
         moves = Operator(seed, sim.cluster, sim.faults) if plan.spares else None
         groups = sim.random.choice([0, 1, 1, 2]) if plan.groups is None else plan.groups
         calls = workload(sim, groups=groups, rate=plan.rate, changing=moves is not None)
@@ -419,11 +440,6 @@ def _run_registers(plan: Plan, outcome: Outcome, inspect: Inspect | None) -> Non
             for number, mode in enumerate(life.modes[node - 1])
         }
 
-    def alarmed(alarm: Alarm) -> None:
-        """Opens a node again if its alarm asks for it, as ``paxos run`` does."""
-        if alarm.kind == "place-taken":
-            cluster.world.call_at(cluster.now + 10 * MS, lambda: faults.reopen(cluster.replicas[alarm.node_id - 1]))
-
     count = groups_of(seed) if plan.groups is None else plan.groups
     cluster = Cluster(
         factory,
@@ -435,11 +451,12 @@ def _run_registers(plan: Plan, outcome: Outcome, inspect: Inspect | None) -> Non
         policy=life.policy,
         node_options=Options(tuning=Tuning(scrub_rate=life.scrub_rate)),
         own=_own(seed, len(life.modes), plan.spares == 0),
-        on_alarm=alarmed,
+        on_alarm=lambda alarm: _reopen_if_asked(faults, alarm),
         parts=random.Random(f"parts {seed}").choice([None, (600, 300)]),
+        links=_links(plan, seed, life.nodes),
         **life.options,
     )
-    faults = Faults(cluster)
+    faults: Faults = Faults(cluster)
     workload = Workload(
         cluster, dice, clients=life.clients, keys=life.keys, rate=life.rate, machines=len(life.modes[0])
     )
@@ -497,7 +514,52 @@ def _run_registers(plan: Plan, outcome: Outcome, inspect: Inspect | None) -> Non
                 outcome.operations.update({f"in groups: {what}": n for what, n in load.outcomes.items()})
 
 
-def _peace(
+def _run_traffic(plan: Plan, outcome: Outcome, inspect: Inspect | None) -> None:
+    seed = outcome.seed
+    dice = random.Random(seed)
+    life = _life(plan, dice)
+    nodes = len(life.modes)
+    cluster = Cluster(
+        lambda node, before: Registers(), nodes=nodes, seed=seed * 0x9E3779B1 + 1, direct=life.direct,
+        links=links_of(seed, nodes, harsh=True), on_alarm=lambda alarm: _reopen_if_asked(faults, alarm),
+        max_value=400_000, batch_bytes=400_000, segment_size=1 << 19, least_segment=0, log_budget=1 << 26, log_hold=10_000,
+    )  # fmt: skip
+    faults: Faults = Faults(cluster)
+    workload = Workload(cluster, dice, clients=life.clients, keys=life.keys, rate=life.rate)
+    workload.bursts, workload.timeouts = 0, (5.0,)
+    workload.paddings = 0, 0, 5000, dice.choice([20_000, 150_000])
+
+    def ended(replica: Replica) -> None:
+        workload.process_ended(replica)
+        faults.ended(replica)
+
+    cluster.when_ended(ended)
+    with closing(cluster), _recorded(outcome, cluster, faults, inspect):
+        if not cluster.run_until(lambda: cluster.leader() is not None, LEVEL_WITHIN):
+            raise Violation(f"no first leader within {LEVEL_WITHIN} s: {_states(cluster.replicas)}")
+        if (leases := lease_of(seed)) is not None:
+            leases.begin(cluster, plan.seconds, changing=False)
+            workload.use_leases(leases.dice)
+        faults.play(outcome.schedule)
+        workload.start()
+        cluster.run(plan.seconds)
+        workload.stop()  # its load may be more than the thinnest link can ever carry
+        living = _recovers(cluster, faults, workload, None, None)
+        cluster.run(CALM + round_trips(cluster, 10))
+        if cluster.links:  # a single node has none
+            outcome.operations.update(judge_burst(cluster, dice, living))
+        workload.judge()
+    outcome.operations.update(workload.outcomes)
+
+
+def _reopen_if_asked(faults: Faults, alarm: Alarm) -> None:
+    """Opens a node again if its alarm asks for it, as ``paxos run`` does."""
+    cluster = faults.cluster
+    if alarm.kind == "place-taken":
+        cluster.world.call_at(cluster.now + 10 * MS, lambda: faults.reopen(cluster.replicas[alarm.node_id - 1]))
+
+
+def _recovers(
     cluster: Cluster, faults: Faults, workload: Workload, moves: Moves | None, groups: ManyGroups | None
 ) -> list[Replica]:
     """Ends the faults and checks that the cluster recovers. Returns the members whose logs are not damaged.
@@ -512,11 +574,12 @@ def _peace(
     living = [replica for replica in members if replica.damaged is None]
     # Nodes that have lost data get no proposal yet, because they vote only after they have caught up.
     probes = [Probe(workload, replica) for replica in living if replica.id not in faults.rotten]
-    if not cluster.run_until(lambda: all(p.answered or p.replica.damaged for p in probes), CHOSEN_WITHIN):
+    within = CHOSEN_WITHIN + round_trips(cluster, 30) + _backlog(cluster, living)
+    if not cluster.run_until(lambda: all(p.answered or p.replica.damaged for p in probes), within):
         silent = ", ".join(str(probe.replica.id) for probe in probes if not probe.answered)
         chosen = cluster.world.chosen - before
         raise Violation(
-            f"no proposal of node {silent} was answered within {CHOSEN_WITHIN} s after the last fault "
+            f"no proposal of node {silent} was answered within {within:g} s after the last fault "
             f"({chosen} chosen): {_states(living)}"
         )
     workload.stop()
@@ -526,6 +589,14 @@ def _peace(
     workload.finish()
     if groups is not None:
         groups.peace(living)
+    return living
+
+
+def _peace(
+    cluster: Cluster, faults: Faults, workload: Workload, moves: Moves | None, groups: ManyGroups | None
+) -> list[Replica]:
+    """Like ``_recovers``. Then checks that each node can again do all that it could before the faults."""
+    living = _recovers(cluster, faults, workload, moves, groups)
     _reported(cluster, living)
     _scrubbed(cluster, faults, living)
 
@@ -563,6 +634,17 @@ def _peace(
     if not cluster.run_until(lambda: not unsealed(), SEALED_WITHIN):
         raise Violation(f"the logs of nodes {unsealed()} are not sealed {SEALED_WITHIN} s after the last proposal")
     return [replica for replica in living if replica.damaged is None]
+
+
+def _backlog(cluster: Cluster, replicas: Sequence[Replica]) -> float:
+    """The seconds that the thinnest link needs for the values that some node has not applied. 0 without links."""
+    if not cluster.links:
+        return 0
+    size = 0
+    for (group, _), history in cluster.histories.items():
+        applied = min((side.applied if (side := each.side(group)) else -1 for each in replicas), default=-1)
+        size += sum(len(value) for values, _ in history[applied + 1 :] for value in values)
+    return size / min(link.rate for link in cluster.links.values())
 
 
 def _reported(cluster: Cluster, replicas: Sequence[Replica]) -> None:
@@ -645,12 +727,15 @@ def _serves(cluster: Cluster, workload: Workload, replicas: Sequence[Replica]) -
     """Checks that each node answers proposals and reads at once while all is calm, and refuses nothing."""
     cluster.run(CALM)
     calls = _Calls(cluster, workload, "while all was calm")
+    meter = Meter(cluster)
     for turn in range(CALLS):
         # In every other round only one node is called, because calls at the others could hide that this node sleeps.
         for replica in replicas if turn % 2 else [replicas[turn // 2 % len(replicas)]]:
             calls.begin(replica, reads=(turn // 2 // len(replicas) + replica.id) % 2 == 1)
-        calls.answered(SERVED_WITHIN, replicas)
+        calls.answered(SERVED_WITHIN + round_trips(cluster, 3), replicas)
         cluster.run(turn % 8 / 500)  # the next calls begin at another time between two heartbeats
+    if cluster.links:
+        meter.judge_elections()
 
 
 def _makes_checkpoints(cluster: Cluster, replicas: Sequence[Replica]) -> None:
@@ -681,8 +766,8 @@ def _takes_over(cluster: Cluster, workload: Workload, replica: Replica, replicas
                 for each in replicas:
                     calls.begin(each)
                 cluster.run(0.001)
-        if cluster.run_until(lambda: cluster.leader() is replica, 0.1):
-            calls.answered(MOVED_WITHIN, replicas)
+        if cluster.run_until(lambda: cluster.leader() is replica, 0.1 + round_trips(cluster, 8)):
+            calls.answered(MOVED_WITHIN + round_trips(cluster, 8), replicas)
             return
     raise Violation(f"node {replica.id} cannot take over the leadership within {LED_WITHIN} s when all is calm")
 

@@ -7,12 +7,13 @@ from collections.abc import Awaitable, Callable
 from typing import ClassVar, Final, TypeVar
 
 from campaign.callers import SERVED_WITHIN, Caller, Callers
+from campaign.sites import round_trips
 from paxos.api.group import Group
 from paxos.errors import DiskFull, EventsLost, NodeClosed, NotAvailable, OutcomeUnknown, Overloaded, UnknownGroup
 from paxos.tasks.cursors import parse_cursor
 from paxos.testing.cluster import Violation
 
-__all__ = ["KIND", "NEVER", "NOTICED_WITHIN", "PASSING", "PROMPT", "Scene"]
+__all__ = ["KIND", "NEVER", "NOTICED_WITHIN", "PASSING", "Scene"]
 
 T = TypeVar("T")
 
@@ -41,6 +42,7 @@ class Scene:
         self.sim = callers.sim
         self.dice = callers.sim.random
         self.hits = callers.hits
+        self.prompt = PROMPT + round_trips(self.sim.cluster, 10)
         #: Whether the users pause, fail and give up. This ends with the faults.
         self.restless = True
         self._lasting: dict[object, asyncio.Task[None]] = {}

@@ -59,6 +59,7 @@ from paxos.system.outcome import Outcome
 from paxos.testing.cluster import EPOCH, SECOND, Disk, Violation
 from paxos.testing.faults import Fault
 from paxos.testing.simcluster import SimCluster
+from paxos.testing.simlinks import Links
 
 __all__ = ["FIRST", "Answers", "Service", "ServiceCluster", "judge"]
 
@@ -162,6 +163,7 @@ class ServiceCluster(SimCluster):
         *,
         on_disk: bool = False,
         release: int = 1,
+        links: Links | None = None,
     ) -> None:
         dice = random.Random(f"service options {seed}")
         code = Release(release)
@@ -187,6 +189,7 @@ class ServiceCluster(SimCluster):
             seed=seed,
             seconds=seconds,
             schedule=schedule,
+            links=links,
             check_results=dice.random() < 0.9,
             on_alarm=self._reopen_if_asked,
             log_budget=1 << (24 if long_log else 20),

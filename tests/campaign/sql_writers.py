@@ -31,6 +31,7 @@ from paxos.sql.page_store import Reader
 from paxos.sql.protocol import MOST_PAGES, PAGE, ZEROS, Change, Outcome, WriteLock, following, pack
 from paxos.testing.cluster import Violation
 from paxos.testing.faults import Fault
+from paxos.testing.simlinks import Links
 
 __all__ = ["History", "SqlCluster", "SqlWriters", "State"]
 
@@ -127,7 +128,9 @@ def damage_store(folder: Path, dice: random.Random) -> None:
 class SqlCluster(CallersCluster):
     """The cluster of this workload. The ``first`` nodes form it."""
 
-    def __init__(self, seed: int, nodes: int, first: int, seconds: float, schedule: Sequence[Fault]) -> None:
+    def __init__(
+        self, seed: int, nodes: int, first: int, seconds: float, schedule: Sequence[Fault], links: Links | None
+    ) -> None:
         dice = random.Random(f"sql options {seed}")
         super().__init__(
             {KIND: Database},
@@ -137,6 +140,7 @@ class SqlCluster(CallersCluster):
             seed=seed,
             seconds=seconds,
             schedule=schedule,
+            links=links,
             tuning=Tuning(
                 batch_bytes=dice.choice([1 << 10, 1 << 14]),
                 log_hold=dice.choice([0, 0, 1000]),

@@ -13,7 +13,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from campaign.callers import SERVED_WITHIN, Caller, Callers
-from campaign.scene import NOTICED_WITHIN, PROMPT, Scene
+from campaign.scene import NOTICED_WITHIN, Scene
 from paxos.api.group import Group
 from paxos.api.subscription import Event, Subscription
 from paxos.errors import EventRefused, EventsLost, NotAvailable
@@ -283,7 +283,7 @@ class Subscribers(Scene):
         await self.until(lambda: any(each.events is None for each in self._served()) and "a subscription has not begun")
         readings = {each: (each.reading, each.events) for each in self._served()}
         wanted = await self.surely("a command", self._announce)
-        if within > PROMPT:  # a subscriber that is too late begins again, after these events
+        if within > self.prompt:  # a subscriber that is too late begins again, after these events
             await self.until(lambda: self._lagging({e: p for e, p in wanted.items() if e.reading is readings[e][0]}))
             return
         await self.until(partial(self._lagging, wanted), within)

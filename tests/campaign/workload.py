@@ -13,6 +13,7 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 
 from campaign.callback import Callback
+from campaign.sites import round_trips
 from paxos.errors import PartialOutcome, PaxosError, Refused
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine
 from paxos.testing.cluster import MS, SECOND, Cluster, Replica, Violation
@@ -251,7 +252,7 @@ class Probe:
             return
         value = self.workload.probe_value()
         try:
-            self.replica.submit(self, value, 2.0, group=self.workload.group)
+            self.replica.submit(self, value, 2.0 + round_trips(self.replica.cluster, 3), group=self.workload.group)
         except Refused as error:
             self.set_exception(error)
 
@@ -281,7 +282,7 @@ class Workload:
         self.keys = keys
         self.mean = SECOND * clients / rate
         self.bursts = dice.choice([0.0, 0.0, 0.003, 0.02])  # how likely a client is to begin a step with a burst
-        self.paddings = dice.choice([(0,), (0, 0, 700, 2500)])
+        self.paddings: tuple[int, ...] = dice.choice([(0,), (0, 0, 700, 2500)])
         self.timeouts = dice.choice([(0.2, 1.0, 5.0), (0.05, 0.3), (5.0,)])
         self.clients: list[Client] = [PlainClient(self) for _ in range(clients)]
         # Reads have their own random generators, so that they do not change the other choices of the seed.
