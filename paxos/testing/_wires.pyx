@@ -3,13 +3,88 @@
 
 A lost packet delays its frame and all frames behind it. The model has no congestion control, and no headers of packets.
 """
-from libc.stdint cimport int64_t, uint64_t
+from libc.string cimport memcpy
+from paxos.network._outqueue cimport out_consume, out_deadline, out_drop, out_fill, out_iovecs, out_open, out_ready
+from paxos.network._pieces cimport TRANSFER_WHOLE, piece_lane, transfer_free, transfer_take
+from paxos.network._sockets cimport iovec
+from paxos.protocol._links cimport LinkState
+from paxos.protocol._types cimport xalloc
 from paxos.testing._random cimport random_chance
 
 cdef enum:
     SECOND = 1000000000
     PACKET = 1448                   # bytes
     RETRANSMIT = 200000000          # Linux sends a lost packet again after a round trip and so many ns
+    UNSENT = 131072                 # these two are the options of real sockets; see network/_conn
+    UNACKNOWLEDGED = 5
+
+
+cdef void forget_pieces(Wire *wire) noexcept nogil:
+    transfer_free(&wire.transfers[0])
+    transfer_free(&wire.transfers[1])
+
+
+cdef void wire_open(Wire *wire, int64_t ready, int64_t local, uint64_t first) noexcept nogil:
+    wire.first = first
+    wire.free_at = wire.arrival = ready
+    wire.stalled_at = 0
+    forget_pieces(wire)
+    out_open(&wire.out, local)
+    out_fill(&wire.out, local)
+
+
+cdef void wire_free(Wire *wire) noexcept nogil:
+    cdef LinkState unused
+    wire.out.link = &unused         # the Host may be gone
+    out_drop(&wire.out)
+    forget_pieces(wire)
+
+
+cdef bint wire_breaks(Wire *wire, int64_t now, bint cut) noexcept nogil:
+    wire.stalled_at = (wire.stalled_at or now) if cut else 0
+    return cut and now - wire.stalled_at >= UNACKNOWLEDGED * <int64_t>SECOND
+
+
+cdef inline int64_t until_room(const Wire *wire, int64_t now) noexcept nogil:
+    return RETRANSMIT if wire.stalled_at else wire.free_at - now - UNSENT * <int64_t>SECOND // wire.rate
+
+
+cdef void take_bytes(OutQueue *q, uint8_t *to, size_t size) noexcept nogil:
+    cdef iovec parts[2]
+    cdef size_t some
+    while size:
+        out_iovecs(q, parts, 2)
+        some = min(size, parts[0].iov_len)
+        memcpy(to, parts[0].iov_base, some)
+        out_consume(q, some)
+        to += some
+        size -= some
+
+
+cdef Frame *wire_next(Wire *wire, int64_t now, int64_t local) noexcept nogil:
+    cdef Frame header
+    cdef Frame *frame
+    out_fill(&wire.out, local)
+    if wire.out.bytes == 0 or until_room(wire, now) > 0:
+        return NULL
+    take_bytes(&wire.out, <uint8_t *>&header, sizeof(Frame))
+    frame = <Frame *>xalloc(header.length)
+    frame[0] = header
+    take_bytes(&wire.out, <uint8_t *>(frame + 1), header.length - sizeof(Frame))
+    return frame
+
+
+cdef int64_t wire_deadline(const Wire *wire, int64_t now, int64_t local) noexcept nogil:
+    return local + until_room(wire, now) if out_ready(&wire.out) else out_deadline(&wire.out)
+
+
+cdef int wire_join(Wire *wire, const Frame **frame, uint32_t max_frame) noexcept nogil:
+    cdef Transfer *transfer = &wire.transfers[piece_lane(frame[0])]
+    cdef int error
+    cdef int state = transfer_take(transfer, frame[0], max_frame, &error)
+    if state == TRANSFER_WHOLE:
+        frame[0] = <const Frame *>transfer.data
+    return state
 
 
 cdef int64_t wire_carry(Wire *wire, int64_t now, size_t size, int64_t delay, double loss, uint64_t *random) noexcept nogil:

@@ -38,6 +38,7 @@ cdef enum EventKind:
     EVENT_RESUME = 7                # the pause of the node ends
     EVENT_CALL = 8                  # a callback from World.call_at is due
     EVENT_SPARE = 9                 # the node prepares a spare segment for its log
+    EVENT_CLOSED = 10               # with links: the connection from the node with the id `other` + 1 to `node` has ended
 
 cdef enum RunEnd:                   # why world_run returned
     RUN_UNTIL = 0                   # the given time has been reached

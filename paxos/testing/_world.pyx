@@ -24,6 +24,8 @@ from paxos.protocol._formation cimport (
 from paxos.engine._busy cimport busy_wake
 from paxos.engine._member_gossip cimport members_told
 from paxos.engine._old_copies cimport copies_answer
+from paxos.network._outqueue cimport OutQueue, out_drop, out_heard, out_init, out_push, out_reset
+from paxos.network._pieces cimport TRANSFER_MORE, TRANSFER_WHOLE
 from paxos.protocol._membership cimport membership_has, membership_index
 from paxos.protocol._replica cimport ROLE_PRE_CANDIDATE, ROLE_LEADER, Replica
 from paxos.protocol._sleep cimport sleep_end
@@ -35,8 +37,8 @@ from paxos.log._segment_pool cimport POOL_RETRY, SegmentPool, pool_full, pool_ma
 from paxos.engine._state cimport Group, Host, group_of
 from paxos.protocol._types cimport (
     EFFECT_CHOSEN, EFFECT_INSTALLED, EFFECT_LOG, EFFECT_LEADER, EFFECT_LEADERSHIP, Effect, FRAME_HELLO, FRAME_MAGIC,
-    FRAME_PREPARE, FRAME_PREVOTE_REPLY, FRAME_PROMISE, FRAME_PROMISE_VALUE, FRAME_TRANSFER, Frame, Hello, Membership,
-    NOWHERE, Prepare, PrevoteReply, RECORD_LEARN, RECORD_PROMISE, Value, WIRE_VERSION, bit, xalloc, xzalloc,
+    FRAME_PIECE, FRAME_PREPARE, FRAME_PREVOTE_REPLY, FRAME_PROMISE, FRAME_PROMISE_VALUE, FRAME_TRANSFER, Frame, Hello,
+    Membership, NOWHERE, Prepare, PrevoteReply, RECORD_LEARN, RECORD_PROMISE, Value, WIRE_VERSION, bit, xalloc, xzalloc,
 )
 from paxos.testing._array cimport array_reach
 from paxos.testing._judge cimport (
@@ -45,7 +47,7 @@ from paxos.testing._judge cimport (
 )
 from paxos.testing._random cimport random_between, random_chance, random_next
 from paxos.testing._simdisk cimport simdisk_free, simdisk_init, simdisk_process_ended
-from paxos.testing._wires cimport Wire, wire_carry
+from paxos.testing._wires cimport Wire, wire_breaks, wire_carry, wire_deadline, wire_free, wire_join, wire_next, wire_open
 
 cdef enum:
     MICROSECOND = 1000
@@ -225,15 +227,11 @@ cdef void post(World *w, uint32_t source, uint32_t target, const uint8_t *head, 
     cdef size_t whole = size + (value.size if value != NULL else 0)
     cdef uint8_t *data
     cdef int copies = 1, i
-    if w.nodes[source].wires != NULL:
-        if w.cut[source] & bit(target):
-            hang_up(&w.nodes[target], source)
-            return
-    elif (w.cut[source] & bit(target) or random_chance(&w.random, w.loss)
+    if (w.cut[source] & bit(target) or random_chance(&w.random, w.loss)
             or random_chance(&w.random, w.picky[(<const Frame *>head).type & 31])):
         w.lost += 1
         return
-    elif random_chance(&w.random, w.duplicate):
+    if random_chance(&w.random, w.duplicate):
         copies = 2
         w.duplicated += 1
     for i in range(copies):
@@ -259,6 +257,35 @@ cdef bint world_leads(const SimNode *n, const SimNode *to) noexcept nogil:
     return n.connected & bit(to.id - 1) and n.lines[to.id - 1] == to.index
 
 
+cdef OutQueue *queue_for(SimNode *n, uint32_t peer) noexcept nogil:
+    """Returns the queue for the member with the id `peer` + 1."""
+    cdef OutQueue *q = &n.wires[peer].out
+    if q.link == NULL:
+        out_init(q, n.id, &n.host.links[place_of(n, peer)], &n.host.log_write)
+    return q
+
+
+cdef void flush_wire(SimNode *n, uint32_t peer) noexcept nogil:
+    cdef World *w = n.world
+    cdef Frame *frame
+    if not n.connected & bit(peer):
+        return
+    if wire_breaks(&n.wires[peer], w.now, w.cut[n.index] & bit(n.lines[peer]) != 0):
+        heap_push(w, w.now, EVENT_DOWN, n.index, peer, n.life, NULL, 0)
+    while (frame := wire_next(&n.wires[peer], w.now, world_local(n))) != NULL:
+        travel(w, n.index, n.lines[peer], <uint8_t *>frame, frame.length)
+
+
+cdef inline uint32_t wire_count(const SimNode *n) noexcept nogil:
+    return 0 if n.wires == NULL else n.world.node_count
+
+
+cdef void free_wires(SimNode *n) noexcept nogil:
+    cdef uint32_t i
+    for i in range(wire_count(n)):
+        wire_free(&n.wires[i])
+
+
 cdef void link_send(void *context, uint32_t peers, const uint8_t *head, size_t size, Value *value) noexcept nogil:
     cdef SimNode *n = <SimNode *>context
     cdef World *w = n.world
@@ -271,12 +298,18 @@ cdef void link_send(void *context, uint32_t peers, const uint8_t *head, size_t s
         if (<const Frame *>head).type == FRAME_PREPARE and (<const Prepare *>(head + sizeof(Frame))).released.round == 0:
             w.unasked += 1
     for i in range(n.host.formation.members.count):
-        if peers & bit(i) and n.connected & bit(node_at(n, i)):
+        if not peers & bit(i) or not n.connected & bit(node_at(n, i)):
+            continue
+        if n.wires == NULL:
             post(w, n.index, n.lines[node_at(n, i)], head, size, value)
+        else:
+            out_push(queue_for(n, node_at(n, i)), n.host.now, head, size, value)
 
 
 cdef void link_flush(void *context, int64_t now) noexcept nogil:
-    pass                            # link_send sends each frame at once, so there is nothing to flush
+    cdef uint32_t i
+    for i in range(wire_count(<SimNode *>context)):
+        flush_wire(<SimNode *>context, i)
 
 
 cdef uint32_t link_connected(void *context) noexcept nogil:
@@ -316,6 +349,9 @@ cdef void link_members(void *context, const Membership *m) noexcept nogil:
         n.places[i] = place
         if n.host == NULL:
             continue                # the node is still reading its log, and connects to all nodes later
+        if n.wires != NULL:
+            flush_wire(n, i)        # the queue may contain the frame that tells the peer about its removal
+            out_drop(&n.wires[i].out)
         n.connected &= ~bit(i)
         for k in range(w.process_count):
             if w.nodes[k].id == i + 1 and n.accepted & bit(k):
@@ -353,8 +389,8 @@ cdef void dial(World *w, SimNode *n, uint32_t peer) noexcept nogil:
     n.connected |= bit(peer)
     n.lines[peer] = target
     if n.wires != NULL:
-        n.wires[peer].first = w.order
-        n.wires[peer].free_at = n.wires[peer].arrival = w.now + w.delay_low       # behind the HELLO
+        queue_for(n, peer)
+        wire_open(&n.wires[peer], w.now + w.delay_low, n.host.now, w.order)
     copies_answer(n.host, <const Frame *>members)
     if not membership_has(&w.nodes[target].host.formation.members, n.id, n.inc_hi, n.inc_lo):
         size = formation_members(&w.nodes[target].host.formation, members)      # it refuses this node, and proves why
@@ -396,6 +432,10 @@ cdef void down(World *w, SimNode *n, uint32_t peer, bint refused) noexcept nogil
     if n.host == NULL or not n.connected & bit(peer):
         return
     n.connected &= ~bit(peer)
+    if n.wires != NULL:
+        out_reset(&n.wires[peer].out)
+        if w.nodes[n.lines[peer]].accepted & bit(n.index):
+            heap_push(w, w.now + distance(n, peer), EVENT_CLOSED, n.lines[peer], n.id - 1, 0, NULL, 0)
     w.nodes[n.lines[peer]].accepted &= ~bit(n.index)
     if place_of(n, peer) != NOWHERE:
         round_peer(n.host, place_of(n, peer), False)
@@ -430,7 +470,8 @@ cdef void arrived(SimNode *n, const Event *e) noexcept nogil:
     cdef const Frame *frame = <const Frame *>e.data
     cdef size_t need = 0
     cdef Hello hello
-    cdef int reason
+    cdef int reason, state = TRANSFER_WHOLE
+    cdef uint32_t peer = w.nodes[e.other].id - 1
     cdef bint good = frame_check(e.data, e.size, WIRE_VERSION, n.host.options.max_frame, &need) == FRAME_OK
     if good and frame.type == FRAME_HELLO:
         reason = round_hello(n.host, frame)
@@ -441,7 +482,7 @@ cdef void arrived(SimNode *n, const Event *e) noexcept nogil:
         if reason == REFUSE_NONE or (good and world_leads(&w.nodes[e.other], n)):
             take(n, e.other)
         elif reason == REFUSE_OLD_COPY:
-            dial_back(n, w.nodes[e.other].id - 1)
+            dial_back(n, peer)
         elif reason == REFUSE_NOT_FOR_ME:
             w.refused += 1          # the sender has a wrong address; its other connection to this node stays
             return
@@ -449,14 +490,21 @@ cdef void arrived(SimNode *n, const Event *e) noexcept nogil:
         if not n.accepted & bit(e.other) or (n.wires != NULL and e.order < w.nodes[e.other].wires[n.id - 1].first):
             w.lost += 1             # the connection has ended, or its HELLO has not arrived yet
             return
-        good = round_frame(n.host, frame) in (ROUND_TAKEN, ROUND_NO_GROUP)
+        if n.wires != NULL and place_of(n, peer) != NOWHERE:
+            if out_heard(queue_for(n, peer), n.host.now, frame):
+                return
+            if frame.type == FRAME_PIECE:
+                state = wire_join(&w.nodes[e.other].wires[n.id - 1], &frame, n.host.options.max_frame)
+        if state == TRANSFER_MORE:
+            return
+        good = state == TRANSFER_WHOLE and round_frame(n.host, frame) in (ROUND_TAKEN, ROUND_NO_GROUP)
     if not good:
         # The frame was refused, so the connection ends.
         w.refused += 1
         n.accepted &= ~bit(e.other)
         tell_down(n, e.other, random_between(&w.random, w.delay_low, w.delay_high), True)
         return
-    mark(w, e.since, EVENT_FRAME, n.index, e.other, frame.type, e.size)
+    mark(w, e.since, EVENT_FRAME, n.index, e.other, frame.type, frame.length)
 
 
 # ---- the hooks of a Host ----
@@ -587,6 +635,10 @@ cdef void after(SimNode *n) noexcept nogil:
     """Schedules the next round."""
     cdef World *w = n.world
     cdef int64_t due = round_deadline(n.host), wait
+    cdef uint32_t i
+    for i in range(wire_count(n)):
+        if n.connected & bit(i):
+            due = min(due, wire_deadline(&n.wires[i], w.now, n.host.now))
     schedule_python(n)
     schedule_spares(n, False)
     if n.host.silent and not n.was_silent:
@@ -621,8 +673,10 @@ cdef void step_round(void *context) noexcept nogil:
             arrived(n, &n.inbox.items[i])
         elif n.inbox.items[i].kind == EVENT_DIAL:
             dial(w, n, n.inbox.items[i].other)
-        else:
+        elif n.inbox.items[i].kind == EVENT_DOWN:
             down(w, n, n.inbox.items[i].other, n.inbox.items[i].size != 0)
+        elif place_of(n, n.inbox.items[i].other) != NOWHERE:
+            round_peer(n.host, place_of(n, n.inbox.items[i].other), False)
     world_clear(n)
     if round_steps(n.host):
         n.stopped = True
@@ -765,7 +819,7 @@ cdef int happen(World *w, Event *e, uint64_t *which) noexcept nogil:
     if n.host == NULL or (e.life and e.life != n.life):
         free(e.data)                # the event was for a process that has ended
         return RUN_UNTIL
-    if e.kind == EVENT_FRAME or e.kind == EVENT_DIAL or e.kind == EVENT_DOWN:
+    if e.kind in (EVENT_FRAME, EVENT_DIAL, EVENT_DOWN, EVENT_CLOSED):
         keep(n, e)
         return RUN_UNTIL if n.writing or n.paused else live(n, step_round)
     if e.kind == EVENT_TIMER:
@@ -865,6 +919,7 @@ cdef void world_free(World *w) noexcept nogil:
     for i in range(w.process_count):
         world_clear(&w.nodes[i])
         free(w.nodes[i].inbox.items)
+        free_wires(&w.nodes[i])
         free(w.nodes[i].wires)
         simdisk_free(&w.nodes[i].disk)
     judge_free(&w.judge)
@@ -875,6 +930,7 @@ cdef void world_ended(SimNode *n, bint power) noexcept nogil:
     cdef World *w = n.world
     cdef uint32_t i
     world_clear(n)
+    free_wires(n)
     n.host = NULL
     n.writing = n.paused = n.python_paused = n.python_due = n.round_due = n.write_came = n.spare_due = n.was_silent = False
     n.short_since = 0

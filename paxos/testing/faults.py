@@ -352,6 +352,7 @@ class Faults:
             hit = self._forged(replica, fault)
         elif kind in GROUPS["network"]:
             self._network(kind, fault)
+            hit = not (self.cluster.links and kind in ("duplicate", "picky"))  # TCP does neither
         elif kind in GROUPS["partition"]:
             hit = self._partition(kind, replica, fault)
         elif kind in GROUPS["crash"]:
