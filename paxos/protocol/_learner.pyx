@@ -18,7 +18,7 @@ asks for the missing values (LEARN). It sends one request at a time. If a member
 members for a while. If a member has deleted the values, EFFECT_BEHIND tells the host, and the host fetches a
 checkpoint.
 """
-from libc.stdint cimport uint8_t, uint32_t, uint64_t
+from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy
 
 from paxos.protocol._codec cimport chain_next, out_effect, value_copy, value_head
@@ -42,6 +42,8 @@ from paxos.protocol._types cimport (
 )
 
 cdef enum:
+    NEAR = 3000000                  # up to this slack in ns, a Learn is quicker than the next notice ...
+    SHORT_VALUE = 4096              # ... and worth it for a value of up to this many bytes
     LEARN_BYTES = 1048576           # largest number of bytes that one LEARN asks for
 
 
@@ -282,6 +284,15 @@ cdef void learner_wonder(Replica *r) noexcept nogil:
         _send_learn(r, _after(r, r.learn_peer), 0xFFFFFFFFFFFFFFFF)
 
 
+cdef bint _awaits_notice(Replica *r, uint32_t leader) noexcept nogil:
+    """Whether this node has the next value, and the leader's notice costs less than a copy. The answer to a read may show a
+    watermark just before the notice does."""
+    cdef const Slot *s = slot_of(r, r.chosen)
+    cdef int64_t distance = slack(r, leader)
+    return (distance != 0 and s != NULL and ballot_compare(&s.ballot, &r.leader_ballot) == 0 and r.leader_chosen <= r.chosen
+            and (distance > NEAR or s.value.size > SHORT_VALUE) and r.now - r.gap_at < answer_time(r, leader))
+
+
 cdef bint _awaits_accept(Replica *r) noexcept nogil:
     """Whether the news of a chosen value may have overtaken the Accept with this value. After the Accept, this node also
     waits for the next notice."""
@@ -291,7 +302,7 @@ cdef bint _awaits_accept(Replica *r) noexcept nogil:
     if r.leader != 0 and votes(r) and arriving(r, leader, LANE_DATA, r.gap_at):
         r.accept_from = r.leader
         r.accept_until = r.now + r.options.resend + 2 * r.leader_every + slack(r, leader)
-    return r.now < r.accept_until and r.leader == r.accept_from
+    return (r.now < r.accept_until and r.leader == r.accept_from) or (r.leader != 0 and _awaits_notice(r, leader))
 
 
 cdef void learner_ask(Replica *r) noexcept nogil:

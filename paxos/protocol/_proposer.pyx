@@ -369,7 +369,7 @@ cdef void proposer_durable(Replica *r) noexcept nogil:
 cdef uint32_t _overdue(Replica *r, Slot *s, uint32_t missing) noexcept nogil:
     """Returns the members in `missing` that have had the Accept for a while. A member may ignore a frame, for example while
     its disk is full. The pause doubles with each copy."""
-    cdef uint32_t i, under_way = 0, overdue = 0
+    cdef uint32_t i, under_way = 0
     cdef uint32_t doublings = min(s.rounds - 1, <uint32_t>DOUBLINGS)
     for i in range(r.members.count):
         if missing & bit(i) and link_sending(link_to(r, i), s.sent):
@@ -377,11 +377,13 @@ cdef uint32_t _overdue(Replica *r, Slot *s, uint32_t missing) noexcept nogil:
     if s.under_way & ~under_way:
         s.arrived = r.now
     s.under_way = under_way
-    for i in range(r.members.count):
-        if r.now - max(s.sent, s.arrived) >= (answer_time(r, i) + patience(s.value.size)) << doublings:
-            overdue |= bit(i)
     # A member without a connection gets its copy with the next one.
-    return missing & overdue & ~under_way & ~(r.down if under_way else 0)
+    missing &= ~under_way & ~(r.down if under_way else 0)
+    # All members share the timer. If the nearest one got its copies sooner, the others would never be due.
+    for i in range(r.members.count):
+        if missing & bit(i) and r.now - max(s.sent, s.arrived) < (answer_time(r, i) + patience(s.value.size)) << doublings:
+            return 0
+    return missing
 
 
 cdef void proposer_resend(Replica *r, uint32_t to, bint lost) noexcept nogil:

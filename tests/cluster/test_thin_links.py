@@ -110,9 +110,10 @@ def test_nodes_600_ms_apart_replace_their_leader(sites: Sites, hangs: bool) -> N
     meter = Meter(cluster)
     Loop(second, size=10_000, callers=20).finish()
     cluster.world.heal()
-    cluster.crash(first)
+    if hangs:
+        cluster.crash(first)
     cluster.wipe(first)
-    first.start()
+    assert first.start()
     assert cluster.run_until(lambda: cluster.level() and cluster.votes(first), 30)
     meter.judge_elections()
 
@@ -161,6 +162,25 @@ def test_large_values_of_one_group_do_not_stop_another_group(sites: Sites) -> No
     reads = Loop(second, seconds=10, pause=0.3, group=group)
     small = Loop(first, size=100, seconds=10, pause=0.3, group=group)
     assert reads.finish().slowest() < 1
-    assert small.finish().slowest() < 1.2 * LARGE / THIN.rate
+    assert small.finish().slowest() < 0.5
     meter.judge_bytes(large.finish().written)
     meter.judge_elections()
+
+
+def test_a_read_does_not_fetch_a_value_that_its_node_has_accepted(sites: Sites) -> None:
+    cluster = sites(Link())
+    first, second, _ = cluster.replicas
+    meter = Meter(cluster)
+    Loop(second, seconds=0.05)
+    meter.judge_bytes(Loop(first, size=100_000, seconds=0.05, pause=0.005).finish().written)
+
+
+def test_copies_for_a_near_member_do_not_put_off_the_copy_for_a_far_one(sites: Sites) -> None:
+    cluster = sites({(1, 3): Link(round_trip=0.2), (2, 3): Link(round_trip=0.2)})
+    first, second, third = cluster.replicas
+    cluster.crash(second)
+    cluster.run(1)
+    write = Loop(first, size=100)
+    cluster.run(0.15)
+    cluster.world.reset(third.index, first.index)  # the vote is on its way
+    assert write.finish().slowest() < 4
