@@ -673,6 +673,10 @@ class _Calls:
         self._when = when
         self._waiting: list[tuple[str, Replica, int]] = []
 
+    @property
+    def open(self) -> int:
+        return len(self._waiting)
+
     @staticmethod
     def _lost(call: tuple[str, Replica, int]) -> bool:
         """Whether the node has restored a checkpoint since the call. It then does not learn the results before it."""
@@ -732,7 +736,7 @@ def _serves(cluster: Cluster, workload: Workload, replicas: Sequence[Replica]) -
         # In every other round only one node is called, because calls at the others could hide that this node sleeps.
         for replica in replicas if turn % 2 else [replicas[turn // 2 % len(replicas)]]:
             calls.begin(replica, reads=(turn // 2 // len(replicas) + replica.id) % 2 == 1)
-        calls.answered(SERVED_WITHIN + round_trips(cluster, 3), replicas)
+        calls.answered(SERVED_WITHIN + round_trips(cluster, 2 + calls.open), replicas)
         cluster.run(turn % 8 / 500)  # the next calls begin at another time between two heartbeats
     if cluster.links:
         meter.judge_elections()
@@ -767,7 +771,8 @@ def _takes_over(cluster: Cluster, workload: Workload, replica: Replica, replicas
                     calls.begin(each)
                 cluster.run(0.001)
         if cluster.run_until(lambda: cluster.leader() is replica, 0.1 + round_trips(cluster, 8)):
-            calls.answered(MOVED_WITHIN + round_trips(cluster, 8), replicas)
+            # With the smallest window and batches, each proposal needs a round trip of its own.
+            calls.answered(MOVED_WITHIN + round_trips(cluster, 4 + calls.open), replicas)
             return
     raise Violation(f"node {replica.id} cannot take over the leadership within {LED_WITHIN} s when all is calm")
 

@@ -18,6 +18,8 @@ __all__ = ["Loop", "Meter", "judge_burst"]
 OVERHEAD: Final = 1.2
 #: It may also get so many bytes per second from each peer, for heartbeats, probes and some reads.
 CONTROL: Final = 4000
+#: And it may get this share of the bytes that it sends, for votes and receipts.
+ANSWERS: Final = 0.1
 
 
 class Loop:
@@ -104,10 +106,14 @@ class Meter:
         """Checks that no node was sent much more than the ``needed`` bytes."""
         carried = self._cluster.carried() - self._carried
         for replica in self._cluster.replicas:
-            sizes = [size for (_, to), size in carried.items() if to == replica.id]
-            if sum(max(size - CONTROL * self.seconds, 0) for size in sizes) > OVERHEAD * needed:
+            sizes = [
+                max(size - CONTROL * self.seconds - ANSWERS * carried[to, source], 0)
+                for (source, to), size in carried.items()
+                if to == replica.id
+            ]
+            if sum(sizes) > OVERHEAD * needed:
                 raise Violation(
-                    f"node {replica.id} was sent {sum(sizes):,} bytes in {self.seconds:.1f} s, but needed only {needed:,}"
+                    f"node {replica.id} was sent {sum(sizes):,.0f} bytes in {self.seconds:.1f} s, but needed only {needed:,}"
                 )
 
 

@@ -2,13 +2,21 @@
 
 from __future__ import annotations
 
+import random
+from collections.abc import Iterator
+from contextlib import closing
 from typing import Any
 
 import pytest
 
+from campaign.runner import Plan, run
+from campaign.sites import has_links
+from campaign.traffic import Loop, Meter, judge_burst
 from campaign.workload import Registers
+from marks import proofs
 from paxos import ConfigError
-from paxos.testing import Link, SimCluster, simulate
+from paxos.testing import Link, SimCluster, Violation, simulate
+from paxos.testing.cluster import Cluster
 from paxos.testing.simlinks import each_direction
 
 
@@ -31,6 +39,67 @@ def test_a_write_takes_a_round_trip_and_its_time_on_the_wire(link: Link, size: i
         assert size < max(sim.cluster.carried().values()) < size + 30_000
 
     write()
+
+
+@pytest.fixture
+def cluster() -> Iterator[Cluster]:
+    links = Link(round_trip=0.02, rate=1_000_000)
+    sizes: dict[str, Any] = {"max_value": 400_000, "segment_size": 1 << 19}
+    with closing(Cluster(lambda node, before: Registers(), links=links, **sizes)) as cluster:
+        cluster.run(3)
+        yield cluster
+
+
+@pytest.mark.parametrize(("seconds", "holds"), [(4.5, True), (5.5, False)])
+def test_a_partition_stalls_a_connection_and_then_breaks_it(cluster: Cluster, seconds: float, holds: bool) -> None:
+    leader = cluster.leader()
+    assert leader is not None
+    other = cluster.replicas[leader.index - 1]
+    before = cluster.carried()[leader.id, other.id]
+    cluster.cut([leader], [other], both=False)
+    cluster.run(seconds)
+    assert cluster.carried()[leader.id, other.id] == before
+    assert leader.status().peers[other.id] == holds
+    cluster.world.heal()
+    assert Loop(other, size=100_000).finish().slowest() < 1.5
+
+
+def test_lost_packets_delay_frames_and_keep_their_order(cluster: Cluster) -> None:
+    before = cluster.world.counts()
+    cluster.set_links(Link(round_trip=0.02, loss=0.05))
+    assert Loop(cluster.replicas[0], size=300_000).finish().slowest() > 0.22
+    assert all(cluster.world.counts()[name] == before[name] for name in ("lost", "refused"))
+
+
+def test_the_judges_find_copies_elections_and_slow_reads(cluster: Cluster) -> None:
+    meter, leader = Meter(cluster), cluster.leader()
+    assert leader is not None
+    Loop(leader, size=50_000, callers=2).finish()
+    with pytest.raises(Violation, match="needed only 75,000"):
+        meter.judge_bytes(75_000)
+    cluster.world.network(delay=(30_000_000, 30_000_000))
+    with pytest.raises(Violation, match="has held up calls"):
+        judge_burst(cluster, random.Random(0), cluster.replicas)
+    cluster.crash(leader)
+    cluster.run(2)
+    with pytest.raises(Violation, match="has begun an election"):
+        meter.judge_elections()
+
+
+@pytest.mark.parametrize("seeds", [2, *proofs(40)])
+def test_lives_with_traffic_pass_and_their_bursts_are_judged(seeds: int) -> None:
+    plan = Plan(nodes=0, seconds=4, workload="traffic")
+    outcomes = [run(plan, seed) for seed in range(seeds)]
+    assert {each.seed: each.violation for each in outcomes if each.violation} == {}
+    assert sum(each.operations["bursts judged"] for each in outcomes) >= 0.8 * seeds
+    assert run(plan, 0).hash == outcomes[0].hash
+
+
+@pytest.mark.parametrize("workload", ["registers", *proofs("service", "clients", "events", "files", "sql")])
+def test_each_workload_has_links_in_a_part_of_its_seeds(workload: str) -> None:
+    outcome = run(Plan(seconds=2, workload=workload, links=None), next(filter(has_links, range(20))))
+    assert outcome.violation is None
+    assert outcome.world["lives with links"] == 1
 
 
 def test_a_pair_holds_for_both_directions_unless_both_are_named() -> None:
