@@ -16,7 +16,7 @@ from libc.stdint cimport INT64_MAX, uint32_t
 from paxos.protocol._links cimport DELAY_MAX, LANES
 
 cdef enum:
-    WINDOW_MIN = 8192
+    WINDOW_MIN = 4096
     WINDOW_FIRST = 65536
     WINDOW_MAX = 268435456
     QUEUE = 80000000                # ns that data may wait in the network, besides a round trip and the peer's log writes
@@ -52,7 +52,7 @@ cdef void flow_probe(Flow *f, const LinkState *link, int64_t now, Probe *probe) 
 cdef inline bint _unqueued(const LinkState *link, int64_t in_flight) noexcept nogil:
     """Whether the data of this node cannot explain a delay. If a route gets longer under load, the window shrinks until
     this is true."""
-    return in_flight <= PIECE_MIN or link.window == WINDOW_MIN
+    return in_flight <= (2 * WINDOW_MIN if link.window == WINDOW_MIN else PIECE_MIN)
 
 
 cdef void flow_probed(Flow *f, LinkState *link, int64_t now, int64_t log_write, Probe *probe) noexcept nogil:
@@ -68,7 +68,7 @@ cdef void flow_probed(Flow *f, LinkState *link, int64_t now, int64_t log_write, 
         link.backlog[lane] = probe.oldest[lane] != 0
     probe.arrived_at = now
     probe.log_write = log_write
-    probe.busy = not _unqueued(link, link.in_flight)
+    probe.busy = link.in_flight + link.waiting[0] + link.waiting[1] > PIECE_MIN and link.window != WINDOW_MIN
 
 
 cdef void _measure(Flow *f, LinkState *link, const Probe *receipt, int64_t trip, int64_t transit) noexcept nogil:
@@ -100,11 +100,14 @@ cdef void flow_receipt(Flow *f, LinkState *link, int64_t now, const Probe *recei
     f.delivered_at = now
     queued = min(transit - f.least_transit, trip)
     allowed = QUEUE + link.round_trip + 2 * link.log_write      # the peer reads nothing during a log write
-    if queued > allowed // 2 and receipt.in_flight > WINDOW_MIN:
+    if queued > allowed // 2 and not _unqueued(link, receipt.in_flight):
         link.thin = True
         link.data_at = now
     elif link.waiting[0] != 0:
         link.data_at = now
     window = <int64_t>min(<double>receipt.in_flight / max(now - receipt.since, 1) * (trip - queued + allowed), <double>WINDOW_MAX)
-    # A low rate says nothing unless data has queued, because this node may have had little to send.
-    link.window = max(window, link.window * 7 // 8 if queued > allowed else link.window, <int64_t>WINDOW_MIN)
+    # Behind the data of the peer, receipts come in bursts. Then this node sends in bursts, too, which queue for a moment.
+    if queued > (2 * allowed if receipt.busy else allowed):
+        link.window = max(window - PIECE_MIN, link.window * 7 // 8, <int64_t>WINDOW_MIN)    # one piece goes beyond a window
+    else:
+        link.window = max(window, link.window)      # the rate may be low only because this node had little to send

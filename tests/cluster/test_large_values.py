@@ -16,12 +16,12 @@ import pytest
 import frames
 import paxos
 from engines import HOUR, PATIENCE, Engines
-from frames import ACCEPT, FORWARD, HEARTBEAT, HEARTBEAT_REPLY, HELLO, PIECE, STARTS
+from frames import ACCEPT, FORWARD, HEARTBEAT, HEARTBEAT_REPLY, HELLO, PIECE, PROBE, STARTS
 from nodes import Journal, book, cluster, leader_of, until
 from paxos.errors import ValueTooLarge
 from paxos.testing import cluster as simulated
 from proof._bare_core import check_frame
-from proof._large_frames import Assembly, deaf
+from proof._large_frames import Assembly, SendQueue, deaf
 from raw_peer import connect, hello, incarnation, refused, signature, still_works, until_closed
 
 MIB = 1 << 20
@@ -53,6 +53,7 @@ class Slow:
         self.conn.sendall(hello(c, **self.told))  # node 1 has dialled, and waits for this answer (rule 29)
         self.stream = b""
         self.bytes = 0
+        self.queue = SendQueue()
         self.assembly = Assembly(MAX_FRAME)
         self.frames: list[tuple[int, int, bytes]] = []  # where it ends in the stream, type, frame
 
@@ -75,6 +76,9 @@ class Slow:
             self.frames.append((self.bytes - len(self.stream), frame[13], frame))
             if frame[13] == HEARTBEAT:
                 self.send(HEARTBEAT_REPLY, ballot=self.ballot(frame), sent_at=0)
+            elif self.queue.heard(frame):
+                self.out.sendall(receipts := self.queue.front(8))
+                self.queue.consume(len(receipts))
             elif frame[13] == PIECE and (whole := self.assembly.take(frame)) is not None:
                 self.frames.append((self.bytes - len(self.stream), whole[13], whole))
 
@@ -133,9 +137,9 @@ def test_heartbeats_pass_between_the_pieces_and_a_value_is_sent_once(tmp_path: P
             gaps = [after - before for before, after in zip([0, *at], at, strict=False)]
             assert len(at) > 20
             assert max(gaps) < SIZE // 4, f"bytes between two heartbeats: {gaps}"
-            assert {kind for _, kind, _ in peer.frames} - {STARTS} == {HELLO, HEARTBEAT, PIECE, ACCEPT}
+            assert {kind for _, kind, _ in peer.frames} - {STARTS, frames.RECEIPT} == {HELLO, PROBE, HEARTBEAT, PIECE, ACCEPT}
             assert peer.frames[0][1] == HELLO, "this comes first, whatever else waits"
-            assert sum(kind == PIECE for _, kind, _ in peer.frames) == -(-len(accept) // 130_992)
+            assert sum(len(piece) - 80 for piece in peer.of(PIECE)) == len(accept)
             peer.send(frames.ACCEPTED, ballot=peer.ballot(accept), **dict.fromkeys(("first", "last"), instance(accept)))
             c.until(lambda: seq in c.settled(1))
             assert c.settled(1)[seq] == [value]
@@ -176,6 +180,7 @@ def test_a_value_still_in_transfer_is_not_requested_again(tmp_path: Path) -> Non
             tell = dict(ballot=mine, own_from=where, settled=where + 1, chosen=where + 1)
             chain = frames.chain([(1, accept[128:])], where, c.running[1].group(0).status().chain)
             peer.send(HEARTBEAT, **(tell | {"chosen": where}), chain=c.running[1].group(0).status().chain)
+            peer.send(PROBE, sent_at=2, oldest_data=1)
             for number, part in enumerate(parts):
                 peer.send(PIECE, data=part, transfer=1, total=len(later), offset=number * 65_536)
                 peer.send(HEARTBEAT, **tell, chain=chain)
@@ -186,23 +191,18 @@ def test_a_value_still_in_transfer_is_not_requested_again(tmp_path: Path) -> Non
             assert not peer.of(frames.LEARN)
             c.until(lambda: c.values(1) == [value])
             assert seq in c.settled(1)
-            # A later Accept shows that the one before it was lost. Then the node does ask.
-            lost = resealed(later, chain=chain, chosen=where + 1, instance=where + 2)
-            peer.send(PIECE, data=lost[:65_536], transfer=2, total=len(lost), offset=0)
-            peer.send(HEARTBEAT, **(tell | {"chosen": where + 2}), chain=1, sent_at=78)
+            # Nothing waits any more, so the next Accept was lost. Then the node does ask.
+            peer.send(PROBE, sent_at=3)
             while not peer.of(frames.LEARN):
+                peer.send(HEARTBEAT, **(tell | {"chosen": where + 2}), chain=1, sent_at=78)
                 peer.read()
     finally:
         c.stop()
 
 
-def resealed(frame: bytes, *, chain: int, chosen: int | None = None, instance: int | None = None) -> bytes:
+def resealed(frame: bytes, *, chain: int) -> bytes:
     raw = bytearray(frame)
     raw[56:60] = struct.pack("<I", chain)
-    if chosen is not None:
-        raw[48:56] = struct.pack("<Q", chosen)
-    if instance is not None:
-        raw[96:104] = struct.pack("<Q", instance)
     raw[8:12] = struct.pack("<I", frames.crc(bytes(raw[12:])))
     return bytes(raw)
 
