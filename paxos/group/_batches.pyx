@@ -25,6 +25,10 @@ cdef object MOST_SECONDS = nanoseconds(float("inf")) / 1e9
 
 cdef enum:
     LONGEST_KEY = 1024              # see system/keys.py
+    # While batches take more than SLOW ns, they get only SHORT bytes. A node passes on only whole batches. So with long ones,
+    # a thin link from the leader would be idle while the link to the leader is busy.
+    SLOW = 50000000
+    SHORT = 32768
 
 
 cdef class FastSender:
@@ -35,7 +39,7 @@ cdef class FastSender:
     cdef Timeline times
     cdef object now, submit, state, agreed, group_id
     cdef dict bounds, owners
-    cdef Py_ssize_t most_bytes, most_values, largest, each
+    cdef Py_ssize_t most_bytes, best_bytes, most_values, largest, each
     cdef int64_t margin, longest
 
     def __init__(self, group, dict bounds not None, dict owners not None, tuple sizes not None, int64_t margin,
@@ -45,6 +49,7 @@ cdef class FastSender:
         self.state, self.agreed, self.group_id = group.state, group.agreed, group.id
         self.bounds, self.owners = bounds, owners
         self.most_bytes, self.most_values, self.largest, self.each = sizes
+        self.best_bytes = self.most_bytes
         self.margin, self.longest = margin, longest
 
     cdef bint attempt(self, Together batch) except -1:
@@ -138,6 +143,9 @@ cdef class _Attempt:
             self.resumed().set_result(answer)
             return
         sender.bounds[sender.group_id] = sender.times.steady - self.proposed_at     # see `Timestamps.note_answer`
+        if self.batch.size > SHORT // 2:
+            slow = <int64_t>sender.now() - self.proposed_at > SLOW
+            sender.best_bytes = min(sender.most_bytes, <Py_ssize_t>SHORT) if slow else sender.most_bytes
         if self.ticket is not None:
             sender.numbers.close(self.ticket)
         self.batch.set_result(results)
@@ -229,7 +237,7 @@ cdef class Collector:
             return False
         cdef Py_ssize_t size = 4 + len(value) + batch.sender.each
         if (timeout != batch.timeout or machine != batch.machine or len(batch.values) >= batch.sender.most_values
-                or batch.size + size > batch.sender.most_bytes):
+                or batch.size + size > batch.sender.best_bytes):
             return False
         batch.values.append(value)
         batch.completions.append(completion)

@@ -58,6 +58,7 @@ cdef enum:
     SECOND = 1000000000
     ROUND_BYTES = 1048576           # maximum bytes that one round reads from one connection
     LOOK_EVERY = 20                 # ms between two looks at a connection whose frames of an election are under way
+    FAR_ANSWER = 3                  # s that a starting node waits longer for the first answer, if it may be on its way
     EXIT_LOG = 74                   # exit status EX_IOERR; see fatal()
 
 
@@ -510,6 +511,15 @@ cdef bint _heard_all(const Host *h) noexcept nogil:
     return (h.formation.members.present & ~bit(h.formation.self) & ~h.greeted_by) == 0
 
 
+cdef bint _all_far(const Native *n) noexcept nogil:
+    """Whether no peer has answered yet, and one has not refused the connection either. No round trip is known so early."""
+    cdef uint32_t i
+    for i in range(0 if n.net.came_up or n.host.greeted_by else n.net.peer_count):
+        if n.net.peers[i].dialled != NULL and not n.net.peers[i].try_next:
+            return True
+    return False
+
+
 cdef uint32_t _strangers(Native *n) noexcept nogil:
     """Also connects to the nodes that only cluster= names. Returns the bits of these peers.
 
@@ -549,7 +559,7 @@ cdef void native_ask(Native *n) noexcept nogil:
     while not h.old_copy_reason[0] and not h.outgrown and (strangers & ~net.came_up or not _heard_all(h)):
         net_poll(net, 0)
         h.now = net.now
-        if h.now >= until:
+        if h.now >= until and (h.now >= until + FAR_ANSWER * <int64_t>SECOND or not _all_far(n)):
             break
         say_hello(n)
         for i in range(net.peer_count):
