@@ -44,7 +44,7 @@ T = TypeVar("T")
 GRACE: Final = 0.5
 STUCK: Final = (
     "the thread that applies values did not answer in time. "
-    "Perhaps a method of the state machine or a callback is blocked"
+    "Perhaps a method of the state machine or a callback is blocked, or the network of a client needs a longer timeout="
 )
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from paxos.errors import ConfigError, NotAvailable, OutcomeUnknown, PaxosError
+from paxos.errors import ConfigError, NotAvailable, OutcomeUnknown, Overloaded, PaxosError
 from paxos.group.group import Group
 from paxos.group.numbers import MARGIN
 from paxos.node.runtime import NodeRuntime
@@ -33,15 +33,19 @@ class Proposing:
     """Makes the attempts of one call of ``execute`` or ``abandon``, on any thread. ``deadline`` is a time of the engine in ns.
 
     The coroutines raise the error for the caller if the call has failed. ``proposed_at`` is the time of a first attempt that
-    compiled code has made.
+    compiled code has made. If the group has a leader, the call may take ``more`` seconds after the deadline. Its client
+    would otherwise send a value again that only waits for a thin link.
     """
 
-    __slots__ = ("_proposed_at", "group", "node", "retry")
+    __slots__ = ("_more", "_proposed_at", "group", "node", "retry")
 
-    def __init__(self, node: NodeRuntime, group: Group, deadline: int, proposed_at: int = 0) -> None:
+    def __init__(self, node: NodeRuntime, group: Group, deadline: int, proposed_at: int = 0, more: float = 0) -> None:
         self.node, self.group = node, group
         self.retry = Retry(deadline / 1e9)
-        self._proposed_at = proposed_at
+        self._proposed_at, self._more = proposed_at, more
+
+    def _extension(self) -> float:
+        return self._more if self.group.leadership.leader_id else 0
 
     async def choose_expiry(self, length: int) -> Expiry:
         """Returns the expiry for a call that may take ``length`` ns.
@@ -69,7 +73,7 @@ class Proposing:
         """Begins an attempt. ``chunk`` is one record, or a record and its values. ``machine`` takes the values."""
         attempt: Future[Answer] = Future()
         self._proposed_at = self.group.engine.now()
-        left = max(self.retry.until - self._proposed_at / 1e9, 0)
+        left = max(self.retry.until + self._extension() - self._proposed_at / 1e9, 0)
         try:
             if len(chunk) == 1:
                 self.group.proposals.submit_record(attempt, chunk[0], left, machine)
@@ -94,7 +98,9 @@ class Proposing:
         if empty and isinstance(error, OutcomeUnknown):
             error = self.group.state.refusal(None) or NotAvailable(_NO_MAJORITY)
         group, tasks = self.group, self.node.tasks
-        pause = self.retry.after(error, group.engine.now() / 1e9, final=group.state.refusal(None) is not None)
+        # After other errors, the client should try another node.
+        more = self._extension() if isinstance(error, Overloaded | OutcomeUnknown) else 0
+        pause = self.retry.after(error, group.engine.now() / 1e9 - more, final=group.state.refusal(None) is not None)
         over: Future[None] = Future()
         tasks.start(tasks.sleep(pause), over)
         try:

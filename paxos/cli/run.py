@@ -78,7 +78,7 @@ async def _get_ready(node: paxos.Node, settings: Settings, missing: dict[str, st
         try:
             # A node that knows the group needs no majority.
             if (name, kind) not in {(group.name, group.kind) for group in await node.groups()}:
-                await node.create_group(name, kind=kind, timeout=1)
+                await node.create_group(name, kind=kind, timeout=5)  # far nodes need seconds
             del missing[name]
         except paxos.PaxosError as error:
             if loop.time() >= tell_at:

@@ -22,8 +22,8 @@ from paxos.tasks.runner import Future
 
 __all__ = ["Attempts"]
 
-#: Seconds for the first attempt. A node that hangs must leave time for the other nodes. After an attempt that has taken
-#: long, the next attempt gets twice as much time.
+#: Seconds for which the first attempt may make no progress. A node that hangs must leave time for the other nodes. After an
+#: attempt that has taken long, the next attempt gets twice as much time.
 FIRST: Final = 2.0
 
 _BAD_REPLY: Final = "the client cannot use the reply of the node"
@@ -107,8 +107,9 @@ class Attempts:
     def _request(self, name: str, words: tuple[Word, ...], changes: bool) -> Future[list[Any]]:
         reply: Future[list[Any]] = Future()
         self._begun = self.link.loop.time()
-        timeout = min(max(self.retry.until - self._begun, 0), self._length)
-        self.link.begin(Call(reply, self.group, name, timeout, words, changes, moves=self.moves))
+        left = max(self.retry.until - self._begun, 0)
+        timeout = min(left, self._length)
+        self.link.begin(Call(reply, self.group, name, timeout, words, changes, moves=self.moves, more=left - timeout))
         return reply
 
     def _hear(self, reply: list[Any]) -> Heard:

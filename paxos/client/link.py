@@ -53,6 +53,7 @@ _PAUSE: Final = 0.02, 0.5  # shortest and longest time between two attempts to r
 #: A call may have no time limit, so TCP must notice a machine that has died. This takes 10 + 3 * 5 seconds.
 _KEEPALIVE: Final = 10, 5, 3
 _MOST_KNOWN: Final = 10_000  # names whose groups a link remembers
+_THIN: Final = "has not answered in time, but data was still on its way. A slow network needs a longer timeout="
 _NO_TLS: Final = "this port needs TLS: give connect() tls_ca="
 
 #: An argument of a call.
@@ -157,6 +158,9 @@ class Call:
     tried: int = 0  # number of connections on which the call has failed
     moves: int | None = None  # the moves of the client when the call, or an earlier attempt of it, was first sent
     hold: float = 0.0  # seconds for which a node may keep the call after its time limit
+    more: float = (
+        0.0  # seconds for which an attempt of a write goes on after its time limit, while the node sends bytes
+    )
     watches: bool = False  # whether the call waits for a change; such a call does not keep a dropped client alive
     refused: bool = False  # whether the last node has answered that it cannot serve the call
     follows: Call | None = None  # an earlier call; this one makes sense only on the connection that has answered it
@@ -343,16 +347,13 @@ class Link:
             call.end(NotAvailable(f"no node could be reached in time ({self.all_reasons()})"))
         now -= self._patience
         for wire in list(self._wires):
-            late = [number for number, call in wire.calls.items() if now >= call.until + call.hold + GRACE]
+            late = [number for number, call in wire.calls.items() if now > call.until and wire.is_late(call, now)]
             for number in late:
-                call = wire.calls[number]
-                if call.follows is not None and call.until < wire.heard_at + call.timeout:
-                    call.until = wire.heard_at + call.timeout  # the answer to one such call speaks for all
-                    continue
-                del wire.calls[number]
+                call = wire.calls.pop(number)
                 kind = OutcomeUnknown if call.changes else NotAvailable
                 self._leave(wire)  # perhaps its machine has died; first, because the completion may try again at once
-                call.end(kind(f"the node at {wire.address} has not answered within {call.timeout:g} s"))
+                why = _THIN if now < wire.moved_at + GRACE else f"has not answered within {call.timeout:g} s"
+                call.end(kind(f"the node at {wire.address} {why}"))
         self._checking = bool(self._waiting or any(wire.calls for wire in self._wires))
         if self._checking:
             self.loop.call_later(_CHECK_PERIOD, self._end_late_calls)
@@ -393,7 +394,8 @@ class Link:
         """Receives the result of a call, which may be an error."""
         if call.follows is not None and type(result) is bytes:
             wire.heard_at = self.loop.time()
-        if isinstance(result, NodeClosed | NotAvailable):  # the call was not executed, so another node may try
+        # After these errors, the call was not executed, so another node may try. Most results are lists.
+        if type(result) is not list and isinstance(result, NodeClosed | NotAvailable):
             closed = isinstance(result, NodeClosed)
             if closed or len(self.addresses) > 1:
                 self._leave(wire)
@@ -476,17 +478,24 @@ class Link:
         wire = _Wire(self, address)
         self._denied.discard(address)
         try:
+            context, begun = None if isinstance(place, str) else self._login.context(), self.loop.time()
             async with asyncio.timeout(self._patience or _DIAL):
                 if isinstance(place, str):
                     await self.loop.create_unix_connection(lambda: wire, place)
                 else:
-                    await self.loop.create_connection(lambda: wire, *place, ssl=self._login.context())
+                    await self.loop.create_connection(lambda: wire, *place)
                     _keep_alive(wire.transport.get_extra_info("socket"))
+            wire.round_trip = self.loop.time() - begun
+            if context is not None:
+                async with asyncio.timeout((self._patience or _DIAL) + 2 * wire.round_trip):  # TLS 1.2 needs two
+                    await wire.start_tls(context, place[0])
             if not isinstance(place, str) and (words := self._login.words()):
                 # PING comes first, so that a forgotten tls_ca= does not send the password unencrypted.
                 await self._greet(wire, "PING")
                 await self._greet(wire, "AUTH", *words)
+            begun = self.loop.time()
             self.named(wire, Identity.of(await self._greet(wire, "HELLO", VERSION)))
+            wire.round_trip = self.loop.time() - begun  # a near proxy may have accepted the connection
         except TimeoutError:
             self._reasons[address] = "no answer"
         except ssl.SSLError as error:
@@ -512,7 +521,7 @@ class Link:
         reply: asyncio.Future[object] = self.loop.create_future()
         # Without `until`, the call goes to no other node. With `hold`, the check for late calls leaves it alone.
         wire.send(Call(reply, Target(), name, _DIAL, words, True, hold=math.inf), _DIAL)
-        async with asyncio.timeout(self._patience or _DIAL):
+        async with asyncio.timeout((self._patience or _DIAL) + wire.round_trip):
             return await reply
 
     def sockets(self) -> list[object]:
@@ -575,6 +584,9 @@ class _Wire(asyncio.BufferedProtocol):
         self._out: list[bytes] = []  # calls that `_flush` will send
         self._left = False
         self.heard_at = -math.inf  # the time of the last result of a call that follows another one
+        self.moved_at = -math.inf  # the time of the last sign of life, or of the last part of an incomplete reply
+        self._received_at = -math.inf  # the time of the last byte
+        self.round_trip = 0.0
         self.open = False
         self.cluster: str | None = None  # the signature that the node has named; empty if it has no cluster yet
         self.why = ""  # why this side has ended the connection
@@ -587,6 +599,25 @@ class _Wire(asyncio.BufferedProtocol):
     def connection_lost(self, exc: Exception | None) -> None:
         self.open = False
         self._link.lost(self, self.why or (str(exc) if exc is not None else "the node has closed it"))
+
+    async def start_tls(self, context: ssl.SSLContext, host: str) -> None:
+        """Makes the handshake. It is a step of its own, so that its time limit can follow the distance."""
+        try:
+            secure = self.open and await self._link.loop.start_tls(self.transport, self, context, server_hostname=host)
+            if not (secure and self.open):
+                raise ConnectionError("the node has closed the connection")
+            self.transport = secure
+        except BaseException:
+            self.connection_lost(None)  # the loop does not report the end of a connection during its handshake
+            raise
+
+    def is_late(self, call: Call, now: float) -> bool:
+        """Returns whether to give a call up. Progress restarts the time limits of the library, but never that of a caller."""
+        if call.watches or call.follows:  # the answer to one call that follows another speaks for all
+            until = max(self.moved_at, self.heard_at if call.follows else -math.inf) + call.timeout
+        else:
+            until = min(self._received_at + call.timeout, call.until + call.more)
+        return now >= max(until, call.until) + call.hold + GRACE + self.round_trip
 
     def send(self, call: Call, timeout: float) -> None:
         moves, group = self._link.cluster_identity.moves, call.group
@@ -604,7 +635,8 @@ class _Wire(asyncio.BufferedProtocol):
             call.end(outdated)
             return
         self._number += 1
-        words: Any = "CALL", self._number, group.word, call.name, timeout, *call.words
+        limit = b"%.3f %.3f" % (timeout, call.more) if call.more else timeout
+        words: Any = "CALL", self._number, group.word, call.name, limit, *call.words
         try:
             data: bytes = hiredis.pack_command(words)
         except TypeError as error:
@@ -630,6 +662,7 @@ class _Wire(asyncio.BufferedProtocol):
 
     def buffer_updated(self, nbytes: int) -> None:
         self._parser.feed(self._buffer, 0, nbytes)
+        self._received_at = self._link.loop.time()
         while self.open and (reply := self._reply()) is not False:
             if type(reply) is list and 2 <= len(reply) <= 3:
                 call = self.calls.pop(reply[0], None)
@@ -639,12 +672,19 @@ class _Wire(asyncio.BufferedProtocol):
                     self._link.answered(self, call, reply[1])
                 elif reply[0] == 0:
                     self._link.named(self, Identity.of(reply[1]))
+            elif type(reply) is int:  # see paxos.server.life_signs
+                if reply == 0:
+                    self.moved_at = self._received_at
+                elif reply in self.calls:
+                    self.calls[reply].more = 0.0
             elif isinstance(reply, AccessDenied):  # the node ends the connection
                 self.end(str(reply))
             elif isinstance(reply, PaxosError) and str(reply) == NEEDS_TLS:
                 self.end(_NO_TLS)
             else:
                 self.end(f"this is no node that was opened with serve=; its answer is {reply!r:.200}")
+        if self._parser.has_data():
+            self.moved_at = self._received_at
         if self._left and not self.calls:
             self.end()
 

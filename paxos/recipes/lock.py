@@ -59,8 +59,8 @@ BRIEF: Final = 0.1
 WITHDRAWAL: Final = 600.0
 #: A caller that is cancelled waits at most so many seconds for its withdrawal. Then the withdrawal goes on without it.
 FAREWELL: Final = 0.25
-#: A command gets at least so many seconds, even if ``wait`` is over earlier.
-ROUND_TRIP: Final = 2.0
+#: A command gets at least so many seconds, even if ``wait`` is over earlier. A first one may need six round trips.
+ROUND_TRIP: Final = 4.0
 #: ``wake`` ends or asks at most so many claims.
 PIECE: Final = 50
 

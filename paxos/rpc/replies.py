@@ -33,7 +33,7 @@ __all__ = [
 ]
 
 #: Version of the calls in :mod:`paxos.server.server`. A client sends it first.
-VERSION: Final = 6
+VERSION: Final = 7
 #: Largest total size of the values in one call, in bytes. It is the largest ``max_value`` that a node may have.
 LARGEST: Final = int(BOUNDS["max_value"].most)
 #: The name of a batch in the call BATCH: the id of the caller, the number, and the watermark.

@@ -17,7 +17,7 @@ The first call is HELLO, and its result names the cluster. If the node has no cl
 with the number 0. That reply comes before all results from the cluster.
 
 :mod:`paxos.rpc.verbs` describes the calls that carry no values, :mod:`paxos.server.backups` the call BACKUP, and
-:mod:`paxos.rpc.channels` the call EVENTS.
+:mod:`paxos.rpc.channels` the call EVENTS. :mod:`paxos.server.life_signs` describes the replies that are only a number.
 
 People may also send ``AUTH``, ``PING`` and ``ACL LOAD``. Each call and each command needs a right of :mod:`paxos.rpc.rights`.
 """
@@ -58,6 +58,7 @@ from paxos.server import answering
 from paxos.server._requests import ProtocolError, RequestReader
 from paxos.server.backups import BackupSender
 from paxos.server.endpoint import Endpoint
+from paxos.server.life_signs import LifeSigns
 from paxos.server.listener import Listener
 from paxos.server.publishing import Channels
 from paxos.server.strangers import Stranger, takes_too_many_files
@@ -174,6 +175,8 @@ class _Connection(asyncio.BufferedProtocol):
         self._reading = True
         self.backup = BackupSender(server.calls.open_backup)
         self.channels = Channels(server.runtime.tasks.background, server.here)
+        self.signs = LifeSigns(server.loop, server.runtime, self._send_sign)
+        self._greeted = False  # other clients, such as redis-cli, would take a sign for a reply
         self._loading_users = False  # whether ACL LOAD is under way
         self.user = server.gate.first_user()
         self._digest = b""  # the hash of the password with which the client has logged in
@@ -317,6 +320,8 @@ class _Connection(asyncio.BufferedProtocol):
             if len(todo) < _AT_ONCE:
                 arrived = self._reader.commands(self._stranger.commands_left if self._stranger else _AT_ONCE)
                 todo.extend(arrived)
+                if self._greeted and (self._reader.held or not arrived):
+                    self.signs.arriving()
         except ProtocolError as error:
             self._refuse(str(error))
         for _ in range(min(len(todo), _AT_ONCE)):
@@ -340,8 +345,13 @@ class _Connection(asyncio.BufferedProtocol):
             self._taking = True
             self.server.loop.call_soon(self._take)
 
+    def _send_sign(self, number: bytes) -> None:
+        if not self.gone and (number != b"0" or self.held < _REPLY_BYTES):
+            self.answer(b":%b\r\n" % number, 0)
+
     def greet(self) -> bytes:
         """Returns the result of HELLO."""
+        self._greeted = True
         identity = _identity(self.server.runtime.first)
         self.owes_cluster = not identity.signature
         return msgspec.json.encode(identity)
@@ -379,6 +389,9 @@ class _Connection(asyncio.BufferedProtocol):
                 if (verb := VERBS.get(words[3].decode())) and words[5:]:  # padding must hide no argument from the log
                     words[5] = msgspec.json.encode(verb.parse(words[5]))
                 self._log(words[3], *group, *words[5:])
+            words[4], _, more = words[4].partition(b" ")
+            if more and call.right == WRITE:
+                self.signs.watch(reply, words[1], float(words[4]), float(more))
             if words[2] and call.right != EVERYBODY:  # a stranger must not learn which groups exist
                 self._call_named(reply, words)
             else:
@@ -630,12 +643,13 @@ def _propose_many(
     group.proposals.submit_many(Then(reply, Outcomes.of_results), values, timeout, into)
 
 
-def _proposing(client: _Connection, group: Group, timeout: float) -> Proposing:
-    return Proposing(client.server.runtime, group, group.engine.now() + nanoseconds(timeout))
+def _proposing(client: _Connection, group: Group, reply: Completion, timeout: float) -> Proposing:
+    deadline = group.engine.now() + nanoseconds(timeout)
+    return Proposing(client.server.runtime, group, deadline, 0, client.signs.begin(reply, group))
 
 
 def _limits(client: _Connection, group: Group, reply: Completion, timeout: float) -> None:
-    run_call(answering.limits(_proposing(client, group, timeout)), reply)
+    run_call(answering.limits(_proposing(client, group, reply, timeout)), reply)
 
 
 def _batch(
@@ -650,7 +664,7 @@ def _batch(
     *values: bytes,
 ) -> None:
     into = _machine(group, machine, classes, values)
-    run_call(answering.batch(_proposing(client, group, timeout), int(expiry), into, name, values), reply)
+    run_call(answering.batch(_proposing(client, group, reply, timeout), int(expiry), into, name, values), reply)
 
 
 def _keyed(
@@ -664,11 +678,11 @@ def _keyed(
     *words: bytes,
 ) -> None:
     into = _machine(group, machine, classes, words[len(words) // 2 :])  # the keys come first
-    run_call(answering.keyed(_proposing(client, group, timeout), int(expiry), into, words), reply)
+    run_call(answering.keyed(_proposing(client, group, reply, timeout), int(expiry), into, words), reply)
 
 
 def _abandon(client: _Connection, group: Group, reply: Completion, timeout: float, expiry: bytes, key: bytes) -> None:
-    run_call(answering.abandon(_proposing(client, group, timeout), int(expiry), key), reply)
+    run_call(answering.abandon(_proposing(client, group, reply, timeout), int(expiry), key), reply)
 
 
 def _read(

@@ -53,7 +53,7 @@ _LONG: Final = 0.05  # after this time, a holder tells those who wait that its t
 _SILENT: Final = 0.25  # a holder that says nothing for so long counts as one in a transaction
 _GONE: Final = 0.05  # a connection that was refused, and does not wait, keeps its place so long
 _COMING: Final = 0.5  # a connection that has waited keeps its place so long
-_ATTEMPT: Final = 0.25  # for a call of the thread, which has other databases to keep
+_ATTEMPT: Final = 0.25  # for a call of the thread, which has other databases to keep; the distance adds to it
 _PAUSE: Final = 0.2  # after such a call has failed
 _JOIN: Final = 5.0  # for a place in the queue
 _COMMIT: Final = 30.0  # for each value of a commit
@@ -179,6 +179,7 @@ class _WriteLocks:
         self._renewed_at = self._ended_at = self._pause_until = -math.inf
         self._quick = False  # whether the last transaction has begun soon after the one before it
         self._linger = _LINGER[0]
+        self._quickest = 0.0  # the shortest time that a command has taken; 0: none was measured
         self._events: paxos.SyncSubscription | None = None
         self._news = True  # whether `_events` may have something
 
@@ -268,7 +269,9 @@ class _WriteLocks:
         self._renewed_at = begun = monotonic()
         write_lock = self._shared.group.execute(Database.take(self.owner, self._lease), timeout=_JOIN)
         with self._lock:
-            self._linger = min(max(2 * (monotonic() - begun), _LINGER[0]), _LINGER[1])
+            took = monotonic() - begun
+            self._quickest = min(self._quickest or took, took)
+            self._linger = min(max(2 * took, _LINGER[0]), _LINGER[1])
             self._left = False
             self.learn(write_lock)
         self._process.wake()
@@ -340,7 +343,7 @@ class _WriteLocks:
 
     def _send(self, command: paxos.Command[WriteLock]) -> None:
         try:
-            self.learn(self._shared.group.propose(command, timeout=_ATTEMPT))
+            self.learn(self._shared.group.propose(command, timeout=_ATTEMPT + self._quickest))
         except PaxosError as error:
             self._failed(error)
 

@@ -324,7 +324,12 @@ cdef uint32_t link_connected(void *context) noexcept nogil:
 
 
 cdef void link_report(void *context, Status *status) noexcept nogil:
-    pass
+    cdef SimNode *n = <SimNode *>context
+    cdef uint32_t i
+    status.bytes_received = 0           # only links count bytes, and they include those that are on their way
+    for i in range(n.world.node_count):
+        if n.world.nodes[i].wires != NULL:
+            status.bytes_received += n.world.nodes[i].wires[n.id - 1].carried
 
 
 cdef void hang_up(SimNode *n, uint32_t index) noexcept nogil:

@@ -13,7 +13,7 @@ import os
 import random
 from collections import Counter, deque
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final, cast
 
 from paxos.api.client import Client, connect
@@ -23,6 +23,7 @@ from paxos.server.endpoint import Endpoint, ServeGate
 from paxos.server.server import Server
 from paxos.testing.cluster import Violation
 from paxos.testing.loop import SimLoop
+from paxos.testing.simlinks import Link
 
 __all__ = ["Connections"]
 
@@ -30,6 +31,8 @@ __all__ = ["Connections"]
 DELAY: Final = 0.00005, 0.0005
 #: The share of the writes that arrive in two pieces. This is no fault.
 IN_PIECES: Final = 0.05
+#: The bytes that arrive together over a link.
+PACKET: Final = 1448
 #: The faults of a write, and their weights.
 FAULTS: Final = {"broken": 5, "half open": 4, "stalled": 2, "silent": 1}
 #: The most seconds for which a connection stalls, and by which the requests on a half open one are late. A call with a short time
@@ -43,7 +46,9 @@ class _Client:
     """The properties that all connections of one client share."""
 
     breaks: float
+    link: Link | None
     node: int = 0  # of the last connection
+    free_at: list[float] = field(default_factory=lambda: [0.0, 0.0])  # of the link: towards the nodes, and back
 
 
 class _Port(Endpoint):
@@ -116,6 +121,17 @@ class _End(asyncio.Transport):
 
     def post(self, data: bytes | None, delay: float) -> None:
         """Lets bytes arrive after ``delay`` seconds, and after all earlier bytes. None ends the stream."""
+        if (link := self.client.link) is None or not data or self._closing:
+            self._post(data, delay)
+            return
+        now, free_at, back = self._net.loop.time(), self.client.free_at, self.port is None
+        for at in range(0, len(data), PACKET):
+            packet = data[at : at + PACKET]
+            free_at[back] = max(free_at[back], now) + len(packet) / link.rate
+            repair = link.round_trip + 0.2 if self._net.dice.random() < link.loss else 0
+            self._post(packet, delay + free_at[back] - now + link.round_trip / 2 + repair)
+
+    def _post(self, data: bytes | None, delay: float) -> None:
         if self._closing or self._last == math.inf:
             return
         self._last = max(self._last, self._net.loop.time() + delay)
@@ -179,7 +195,7 @@ class Connections:
         self.hits: Counter[str] = Counter()
         #: The time of the loop at which the last request that is on its way arrives.
         self.quiet_at = 0.0
-        self._dice = random.Random(f"connections {seed}")
+        self.dice = random.Random(f"connections {seed}")
         self._faulty = faulty
         self._ports: dict[int, _Port] = {}
         self._places: dict[str, tuple[_Client, int]] = {}
@@ -192,9 +208,9 @@ class Connections:
         """Gives new clients other ids than those of an ``earlier`` simulation with the same seed, as chance would."""
         self._ids.setstate(earlier._ids.getstate())
 
-    async def new_client(self, nodes: Sequence[int], breaks: float, timeout: float) -> Client:
+    async def new_client(self, nodes: Sequence[int], breaks: float, timeout: float, link: Link | None = None) -> Client:
         """Connects a client that knows these nodes. Each write has a fault with the chance ``breaks``."""
-        client, number = _Client(breaks), len(self._places)
+        client, number = _Client(breaks, link), len(self._places)
         places = {f"node{node}.{number}": (client, node) for node in nodes}
         self._places |= places
         self._clients.append(made := await connect([f"unix:{path}" for path in places], timeout=timeout))
@@ -217,7 +233,7 @@ class Connections:
             if not killed:
                 self.loop.call_later(DELAY[0], end.close)
                 continue
-            if end.client.breaks and self._faulty() and self._dice.random() < 0.3:
+            if end.client.breaks and self._faulty() and self.dice.random() < 0.3:
                 end.peer.silence()  # as after a loss of power
             end.close()
         end_calls()
@@ -228,7 +244,7 @@ class Connections:
         if path not in self._places:
             return None
         client, node = self._places[path]
-        await asyncio.sleep(self._dice.uniform(*DELAY))
+        await asyncio.sleep(self.dice.uniform(*DELAY) + (client.link.round_trip if client.link else 0))
         if (port := self._ports.get(node)) is None:
             raise ConnectionRefusedError(errno.ECONNREFUSED, os.strerror(errno.ECONNREFUSED))
         serving, calling = await port.accept(), make()
@@ -244,7 +260,7 @@ class Connections:
 
     def carry(self, source: _End, data: bytes) -> None:
         """Carries one write to the other end."""
-        dice, target = self._dice, source.peer
+        dice, target = self.dice, source.peer
         delay = dice.uniform(*DELAY)
         fault = ""
         if dice.random() < source.client.breaks and self._faulty():

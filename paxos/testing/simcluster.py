@@ -47,7 +47,7 @@ from paxos.testing.cluster import MS, SECOND, Cluster, Diverged, Factory, Machin
 from paxos.testing.connections import Connections
 from paxos.testing.faults import GROUPS, KINDS, Fault, Faults, draw
 from paxos.testing.loop import Blocking, SimLoop
-from paxos.testing.simlinks import Links, each_direction
+from paxos.testing.simlinks import Link, Links, each_direction
 
 if TYPE_CHECKING:
     from paxos.testing._sim import SimEngine
@@ -564,20 +564,23 @@ class SimCluster:
         replica = self.cluster.leader()
         return None if replica is None else self._nodes.get(replica.id)
 
-    async def connect(self, *nodes: int, breaks: float = 0.0, timeout: float = 5.0) -> Client:
+    async def connect(self, *nodes: int, breaks: float = 0.0, link: Link | None = None, timeout: float = 5.0) -> Client:
         """Returns a real client with simulated connections, as :func:`paxos.connect` does. It ends with the cluster.
 
         :param nodes: the ids of the nodes that the client knows, in the order in which it tries them. Default: all nodes.
         :param breaks: the chance that a request or a reply meets a fault, from 0 to 1. The connection then breaks at any
             byte, stalls, loses all further bytes, or delivers its requests up to 20 seconds after the client has left it.
             These faults end after the first ``seconds`` simulated seconds, or at :meth:`settle`.
-        :raises ConfigError: there is no such node, or ``breaks`` is no chance.
+        :param link: the link that all connections of this client share. Without it, bytes cost no time.
+        :raises ConfigError: there is no such node, ``breaks`` is no chance, or ``link`` is no :class:`Link`.
         :raises NotAvailable: no node could be reached within ``timeout`` seconds.
         """
         if not isinstance(breaks, int | float) or not 0 <= breaks <= 1:
             raise ConfigError(f"breaks={breaks!r} must be a chance from 0 to 1, such as 0.1")
+        if not isinstance(link, Link | None):
+            raise ConfigError(f"link={link!r} must be a Link, such as Link(round_trip=0.1)")
         ids = [replica.id for replica in map(self._replica, nodes or self._factories)]
-        return await self.connections.new_client(ids, breaks, timeout)
+        return await self.connections.new_client(ids, breaks, timeout, link)
 
     async def sleep(self, seconds: float) -> None:
         """Waits for this many simulated seconds, like ``asyncio.sleep``."""

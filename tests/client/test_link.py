@@ -69,6 +69,17 @@ def test_each_step_of_a_login_gets_a_second_at_each_connection(net: Net) -> None
     assert len(link._waiting) == 1  # a greeting goes to no other node
 
 
+@pytest.mark.parametrize(("round_trip", "left_at"), [(0, 1000), (0.6, 2800)])
+def test_the_time_for_tls_follows_the_distance(
+    net: Net, monkeypatch: pytest.MonkeyPatch, round_trip: float, left_at: int
+) -> None:
+    monkeypatch.setattr("paxos.rpc.login.Login.context", Mock())
+    begin(net.connect("ab"))
+    net.nodes["a"], net.handshake = None, round_trip
+    assert [sent.socket.node for sent in net.requests(5)] == ["b"]
+    assert (net.dialled, net.link.sockets()) == ([("a", 0), ("b", left_at)], net.sockets[1:])
+
+
 def test_a_client_gives_up_early_only_while_all_nodes_deny_it(net: Net) -> None:
     done, denied = begin(net.connect("ab")), AccessDenied("wrong")
     for net.nodes in ({"a": denied, "b": NotAvailable("later")}, {"a": DOWN, "b": denied}):

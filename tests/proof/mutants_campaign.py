@@ -82,9 +82,9 @@ CAMPAIGN: Final[tuple[Mutant, ...]] = (
     _events(
         "link-trusts-a-silent-node",
         "liveness: a subscriber waits for ever on a connection that loses all bytes",
-        "client/link.py:_end_late_calls",
-        "call.until + call.hold + GRACE",
-        "call.until + 1e9 * call.hold + GRACE",
+        "client/link.py:is_late",
+        "call.hold + GRACE",
+        "1e9 * call.hold + GRACE",
     ),
     _events(
         "link-stays-after-a-refusal",

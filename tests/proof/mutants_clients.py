@@ -141,7 +141,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
         "client-waits-for-a-lost-reply",
         "liveness: a call whose reply is lost never ends",
         "client/link.py:_end_late_calls",
-        "if now >= call.until + call.hold + GRACE]",
+        "if now > call.until and wire.is_late(call, now)]",
         "if False]",
         hunt="clients",
     ),

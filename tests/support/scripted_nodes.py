@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import math
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from dataclasses import dataclass
@@ -63,7 +64,8 @@ class Socket:
         for _, number, group, name, timeout, *words in iter(reader.gets, False):
             greeting = self.net.nodes[self.node]
             if name != b"HELLO" or greeting is None:
-                self.net.sent.append(Sent(self, int(number), group, name.decode(), round(float(timeout), 3), words))
+                seconds = round(float(timeout.split()[0]), 3)
+                self.net.sent.append(Sent(self, int(number), group, name.decode(), seconds, words))
             else:
                 self.reply([int(number), msgspec.json.encode(greeting) if type(greeting) is Identity else greeting])
 
@@ -119,6 +121,10 @@ class Net(asyncio.BaseEventLoop):
         await asyncio.sleep(self.handshake)
         self.sockets.append(Socket(self, node, wire := factory()))
         wire.connection_made(self.sockets[-1])
+
+    async def start_tls(self, transport: Socket, *_: object, **__: object) -> Socket:
+        await asyncio.sleep(math.inf if self.nodes[transport.node] is None else 2 * self.handshake)
+        return transport
 
     # -- for the test
 
