@@ -137,7 +137,13 @@ def test_heartbeats_pass_between_the_pieces_and_a_value_is_sent_once(tmp_path: P
             gaps = [after - before for before, after in zip([0, *at], at, strict=False)]
             assert len(at) > 20
             assert max(gaps) < SIZE // 4, f"bytes between two heartbeats: {gaps}"
-            assert {kind for _, kind, _ in peer.frames} - {STARTS, frames.RECEIPT} == {HELLO, PROBE, HEARTBEAT, PIECE, ACCEPT}
+            assert {kind for _, kind, _ in peer.frames} - {STARTS, frames.RECEIPT} == {
+                HELLO,
+                PROBE,
+                HEARTBEAT,
+                PIECE,
+                ACCEPT,
+            }
             assert peer.frames[0][1] == HELLO, "this comes first, whatever else waits"
             assert sum(len(piece) - 80 for piece in peer.of(PIECE)) == len(accept)
             peer.send(frames.ACCEPTED, ballot=peer.ballot(accept), **dict.fromkeys(("first", "last"), instance(accept)))

@@ -18,6 +18,7 @@ from proof.mutants_dict import DICT
 from proof.mutants_disk import DISK
 from proof.mutants_events import EVENTS
 from proof.mutants_expiry import EXPIRY
+from proof.mutants_flow import FLOW
 from proof.mutants_groups import GROUPS
 from proof.mutants_leadership import LEADERSHIP
 from proof.mutants_lock import LOCK
@@ -718,6 +719,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     *LOCK,
     *PAGES,
     *VERDICTS,
+    *FLOW,
     *VFS,
     *TLS,
     *GROUPS,
