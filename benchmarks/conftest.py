@@ -20,7 +20,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parent))
 
 from harness.machines import Length
 from harness.nodes import Nodes
-from harness.report import Report, other_figures, table
+from harness.report import Report, links_table, other_figures, table
 from harness.service import Service, running_service
 
 LEFT_OUT = pytest.StashKey[int]()
@@ -94,7 +94,11 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: p
     finally:
         note = " (tiny run: the times mean nothing)" if _tiny(config) else ""
         results = config.stash[FIGURES]
-        for title, lines in (("figures", other_figures(results, 120)), ("three nodes under load", table(results))):
+        for title, lines in (
+            ("figures", other_figures(results, 120)),
+            ("distance and thin links", links_table(results.values())),
+            ("three nodes under load", table(results)),
+        ):
             if lines:
                 terminalreporter.section(title + note)
                 terminalreporter.write_line("\n".join(lines))

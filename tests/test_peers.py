@@ -18,7 +18,7 @@ def peers(folder: Path, *arguments: str, **environment: str) -> subprocess.Compl
     short = ["--windows=1", "--seconds=0.1", "--warmup=0", f"--data={folder}", f"--out={folder}"]
     return subprocess.run(
         [sys.executable, "-m", "peers", *short, *arguments],
-        env={**os.environ, "PYTHONPATH": str(TOP / "benchmarks"), **environment},
+        env={**os.environ, "PYTHONPATH": f"{TOP}/benchmarks:{TOP}/tests/support", **environment},
         capture_output=True,
         text=True,
         timeout=120,

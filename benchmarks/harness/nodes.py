@@ -30,10 +30,50 @@ TRIES = 5
 LAST_WRITE = 0.3
 
 
-class Member:
+class Process:
+    """A node of any system that answers each request with a line of JSON. Not thread-safe, except for ``pid``."""
+
+    def __init__(self, node_id: int, command: Sequence[str], environment: Mapping[str, str] | None = None) -> None:
+        self.node_id = node_id
+        self._command = command
+        self._environment = environment
+        self._process: subprocess.Popen[bytes] | None = None
+
+    @property
+    def pid(self) -> int | None:
+        return process.pid if (process := self._process) else None
+
+    def spawn(self) -> None:
+        """Starts the process. The next :meth:`result` returns when the node is open."""
+        # As in `paxos bench`: Ctrl-C goes to this process only, and the scheduler treats the nodes alike.
+        self._process = subprocess.Popen(
+            self._command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=self._environment, start_new_session=True
+        )
+
+    def send(self, request: bytes) -> None:
+        self._process.stdin.write(request)
+        self._process.stdin.flush()
+
+    def result(self) -> Any:
+        output = select.poll()
+        output.register(self._process.stdout, select.POLLIN)
+        assert output.poll(LIMIT * 1000), f"node {self.node_id} has not answered within {LIMIT:.0f} s"
+        line = self._process.stdout.readline()
+        assert line, f"node {self.node_id} has ended; its output on stderr says why"
+        return json.loads(line)
+
+    def kill(self) -> None:
+        if self._process is not None:
+            process, self._process = self._process, None
+            # A request may be left in the buffer, if the process has ended by itself.
+            with contextlib.suppress(BrokenPipeError), process:
+                process.kill()
+
+
+class Member(Process):
     """The process of one node; see ``worker``. Not thread-safe.
 
-    ``prefix`` goes before the command, and ``environment`` is added to that of this process. With ``checkout``, the node
+    ``environment`` is added to that of this process. With ``checkout``, the node
     uses the library in that folder. ``settings`` are those of :func:`worker.settings`.
     """
 
@@ -44,25 +84,15 @@ class Member:
         directory: Path,
         machine: type = Length,
         *,
-        prefix: Sequence[str] = (),
         environment: Mapping[str, str] | None = None,
         checkout: Path | None = None,
         **settings: Any,
     ) -> None:
-        self.node_id = node_id
         self.data = directory / str(node_id)
         given = worker.settings(node_id, cluster, self.data, machine, **settings)
-        self._command = [*prefix, sys.executable, "-P", "-m", worker.__name__, given]
+        command = [sys.executable, "-P", "-m", worker.__name__, given]
         search_path = os.pathsep.join(sys.path if checkout is None else [str(checkout), *sys.path])
-        self._environment = {**os.environ, "PYTHONPATH": search_path, **(environment or {})}
-        self._process: subprocess.Popen[bytes] | None = None
-
-    def spawn(self) -> None:
-        """Starts the process. The next :meth:`result` returns when the node is open."""
-        # As in `paxos bench`: Ctrl-C goes to this process only, and the scheduler treats the nodes alike.
-        self._process = subprocess.Popen(
-            self._command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=self._environment, start_new_session=True
-        )
+        super().__init__(node_id, command, {**os.environ, "PYTHONPATH": search_path, **(environment or {})})
 
     def client(self, address: str) -> Member:
         """Starts a process that has a client of the node at ``address``, in place of a node."""
@@ -79,16 +109,7 @@ class Member:
 
     def begin(self, function: Callable[..., object], **arguments: object) -> None:
         """Begins a call of ``function(node, **arguments)`` in the process. :meth:`result` waits for its end."""
-        self._process.stdin.write(worker.request(function, **arguments))
-        self._process.stdin.flush()
-
-    def result(self) -> Any:
-        output = select.poll()
-        output.register(self._process.stdout, select.POLLIN)
-        assert output.poll(LIMIT * 1000), f"node {self.node_id} has not answered within {LIMIT:.0f} s"
-        line = self._process.stdout.readline()
-        assert line, f"node {self.node_id} has ended; its output on stderr says why"
-        return json.loads(line)
+        self.send(worker.request(function, **arguments))
 
     def call(self, function: Callable[..., object], **arguments: object) -> Any:
         self.begin(function, **arguments)
@@ -101,13 +122,6 @@ class Member:
         """Lets the process close its node and end."""
         self._process.communicate(timeout=STEP)
         assert self._process.returncode == 0, f"node {self.node_id} has failed; its output on stderr says why"
-
-    def kill(self) -> None:
-        if self._process is not None:
-            process, self._process = self._process, None
-            # A request may be left in the buffer, if the process has ended by itself.
-            with contextlib.suppress(BrokenPipeError), process:
-                process.kill()
 
 
 class Nodes:

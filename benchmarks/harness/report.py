@@ -73,9 +73,11 @@ def is_row(figures: Mapping[str, object]) -> bool:
 
 
 def other_figures(results: Mapping[str, Mapping[str, object]], width: int) -> list[str]:
-    """Returns lines with the figures that are not in the table, by benchmark."""
+    """Returns lines with the figures that are in no table, by benchmark."""
     lines = []
     for name, figures in results.items():
+        if "situation" in figures:
+            continue
         hidden = (*COLUMNS, *SAVED) if is_row(figures) else ()
         if parts := [f"  {figure} = {shown(value)};" for figure, value in figures.items() if figure not in hidden]:
             lines.append(name)
@@ -94,3 +96,21 @@ def table(results: Mapping[str, Mapping[str, object]]) -> list[str]:
     rows.insert(0, ["load", *COLUMNS.values()])
     first, *widths = (max(map(len, column)) for column in zip(*rows, strict=True))
     return [*("  ".join([name.ljust(first), *map(str.rjust, cells, widths)]) for name, *cells in rows), "", *LEGEND]
+
+
+def links_table(results: Iterable[Mapping[str, Any]]) -> list[str]:
+    """Returns the lines of a table with the rows of each situation of ``situations``, and a column for each system."""
+    measured = [figures for figures in results if "situation" in figures]
+    if not measured:
+        return []
+    columns = dict.fromkeys((figures["column"] for figures in measured), "-")
+    cells: dict[tuple[str, str, str], dict[str, str]] = {}
+    for figures in measured:
+        for name, goal, value in figures["rows"]:
+            cells.setdefault((figures["situation"], name, goal), dict(columns))[figures["column"]] = shown(value)
+    rows, last = [["situation", "figure", "goal", *columns]], ""
+    for (title, name, goal), values in cells.items():
+        rows.append(["" if title == last else title, name, goal, *values.values()])
+        last = title
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    return ["  ".join([*map(str.ljust, row[:2], widths), *map(str.rjust, row[2:], widths[2:])]) for row in rows]

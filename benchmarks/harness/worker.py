@@ -63,6 +63,8 @@ async def open_node(given: dict[str, Any]) -> Any:
     options = given["options"]
     if "tuning" in options:  # JSON carries it as a dict
         options["tuning"] = paxos.Tuning(**options["tuning"])
+    if "access" in options:
+        options["access"] = paxos.Access(**options["access"])
     if given["kinds"]:
         options["kinds"] = {kind: pkgutil.resolve_name(name) for kind, name in given["kinds"].items()}
     return await resolved(

@@ -8,7 +8,7 @@ import sys
 from collections.abc import Collection
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import Any, NoReturn
 
 import click
 import msgspec
@@ -17,6 +17,7 @@ from paxos import Tuning
 from paxos.config import Options
 
 from . import plots, tables
+from .links import compare
 from .loads import LOADS, LONG
 from .programs import BUILD, TOP, Missing
 from .results import Results
@@ -91,11 +92,25 @@ def write_documents(results: Results) -> None:
     print(f"README.md and {folder}.md have the new figures.")
 
 
+def run_links(data: Path) -> NoReturn:
+    context = click.get_current_context()
+    for name in context.params.keys() - {"links", "data"}:
+        if context.get_parameter_source(name) is click.core.ParameterSource.COMMANDLINE:
+            raise click.UsageError(
+                f"--links has its own systems and loads, and only prints a table. Leave out --{name}."
+            )
+    data.mkdir(parents=True, exist_ok=True)
+    table, problems = compare(data)
+    print(table, *problems, sep="\n\n")
+    sys.exit(1 if problems else 0)
+
+
 @click.command(
     epilog="""\b
 Examples:
   make peers
   make peers ARGS=--calls
+  make peers ARGS=--links
   make peers ARGS="--loads long --long 60"
   make peers ARGS="--systems asyncio,uvloop,dragonboat --loads 1,1000"
   make peers ARGS="--checkout ../before --systems asyncio,other-asyncio"
@@ -106,6 +121,7 @@ Examples:
 @click.option("--systems", metavar="A,B", help=f"Some of: {', '.join(OURS | PEERS)}.  [default: all]")
 @click.option("--loads", metavar="A,B", help=f"Some of: {', '.join(LOADS)}.  [default: all]")
 @click.option("--calls", is_flag=True, help="Measure only what the table of calls needs.")
+@click.option("--links", is_flag=True, help="Measure only distance and thin links, beside etcd. Takes only --data.")
 @click.option("--checkout", type=click.Path(exists=True, file_okay=False, path_type=Path),
               help="Add another built checkout, as the systems other-asyncio, other-serve-asyncio and so on.")  # fmt: skip
 @click.option("--option", multiple=True, metavar="NAME=VALUE",
@@ -123,6 +139,7 @@ def main(
     data: Path,
     show: Any,
     publish: bool,
+    links: bool,
     windows: int,
     seconds: float,
     warmup: float,
@@ -134,6 +151,8 @@ def main(
     The exit status is 1 if a system is missing or has failed. A missed goal does not change it.
     """
     try:
+        if links:
+            run_links(data)
         out.mkdir(parents=True, exist_ok=True)
         if show:
             results = msgspec.json.decode(show.read(), type=Results)

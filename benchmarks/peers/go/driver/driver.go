@@ -27,6 +27,8 @@ type Options struct {
 	NodeID  uint64 `json:"node_id"`
 	Cluster map[uint64]string
 	Data    string
+	// Bind is where the node listens, if its address in Cluster is that of a proxy.
+	Bind string
 }
 
 // Node is a running node.
@@ -35,6 +37,9 @@ type Node struct {
 	Leader func() uint64
 	// Propose returns when the value is durable on a majority, and applied here.
 	Propose func(client int, value []byte) error
+	// Read makes a linearizable read, and Term rises with each election. Only --links needs them.
+	Read func() error
+	Term func() uint64
 }
 
 type load struct {
@@ -70,6 +75,7 @@ func Run(open func(Options) Node) {
 		var message struct {
 			Do      string
 			Options load
+			Loads   []pacedLoad
 		}
 		err := input.Decode(&message)
 		if err == io.EOF {
@@ -79,6 +85,8 @@ func Run(open func(Options) Node) {
 		switch message.Do {
 		case "load":
 			go runLoad(node, message.Options, measure)
+		case "paced":
+			say(object{"event": "result", "calls": runPaced(node, message.Loads)})
 		case "measure":
 			measure <- true
 		case "status":
@@ -86,7 +94,11 @@ func Run(open func(Options) Node) {
 			if leader == options.NodeID {
 				role = "leader"
 			}
-			say(object{"event": "status", "status": object{"leader_id": leader, "role": role}})
+			status := object{"leader_id": leader, "role": role}
+			if node.Term != nil {
+				status["term"] = node.Term()
+			}
+			say(object{"event": "status", "status": status})
 		}
 	}
 }

@@ -2,6 +2,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net/url"
@@ -23,8 +24,8 @@ func open(options driver.Options) driver.Node {
 	config.Name = fmt.Sprint(options.NodeID)
 	config.Dir = options.Data
 	config.InitialCluster = strings.Join(members, ",")
-	config.ListenPeerUrls = []url.URL{{Scheme: "http", Host: options.Cluster[options.NodeID]}}
-	config.AdvertisePeerUrls = config.ListenPeerUrls
+	config.AdvertisePeerUrls = []url.URL{{Scheme: "http", Host: options.Cluster[options.NodeID]}}
+	config.ListenPeerUrls = []url.URL{{Scheme: "http", Host: cmp.Or(options.Bind, options.Cluster[options.NodeID])}}
 	config.ListenClientUrls = nil
 	config.LogLevel = "error"
 	config.QuotaBackendBytes = 8 << 30
@@ -47,6 +48,13 @@ func open(options driver.Options) driver.Node {
 			_, err := server.Put(context.Background(), &etcdserverpb.PutRequest{Key: []byte(strconv.Itoa(client)), Value: value})
 			return err
 		},
+		Read: func() error {
+			limited, cancel := context.WithTimeout(context.Background(), driver.Timeout)
+			defer cancel()
+			_, err := server.Range(limited, &etcdserverpb.RangeRequest{Key: []byte("absent")})
+			return err
+		},
+		Term: server.Term,
 	}
 }
 
