@@ -159,6 +159,7 @@ cdef void replica_free(Replica *r) noexcept nogil:
     for i in range(PLACES):
         free(r.origins[i].bits)
     free(r.wanted)
+    free(r.earlier_reads)
     out_free(&r.out)
     free(r.slots)
     free(r.pending)
@@ -519,6 +520,7 @@ cdef void replica_peer(Replica *r, int64_t now, uint32_t index, bint up) noexcep
         proposer_heartbeat(r, bit(index), True)
     elif r.leader == r.members.members[index].node:
         proposer_forward_again(r)
+        r.read_due = now
     _finish(r)
 
 

@@ -117,7 +117,8 @@ class Tuning:
     batch_values: int = _number(4096, Bounds(1, 1 << 20))
     """Largest number of values in one instance."""
     heartbeat: float = _number(0.05, Bounds(0.001, 20, "seconds"))
-    """Time between two heartbeats while this node is the leader. The other nodes adapt to it."""
+    """Time between two heartbeats while this node is the leader. The other nodes adapt to it. Without writes and
+    leases the time doubles, up to a third of ``election_timeout``."""
     segment_bytes: int = _number(64 << 20, Bounds(64 << 10, 1 << 30, "bytes"))
     """Length up to which the segments of the log grow, a multiple of 4096. Segments begin shorter and grow with the log.
     A larger value gets a longer segment."""

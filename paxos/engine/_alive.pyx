@@ -10,8 +10,10 @@ ALIVE only says that the process lives, and not that it still leads a certain gr
 group, that node sends heartbeats, and these heartbeats end the sleep of the group. They may not arrive. So a sleeping
 leader also wakes from time to time while one of its members is silent, and when that member is back.
 
-ALIVE also carries the wall clock of its sender; see _walls. For this purpose, a node with only one group sends ALIVE, too,
-but only once in a second.
+The heartbeats of the first group and their replies count as signs of life, too. A node that gets them needs no ALIVE.
+
+ALIVE also carries the wall clock of its sender; see _peer_clocks. For this purpose, each node sends ALIVE to all others
+once in a second, also if it has only one group.
 
 **Long log writes.** On a slow disk, the log write of a large value takes longer than an election timeout. During the
 write, the engine's thread neither reads nor handles frames. The other nodes would elect another leader, and the new
@@ -29,24 +31,40 @@ from libc.string cimport memcpy, memset
 from paxos._core cimport replica_peer, replica_show
 from paxos.engine._busy cimport busy_wake
 from paxos.engine._chosen_cache cimport frame_head
-from paxos.engine._effects cimport execute_effects, group_member_index, node_member_indexes
+from paxos.engine._effects cimport execute_effects, group_member_index, node_member_indexes, note_sign_of_life
 from paxos.engine._queues cimport clock_now
 from paxos.engine._state cimport Group, Host
 from paxos.engine._peer_clocks cimport peer_clocks_check_own, peer_clocks_note
 from paxos.protocol._codec cimport crc32c, out_free
 from paxos.protocol._election cimport election_deaf
 from paxos.protocol._formation cimport formation_admits
+from paxos.protocol._links cimport DELAY_MAX, link_crowded, link_slack
 from paxos.protocol._membership cimport membership_index
+from paxos.protocol._proposer cimport idle_heartbeat
 from paxos.protocol._replica cimport ROLE_LEADER
 from paxos.protocol._types cimport Alive, EFFECT_SEND, Effect, FRAME_ALIVE, HEARTBEAT_MAX, NOWHERE, Outbox, bit, is_quorum
 
-cdef int64_t WALL_EVERY = 1000000000    # ns between two ALIVE frames of a node with only one group
-cdef uint32_t DOUBT_EVERY = 40          # heartbeats between two checks of a sleeping leader that misses a member
-cdef uint32_t DOUBTS_AT_ONCE = 8        # with many groups, the checks are rarer: about so many in each heartbeat
+cdef int64_t WALL_EVERY = 1000000000    # ns between two ALIVE frames to all members
+cdef uint32_t DOUBT_EVERY = 20          # periods between two checks of a sleeping leader that misses a member
+cdef uint32_t DOUBTS_AT_ONCE = 16       # with many groups, the checks are rarer: about so many in each period
 
 
 cdef inline int64_t _period(const Host *h) noexcept nogil:
-    return h.options.heartbeat if h.group_count > 1 else WALL_EVERY
+    return idle_heartbeat(&h.options) if h.group_count > 1 else WALL_EVERY
+
+
+cdef inline int64_t _send_at(const Host *h, uint32_t index) noexcept nogil:
+    """Returns when a member needs the next sign of life. The extra quarter lets a heartbeat come first."""
+    if index == h.formation.self or not h.formation.members.present & bit(index):
+        return INT64_MAX
+    return h.alive_sent[index] + h.alive_period + (h.alive_period >> 2)
+
+
+cdef inline int64_t _lost_at(const Host *h, uint32_t index) noexcept nogil:
+    """Returns when a silent member counts as lost. Its sign of life may wait behind bytes that are still arriving."""
+    if h.alive[index] == 0:
+        return INT64_MAX
+    return h.alive[index] + (DELAY_MAX if link_crowded(&h.links[index], h.now, h.options.election_min) else 0)
 
 
 cdef inline bint _tells(const Host *h) noexcept nogil:
@@ -58,6 +76,7 @@ cdef void _send(Host *h, uint32_t peers, bint asks) noexcept nogil:
     cdef uint8_t out[88]
     cdef Frame f
     cdef Alive body
+    note_sign_of_life(h, peers)
     if not _tells(h) or h.stopped_voting:
         return
     body.every = <uint64_t>_period(h)
@@ -106,14 +125,19 @@ cdef void alive_heard(Host *h, const Frame *frame) noexcept nogil:
     cdef uint32_t i, member_index
     if not formation_admits(&h.formation, frame):
         return
-    memcpy(&body, frame + 1, sizeof(Alive))
     member_index = membership_index(&h.formation.members, frame.sender)
     if h.alive[member_index] == 0:
         for i in range(1, h.group_count):
             if h.groups[i].replica != NULL:
                 _rouse(h, h.groups[i], group_member_index(h.groups[i], member_index))
-    # The sender may have other options than this node.
-    h.alive[member_index] = h.now + max(h.options.election_min, 3 * <int64_t>min(body.every, <uint64_t>HEARTBEAT_MAX))
+    if frame.type == FRAME_ALIVE:
+        memcpy(&body, frame + 1, sizeof(Alive))
+        # The sender may have other options than this node.
+        h.alive_every[member_index] = <int64_t>min(body.every, <uint64_t>HEARTBEAT_MAX)
+    h.alive[member_index] = (h.now + max(h.options.election_min, 3 * h.alive_every[member_index])
+                             + link_slack(&h.links[member_index]))
+    if frame.type != FRAME_ALIVE:
+        return
     if body.asks:
         _send(h, bit(member_index), False)
     if peer_clocks_note(h, frame.sender, body.wall):
@@ -161,14 +185,19 @@ cdef void alive_check(Host *h) noexcept nogil:
         h.peer_clocks_asked = h.now
         _send(h, h.formation.members.present, True)
     h.peer_clocks_wanted = False
-    if h.now >= h.alive_told + _period(h):
+    if h.now >= h.alive_told + WALL_EVERY or h.alive_period != _period(h):
         h.alive_told = h.now
+        h.alive_period = _period(h)
         _send(h, h.formation.members.present, False)
         if h.wall_known and h.groups[0].begun:
             peer_clocks_check_own(h)
+    if h.now >= h.doubted_at + h.alive_period:
+        h.doubted_at = h.now
         _doubt(h)
     for i in range(h.formation.members.count):
-        if h.alive[i] != 0 and h.now >= h.alive[i]:
+        if h.now >= _send_at(h, i):
+            _send(h, bit(i), False)
+        if h.now >= _lost_at(h, i):
             h.alive[i] = 0
             _lost(h, i)
 
@@ -182,11 +211,10 @@ cdef void alive_deaf(Host *h, int64_t time) noexcept nogil:
 
 
 cdef int64_t alive_deadline(const Host *h) noexcept nogil:
-    cdef int64_t when = h.alive_told + _period(h) if _tells(h) else INT64_MAX
+    cdef int64_t when = min(h.alive_told + WALL_EVERY, h.doubted_at + _period(h)) if _tells(h) else INT64_MAX
     cdef uint32_t i
     for i in range(h.formation.members.count):
-        if h.alive[i] != 0:
-            when = min(when, h.alive[i])
+        when = min(when, _lost_at(h, i), _send_at(h, i) if _tells(h) else INT64_MAX)
     return when
 
 

@@ -35,3 +35,5 @@ cdef int restore_record(Group *g, uint8_t type, uint64_t instance, const uint8_t
 cdef void submit(Host *h, const Submission *s) noexcept nogil
 # Ends the chunks whose deadline has passed while they were waiting for the cluster to be formed.
 cdef void expire(Host *h) noexcept nogil
+# Notes that these members get a sign of life now; see _alive.
+cdef void note_sign_of_life(Host *h, uint32_t peers) noexcept nogil

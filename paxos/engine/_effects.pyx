@@ -22,7 +22,7 @@ from paxos.engine._queues cimport (
 from paxos.engine._chosen_cache cimport cache_chosen, cache_jump
 from paxos.protocol._leadership cimport leadership_lease
 from paxos.protocol._membership cimport membership_index, membership_size, membership_write
-from paxos.engine._state cimport HeldSend, ReadJob, group_of, may_stand
+from paxos.engine._state cimport HeldSend, ReadJob, group_of, may_stand, shows_life
 from paxos.protocol._replica cimport Replica
 from paxos.log._store cimport highs_note, index_set, index_set_chain
 from paxos.protocol._types cimport (
@@ -36,6 +36,13 @@ from paxos.engine._step_log cimport step_log
 
 
 # ---- sending ----
+
+cdef void note_sign_of_life(Host *h, uint32_t peers) noexcept nogil:
+    cdef uint32_t i
+    for i in range(h.formation.members.count):
+        if peers & bit(i):
+            h.alive_sent[i] = h.now
+
 
 cdef void send(Host *h, uint32_t peers, uint8_t *head, size_t size, Value *value) noexcept nogil:
     """Sends a frame. If it has no value, its header also names the position up to which the log is durable (rule 31).
@@ -140,6 +147,8 @@ cdef void execute_effects(Host *h, Outbox *out, Group *g) noexcept nogil:
             peers = node_member_indexes(g, e.peers)
             if e.after <= durable:
                 send(h, peers, out.arena + e.head, e.head_size, e.value)
+                if shows_life(<const Frame *>(out.arena + e.head)):
+                    note_sign_of_life(h, peers)
             else:
                 hold(held, peers, e, out.arena + e.head)
             continue

@@ -18,6 +18,7 @@ from libc.stdio cimport fprintf, stderr
 from libc.stdlib cimport abort, free
 from libc.string cimport memcpy, memset, strlen
 from paxos._kernel cimport Wake, boottime, wake_clear, wake_close, wake_open, wake_signal
+from paxos.engine._histogram cimport shared_set
 from paxos.engine._ids cimport ids_free, ids_put, ids_remove
 from paxos.protocol._types cimport Value, value_new, value_ref, value_unref, xalloc, xrealloc, xzalloc
 
@@ -284,6 +285,7 @@ cdef void queues_publish(Queues *d, const Status *status, bint blocked) noexcept
     d.bytes += d.fresh_bytes
     d.blocked = blocked
     d.status = status[0]
+    shared_set(&d.first.admission.distance, status.group.distance)
     copy_for_engine(d)
     unlock(d)
     d.fresh_count = 0
@@ -470,6 +472,7 @@ cdef void queues_tell(Queues *d, uint32_t group, const GroupStatus *status) noex
     q = queues_group(d, group)
     if q != NULL:                   # otherwise Python has just dropped the group
         q.status = status[0]
+        shared_set(&q.admission.distance, status.distance)
     unlock(d)
 
 

@@ -53,10 +53,10 @@ from paxos.protocol._formation cimport (
 from paxos.engine._chosen_cache cimport cache_behind, cache_free, cache_refill, cache_serve
 from paxos.protocol._leadership cimport leadership_best
 from paxos.engine._member_gossip cimport members_heard, members_join, members_met, members_told
-from paxos.protocol._proposer cimport proposer_crowded
+from paxos.protocol._proposer cimport proposer_crowded, proposer_distance
 from paxos.engine._old_copies cimport copies_hello, copies_log, copies_restore, copies_tell, copies_told
 from paxos.engine._prune cimport prune_full, prune_idle_groups, prune_next, prune_rotates
-from paxos.engine._state cimport PEER_BACKLOG, Group, Host, LinkFigures, arrays_ahead, busy_ahead, group_ahead, group_of
+from paxos.engine._state cimport PEER_BACKLOG, Group, Host, LinkFigures, arrays_ahead, busy_ahead, group_ahead, group_of, shows_life
 from paxos.protocol._links cimport LANE_BULK, LinkState
 from paxos.protocol._replica cimport ROLE_LEADER, Replica, slack_of_voters
 from paxos.protocol._starts cimport starts_heard, starts_newest
@@ -187,6 +187,8 @@ cdef int round_frame(Host *h, const Frame *frame) noexcept nogil:
     if not starts_newest(&h.formation.starts, frame):
         return ROUND_TAKEN          # ignore the frame until this start answers at the address of the member (rule 31)
     starts_heard(&h.formation.starts, &h.formation.members, frame)
+    if shows_life(frame):
+        alive_heard(h, frame)
     if frame.type == FRAME_PEER_MESSAGE:
         receive_peer_message(h, frame)
         return ROUND_TAKEN
@@ -321,6 +323,7 @@ cdef void fill_group(const Host *h, const Group *g, GroupStatus *s) noexcept nog
         s.leader = g.replica.leader
         s.leader_round = g.replica.leader_ballot.round
         s.established = g.replica.leader_settled
+        s.distance = proposer_distance(g.replica)
         s.chosen = g.replica.chosen
         s.heard_chosen = max(g.replica.heard_chosen, g.replica.chosen)
         s.chain = g.replica.chain

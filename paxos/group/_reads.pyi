@@ -47,7 +47,7 @@ class Read:
 
 @disjoint_base
 class WaitingReads:
-    """A subclass defines ``_ask()``, ``_hold()`` and ``_expire_at(deadline)``. They are called with the lock held."""
+    """A subclass defines ``_ask()``, ``_ask_soon()``, ``_hold()`` and ``_expire_at(deadline)``. Their caller holds the lock."""
 
     _engine: GroupEngine
     _state: GroupState
@@ -55,8 +55,8 @@ class WaitingReads:
     _lock: threading.Lock
     #: The reads that wait for the next question to the leader.
     _new: list[Read]
-    #: The reads that wait for the answer to the present question.
-    _asked: list[Read]
+    #: The questions under way, the oldest first. Each entry is (time of the question, token, reads).
+    _asked: list[tuple[int, int, list[Read]]]
     #: The reads that wait until this node has applied all instances below their read index. Each entry is (time of the
     #: question, read index, reads). Groups share one object while it is empty, so replace an empty queue before you add to it.
     _ready: deque[tuple[int, int, deque[Read]]]
@@ -76,8 +76,8 @@ class WaitingReads:
     ) -> None: ...
     @property
     def _callers(self) -> Callers: ...
-    def _note_index(self) -> None:
-        """Gives the reads in ``_asked`` the times of the newest read index."""
+    def _note_index(self, reads: list[Read]) -> None:
+        """Gives ``reads`` the times of the newest read index."""
     @property
     def answered(self) -> int:
         """The number of queries that were answered so far."""

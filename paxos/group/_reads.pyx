@@ -123,14 +123,16 @@ cdef class WaitingReads:
             self._new.append(read)
             if not self._asked:
                 self._ask()
+            elif len(self._new) == 1:
+                self._ask_soon()
         return 0
 
     cdef refusal(self, machine):
         return None if self._state.serves and machine in self.machines else self._state.refusal(machine, "read")
 
-    def _note_index(self):
+    def _note_index(self, list reads):
         cdef Read read
-        for read in self._asked:
+        for read in reads:
             read.moment, read.taken = self._callers.read_moment, self._callers.read_taken
         self._callers.read_moment = 0
 

@@ -3,7 +3,7 @@
 Once a second, each node selects an instance, and asks the other nodes for their chain checksums after this instance. It
 selects the highest instance that a majority of the voters knows. If the node has not learned this instance yet, it
 selects its own newest instance. Each node knows the checksums of all instances in its log, so the other nodes can
-answer for the same instance.
+answer for the same instance. A node that has compared all its instances asks only every ten seconds.
 
 The majority of the voters decides which node is wrong (rule 19). Members without a vote are compared as well, but do
 not count for the majority. A node that differs from the majority takes these steps:
@@ -21,6 +21,7 @@ still lead to a majority, a node first waits for them, for at most 10 comparison
 from __future__ import annotations
 
 import enum
+import itertools
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping
 from functools import lru_cache, partial
@@ -38,6 +39,8 @@ __all__ = ["UNDECIDED", "Divergence", "Verdict", "decide", "electorate"]
 
 #: Seconds between two comparisons. Each comparison waits this long for answers.
 EVERY: Final = 1.0
+#: Without new instances, only one of so many comparisons takes place.
+IDLE_TURNS: Final = 10
 #: Seconds between two attempts to mark a wrong log.
 MARK_AGAIN: Final = 10
 #: If this many comparisons in a row find a difference but no majority, a node stops waiting for missing answers.
@@ -137,17 +140,14 @@ class Divergence:
         return self._tasks.closed or self.diverged is not None
 
     async def _compare_regularly(self) -> None:
-        while not self._ended:
+        for turn in itertools.cycle(range(IDLE_TURNS)):
             await self._tasks.sleep(EVERY)
-            self._next_comparison()
-
-    def _next_comparison(self) -> None:
-        """Ends the present comparison, and begins the next one."""
-        if self._ended:
-            return
-        if self._instance >= 0:
-            self._conclude()
-        self.compare()
+            if self._ended:
+                return
+            if self._instance >= 0:
+                self._conclude()
+            if turn == 0 or self._undecided or self.compared < self._engine.chosen():
+                self.compare()
 
     def catch_up(self, chosen: int) -> bool:
         """Does the next step of a comparison: begins it, or ends it.
@@ -159,7 +159,7 @@ class Divergence:
         if self._instance >= 0:
             self._conclude()
         elif self.compared < chosen:
-            self._next_comparison()
+            self.compare()
             return True
         return self.compared < chosen
 

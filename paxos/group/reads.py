@@ -4,9 +4,9 @@ A linearizable read may be answered after this node has applied all instances th
 This node asks the leader for the number of these instances, the read index. Before the leader answers, it confirms with
 a quorum that it is still the leader. See ``protocol/_read_index.pyx``.
 
-A node sends only one question to the leader at a time. Each question serves all reads that arrived before it. Later
-reads wait for the next question. So with more load, each question serves more reads, and the number of questions does
-not grow.
+Each question serves all reads that arrived before it. Later reads wait for the next question. If answers come quickly,
+the node sends it after the answer. Otherwise it spreads ``PIPELINED`` questions over the time that an answer takes. So
+with more load, each question serves more reads, and the number of questions does not grow.
 
 ``max_staleness`` limits the age of the state for a stale read. After this node has applied all instances below a read
 index, its state contains everything that was chosen before the node asked for this index. So the age is measured from
@@ -18,6 +18,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
+from functools import partial
 from typing import TYPE_CHECKING
 
 from paxos.engine._receiver import Callers
@@ -36,6 +37,8 @@ __all__ = ["GRACE", "Reads"]
 GRACE = 2.0  # seconds after a crash for which stale reads wait for a leader; see `Applier.unproven`
 #: Cancelled reads are forgotten after at most this many ns. Without a time limit, they would take room until a leader returns.
 LOOK = 10 * 10**9
+PIPELINED = 8  # questions in the time of one answer; at most twice as many are under way
+MIN_GAP = 10**6  # ns; between closer questions, the timers and heartbeats would cost more than they save
 
 
 class Reads(WaitingReads):
@@ -69,8 +72,8 @@ class Reads(WaitingReads):
         self._background = background
         self._tokens = tokens
         self._failed = failed
-        self._token = 0  # of the present question, which was sent at `_asked_at`
-        self._asked_at = 0
+        self._token = 0  # of the newest question
+        self._gap = 0  # ns between two questions under way
         self._poked = False  # whether a timer ends the wait for a leader
 
     @property
@@ -86,16 +89,30 @@ class Reads(WaitingReads):
 
     def _ask(self) -> None:
         """Asks the leader for a read index. The caller must hold the lock."""
-        self._asked_at = self._engine.now()
+        now = self._engine.now()
         self._token = next(self._tokens)
         self._engine.ask_read(self._token)
-        self._asked, self._new = (
-            self._new,
-            [],
-        )  # last, or after Ctrl-C all reads would wait for a question that was never sent
+        if self._new:  # last, or after Ctrl-C all reads would wait for a question that was never sent
+            self._asked, self._new = [*self._asked, (now, self._token, self._new)], []
+
+    def _ask_soon(self) -> None:
+        """Sends or plans the question for the new reads, unless they must wait for an answer. The caller must hold the lock."""
+        if not self._asked:
+            self._ask()
+        elif self._gap >= MIN_GAP and len(self._asked) < 2 * PIPELINED:
+            wait = self._asked[-1][0] + self._gap - self._engine.now()
+            if wait > 0:
+                self._background.later(wait / 1e9, partial(self._ask_after, self._token))
+            else:
+                self._ask()
+
+    def _ask_after(self, token: int) -> None:
+        with self._lock:
+            if self._new and token == self._token:
+                self._ask()
 
     def again(self) -> None:
-        """Repeats the question to the leader. Call this when the cluster is formed: no node could answer earlier."""
+        """Repeats the newest question to the leader. Call this when the cluster is formed: no node could answer earlier."""
         with self._lock:
             if self._asked:
                 self._engine.ask_read(self._token)
@@ -107,19 +124,20 @@ class Reads(WaitingReads):
                 self._ask()
 
     def readable(self, index: int, token: int) -> None:
-        """Handles the leader's answer to question ``token``.
+        """Handles the leader's answer to question ``token``. It also serves all earlier questions.
 
         The reads that wait for this answer can be answered after this node has applied all instances below ``index``.
         """
         with self._lock:
-            if token != self._token or not self._asked:
-                return
-            self._note_index()
-            self._ready = self._ready or deque()
-            self._ready.append((self._asked_at, index, deque(self._asked)))
-            self._asked = []
+            while self._asked and self._asked[0][1] <= token:
+                asked_at, _, reads = self._asked[0]
+                self._gap = (self._engine.now() - asked_at) // PIPELINED
+                self._note_index(reads)
+                self._ready = self._ready or deque()
+                self._ready.append((asked_at, index, deque(reads)))
+                del self._asked[0]
             if self._new:
-                self._ask()
+                self._ask_soon()
 
     def index(self) -> int:
         """Returns the read index of the linearizable read that is being answered."""
@@ -135,7 +153,7 @@ class Reads(WaitingReads):
 
     def _behind(self) -> list[Read]:
         """Returns the reads that wait for the leader, or for chosen values. The caller must hold the lock."""
-        return [*self._new, *self._asked, *(read for _, _, reads in self._ready for read in reads)]
+        return [*self._new, *(read for queue in (self._asked, self._ready) for _, _, reads in queue for read in reads)]
 
     def _expire(self, timer: int) -> None:
         """Ends the reads whose deadline has passed, forgets cancelled ones, and sets the timer for the next deadline."""
@@ -153,13 +171,10 @@ class Reads(WaitingReads):
             return [read for read in reads if read.deadline > now and read not in cancelled]
 
         with self._lock:
-            self._new, asked = living(self._new), living(self._asked)
-            if self._asked and not asked:
-                self._asked = []
-                if self._new:
-                    self._ask()
-            else:
-                self._asked = asked
+            self._new = living(self._new)
+            self._asked = [(at, token, kept) for at, token, reads in self._asked if (kept := living(reads))]
+            if self._new:
+                self._ask_soon()
             ready = [(at, index, deque(living(list(reads)))) for at, index, reads in self._ready]
             self._ready = deque(entry for entry in ready if entry[2])
             self._waiting -= len(late)
@@ -202,7 +217,7 @@ class Reads(WaitingReads):
     def end(self) -> None:
         """Ends all waiting reads with an error. Call this when the group takes no reads any more."""
         with self._lock:
-            waiting = [*self._now, *self._new, *self._asked, *(read for _, _, reads in self._ready for read in reads)]
+            waiting = [*self._now, *self._behind()]
             self._now.clear()
             self._new, self._asked = [], []
             self._ready.clear()

@@ -1,8 +1,12 @@
 # cython: language_level=3
 from libc.stdint cimport int64_t, uint32_t, uint64_t
-from paxos.protocol._replica cimport Replica
+from paxos.protocol._replica cimport Options, Replica
 from paxos.protocol._types cimport Accepted, Frame, Value
 
+# Returns the ns between two heartbeats of a first group without new values. Three of them fit into an election timeout.
+cdef int64_t idle_heartbeat(const Options *options) noexcept nogil
+# Returns about how many ns a proposal of this node spends on empty links, if it needs the farthest voter.
+cdef int64_t proposer_distance(const Replica *r) noexcept nogil
 cdef void proposer_submit(Replica *r, uint64_t seq, Value *chunk, int64_t deadline) noexcept nogil
 # Called when a quorum has promised this node's ballot. This node becomes the leader.
 cdef void proposer_elected(Replica *r) noexcept nogil

@@ -35,7 +35,7 @@ from paxos.protocol._membership cimport (
 from paxos.protocol._replica cimport (
     CHUNK_FORWARDED, CHUNK_FREE, CHUNK_PROPOSED, CHUNK_QUEUED, Chunk, Origin, Pending, ROLE_LEADER, Replica, Slot,
     accept_here, frame_begin, frame_end, others, patience, pending_at, pending_take, set_leader, slot_of, slot_take,
-    answer_time, link_to, slack_of_voters,
+    answer_time, link_to, slack, slack_of_voters,
 )
 from paxos.protocol._batch_timestamps cimport STAMP_SIZE, stamp_write
 from paxos.protocol._types cimport (
@@ -105,6 +105,11 @@ cdef bint proposer_crowded(const Replica *r) noexcept nogil:
 
 
 # ---- flow control ----
+
+cdef int64_t proposer_distance(const Replica *r) noexcept nogil:
+    # A slack is three round trips. The voters count twice, because a proposal may first wait for a free instance.
+    return (slack(r, remote_leader(r)) + 2 * slack_of_voters(r)) // 3
+
 
 cdef int64_t _room(const Replica *r, uint32_t index) noexcept nogil:
     """Returns how many more bytes should be queued for a member. One window of them keeps the link busy."""
@@ -402,11 +407,21 @@ cdef void proposer_resend(Replica *r, uint32_t to, bint lost) noexcept nogil:
             s.rounds += 1
 
 
+cdef int64_t idle_heartbeat(const Options *options) noexcept nogil:
+    return max(options.heartbeat, min(2 * options.heartbeat, options.election_min // 3))
+
+
+cdef inline bint _rests(const Replica *r) noexcept nogil:
+    """Whether this is the first group, and it may save traffic. A lease may be too short for rarer heartbeats."""
+    return (r.options.group == 0 and r.now - r.accept_at >= SECOND and r.leader_settled and r.next_instance == r.chosen
+            and not (r.members.lease or r.hand_to or r.prefer or r.joiner) and r.options.election_min >= 3 * r.options.heartbeat)
+
+
 cdef inline int64_t _every(const Replica *r) noexcept nogil:
     """Returns the time between two heartbeats. The host notices failed nodes for all groups but the first, so the leaders
     of these groups need fewer heartbeats. But a member that has not answered for `election_min` counts as silent."""
     if r.options.group == 0:
-        return r.options.heartbeat
+        return idle_heartbeat(&r.options) if _rests(r) else r.options.heartbeat
     return min(r.options.heartbeat * SLOWER, r.options.election_min * 2 // 3)
 
 
@@ -707,7 +722,8 @@ cdef void proposer_tick(Replica *r) noexcept nogil:
         if _spared(r):
             r.heartbeat_due = r.accept_at + _every(r)
         else:
-            proposer_heartbeat(r, others(r), True)
+            # At rest, each second heartbeat gets replies. So no member is silent for `election_min`.
+            proposer_heartbeat(r, others(r), not _rests(r) or r.now - <int64_t>r.round > _every(r) * 5 // 4)
             r.noticed = r.chosen
             r.notice_due = 0
             r.heartbeat_due = r.now + _every(r)

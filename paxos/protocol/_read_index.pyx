@@ -16,8 +16,9 @@ everything that was acknowledged before the read arrived. Raft uses the same ide
 and Practice", 2014, section 6.4.
 
 **Many reads.** One round of heartbeats confirms all reads that arrived before it, from all nodes. A node sends one
-READ_INDEX for all its reads that wait at that time. If it gets no answer, it sends the READ_INDEX again. A READ_INDEX
-with a newer token replaces the earlier one.
+READ_INDEX for all its reads that wait at that time. If it gets no answer, it sends the READ_INDEX again. A node may have
+several requests under way; group/reads.py limits their number. Each keeps its own round and its own index. An answer also
+holds for all lower tokens, because their reads arrived earlier. So only the newest request is ever repeated.
 
 **While the voters change,** a round needs answers from a quorum of the old voters and from a quorum of the new voters.
 A new voter counts only after the change is in force. From then on, the leader confirms reads only after two conditions
@@ -26,20 +27,43 @@ new voters may have elected another leader under a lower ballot. That leader may
 does not know.
 """
 from libc.stdint cimport int64_t, uint32_t, uint64_t
+from libc.stdlib cimport free
 from libc.string cimport memset
 
 from paxos.protocol._codec cimport out_effect
 from paxos.protocol._membership cimport membership_led, remote_leader
-from paxos.protocol._replica cimport Asked, ROLE_LEADER, Replica, frame_begin, frame_end
+from paxos.protocol._replica cimport Asked, ROLE_LEADER, Replica, frame_begin, frame_end, slack, slack_of_voters
 from paxos.protocol._types cimport (
     EFFECT_READ_INDEX, Effect, FRAME_READ_INDEX, FRAME_READ_INDEX_REPLY, HeartbeatReply, NOWHERE, ReadIndex,
-    ReadIndexReply, bit, is_quorum_of_all, incarnation_tag_of,
+    ReadIndexReply, bit, is_quorum_of_all, incarnation_tag_of, xrealloc,
 )
+
+cdef enum:
+    EARLIER_MAX = 16                # the leader keeps this many earlier requests for each member, on average
 
 
 cdef void read_index_ask(Replica *r, uint64_t token) noexcept nogil:
     r.read_token = token
     r.read_due = r.now
+
+
+cdef Asked *_renew(Replica *r, uint32_t index) noexcept nogil:
+    """Returns the entry for a new request of a member. Its last request stays if a round for it is under way."""
+    cdef Asked *asked = &r.asked_reads[index]
+    if asked.read.token != 0 and asked.round != 0 and not asked.answered and r.earlier_count < EARLIER_MAX * r.members.count:
+        r.earlier_reads = <Asked *>xrealloc(r.earlier_reads, (r.earlier_count + 1) * sizeof(Asked))
+        r.earlier_reads[r.earlier_count] = asked[0]
+        r.earlier_count += 1
+    asked.member = index
+    asked.round = 0
+    asked.answered = False
+    return asked
+
+
+cdef void _forget_earlier(Replica *r) noexcept nogil:
+    free(r.earlier_reads)
+    r.earlier_reads = NULL
+    r.earlier_count = 0
 
 
 cdef void read_index_asked(Replica *r, uint32_t index, const ReadIndex *body) noexcept nogil:
@@ -51,11 +75,9 @@ cdef void read_index_asked(Replica *r, uint32_t index, const ReadIndex *body) no
     if (body.restart_count == asked.read.restart_count and body.incarnation_tag == asked.read.incarnation_tag
             and body.token <= asked.read.token):
         if body.token == asked.read.token and asked.answered:
-            _tell_member(r, index)  # the first answer was probably lost
+            _tell_member(r, asked)  # the first answer was probably lost
         return                      # the request is a repeated or an old one
-    asked.read = body[0]
-    asked.round = 0
-    asked.answered = False
+    _renew(r, index).read = body[0]
 
 
 cdef void read_index_elected(Replica *r) noexcept nogil:
@@ -65,6 +87,7 @@ cdef void read_index_elected(Replica *r) noexcept nogil:
 
 cdef void read_index_step_down(Replica *r) noexcept nogil:
     memset(r.asked_reads, 0, sizeof(r.asked_reads))
+    _forget_earlier(r)
     r.read_due = r.now
 
 
@@ -110,10 +133,7 @@ cdef void read_index_begin(Replica *r) noexcept nogil:
     cdef Asked *asked
     cdef uint32_t i
     if r.read_token != 0 and r.read_token != r.asked_reads[r.self].read.token:
-        asked = &r.asked_reads[r.self]
-        asked.read.token = r.read_token
-        asked.round = 0
-        asked.answered = False
+        _renew(r, r.self).read.token = r.read_token
     for i in range(r.members.count):
         asked = &r.asked_reads[i]
         if _wants_round(r, asked):
@@ -125,30 +145,46 @@ cdef void _tell(Replica *r, uint64_t token, uint64_t index) noexcept nogil:
     cdef Effect *e = out_effect(&r.out, EFFECT_READ_INDEX)
     e.instance = index
     e.after = token
-    r.read_token = 0
+    if token == r.read_token:
+        r.read_token = 0
 
 
-cdef void _tell_member(Replica *r, uint32_t index) noexcept nogil:
+cdef void _tell_member(Replica *r, const Asked *asked) noexcept nogil:
     cdef ReadIndexReply *body = <ReadIndexReply *>frame_begin(
-        r, FRAME_READ_INDEX_REPLY, bit(index), 0, sizeof(ReadIndexReply))
-    body.read = r.asked_reads[index].read
-    body.index = r.asked_reads[index].index
+        r, FRAME_READ_INDEX_REPLY, bit(asked.member), 0, sizeof(ReadIndexReply))
+    body.read = asked.read
+    body.index = asked.index
     frame_end(r, NULL)
+
+
+cdef inline void _confirm(Replica *r, Asked *asked) noexcept nogil:
+    """Answers a request if a quorum has answered its round."""
+    if (asked.read.token == 0 or asked.answered or asked.round == 0 or _passed(r, asked)
+            or not _answered(r, asked.round, asked.index)):
+        return
+    asked.answered = True
+    if asked.member == r.self:
+        _tell(r, asked.read.token, asked.index)
+    else:
+        _tell_member(r, asked)
 
 
 cdef void _answer(Replica *r) noexcept nogil:
     cdef Asked *asked
-    cdef uint32_t i
+    cdef uint32_t i, kept = 0
+    for i in range(r.earlier_count):
+        asked = &r.earlier_reads[i]
+        if r.asked_reads[asked.member].read.token == 0 or r.asked_reads[asked.member].answered or _passed(r, asked):
+            continue                # the member is gone, or the answer to its newest request serves for this one
+        _confirm(r, asked)
+        if not asked.answered:
+            r.earlier_reads[kept] = asked[0]
+            kept += 1
+    if r.earlier_count != 0 and kept == 0:
+        _forget_earlier(r)
+    r.earlier_count = kept
     for i in range(r.members.count):
-        asked = &r.asked_reads[i]
-        if (asked.read.token == 0 or asked.answered or asked.round == 0 or _passed(r, asked)
-                or not _answered(r, asked.round, asked.index)):
-            continue
-        asked.answered = True
-        if i == r.self:
-            _tell(r, asked.read.token, asked.index)
-        else:
-            _tell_member(r, i)
+        _confirm(r, &r.asked_reads[i])
 
 
 cdef void read_index_answered(Replica *r, uint32_t index, const HeartbeatReply *body) noexcept nogil:
@@ -158,9 +194,9 @@ cdef void read_index_answered(Replica *r, uint32_t index, const HeartbeatReply *
 
 
 cdef void read_index_reply(Replica *r, const ReadIndexReply *body) noexcept nogil:
-    if (r.read_token != 0 and body.read.token == r.read_token and body.read.restart_count == r.restart_count
+    if (0 < body.read.token <= r.read_token and body.read.restart_count == r.restart_count
             and body.read.incarnation_tag == incarnation_tag_of(r.inc_lo)):
-        _tell(r, r.read_token, body.index)
+        _tell(r, body.read.token, body.index)
 
 
 cdef void read_index_pump(Replica *r) noexcept nogil:
@@ -176,7 +212,7 @@ cdef void read_index_pump(Replica *r) noexcept nogil:
         body.restart_count = r.restart_count
         body.incarnation_tag = incarnation_tag_of(r.inc_lo)
         frame_end(r, NULL)
-        r.read_due = r.now + r.options.resend
+        r.read_due = r.now + r.options.resend + slack(r, leader) + slack_of_voters(r)
 
 
 cdef int64_t read_index_deadline(const Replica *r) noexcept nogil:

@@ -21,6 +21,7 @@ from paxos.errors import NotAvailable, PaxosError
 from paxos.members.member_table import ChangeKind, MembershipChange
 from paxos.testing.cluster import MS, Cluster
 from paxos.testing.faults import Fault, Faults
+from paxos.testing.simlinks import Link
 
 
 @pytest.mark.proof
@@ -699,3 +700,22 @@ def test_a_node_that_stops_before_its_promotion_in_a_group_can_be_removed(step: 
         assert [(info.joining, info.leaving) for info in leader.groups.infos()] == [((4,), ())]
         wait(cluster, lambda done: changes.request(done, MembershipChange.checked(ChangeKind.REMOVE, 4, 0, ""), 10))
         assert inside.present().ids == (1, 2, 3)
+
+
+def test_an_idle_cluster_sends_little_and_still_notices_a_silent_leader() -> None:
+    kinds = {"registers": lambda node, before: Registers()}
+    with contextlib.closing(Cluster(kinds["registers"], kinds=kinds, seed=3, links=Link(round_trip=0.002))) as cluster:
+
+        def bytes_a_second() -> float:
+            cluster.run(8)
+            before = cluster.carried()
+            cluster.run(10)
+            return (cluster.carried() - before).total() / 10
+
+        assert bytes_a_second() < 5500
+        group = make(cluster)
+        assert bytes_a_second() < 7600
+        old = cluster.leader(group)
+        assert old is not None
+        cluster.cut([old], [replica for replica in cluster.replicas if replica is not old])
+        assert cluster.run_until(lambda: cluster.leader(group) not in (None, old), 0.5)

@@ -6,6 +6,7 @@ All times are simulated.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import closing
 
 import pytest
 
@@ -13,6 +14,7 @@ import paxos
 from campaign.workload import Registers
 from marks import proofs
 from paxos.testing.cluster import MS, SECOND, Cluster, Replica
+from paxos.testing.simlinks import Link
 
 MAX_WAIT = 200 * MS
 
@@ -129,6 +131,23 @@ def test_an_overloaded_leader_refuses_the_excess_and_keeps_its_throughput(load: 
     assert max(load.refused) < 10 * MAX_WAIT / 1e9
     load.cluster.run(2.0)
     assert sorted(load.waits)[int(len(load.waits) * 0.99)] <= 4 * MAX_WAIT
+
+
+@pytest.mark.parametrize("at_leader", [True, False])
+@pytest.mark.parametrize("thin", [False, *proofs(True)])
+def test_distance_is_no_overload_but_a_full_link_is(at_leader: bool, thin: bool) -> None:
+    link = Link(round_trip=0.04, rate=250_000) if thin else Link(round_trip=0.6)
+    with closing(Cluster(lambda node, before: Registers(), seed=1, links=link, max_wait_ns=SECOND)) as cluster:
+        assert cluster.run_until(lambda: cluster.leader() is not None, 30)
+        load = Load(cluster)
+        if not at_leader:
+            load.leader = cluster.replicas[load.leader.index - 1]
+        load.at_rate(3, 3.0)
+        load.at_rate(12_000 if thin else 200, 3.0)
+        cluster.run(5.0)
+        assert bool(load.refused) is thin
+        assert len(load.waits) + len(load.refused) == load.number
+        assert max(load.waits) <= 2 * SECOND
 
 
 def test_the_limit_adapts_to_a_disk_that_becomes_slower(load: Load) -> None:

@@ -165,6 +165,38 @@ def test_reads_that_arrive_during_a_question_wait_for_the_next() -> None:
     assert world.reads.answered == 3
 
 
+def far_world() -> World:
+    """The first answer has taken 80 ms."""
+    world = World()
+    world.read("first")
+    world.sleep(0.08)
+    world.readable(0)
+    return world
+
+
+def test_far_from_the_leader_several_questions_are_under_way() -> None:
+    world = far_world()
+    calls = [world.read("a"), world.read("b"), world.read("c")]
+    world.sleep(0.009)
+    assert world.engine.asked == [1, 2]
+    world.sleep(0.02)
+    calls.append(world.read("d"))
+    assert world.engine.asked == [1, 2, 3, 4]
+    world.readable(0, token=3)  # the answer to question 2 was lost
+    assert [call.done() for call in calls] == [True, True, True, False]
+
+
+def test_questions_without_answers_do_not_pile_up() -> None:
+    world = far_world()
+    for _ in range(100):
+        world.read("a")
+        world.sleep(0.007)
+    assert len(world.engine.asked) == 1 + 16
+    world.readable(0)
+    world.readable(0)
+    assert world.reads.waiting == 0
+
+
 def test_a_read_waits_until_its_index_is_applied() -> None:
     world = World()
     first = world.read("a")

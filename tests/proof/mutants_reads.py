@@ -18,6 +18,22 @@ READING: Final[tuple[Mutant, ...]] = (
         hunt="test protocol/test_read_index.py::test_a_read_during_a_round_waits_for_the_next_one",
     ),
     Mutant(
+        "read-inherits-a-round-under-way",
+        "20: a question uses the round of the question before it, which was sent before it arrived",
+        "protocol/_read_index.pyx:_renew",
+        "    asked.round = 0\n",
+        "    asked.round = 0 if asked.answered else asked.round\n",
+        hunt="test protocol/test_read_index.py::test_each_question_under_way_waits_for_its_own_round",
+    ),
+    Mutant(
+        "read-takes-an-earlier-answer",
+        "20: the answer to one question also confirms the later questions under way",
+        "group/reads.py:readable",
+        " and self._asked[0][1] <= token:",
+        ":",
+        hunt="test group/test_reads.py::test_far_from_the_leader_several_questions_are_under_way",
+    ),
+    Mutant(
         "read-before-the-take-over",
         "20: a leader answers reads before an instance under its own ballot is chosen",
         "protocol/_read_index.pyx:read_index_due",
@@ -104,7 +120,7 @@ READING: Final[tuple[Mutant, ...]] = (
         "20: a read is answered together with a question that was sent before the read arrived",
         "group/_reads.pyx:add",
         "            self._new.append(read)\n",
-        "            (self._asked or self._new).append(read)\n",
+        "            (self._asked[-1][2] if self._asked else self._new).append(read)\n",
         hunt="test group/test_reads.py::test_reads_that_arrive_during_a_question_wait_for_the_next",
     ),
     Mutant(
@@ -112,11 +128,11 @@ READING: Final[tuple[Mutant, ...]] = (
         "20: an answer to a question of an earlier process of this node is accepted",
         "protocol/_read_index.pyx:read_index_reply",
         (
-            "    if (r.read_token != 0 and body.read.token == r.read_token "
+            "    if (0 < body.read.token <= r.read_token "
             "and body.read.restart_count == r.restart_count\n"
             "            and body.read.incarnation_tag == incarnation_tag_of(r.inc_lo)):\n"
         ),
-        "    if r.read_token != 0 and body.read.token == r.read_token:\n",
+        "    if 0 < body.read.token <= r.read_token:\n",
         hunt="test protocol/test_read_index.py::test_an_answer_to_another_question_is_ignored",
     ),
     Mutant(
@@ -131,7 +147,7 @@ READING: Final[tuple[Mutant, ...]] = (
         "reads-not-asked-again",
         "20: a lost question is not asked again",
         "protocol/_read_index.pyx:read_index_pump",
-        "        r.read_due = r.now + r.options.resend\n",
+        "        r.read_due = r.now + r.options.resend + slack(r, leader) + slack_of_voters(r)\n",
         "        r.read_due = 0x7FFFFFFFFFFFFFFF\n",
         hunt="test protocol/test_read_index.py::test_a_node_repeats_an_unanswered_question",
     ),

@@ -164,6 +164,12 @@ def test_a_transfer_without_a_target_goes_to_the_best_node() -> None:
 # ---- priorities ----
 
 
+def tick_and_hear(core: Core, now: int, priority: int) -> None:
+    """Node 2 tells its priority, also if a leader at rest has not asked."""
+    core.tick(now)
+    reply(core, now, 2, 0, priority=priority)
+
+
 def test_a_leader_hands_over_to_a_caught_up_node_of_higher_priority() -> None:
     core = leader()
     now = T
@@ -182,7 +188,7 @@ def test_each_further_transfer_by_priority_waits_twice_as_long() -> None:
     now, told = T, []
     while len(told) < 4:
         now += HEART
-        reply(core, now, 2, beat(core, now), priority=2)
+        tick_and_hear(core, now, 2)
         if "transfer" in kinds(core.pump(now)):
             told.append(now)
     waits = [later - earlier for earlier, later in pairwise(told)]
@@ -195,17 +201,17 @@ def test_the_wait_restarts_when_the_higher_priority_was_interrupted() -> None:
     now, turn = T, 0
     while True:
         now, turn = now + HEART, turn + 1
-        reply(core, now, 2, beat(core, now), priority=1 if turn == 20 else 2)
+        tick_and_hear(core, now, 1 if turn == 10 else 2)
         if core.pump(now):
             break
     # The leader compares priorities at each heartbeat, before the answers arrive.
-    assert (turn - 22) * HEART == 2 * ELECTION
+    assert (turn - 12) * HEART == 2 * ELECTION
 
 
 def test_an_equal_priority_causes_no_transfer() -> None:
     core = leader()
     for now in range(T + HEART, T + 5 * ELECTION, HEART):
-        reply(core, now, 2, beat(core, now), priority=1)
+        tick_and_hear(core, now, 1)
         assert core.pump(now) == []
 
 

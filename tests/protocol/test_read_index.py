@@ -231,14 +231,24 @@ def test_a_read_during_a_round_waits_for_the_next_one() -> None:
     assert short(core.receive(AT, answer(2, AT + 1))) == [told(2, 70, 1)]
 
 
-def test_a_newer_question_of_this_node_replaces_the_older_one() -> None:
+def test_each_question_under_way_waits_for_its_own_round() -> None:
     core = leader()
-    core.read(AT, 7)
-    core.pump(AT)
-    core.read(AT, 8)
-    assert short(core.pump(AT)) == [beat(AT + 1)]
-    assert core.receive(AT, answer(2, AT)) == []
-    assert core.receive(AT, answer(2, AT + 1)) == [("read_index", 1, 8)]
+    for k in range(3):
+        core.read(AT, 7 + k)
+        core.receive(AT, ask(2, 70 + k))
+        assert short(core.pump(AT)) == [beat(AT + k)]
+    core.read(AT, 10)
+    for k in range(3):
+        assert sorted(short(core.receive(AT, answer(3, AT + k)))) == [("read_index", 1, 7 + k), told(2, 70 + k, 1)]
+    assert short(core.pump(AT)) == [beat(AT + 3)], "the answers to earlier questions leave the newest one open"
+
+
+def test_a_leader_keeps_a_limited_number_of_questions() -> None:
+    core = leader()
+    for token in range(1, 101):
+        core.read(AT, token)
+        core.pump(AT)
+    assert core.receive(AT, answer(3, AT + 99)) == [("read_index", 1, token) for token in (*range(1, 49), 100)]
 
 
 def test_a_repeated_question_starts_no_second_round() -> None:
@@ -324,7 +334,7 @@ def test_a_token_of_another_restart_or_incarnation_is_a_new_question(restart_cou
     core.pump(AT)
     core.receive(AT, ask(2, 70, restart_count, incarnation_tag))
     assert short(core.pump(AT)) == [beat(AT + 1)]
-    assert core.receive(AT, answer(3, AT)) == [], "that round began before the question came"
+    assert short(core.receive(AT, answer(3, AT))) == [told(2, 70, 1, 1, 22)], "that round is for the old question"
     assert short(core.receive(AT, answer(3, AT + 1))) == [told(2, 70, 1, restart_count, incarnation_tag)]
 
 
@@ -381,10 +391,10 @@ def test_an_answer_to_another_question_is_ignored() -> None:
     assert readable(core, 7) == [], "no question was asked"
     core.read(AT, 7)
     core.pump(AT)
-    for token, restart_count, incarnation_tag in ((6, 1, 11), (8, 1, 11), (7, 2, 11), (7, 0, 11), (7, 1, 12)):
+    for token, restart_count, incarnation_tag in ((6, 2, 11), (8, 1, 11), (7, 2, 11), (7, 0, 11), (7, 1, 12)):
         assert readable(core, token, 5, restart_count, incarnation_tag) == []
     core.read(AT, 8)
-    assert readable(core, 7) == [], "a newer question has replaced it"
+    assert readable(core, 7) == [("read_index", 5, 7)], "this does not answer the newer question"
     assert readable(core, 8) == [("read_index", 5, 8)]
     assert readable(core, 0) == []
 
@@ -402,6 +412,16 @@ def test_a_node_repeats_an_unanswered_question() -> None:
     assert readable(core, 7) == [("read_index", 5, 7)]
     core.tick(again + 50 * MS)
     assert core.deadline() > again + 100 * MS, "an answered question is not repeated"
+
+
+def test_a_question_to_a_far_leader_is_repeated_only_if_it_may_be_lost() -> None:
+    core = follower()
+    core.link(1, round_trip=200 * MS)
+    core.read(AT, 7)
+    core.pump(AT)
+    assert core.pump(AT + 500 * MS) == []
+    core.peer(AT + 500 * MS, 1, True)
+    assert kinds(core.pump(AT + 500 * MS)) == ["read_index"]
 
 
 def test_a_node_asks_a_new_leader_at_once() -> None:
