@@ -156,7 +156,7 @@ class SyncNode(SyncFirstGroup, AnyNode):
                 return
             until, self._settling = time.monotonic() + timeout, True
             self._engine.group(0).poke()
-            self._thread.join(min(timeout, SETTLE))
+            self._thread.join(min(timeout, self._runtime.first.peers.stretch(SETTLE)))
             self._closed = True
             _open.discard(self)
             self._runtime.refuse_calls()

@@ -6,7 +6,7 @@ The receiver controls the transfer:
 2. It fetches the manifest in parts, one after the other.
 3. It fetches the pieces, several at once. It compares the checksum of each piece with the manifest.
 
-Any message may be lost, so the receiver repeats its requests. If the source stops answering, the receiver chooses
+The receiver repeats a request only if no answer is on its way. If the source stops answering, the receiver chooses
 another source. The receiver does not request pieces that are already on its disk. So an interrupted transfer continues
 where it stopped, also after a restart.
 """
@@ -24,10 +24,10 @@ from paxos.logs import logger
 from paxos.tasks.background import Background, Serial
 from paxos.tasks.completion import nanoseconds
 from paxos.tasks.messages import Answer, AskManifestPart, AskOffer, AskPiece, ManifestPart, Message, Offer, Piece
-from paxos.tasks.peers import Peers
+from paxos.tasks.peers import TRICKLE, Peers
 from paxos.tasks.runner import Future, Tasks
 
-__all__ = ["AGAIN_AFTER", "PART", "SOURCE_LOST_AFTER", "Fetch", "Server"]
+__all__ = ["PART", "Fetch", "Server"]
 
 
 T = TypeVar("T")
@@ -36,16 +36,16 @@ A = TypeVar("A", bound=Answer)
 #: Size of the parts of a manifest in bytes. The last part may be shorter. A part and its header must fit into one
 #: message between two nodes (at most PEER_MESSAGE_MAX bytes).
 PART: Final = 1 << 20
-#: Largest number of pieces that the receiver fetches at the same time.
-WINDOW: Final = 8
-#: Seconds for which a node waits for the offers of the other nodes.
+#: Largest number of pieces that the receiver fetches at the same time. The queue of the source would drop further ones.
+WINDOW: Final = 4
+#: Largest number of pieces that the sender reads at the same time.
+MOST_READS: Final = 16
+#: Seconds for which a node waits for the offers of the other nodes, and then for late ones if none was useful.
 ANSWERS_WITHIN: Final = 0.5
-#: Seconds until the receiver repeats the request for a part or a piece.
-AGAIN_AFTER: Final = 2.0
-#: If the source sends no data for this number of seconds, the receiver looks for another source.
-SOURCE_LOST_AFTER: Final = 6.0
-#: Seconds for which a source keeps a checkpoint after the last request for its data.
+LATE_WITHIN: Final = 2.0
+#: Seconds for which a source keeps a checkpoint after the last request for its data: always, and while data waits for the link.
 UNDER_WAY: Final = 20.0
+QUEUED: Final = 300.0
 SECOND: Final = 1_000_000_000
 
 
@@ -65,7 +65,7 @@ class Server:
         self._store = store
         self._now = now
         self._on_damage = on_damage
-        self._asked_for: dict[int, int] = {}  # time of the last request for each checkpoint, by instance
+        self._asked_for: dict[tuple[int, int], int] = {}  # time of the last request, by instance and node
         self._manifests: dict[int, Manifest] = {}
         # Encoded manifests that other nodes have requested, by instance. The bytes take far less memory than a Manifest
         # object, so they are kept.
@@ -89,10 +89,11 @@ class Server:
 
     def under_way(self, now: int) -> list[int]:
         """Returns the instances of the checkpoints that other nodes are fetching now."""
-        self._asked_for = {
-            i: at for i, at in self._asked_for.items() if now - at < UNDER_WAY * SECOND and i in self._manifests
-        }
-        return sorted(self._asked_for)
+        for (instance, node), at in list(self._asked_for.items()):
+            waits = (link := self._peers.link(node)) is not None and link.queued > TRICKLE
+            if now - at >= (QUEUED if waits else UNDER_WAY) * SECOND or instance not in self._manifests:
+                del self._asked_for[instance, node]
+        return sorted({instance for instance, _ in self._asked_for})
 
     def close(self) -> None:
         """Stops reporting damaged checkpoints."""
@@ -120,7 +121,7 @@ class Server:
         if manifest is None:
             self._peers.send(node, ManifestPart(question, 0, 0, b""))
             return
-        self._asked_for[instance] = self._now()
+        self._asked_for[instance, node] = self._now()
         encoded = self._encoded.get(instance)
         if encoded is not None:
             data = encoded[part * PART : (part + 1) * PART]
@@ -150,8 +151,8 @@ class Server:
         if manifest is None or entry >= len(manifest.entries) or piece >= len(manifest.entries[entry].pieces):
             self._peers.send(node, Piece(question, b""))
             return
-        self._asked_for[instance] = self._now()
-        if self._busy >= 2 * WINDOW:
+        self._asked_for[instance, node] = self._now()
+        if self._busy >= MOST_READS:
             return  # too many pieces are being read now; the other node will repeat its request
 
         def done(data: bytes | None, error: BaseException | None) -> None:
@@ -202,7 +203,7 @@ class Fetch:
         self._rate = rate
         self._files = Serial(tasks.background)
         self._incoming: CheckpointReceiver | None = None  # the open files; only the work of `_files` changes this
-        self._heard = 0  # time of the last answer of the source, or of the last new request
+        self._answers = 0  # number of parts and pieces that have arrived
         self._free_at = 0  # time at which `rate` allows the next request
         #: The last answers of the other nodes, by node.
         self.offers: dict[int, Offer] = {}
@@ -218,8 +219,7 @@ class Fetch:
         failed: set[int] = set()
         while True:
             asked = None if asked is None else asked + 1
-            deadline = self._tasks.now() + nanoseconds(ANSWERS_WITHIN)
-            offers = self.offers = await self._peers.ask(others, AskOffer(asked or 0, self._needed()), Offer, deadline)
+            offers = self.offers = await self._collect_offers(others, AskOffer(asked or 0, self._needed()))
             needed = self._needed()
             useful = {node for node, offer in offers.items() if offer.instance >= needed}
             if not useful:
@@ -239,6 +239,13 @@ class Fetch:
                 )  # fmt: skip
                 failed.add(source)
             await self._tasks.sleep(ANSWERS_WITHIN)
+
+    async def _collect_offers(self, others: list[int], question: AskOffer) -> dict[int, Offer]:
+        offers = await self._peers.ask(others, question, Offer, self._peers.deadline(ANSWERS_WITHIN))
+        if all(offer.instance < question.needed for offer in offers.values()):
+            late = [node for node in others if node not in offers and self._peers.link(node)]
+            offers |= await self._peers.ask(late, question, Offer, self._peers.deadline(LATE_WITHIN))
+        return offers
 
     async def _fetch_from(self, source: int, instance: int) -> Manifest:
         encoded = await self._fetch_manifest(source, instance)
@@ -293,16 +300,17 @@ class Fetch:
     async def _ask(self, source: int, question: Message, answer: type[A], size: int) -> A:
         """Waits until the rate allows ``size`` more bytes. Then repeats a question until the source answers it.
 
-        Over a slow link one answer may take long. So the source is lost only if it answers no question at all.
+        A busy source drops some requests. So the source is lost only if it answers no question at all.
         """
         if wait := self._reserve(size):
             await self._tasks.sleep(wait)
-        self._heard = self._tasks.now()  # the time of waiting for the rate does not count
-        while (deadline := self._heard + nanoseconds(SOURCE_LOST_AFTER)) > self._tasks.now():
-            if answers := await self._peers.ask([source], question, answer, deadline, again=AGAIN_AFTER):
-                self._heard = self._tasks.now()
-                return answers[source]
-        raise _SourceFailed(f"no data has arrived for {SOURCE_LOST_AFTER:.0f} s")
+        while True:
+            before = self._answers
+            if (found := await self._peers.fetch(source, question, answer)) is not None:
+                self._answers += 1
+                return found
+            if self._answers == before:
+                raise _SourceFailed("it does not answer")
 
     def _reserve(self, size: int) -> float:
         """Counts ``size`` bytes for the rate. Returns the seconds until the rate allows to fetch them."""

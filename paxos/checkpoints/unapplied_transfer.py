@@ -11,12 +11,11 @@ import itertools
 from collections.abc import Callable
 from functools import partial
 
-from paxos.checkpoints.transfer import AGAIN_AFTER, PART, SOURCE_LOST_AFTER
+from paxos.checkpoints.transfer import PART
 from paxos.checkpoints.unapplied import Unapplied
 from paxos.errors import StorageError
 from paxos.logs import logger
 from paxos.tasks.background import Background
-from paxos.tasks.completion import nanoseconds
 from paxos.tasks.messages import AskCopy, CopyPart
 from paxos.tasks.peers import Peers
 from paxos.tasks.runner import Tasks
@@ -50,9 +49,8 @@ async def fetch_copy(
     """
 
     async def ask(number: int) -> CopyPart:
-        deadline = tasks.now() + nanoseconds(SOURCE_LOST_AFTER)
-        answers = await peers.ask([source], AskCopy(instance, number), CopyPart, deadline, again=AGAIN_AFTER)
-        if (part := answers.get(source)) is None or not part.first <= instance < part.end:
+        part = await peers.fetch(source, AskCopy(instance, number), CopyPart)
+        if part is None or not part.first <= instance < part.end:
             raise StorageError("it does not answer, or no longer has these values")
         if len(part.data) != min(PART, part.size - number * PART):
             raise StorageError(f"it sends {len(part.data)} bytes for part {number} of a file of {part.size} bytes")

@@ -126,4 +126,4 @@ class Balancer:
                 nodes = [node for node in wanted if node in group.members.now.voters] or [0]
                 group.engine.transfer(nodes[attempts[group] // ATTEMPTS % len(nodes)], True)
                 attempts[group] += 1
-            await self._tasks.sleep(0.05)
+            await self._tasks.sleep(self._first.peers.stretch(0.05, 2 / ATTEMPTS))

@@ -155,8 +155,9 @@ class Deployment:
         }
         if new is not None and first.leads() and versions.reported and ready >= self._others() and self._is_ready(kind):
             await versions.try_conversion(kind)
+            seconds = first.peers.stretch(AGAIN)
             with contextlib.suppress(PaxosError):  # the next round tries again
-                first.proposals.submit_cluster_record(NOBODY, Raise(members, kind=kind).encode(), AGAIN)
+                first.proposals.submit_cluster_record(NOBODY, Raise(members, kind=kind).encode(), seconds)
 
     # -- before and after the upgrade
 

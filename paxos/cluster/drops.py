@@ -25,8 +25,8 @@ from paxos.tasks.runner import Future, Signal, Tasks
 
 __all__ = ["Drops"]
 
-#: The time limit of one attempt to get a record chosen, in ns, and the pause between two attempts, in seconds.
-ATTEMPT: Final = 2 * 10**9
+#: The time limit of one attempt to get a record chosen, and the pause between two attempts, in seconds.
+ATTEMPT: Final = 2.0
 PAUSE: Final = 0.1
 RISK: Final = (
     "nodes of the group that are cut off may still answer reads, and acknowledge writes that are lost, until they hear of "
@@ -72,7 +72,7 @@ class Drops:
         """Does the remaining steps. All nodes of the group do them, because any of these nodes may be cut off."""
         try:
             while id_ in self._table.dropping and (group := self._running.get(id_)) is not None:
-                deadline = self._tasks.now() + ATTEMPT
+                deadline = group.peers.deadline(ATTEMPT, 4)
                 with contextlib.suppress(PaxosError):  # the next attempt follows
                     if not group.state.tombstoned:
                         await _propose_tombstone(group, deadline)

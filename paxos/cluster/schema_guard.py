@@ -23,7 +23,6 @@ from paxos.machine.mistakes import refusal_of
 from paxos.system.agreed import FIRST
 from paxos.system.records import Bind, Knows
 from paxos.system.schemas import BYTES, NO_SCHEMAS, Accepted, Code, Schemas, Stop
-from paxos.tasks.completion import nanoseconds
 from paxos.tasks.runner import Tasks
 
 __all__ = ["SchemaChecks"]
@@ -271,11 +270,11 @@ class SchemaChecks:
         """Gives the first group its first schema, if it has none. Start this after the node has caught up."""
         first = self._first
         if not first.leads():
-            await self._tasks.sleep(AGAIN)  # one record is enough
+            await self._tasks.sleep(first.peers.stretch(AGAIN))  # one record is enough
         while first.agreed.unbound and first.error is None:
             record = Bind(
                 first.applied + 1, first.agreed.code.name, first.agreed.known[1], first.agreed.code.schema
             ).encode()
             with contextlib.suppress(PaxosError):  # the next round tries again
-                await first.proposals.commit_unheld(record, self._tasks.now() + nanoseconds(AGAIN))
+                await first.proposals.commit_unheld(record, first.peers.deadline(AGAIN, 2))
             await self._tasks.sleep(PAUSE)

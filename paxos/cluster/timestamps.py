@@ -222,4 +222,4 @@ class Timestamps:
         if left <= 0 and not self._loses_majority(group):
             # A leader whose live code is in force does not know that this node waits for the first timestamp.
             propose_timestamp(group, as_follower=group.agreed.typed.waits and not group.agreed.typed.begun)
-        self.update(group, AGAIN if left <= 0 else SOON)
+        self.update(group, group.peers.stretch(AGAIN) if left <= 0 else SOON)

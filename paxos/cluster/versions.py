@@ -38,6 +38,7 @@ from paxos.system.records import EMPTY, Incarnation, Raise
 from paxos.system.schemas import BYTES
 from paxos.tasks.completion import NOBODY, Completion, nanoseconds
 from paxos.tasks.messages import AskReport, Report
+from paxos.tasks.peers import TRIPS
 from paxos.tasks.retry import in_doubt
 from paxos.tasks.runner import Task, Tasks
 
@@ -86,6 +87,7 @@ class Versions:
         self.starting = True
         self._automatic = automatic
         self._joins = joins
+        self._ask_at = 0
         self._reports: dict[int, Report] = {}  # the newest answer of each node
         self._incarnation: str = self._engine.node.incarnation
         self._founds = not self.formed  # whether this process forms the cluster, and no value was chosen since
@@ -320,9 +322,10 @@ class Versions:
     async def _report(self) -> None:
         """Proposes the row of this node, until it is chosen."""
         while self._must_report():
+            again = self._first.peers.stretch(AGAIN)
             with contextlib.suppress(PaxosError):  # the next round tries again
-                self._first.proposals.submit_cluster_record(NOBODY, self._row.encode(), AGAIN)
-            await self._tasks.sleep(AGAIN)
+                self._first.proposals.submit_cluster_record(NOBODY, self._row.encode(), again)
+            await self._tasks.sleep(again)
 
     def admit_learner(self) -> None:
         """Lets a learner become a voter only if it knows the versions in force, and has their code. Call this every second.
@@ -368,7 +371,7 @@ class Versions:
                 agreed.format < agreed.newest_format or agreed.versions.possible(self.members())
             ):
                 try:
-                    await self._upgrade(self._tasks.now() + PATIENCE)
+                    await self._upgrade(self._first.peers.deadline(PATIENCE / 1e9, 6))
                 except PaxosError as error:
                     logger.debug("the automatic upgrade will be tried again: %s", error)
 
@@ -548,7 +551,10 @@ class Versions:
         return {node: report for node, report in self._reports.items() if report.asked >= since}
 
     def ask(self) -> None:
-        """Asks all members for a report."""
+        """Asks all members for a report, unless the answers to the last question may be on their way."""
+        if self._engine.now() < self._ask_at:
+            return
+        self._ask_at = self._first.peers.deadline(0, 1 / TRIPS)
         for node in self._first.members.now.ids:
             if node != self._first.node_id:
                 self._send(node, AskReport, self._engine.now())

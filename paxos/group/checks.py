@@ -232,8 +232,7 @@ class Checks:
         return checksums.end <= self._results.first
 
     def _tell_all(self, message: ResultChecksums) -> None:
-        for node in self._engine.node.peers():
-            self._peers.send(node, message)
+        self._peers.tell(self._engine.node.peers(), message)
 
     def _on_answer(self, node: int, answer: ResultChecksums) -> None:
         self._hear(node, answer)

@@ -128,6 +128,7 @@ class Divergence:
         self.compared = 0
         #: The reason why this node has stopped applying. None: no difference was found.
         self.diverged: Diverged | None = None
+        self._answered_by = 0  # until this time, answers may be on their way
         peers.on(AskChain, self._on_question)
         peers.on(Chain, self._on_answer)
         if timed:
@@ -141,7 +142,7 @@ class Divergence:
 
     async def _compare_regularly(self) -> None:
         for turn in itertools.cycle(range(IDLE_TURNS)):
-            await self._tasks.sleep(EVERY)
+            await self._tasks.sleep(max(EVERY, self._peers.stretch(0)))
             if self._ended:
                 return
             if self._instance >= 0:
@@ -157,6 +158,8 @@ class Divergence:
         if self._ended:
             return False
         if self._instance >= 0:
+            if self._tasks.now() < self._answered_by:
+                return True
             self._conclude()
         elif self.compared < chosen:
             self.compare()
@@ -179,6 +182,7 @@ class Divergence:
         self._instance = max(instance, 0)
         self._own = 0
         self._answers, self._heard = {}, {}
+        self._answered_by = self._peers.deadline(0)
         for node in self._engine.node.peers():
             self._peers.send(node, AskChain(self._number, self._instance))
         self._ask_engine(self._instance)

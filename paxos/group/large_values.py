@@ -36,6 +36,8 @@ BESIDE_OTHERS: Final = 1
 HIGHER: Final = 16
 HIGHEST: Final = 64
 SLOW: Final = 50_000_000
+#: A link is full if a part takes this many ns more than the quickest one. More parts would then only delay other values.
+QUEUED: Final = 10**9
 #: Seconds until a part is proposed again that was refused because too many proposals wait.
 AGAIN: Final = 0.05
 #: The time limit in ns of the record that removes the parts of an abandoned value.
@@ -146,6 +148,7 @@ class _Large:
     parts: int  # the number of parts, without the beginning that is in the JOIN record
     left: deque[int]  # the indexes of the parts that must still be proposed
     at_once: int
+    quickest: int = 1 << 63  # the shortest time of a part in ns
     under_way: int = 0  # the number of records without an outcome
     joins: bool = False  # whether the JOIN record was proposed
 
@@ -300,7 +303,10 @@ class LargeValues:
             took = now - begun
             with self._lock:
                 large.under_way -= 1
-                if large.may_miss(now, took):
+                large.quickest = min(large.quickest, took)
+                if took > large.quickest + QUEUED:
+                    large.at_once = max(large.at_once - 1, 1)
+                elif large.may_miss(now, took):
                     large.at_once = min(large.at_once + 1, HIGHEST)
                 elif took <= SLOW:
                     large.at_once = max(large.at_once - 1, min(large.at_once + 1, self.budget.at_once))

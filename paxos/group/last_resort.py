@@ -11,7 +11,7 @@ from typing import Final
 from paxos.engine._node_engine import GroupEngine
 from paxos.group.state import GroupState
 from paxos.members.known_leader import Leadership
-from paxos.tasks.completion import nanoseconds
+from paxos.tasks.peers import Peers
 from paxos.tasks.runner import Signal, Task, Tasks
 
 __all__ = ["LastResort"]
@@ -26,16 +26,23 @@ class LastResort:
     ``election_timeout`` is in seconds. The steps of ``tasks`` must not wait for the state machines.
     """
 
-    __slots__ = ("_changed", "_engine", "_leadership", "_patience", "_state", "_task", "_tasks")
+    __slots__ = ("_changed", "_engine", "_leadership", "_patience", "_peers", "_state", "_task", "_tasks")
 
     def __init__(
-        self, engine: GroupEngine, state: GroupState, leadership: Leadership, tasks: Tasks, election_timeout: float
+        self,
+        engine: GroupEngine,
+        peers: Peers,
+        state: GroupState,
+        leadership: Leadership,
+        tasks: Tasks,
+        election_timeout: float,
     ) -> None:
         self._engine = engine
+        self._peers = peers
         self._state = state
         self._leadership = leadership
         self._tasks = tasks
-        self._patience = nanoseconds(PATIENCE * election_timeout)
+        self._patience = PATIENCE * election_timeout
         self._changed = Signal()
         self._task: Task | None = None
 
@@ -51,9 +58,9 @@ class LastResort:
         state = self._state
         return (state.error is not None or state.hangs) and not state.differs and not state.closed
 
-    async def _stays(self, leader: int, patience: int | None = None) -> bool:
-        """Returns whether ``leader`` stays for ``patience`` ns, and this node stays failed. The leader 0 is no leader."""
-        deadline = None if patience is None else self._engine.now() + patience
+    async def _stays(self, leader: int, patience: float | None = None) -> bool:
+        """Returns whether ``leader`` stays for ``patience`` seconds, and this node stays failed. The leader 0 is no leader."""
+        deadline = None if patience is None else self._peers.deadline(patience, PATIENCE)
         return not await self._changed.until(
             lambda: self._leadership.leader_id != leader or not self._failed(), deadline
         )

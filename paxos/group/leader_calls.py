@@ -64,7 +64,7 @@ def propose_timestamp(group: Group, *, as_follower: bool = False) -> None:
     """Proposes an empty batch, by default only if this node leads. Its timestamp has the time that the leader has measured."""
     if (as_follower or group.leads()) and not group.applier.suspended:  # else the timestamp would not be applied
         with contextlib.suppress(PaxosError):  # the next timer tries again
-            group.proposals.submit_cluster_record(NOBODY, EMPTY, 1)
+            group.proposals.submit_cluster_record(NOBODY, EMPTY, group.peers.stretch(1))
 
 
 def set_lease(group: Group, seconds: float, completion: Completion) -> None:

@@ -141,7 +141,7 @@ class Skipping:
         Without the instance of the record, this node would refuse all their checkpoints (rule 34).
         """
         while not self._is_skipped(value):
-            deadline = self._engine.now() + nanoseconds(ASK_FOR_DECISION)
+            deadline = self._peers.deadline(ASK_FOR_DECISION)
             others = sorted(self._engine.node.peers())
             answers = await self._peers.ask(others, self._question(value, False), SkipReply, deadline)
             if decided := [answer.decided for answer in answers.values() if answer.decided]:
@@ -193,7 +193,7 @@ class Skipping:
                 )
             if now < ask_at:  # all nodes have answered at once, but too few have failed
                 await self._tasks.sleep((ask_at - now) / 1e9)
-            ask_at = self._engine.now() + nanoseconds(AGAIN)
+            ask_at = min(self._peers.deadline(AGAIN), deadline)
             answers = await self._peers.ask(
                 [node for node in others if node != self._node], question, SkipReply, ask_at
             )

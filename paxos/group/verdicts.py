@@ -167,7 +167,7 @@ class Verdicts:
         if self._round is None:
             leads = self._leadership.leader_id == self._applier.state.node_id
             self._round = _Round(first, max(self._engine.chosen(), self._results.tail_end), leads)
-            self._background.later(AGAIN, partial(self._tick, first))
+            self._background.later(self._peers.stretch(AGAIN), partial(self._tick, first))
         return self._round
 
     def _step(self, round_: _Round) -> bool:
@@ -308,7 +308,7 @@ class Verdicts:
                 "only heard the nodes %s: start or repair the others",
                 what, first, sorted(round_.heard), instance=first, error=error,
             )  # fmt: skip
-        self._background.later(AGAIN, partial(self._tick, first))
+        self._background.later(self._peers.stretch(AGAIN), partial(self._tick, first))
         self._engine.poke()
 
     def _room(self) -> int:
@@ -333,8 +333,7 @@ class Verdicts:
             round_.question = AskFailures(round_.first, end, self._due_sample())
         if not self._computes(round_, round_.question.samples):
             round_.asks = False
-            for node in self._engine.node.peers():
-                self._peers.send(node, round_.question)
+            self._peers.tell(self._engine.node.peers(), round_.question)
             self._on_answer(self._applier.state.node_id, self._own_answer(round_.question))
 
     def _on_answer(self, node: int, answer: Failures) -> None:

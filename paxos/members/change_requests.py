@@ -231,7 +231,7 @@ class MembershipChanges:
             seen = seen or self._members.now.get(change.goes) is not None
             leader = self._leadership.now
             if leader != asked or now >= ask_at:
-                asked, ask_at = leader, now + nanoseconds(AGAIN)
+                asked, ask_at = leader, self._peers.deadline(AGAIN)
                 if self._leads():
                     self._accept(self._node_id, number, change, request.deadline, seen)
                 elif leader is not None:
@@ -286,9 +286,7 @@ class MembershipChanges:
         This request never goes to the next leader. There it could remove a new member with the same id.
         """
         change = MembershipChange.checked(ChangeKind.REMOVE, node, 0, "")
-        self._accept(
-            self._node_id, 0, change, self._engine.now() + SECOND, True
-        )  # no program's request has the number 0
+        self._accept(self._node_id, 0, change, self._peers.deadline(1), True)  # no program's request has the number 0
 
     def _on_request(self, node: int, request: RequestChange) -> None:
         try:
@@ -376,7 +374,7 @@ class MembershipChanges:
         """
         # A failed node leads only because no other node can take over (rule 17). So it proposes its own removal.
         if change.removes and change.node_id == self._node_id and not self._failed():
-            if now - self._handing >= SECOND:
+            if now - self._handing >= self._peers.stretch(1) * SECOND:
                 self._handing = now
                 logger.info("this node is the leader and will be removed: it first hands over the leadership")
                 self._engine.transfer(0)

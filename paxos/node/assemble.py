@@ -215,7 +215,7 @@ class _GroupBuilder:
         divergence = Divergence(engine, peers, tasks, alarms, diverged, heal=options.self_repair, timed=not id_)
         skip_vote = Skipping(engine, peers, tasks, alarms, applier, proposals, members, checkpoints, diverged)
         leadership = Leadership(alarms)
-        last_resort = LastResort(engine, state, leadership, upkeep, options.election_timeout)
+        last_resort = LastResort(engine, peers, state, leadership, upkeep, options.election_timeout)
         publisher = Publisher(engine, applier, reads, leadership, proposals.choice, tasks.background)
         released = partial(guard, publisher.go_on), partial(guard, checkpoints.start_postponed)
         group = Group(

@@ -45,7 +45,7 @@ class Stop:
         if not self._delay:
             return False
         if self._answers_until is None:
-            self._answers_until = time.monotonic() + GRACE
+            self._answers_until = time.monotonic() + runtime.first.peers.stretch(GRACE)
         idle = not runtime.tasks.awaited() and not any(
             group.proposals.under_way() or group.reads.waiting for group in runtime.groups.snapshot().values()
         )

@@ -41,7 +41,7 @@ def run_on_leader(node: AnyGroup, job: Callable[..., Any], *, lease: float = 2.0
     :param job: with asyncio, ``async def job(token)``, which is stopped by cancelling it. With threads, ``def job(token, stop)``,
         which runs on the calling thread. It must return when the ``threading.Event`` ``stop`` is set. ``token`` is a fencing
         token: a number that is higher for each new leader, also after a restore, and in a new group with the same name.
-    :param lease: a time in seconds, which must be the same on all nodes.
+    :param lease: a time in seconds, which must be the same on all nodes, and at least three times as long as a read takes.
     """
     if not isinstance(node, Group | SyncGroup) or not node.in_process:
         raise TypeError(
@@ -117,6 +117,7 @@ class _Term:
         runner, node = self._runner, self._node
         forget = node.on_leader_change(lambda now: self._stop() if now != self._leader else None)
         try:
+            runner.spawn(self._keep_confirming(), "paxos-leader")
             if not await self._confirm():
                 await runner.sleep(self._lease / 8)
                 return None
@@ -127,7 +128,6 @@ class _Term:
             self._stop_job = stop.set  # before the check, so that no stop is missed
             if self._stopped or runner.now() >= self._until:
                 return None
-            runner.spawn(self._keep_confirming(), "paxos-leader")
             runner.spawn(self._watch(), "paxos-leader")
             result = job(token, stop) if isinstance(node, SyncGroup) else await self._in_task(job(token))
             return None if self._stopped else (result,)
@@ -158,23 +158,26 @@ class _Term:
         asked = runner.now()
         try:
             # The read ends only after a majority has confirmed the leader.
-            await runner.result(node.read_many((), timeout=self._lease / 8))
+            await runner.result(node.read_many((), timeout=self._lease / 2))
         except NodeClosed:
             raise
         except Refused:
             return False
         if await runner.result(node.leader()) != self._leader:
             return False
-        self._until = asked + self._lease / 2
+        self._until = max(self._until, asked + self._lease / 2)
         return True
 
     async def _keep_confirming(self) -> None:
-        while not await self._over.wait_for(self._lease / 8):
-            try:
-                await self._confirm()
-            except PaxosError:  # the next term meets this error, too
-                self._stop()
-                return
+        """The confirmations overlap. Between far nodes, two in a row would take longer than the first one counts."""
+        while not await self._over.wait_for(self._lease / 8) and not self._stopped:
+            self._runner.spawn(self._confirm_or_stop(), "paxos-leader")
+
+    async def _confirm_or_stop(self) -> None:
+        try:
+            await self._confirm()
+        except PaxosError:  # the next term meets this error, too
+            self._stop()
 
     async def _watch(self) -> None:
         """Stops the job in time, also if a confirmation hangs."""

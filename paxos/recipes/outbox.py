@@ -239,7 +239,7 @@ class _Delivery:
             while await result(step(changes, None)) is not None:
                 confirmed = False
                 with contextlib.suppress(PaxosError):  # a failed first group must not hold up the others
-                    await result(self._node.read_many((), timeout=1))  # a client may have moved to a node that lags
+                    await result(self._node.read_many((), timeout=3))  # a client may have moved to a node that lags
                     confirmed = True
                 infos = await result(self._node.groups())
                 held = [each for each in infos if each.instance is not None or not self._node.in_process]

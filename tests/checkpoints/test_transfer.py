@@ -50,10 +50,12 @@ class Net:
         stores = [CheckpointStore(folder.files()) for folder in self.folders]
         self.here = stores.pop()
         self.asked: list[tuple[int, type]] = []  # (source, type)
-        self.peers = {9: Peers(Mock(send=self._ask, now=lambda: self.time.now))}
+        self.links: dict[int, Mock] = {}
+        engine = Mock(links=lambda: self.links)
+        self.peers = {9: Peers(Mock(node=engine, send=self._ask, now=lambda: self.time.now))}
         self.parts: list[tuple[int, int]] = []  # (source, part of its manifest)
         for node, store in zip(checkpoints, stores, strict=True):
-            peers = self.peers[node] = Peers(Mock(send=partial(self._answer, node)))
+            peers = self.peers[node] = Peers(Mock(node=engine, send=partial(self._answer, node)))
             peers.on(AskOffer, partial(self._offer, node))
             server = self.sources[node] = Server(
                 peers, self.time, store, lambda: self.time.now, lambda instance, why: None
@@ -188,6 +190,26 @@ def test_lost_messages_are_asked_for_again(tmp_path: Path) -> None:
     manifest = net.end()
     assert manifest is not None
     holds(net, 70)
+
+
+def test_a_late_offer_counts(tmp_path: Path) -> None:
+    net = Net(tmp_path, {1: 70})
+    net.links[1] = Mock(round_trip=0)
+    net.lie = lambda source, message: net.deliver(2.2, source, message) if isinstance(message, Offer) else message
+    net.start()
+    assert net.end() is not None
+
+
+@pytest.mark.parametrize(
+    ("queued", "seconds", "kept"), [(0, 19, [70]), (0, 21, []), (PIECE, 99, [70]), (PIECE, 301, [])]
+)
+def test_a_source_keeps_a_checkpoint_while_its_pieces_wait(
+    tmp_path: Path, queued: int, seconds: int, kept: list[int]
+) -> None:
+    net = Net(tmp_path, {1: 70})
+    net.links[9] = Mock(queued=queued)
+    ask_part(net)
+    assert net.sources[1].under_way(net.time.now + seconds * SECOND) == kept
 
 
 def test_a_fetch_leaves_a_source_that_falls_silent(tmp_path: Path) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Self
 
 from paxos.engine._meter import Meter
+from paxos.engine.engine_status import EngineLink
 
 
 class StubEngine:
@@ -33,6 +34,9 @@ class StubEngine:
 
     def peers(self) -> dict[int, bool]:
         return {2: True, 3: True}
+
+    def links(self) -> dict[int, EngineLink]:
+        return {}
 
     def oldest_log_user(self) -> int | None:
         return None

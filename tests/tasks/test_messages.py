@@ -110,9 +110,10 @@ class Asker:
     def __init__(self) -> None:
         self.time = VirtualTime()
         self.sent: list[tuple[int, int]] = []  # the second, and the node
+        self.node = Mock()
         self.peers = Peers(self)
         self.answers: Future[Any] = Future()
-        self.task = self.time.tasks().start(self.peers.ask([2, 3], QUESTION, Piece, 6 * SECOND, again=2), self.answers)
+        self.task = self.time.tasks().start(self.peers.ask([2, 3], QUESTION, Piece, 6 * SECOND), self.answers)
         self.time.deliver()
 
     def now(self) -> int:
@@ -122,14 +123,14 @@ class Asker:
         self.sent.append((self.time.now // SECOND, node))
 
 
-def test_a_question_is_repeated_to_silent_nodes_until_the_deadline() -> None:
+def test_a_question_waits_for_silent_nodes_until_the_deadline() -> None:
     asker = Asker()
     asker.peers.receive(2, encode(Piece(QUESTION, b"two")))
     asker.peers.receive(3, encode(Piece(AskPiece(7, 1, 3), b"another question")))
     asker.peers.receive(4, encode(Piece(QUESTION, b"not asked")))
     asker.time.until(asker.answers.done)
     assert (asker.answers.result(), asker.time.now) == ({2: Piece(QUESTION, b"two")}, 6 * SECOND)
-    assert asker.sent == [(1, 2), (1, 3), (3, 3), (5, 3)]
+    assert asker.sent == [(1, 2), (1, 3)]
 
 
 def test_a_question_ends_with_the_last_answer() -> None:
@@ -147,3 +148,44 @@ def test_a_cancelled_question_is_forgotten() -> None:
     asker.task.cancel()
     asker.time.advance(9)
     assert (len(asker.sent), asker.peers._inquiries) == (2, ())
+
+
+@pytest.mark.parametrize(
+    ("rate", "queued", "round_trip", "asked", "ended"),
+    [
+        pytest.param(0, False, 0, [0, 2], 6, id="silence"),
+        pytest.param(0, False, 1, [0, 5], 12, id="distance"),
+        pytest.param(0, True, 0, [0], 6, id="stall"),
+        pytest.param(9000, False, 0, [0, 2], 6, id="other messages"),
+        pytest.param(9000, True, 0, [0], 66, id="thin link"),
+        pytest.param(99000, False, 0, [0, 62], 66, id="full buffers"),
+        pytest.param(1 << 20, True, 0, [0, 9.5], 21, id="dropped"),
+    ],
+)
+def test_a_large_answer_is_asked_for_again_only_if_it_is_not_on_its_way(
+    rate: int, queued: bool, round_trip: int, asked: list[float], ended: float
+) -> None:
+    """Bytes arrive for a minute, but the answer is not among them."""
+    time, sent = VirtualTime(), []
+
+    def seconds() -> float:
+        return time.now / SECOND - 1
+
+    def links() -> dict[int, Mock]:
+        return {2: Mock(round_trip=round_trip * SECOND, bulk_received=rate * min(seconds(), 60), bulk_arriving=queued)}
+
+    peers = Peers(Mock(node=Mock(links=links), now=lambda: time.now, send=lambda *_: sent.append(seconds())))
+    answer: Future[Any] = Future()
+    time.tasks().start(peers.fetch(2, QUESTION, Piece), answer)
+    time.until(answer.done, 99)
+    assert (answer.result(), sent, seconds()) == (None, asked, ended)
+
+
+def test_a_large_message_is_seldom_repeated_into_a_queue() -> None:
+    carrier = Mock(node=Mock(links=lambda: {2: Mock(queued=0), 3: Mock(queued=9000)}))
+    peers = Peers(carrier)
+    for size, copies in (100, 20), (9000, 2), (9001, 2):
+        carrier.send.reset_mock()
+        for _ in range(20):
+            peers.tell([2, 3], Piece(QUESTION, bytes(size)))
+        assert sorted(call.args[0] for call in carrier.send.call_args_list) == [2] * 20 + [3] * copies
