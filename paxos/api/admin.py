@@ -205,11 +205,11 @@ class Admin(_Admin):
         return await self._change(MembershipChange.checked(kind, node_id, 0, address), timeout)
 
     async def remove(
-        self, node_id: int, *, force: bool = False, give_up: Sequence[str] = (), timeout: float = 10.0
+        self, node_id: int, *, force: bool = False, give_up: Sequence[str] = (), timeout: float = 30.0
     ) -> Members:
         """Removes a member. Returns the new members after the removal has taken effect. Call it at any node.
 
-        A removed voter continues to vote until 64 more instances are chosen, which takes milliseconds. If the member is
+        A removed voter continues to vote until 64 more instances are chosen, in about eight round trips. If the member is
         the leader, it first hands the leadership over to another node. The removed node raises the alarm ``removed``,
         and then stays open, but refuses all work. For other errors, see :meth:`add`.
 

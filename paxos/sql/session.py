@@ -179,6 +179,7 @@ class _WriteLocks:
         self._renewed_at = self._ended_at = self._pause_until = -math.inf
         self._quick = False  # whether the last transaction has begun soon after the one before it
         self._linger = _LINGER[0]
+        self._quickest = math.inf  # the shortest time of a `take`; a far holder needs up to twice as long to answer
         self._quickest = 0.0  # the shortest time that a command has taken; 0: none was measured
         self._events: paxos.SyncSubscription | None = None
         self._news = True  # whether `_events` may have something
@@ -240,7 +241,7 @@ class _WriteLocks:
     def _claim(self, base: bytes, waited: bool) -> bool:
         """Waits until the process has the write lock, or another transaction is in the way, or the holder is silent."""
         fresh = waited and self._queued()  # whether `write_lock` is new enough; after a wait, SQLite has just read
-        until, patience = math.inf, 0 if waited else _SILENT
+        until = math.inf
         while True:
             with self._lock:
                 self._changed.wait_for(lambda: not self._leaving, _JOIN)
@@ -252,6 +253,7 @@ class _WriteLocks:
                 ):
                     return False
                 if fresh and placed:
+                    patience = 0 if waited else _SILENT + min(2 * self._quickest, self._lease)
                     if (until := min(until, monotonic() + patience)) <= monotonic():
                         return False
                     if self._changed.wait(min(until - monotonic(), self._lease / 2)):
@@ -272,6 +274,7 @@ class _WriteLocks:
             took = monotonic() - begun
             self._quickest = min(self._quickest or took, took)
             self._linger = min(max(2 * took, _LINGER[0]), _LINGER[1])
+            self._quickest = min(self._quickest, monotonic() - begun)
             self._left = False
             self.learn(write_lock)
         self._process.wake()
@@ -366,7 +369,7 @@ class _WriteLocks:
                 while (event := self._events.get(0)) is not None:
                     self.learn(event.value)
             except EventsLost:  # each event has all the facts, so the newest state makes up for them
-                events = self._shared.group.events(topic(self.owner), machine=Database, timeout=_ATTEMPT)
+                events = self._shared.group.events(topic(self.owner), machine=Database)
                 self._shared.locate(False)
                 self._events = events
         except PaxosError as error:

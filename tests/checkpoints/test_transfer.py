@@ -436,7 +436,7 @@ def test_a_fetch_leaves_a_source_that_stops_within_its_manifest(
     assert net.end() is not None
     holds(net, 60)
     assert [number for source, number in net.parts if source == 2] == list(range(parts))
-    assert ("no data has arrived for 6 s" if what == "silent" else "it no longer has this checkpoint") in caplog.text
+    assert ("it does not answer" if what == "silent" else "it no longer has this checkpoint") in caplog.text
 
 
 @pytest.mark.parametrize("change", [{"chain": 5}, {"membership": b"more members"}, {"membership": b""}])
@@ -517,7 +517,7 @@ def test_manifest_parts_keep_the_rate_and_stop_when_the_fetch_closes(tmp_path: P
     net = Net(tmp_path / "closed", {1: 70})
     net.start(rate=2)
     net.time.until(lambda: len(net.parts) == 3)
-    net.time.until(lambda: net.time.now > begun + 18 * SECOND)
+    net.time.advance(2)
     assert net.fetch is not None
     net.fetch.cancel()
     net.time.until(lambda: not net.time.due)

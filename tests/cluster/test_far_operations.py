@@ -149,7 +149,7 @@ async def failed_call(sites: Sites) -> None:
 
 async def skip(sites: Sites) -> None:
     with pytest.raises(paxos.PaxosError):
-        await sites.node(2).propose(POISON)
+        await sites.node(2).propose(b"%d" % POISON)
     await sites.sleep(5)
     alarm: Any = next(each for each in sites.alarms if each.kind == "apply-failed")
     await sites.node(2).admin.skip(alarm.instance, alarm.index, alarm.checksum)
