@@ -179,13 +179,18 @@ class _WriteLocks:
         self._renewed_at = self._ended_at = self._pause_until = -math.inf
         self._quick = False  # whether the last transaction has begun soon after the one before it
         self._linger = _LINGER[0]
-        self._quickest = math.inf  # the shortest time of a `take`; a far holder needs up to twice as long to answer
+        self._quickest = (
+            0.0  # the shortest time of a `take`; a read or the answer of a far holder may need twice as long
+        )
         self._quickest = 0.0  # the shortest time that a command has taken; 0: none was measured
         self._events: paxos.SyncSubscription | None = None
         self._news = True  # whether `_events` may have something
 
     def _holds(self) -> bool:
         return self.write_lock.holder == self.owner and not self._left
+
+    def _delay(self) -> float:
+        return min(2 * self._quickest, self._lease)
 
     def _queued(self) -> bool:
         return self.owner in self.write_lock.queue and not self._left
@@ -253,7 +258,7 @@ class _WriteLocks:
                 ):
                     return False
                 if fresh and placed:
-                    patience = 0 if waited else _SILENT + min(2 * self._quickest, self._lease)
+                    patience = 0 if waited else _SILENT + self._delay()
                     if (until := min(until, monotonic() + patience)) <= monotonic():
                         return False
                     if self._changed.wait(min(until - monotonic(), self._lease / 2)):
@@ -274,7 +279,7 @@ class _WriteLocks:
             took = monotonic() - begun
             self._quickest = min(self._quickest or took, took)
             self._linger = min(max(2 * took, _LINGER[0]), _LINGER[1])
-            self._quickest = min(self._quickest, monotonic() - begun)
+            self._quickest = min(self._quickest or math.inf, monotonic() - begun)
             self._left = False
             self.learn(write_lock)
         self._process.wake()
@@ -304,7 +309,7 @@ class _WriteLocks:
                 self._changed.wait_for(has_come, until - monotonic())
                 self._changed.wait_for(lambda: has_come() or self.write_lock.busy, round_ends - monotonic())
             finally:
-                place.until = monotonic() + _COMING
+                place.until = monotonic() + _COMING + self._delay()  # SQLite reads before it comes
 
     def keeps(self, *, commits: bool = False) -> bool:
         """Returns whether the process should keep the write lock after this transaction, although others may wait.
