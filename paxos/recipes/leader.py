@@ -118,7 +118,8 @@ class _Term:
         forget = node.on_leader_change(lambda now: self._stop() if now != self._leader else None)
         try:
             runner.spawn(self._keep_confirming(), "paxos-leader")
-            if not await self._confirm():
+            # Twice, because the reads of a node overlap only after it has measured one.
+            if not (await self._confirm() and await self._confirm()):
                 await runner.sleep(self._lease / 8)
                 return None
             # After the confirmation, this node knows the epoch. Versions of the leadership begin again in a new group.
