@@ -99,7 +99,8 @@ class Admin(_Admin):
         """Hands the leadership over to another node, and returns the new leader after it has taken over.
 
         Call this method on the leader. The new leader takes over without waiting for an election timeout. Proposals
-        that arrive in the meantime do not fail, but wait for the new leader.
+        that arrive in the meantime do not fail, but wait for the new leader. The new leader keeps the leadership even if it
+        is far or slow, unless it gets much worse later, or another node has a higher ``priority``.
 
         :raises NotAvailable: this node is not the leader, or the other node does not answer, or it has not taken over in
             time. If a third node has become the leader instead, the error names it.

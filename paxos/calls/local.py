@@ -316,8 +316,11 @@ class LocalGroup:
         self.group.skip_vote.begin(done, value_id(instance, index, checksum), timeout)
 
     def transfer(self, done: Completion, node_id: int, timeout: float) -> None:
+        def begin(group: Group, done: Completion, _: float) -> None:
+            self._runtime.balancer.appoint(group, hand_over(group, node_id, done), node_id)
+
         nanoseconds(timeout)  # a wrong timeout must fail before the hand-over begins
-        self._call(done, timeout, lambda group, done, _: hand_over(group, node_id, done))
+        self._call(done, timeout, begin)
         self._end_after(done, timeout, lambda: not_taken_over(node_id, timeout))
 
     def set_lease(self, done: Completion, seconds: float, timeout: float) -> None:

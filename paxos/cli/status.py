@@ -31,6 +31,7 @@ def _lines(told: dict[str, Any], every: bool) -> Iterator[str]:
     if told["members"]:
         yield ""
         yield from _members(told)
+        yield from _links(told["members"])
         yield from _expiring(told)
     if told["problems"] or told["waiting"]:
         yield ""
@@ -89,6 +90,17 @@ def _members(told: dict[str, Any]) -> list[str]:
         rows.append(row)
     used = [column for column in zip(*rows, strict=True) if any(column[1:])]
     return columns(list(zip(*used, strict=True)))
+
+
+def _links(members: list[dict[str, Any]]) -> list[str]:
+    ids = [member["node_id"] for member in members]
+    rows = []
+    for member in members:
+        links = [link for link in member["links"] or () if link["round_trip"]]
+        cells = {link["to"]: f"{link['round_trip'] * 1000:.1f} ms, {link['queued'] >> 10} KiB" for link in links}
+        if cells:
+            rows.append([f"from {member['node_id']}", *(cells.get(to, "-") for to in ids)])
+    return ["", *columns([["round trip, queue", *(f"to {to}" for to in ids)], *rows])] if rows else []
 
 
 def _slow(slow: list[dict[str, str]], most: int | None) -> Iterator[str]:

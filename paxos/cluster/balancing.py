@@ -1,4 +1,4 @@
-"""Spreads the leaderships of the groups over the nodes.
+"""Spreads the leaderships of the groups over the nodes, and moves them away from a node that is far or has a slow disk.
 
 Each node hands over only groups that it leads itself, and never to a node with a lower priority. First the busy groups are
 spread. Then the others even out the number of all groups. Only groups with the same voters are counted together. A node does
@@ -11,11 +11,14 @@ from collections import Counter
 from collections.abc import Mapping
 from typing import Final
 
+from paxos.cluster.leader_scores import Scores, Voters, beats
 from paxos.errors import ConfigError, NotAvailable
 from paxos.group.group import Group
+from paxos.logs import logger
+from paxos.status import Leader
 from paxos.system.group_table import GroupTable
 from paxos.tasks.completion import Completion, nanoseconds
-from paxos.tasks.messages import SpareMe
+from paxos.tasks.messages import Appointed, SpareMe
 from paxos.tasks.runner import Tasks
 
 __all__ = ["Balancer"]
@@ -34,22 +37,29 @@ PERIOD: Final = 10 * 10**9
 
 
 class Balancer:
-    """Spreads the ``groups`` of one node. Use it on the applying thread, except for ``transfer_all``."""
+    """Spreads the ``groups`` of one node. Use it on the applying thread, except for ``appoint`` and ``transfer_all``."""
 
-    def __init__(self, first: Group, table: GroupTable, groups: Mapping[int, Group], tasks: Tasks) -> None:
+    def __init__(
+        self, first: Group, table: GroupTable, groups: Mapping[int, Group], tasks: Tasks, scores: Scores
+    ) -> None:
         self._engine = engine = first.engine
         self._tasks = tasks
         self._first = first
         self._table = table
         self._groups = groups
-        self._balanced_for: list[int] | None = None  # the candidates when the leaderships were last found well spread
+        self._scores = scores
+        # By group: the version of the leadership that an operator has given to this node, and the score at that time.
+        self._appointed: dict[int, tuple[int, float]] = {}
+        self._offers: dict[int, tuple[int, int]] = {}  # by group: its offers to better nodes, and the time of the next
+        self._balanced_for: object = None  # the candidates when the leaderships were last found well spread
         # For the busy or other groups of some voters, by node: how many it led before it was to take over some, and when.
-        self._given: dict[tuple[tuple[int, ...], bool], dict[int, tuple[int, int]]] = {}
+        self._given: dict[tuple[Voters, bool], dict[int, tuple[int, int]]] = {}
         self._spared: dict[int, int] = {}  # by node: until when it wants no groups
         self._busy: set[int] = set()
         self._applied: dict[int, int] = {}
         self._measure_at = 0
         first.peers.on(SpareMe, lambda node, message: self._spared.update({node: engine.now() + SPARED}))
+        first.peers.on(Appointed, self._note_appointment)
 
     def balance(self, active: bool) -> None:
         """Call this every second. ``active`` says whether a leadership may have changed."""
@@ -57,16 +67,60 @@ class Balancer:
         if now >= self._measure_at:
             self._measure_at = now + PERIOD
             active |= self._measure()
-        up = self._willing()
-        if up != self._balanced_for or active:
-            self._balanced_for = up
-            pools: dict[tuple[int, ...], dict[int, Group]] = {}
+        up, declining = self._willing(), self._scores.declining()
+        if self._scores.measure():
+            sets = {row.voters for row in self._table.rows.values() if self._first.node_id in row.voters}
+            self._scores.compare(sets | {self._voters(0)} if self._first.leads() else sets, up)
+        self._leave()
+        if (up, declining) != self._balanced_for or active:
+            self._balanced_for = up, declining
+            pools: dict[Voters, dict[int, Group]] = {}
             for id_, group in self._groups.items():
                 if id_ in self._table.rows:
                     pools.setdefault(self._table.rows[id_].voters, {})[id_] = group
             for voters, pool in pools.items():
-                if not (self._busy and self._give(voters, pool, up, busy=True)):
-                    self._give(voters, pool, up, busy=False)
+                takers = [node for node in up if (node, voters) not in declining]
+                if not (self._busy and self._give(voters, pool, takers, busy=True)):
+                    self._give(voters, pool, takers, busy=False)
+
+    def _voters(self, id_: int) -> Voters:
+        row = self._table.rows.get(id_)
+        return row.voters if row else self._groups[id_].members.now.voters
+
+    def _leave(self) -> None:
+        """Hands over the groups for which other nodes have clearly better scores."""
+        now, better = self._engine.now(), self._scores.better
+        led = [id_ for id_ in self._groups if self._may_give(id_) and self._voters(id_) in better] if better else []
+        self._offers = {id_: self._offers.get(id_, (0, now)) for id_ in led}
+        for id_ in [id_ for id_ in led if now >= self._offers[id_][1]][:MOST]:
+            group, voters, offers = self._groups[id_], self._voters(id_), self._offers[id_][0]
+            score, to = better[voters][(id_ + offers) % len(better[voters])]
+            if not offers:
+                logger.info(
+                    "offers the leadership of %s to node %d: this node needs %.0f ms to reach a majority and %.0f ms for a "
+                    "log write, and that node needs %.0f ms in all", f"the group {group.name!r}" if id_ else "the first group",
+                    to, *(1000 * seconds for seconds in (*self._scores.lost_with(voters), score)),
+                )  # fmt: skip
+            self._offers[id_] = offers + 1, now + (10**9 << min(offers, 9))  # new values wait during each attempt
+            self._scores.rest(voters)
+            group.engine.transfer(to, False)
+
+    def appoint(self, group: Group, leader: Leader | None, to: int) -> None:
+        """Tells node ``to`` that an operator has chosen it as the successor of ``leader``. May be called on any thread."""
+        if leader and to:
+            self._first.peers.send(to, Appointed(group.id, leader.version + 1))
+
+    def _note_appointment(self, node: int, message: Appointed) -> None:
+        if message.group in self._groups:
+            self._appointed[message.group] = message.version, self._scores.present(self._voters(message.group))
+
+    def _may_give(self, id_: int) -> bool:
+        """Returns whether this node leads a group, and may hand it over. An operator's choice holds until the node gets worse."""
+        group, (version, score) = self._groups[id_], self._appointed.get(id_, (0, 0.0))
+        if version and group.leadership.now == Leader(group.node_id, version):
+            voters = self._voters(id_)
+            return voters in self._scores.better and beats(score, sum(self._scores.lost_with(voters)))
+        return group.leads()
 
     def _measure(self) -> bool:
         """Finds the busy groups. Returns whether they have changed."""
@@ -77,12 +131,12 @@ class Balancer:
                 self._busy.add(id_)
         return self._busy != was
 
-    def _give(self, voters: tuple[int, ...], pool: Mapping[int, Group], up: list[int], busy: bool) -> bool:
+    def _give(self, voters: Voters, pool: Mapping[int, Group], up: list[int], busy: bool) -> bool:
         """Hands some groups over to the voter that leads the fewest, if this node leads clearly more. Returns whether it did."""
         now, me = self._engine.now(), self._first.node_id
         counted = {id_: group for id_, group in pool.items() if id_ in self._busy or not busy}
         led = Counter(leader.node_id for group in counted.values() if (leader := group.leadership.now) is not None)
-        mine = [group for id_, group in counted.items() if (id_ in self._busy) == busy and group.leads()]
+        mine = [group for id_, group in counted.items() if (id_ in self._busy) == busy and self._may_give(id_)]
         # Some nodes take no groups, for example because of their priority. Others get the groups meanwhile.
         given = self._given.setdefault((voters, busy), {})
         vain = {node for node, (had, at) in given.items() if led[node] <= had and now < at + GIVE_AGAIN}
@@ -112,6 +166,8 @@ class Balancer:
             raise ConfigError(f"node_id={node_id!r}: the leaderships can be handed over to the nodes {others}")
         for node in others:
             self._first.peers.send(node, SpareMe())
+        if self._first.leads():
+            self.appoint(self._first, self._first.leadership.now, node_id)
         self._tasks.start(self._transfer_all(node_id, deadline), completion)
 
     async def _transfer_all(self, to: int, deadline: int) -> None:

@@ -16,8 +16,8 @@ from paxos.tasks.completion import NOBODY, Completion
 __all__ = ["hand_over", "has_majority", "propose_timestamp", "set_lease"]
 
 
-def hand_over(group: Group, node_id: int, completion: Completion) -> None:
-    """Hands the leadership over to node ``node_id``, or to any suitable node if ``node_id`` is 0.
+def hand_over(group: Group, node_id: int, completion: Completion) -> Leader:
+    """Hands the leadership over to node ``node_id``, or to any suitable node if ``node_id`` is 0. Returns the old leader.
 
     ``completion`` receives the new leader. May be called on any thread. Raises ``NotAvailable`` if this node is not
     the leader or no suitable node answers, and ``ConfigError`` if the given node can never become the leader.
@@ -50,6 +50,7 @@ def hand_over(group: Group, node_id: int, completion: Completion) -> None:
     else:  # the other node may just have started, so only this one knows how long the timer has waited
         propose_timestamp(group)
         group.upkeep.background.later(0.05, partial(ask_core, 0.05))
+    return leader
 
 
 def has_majority(group: Group, without: Iterable[int] = ()) -> bool:

@@ -31,6 +31,8 @@ OF_NODE: Final = {
     "disk_full": "1 if the disk has no room for another segment of the log.",
     "scrubbed_bytes_total": "Bytes that the scrub has read again and found undamaged.",
     "peer_connected": "1 if the connection to the node `peer` is up.",
+    "peer_round_trip_seconds": "Round trip to the node `peer`, without the time in queues. 0: not measured.",
+    "peer_queued_bytes": "Bytes that wait for the node `peer`, or are on their way to it.",
     "network_sent_bytes_total": "Bytes sent to other nodes.",
     "network_received_bytes_total": "Bytes received from other nodes.",
     "refused_frames_total": "Refused frames and connections, by `reason`.",

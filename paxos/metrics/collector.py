@@ -123,8 +123,10 @@ def _add_node(samples: _Samples, snapshot: NodeSnapshot, meter: Meter) -> None:
         samples.where(outcome=outcome).add(proposals_total=count)
     for reason, count in status.frames_refused.items():
         samples.where(reason=reason).add(refused_frames_total=count)
-    for peer, up in status.peers.items():
-        samples.where(peer=str(peer)).add(peer_connected=up)
+    for peer, link in snapshot.links.items():
+        samples.where(peer=str(peer)).add(
+            peer_connected=link.connected, peer_round_trip_seconds=link.round_trip / 1e9, peer_queued_bytes=link.queued
+        )
     for command, (calls, seconds) in meter.commands().items():
         samples.where(command=command).add(commands_total=calls, command_seconds_total=seconds)
     histograms = (*snapshot.histograms, *meter.histograms())

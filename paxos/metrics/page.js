@@ -104,6 +104,11 @@ function draw(facts) {
     "Log write": (m) => known(m.log_write, duration),
     "Certificate": (m) => known(m.certificate_expires, (at) => left(at - last.at / 1000)),
   }));
+  const link = (l) => (l ? `${known(l.round_trip, duration)}, ${number(Math.floor(l.queued / 1024))} KiB` : NONE);
+  fill("links", table(facts.members.filter((m) => m.links?.length), {
+    "From": (m) => make("b", {}, m.node_id),
+    ...Object.fromEntries(facts.members.map(({ node_id }) => [`To ${node_id}`, (m) => link(m.links.find((l) => l.to === node_id))])),
+  }));
   fill("waiting", facts.waiting.map((text) => make("li", {}, sentence(text))));
   fill("plots", [
     plot("Writes", facts.points, 1, 10, (n) => `${number(n)}/s`),

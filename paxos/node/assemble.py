@@ -16,6 +16,7 @@ from paxos.cluster.cluster import Cluster
 from paxos.cluster.dropped_files import DroppedFiles
 from paxos.cluster.groups import Groups, TableChanges
 from paxos.cluster.kinds import Kinds
+from paxos.cluster.leader_scores import Scores
 from paxos.cluster.versions import Versions
 from paxos.config import Options
 from paxos.group.applier import Applier
@@ -101,7 +102,7 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
         cluster,
         survey,
         scheduler,
-        Balancer(first, table, running, tasks),
+        Balancer(first, table, running, tasks, Scores(first, options.priority)),
         scrub,
         log_budget,
         hangs,

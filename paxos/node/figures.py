@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING
 
-from paxos.engine.engine_status import EngineStatus
+from paxos.engine.engine_status import EngineLink, EngineStatus
 from paxos.group.group import Group
 from paxos.node.reports import Reports
 from paxos.node.runtime import NodeRuntime
@@ -57,6 +57,7 @@ class NodeSnapshot:
     #: Whether the native thread, and whether the applying thread, has stood still for ``stuck_limit``.
     stuck: tuple[bool, bool]
     log_size: int
+    links: dict[int, EngineLink]
     #: The times of log writes, and the times from an ACCEPT until its instance is chosen.
     histograms: tuple[_Histogram, _Histogram]
     #: Whether this node has kinds of groups, and so may have named groups.
@@ -81,6 +82,7 @@ def take_snapshot(runtime: NodeRuntime, *, named: bool = True) -> NodeSnapshot |
         status=runtime.status(runtime.first),
         stuck=runtime.engine.stuck(),
         log_size=runtime.engine.log_used(),
+        links=runtime.engine.links(),
         histograms=runtime.engine.histograms(),
         has_kinds=bool(runtime.cluster.kinds),
         groups_starting=starting,

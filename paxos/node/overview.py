@@ -21,7 +21,7 @@ from paxos.node.runtime import NodeRuntime
 from paxos.node.survey import FAILED, HANGS, MAX_LAG, printable
 from paxos.status import GroupInfo
 from paxos.system.group_table import GroupRow
-from paxos.tasks.messages import MOST_FACTS, Facts
+from paxos.tasks.messages import MOST_FACTS, Facts, LinkFact
 
 __all__ = ["AlarmView", "GroupView", "MemberView", "Overview", "Problem", "take_overview"]
 
@@ -52,6 +52,7 @@ class MemberView(Struct, frozen=True):
     log_write: float | None = None  #: mean seconds of its last log writes; also None after a minute without writes
     certificate_expires: int | None = None  #: seconds since the epoch; also None without a certificate
     code: list[str] | None = None  #: checksums of the code that its next start may need; also None if it cannot tell
+    links: list[LinkFact] | None = None  #: to the members that it reaches
 
 
 class GroupView(Struct, frozen=True):
@@ -169,7 +170,7 @@ def _member(member: Member, configured: str, connected: bool, facts: Facts | Non
         return MemberView(*known, False)
     return MemberView(
         *known, True, printable(facts.release), facts.lag, facts.leads, facts.disk_free, facts.log_write,
-        facts.certificate_expires or None, facts.code and [*map(printable, facts.code)],
+        facts.certificate_expires or None, facts.code and [*map(printable, facts.code)], facts.links,
     )  # fmt: skip
 
 

@@ -252,7 +252,7 @@ class NodeRuntime:
             self.first.applier.when_idle(self._tend_groups)  # the table of groups is a state machine of the first group
 
     def _tend_groups(self) -> None:
-        """Compares the values of the named groups, and adapts their members and leaders."""
+        """Compares the values of the named groups, and adapts their members. Then places the leaders of all groups."""
         active, written = self._active | self.groups.take_changed(), self._written
         self._active, self._written = {}, {}
         self._comparisons.check_results(self.first)
@@ -260,8 +260,7 @@ class NodeRuntime:
         written.pop(0, None)
         self._comparisons.continue_with(written | active)
         self.cluster.tend_members(active)
-        if self.groups.table.rows:
-            self.balancer.balance(bool(active))
+        self.balancer.balance(bool(active))
 
     # -- any thread
 

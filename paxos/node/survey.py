@@ -21,7 +21,7 @@ from paxos.group.slow import CONVERSION
 from paxos.machine.schema import CODE
 from paxos.node.certificates import CertificateAlarms
 from paxos.release import __version__
-from paxos.tasks.messages import MOST_FACTS, AlarmFact, AskFacts, Facts
+from paxos.tasks.messages import MOST_FACTS, AlarmFact, AskFacts, Facts, LinkFact
 
 __all__ = ["FAILED", "HANGS", "MAX_LAG", "Survey", "printable"]
 
@@ -142,11 +142,13 @@ class Survey:
             free = self._free_space()
         except OSError:  # the volume is gone, so it has no room
             free = 0
+        links = sorted(engine.links().items())
         return Facts(
             asked, self._wall(), __version__, most_lag, leads, free, self._first.engine.status().disk_full,
             self._log_write(), self.certificates.expires,
             sorted(node for node, up in engine.peers().items() if not up), self._alarms(troubles),
             {id_: troubles[id_] for id_ in worst}, len(troubles), self._slow(), self._code(),
+            [LinkFact(to, link.round_trip / 1e9 or None, link.queued) for to, link in links if link.connected],
         )  # fmt: skip
 
     def _code(self) -> list[str] | None:

@@ -19,6 +19,7 @@ U32 = Annotated[int, Meta(ge=0, le=0xFFFF_FFFF)]
 U64 = Annotated[int, Meta(ge=0)]  # MessagePack has no larger numbers
 #: A time in ns.
 Time = Annotated[int, Meta(ge=-(1 << 63), le=(1 << 63) - 1)]
+Seconds = Annotated[float, Meta(ge=0, le=1e12)]
 Text = Annotated[str, Meta(max_length=1 << 16)]
 #: Raw bytes. The engine limits the size of the whole message to a little more than 1 MiB.
 Data = Annotated[bytes, Meta(max_length=1 << 21)]
@@ -255,9 +256,29 @@ class SpareMe(Message, frozen=True):
     """The sender has handed over all its groups, and wants no leaderships for a while."""
 
 
+class Appointed(Message, frozen=True):
+    """An operator hands a leadership over to the receiver."""
+
+    group: U64
+    version: U64  # of the new leadership
+
+
+class Delays(Message, frozen=True):
+    """Tells how well the sender is placed for a leader."""
+
+    priority: U32
+    round_trips: Annotated[dict[U32, Seconds], Meta(max_length=1 << 8)]  # by connected node
+    log_write: Seconds | None  # None: it has not written in the last seconds
+    #: The sets of voters whose groups it does not want to lead.
+    declines: Annotated[list[Annotated[tuple[U32, ...], Meta(max_length=32)]], Meta(max_length=1 << 16)]
+
+
+class AskDelays(Delays, frozen=True):
+    """Asks for the delays of the receiver, and contains those of the sender."""
+
+
 # -- the overview of the cluster: node/survey.py
 
-Seconds = Annotated[float, Meta(ge=0, le=1e12)]
 #: The largest number of alarms, and of groups, in the facts of one node.
 MOST_FACTS: Final = 100
 
@@ -268,6 +289,12 @@ class AlarmFact(msgspec.Struct, frozen=True, array_like=True):
     text: Text
     age: Seconds
     active: bool
+
+
+class LinkFact(msgspec.Struct, frozen=True):
+    to: U32
+    round_trip: Seconds | None  # without queues; None: not measured yet
+    queued: U64  # bytes that wait, or are in flight
 
 
 class AskFacts(Message, frozen=True):
@@ -295,12 +322,13 @@ class Facts(Message, frozen=True):
     slow: Annotated[list[tuple[Text, Text]], Meta(max_length=MOST_FACTS)]
     #: The checksums of the user's code that its next start may need. None: it cannot tell.
     code: Annotated[list[Text], Meta(max_length=MOST_FACTS)] | None
+    links: Annotated[list[LinkFact], Meta(max_length=1 << 8)]  # to the connected members
 
 
 ALL: Final = (
     AskOffer, Offer, AskManifestPart, ManifestPart, AskPiece, Piece, AskChain, Chain, ResultChecksums, AskSkip, SkipReply,
     RequestChange, ChangeDone, ChangeDenied, AskMembers, MemberTable, AskReport, Report, SpareMe, AskCopy, CopyPart,
-    AskResults, Objection, AskToJoin, JoinAnswer, AskFacts, Facts, AskFailures, Failures, Closes,
+    AskResults, Objection, AskToJoin, JoinAnswer, AskFacts, Facts, AskFailures, Failures, Closes, Appointed, AskDelays, Delays,
 )  # fmt: skip
 #: The messages that need no state machine. A group handles them also while a method of its state machines hangs.
 WITHOUT_STATE: Final = (

@@ -346,6 +346,8 @@ class Replica:
         max_value, tuning = shared.pop("max_value"), node_options.tuning
         if max_value != node_options.max_value or any(getattr(tuning, name) != shared[name] for name in shared):
             node_options = replace(node_options, max_value=max_value, tuning=tuning | Tuning(**shared))
+        if options.get("priority", 1) != node_options.priority:
+            node_options = replace(node_options, priority=options.get("priority", 1))
         try:
             self.runtime = assemble(self._platform(handle, node_options), node_options, _Kinds(self), alarms)
             self.handle, self.group = handle, self.runtime.first

@@ -110,6 +110,7 @@ def test_equal_alarms_are_printed_once_and_each_certificate_that_ends_soon_is_na
             "node_id": node, "role": "voter", "address": "", "incarnation": "", "replaces": None, "connected": True,
             "answers": True, "release": "1", "lag": 0, "leads": 0, "disk_free": 0, "log_write": None,
             "certificate_expires": time.time() + days * 86400,
+            "links": [{"to": 2, "round_trip": 0.04 if node == 1 else None, "queued": 3072}],
         }
         for node, days in {1: 3, 2: 3, 3: 5.5, 4: 31}.items()
     ]  # fmt: skip
@@ -121,6 +122,7 @@ def test_equal_alarms_are_printed_once_and_each_certificate_that_ends_soon_is_na
     assert "note: a certificate of node 3 expires in 5 d\n" in said
     assert "alarm certificate at nodes 1, 2, 1 s ago" in said
     assert said.count("it ends") == 1
+    assert "queue to 1 to 2 to 3 to 4 from 1 - 40.0 ms, 3 KiB - - note" in " ".join(said.split())
 
 
 @pytest.mark.proof

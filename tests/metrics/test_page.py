@@ -153,6 +153,7 @@ def test_a_browser_sees_the_leader_die_and_then_its_own_node(tmp_path: Path) -> 
         own = next(node for node in cluster if node is not leader)
         browser.open(f"http://{own.page}/")
         browser.wait_for("#members", "leader")
+        browser.wait_for("#links", "KiB")
         before = wait_until(lambda: re.match(r"Node (\d) is the leader", browser.text("#summary")), "a leader is shown")
         browser.wait_for("#plots", "highest")
         leader.kill()
