@@ -13,7 +13,7 @@ leader also wakes from time to time while one of its members is silent, and when
 The heartbeats of the first group and their replies count as signs of life, too. A node that gets them needs no ALIVE.
 
 ALIVE also carries the wall clock of its sender; see _peer_clocks. For this purpose, each node sends ALIVE to all others
-once in a second, also if it has only one group.
+every one or two seconds, also if it has only one group.
 
 **Long log writes.** On a slow disk, the log write of a large value takes longer than an election timeout. During the
 write, the engine's thread neither reads nor handles frames. The other nodes would elect another leader, and the new
@@ -51,6 +51,11 @@ cdef uint32_t DOUBTS_AT_ONCE = 16       # with many groups, the checks are rarer
 
 cdef inline int64_t _period(const Host *h) noexcept nogil:
     return idle_heartbeat(&h.options) if h.group_count > 1 else WALL_EVERY
+
+
+cdef inline int64_t _tell_all_at(const Host *h) noexcept nogil:
+    """With several groups, most members get the wall clock with their signs of life."""
+    return h.alive_told + (2 * WALL_EVERY if h.group_count > 1 else WALL_EVERY)
 
 
 cdef inline int64_t _send_at(const Host *h, uint32_t index) noexcept nogil:
@@ -185,7 +190,7 @@ cdef void alive_check(Host *h) noexcept nogil:
         h.peer_clocks_asked = h.now
         _send(h, h.formation.members.present, True)
     h.peer_clocks_wanted = False
-    if h.now >= h.alive_told + WALL_EVERY or h.alive_period != _period(h):
+    if h.now >= _tell_all_at(h) or h.alive_period != _period(h):
         h.alive_told = h.now
         h.alive_period = _period(h)
         _send(h, h.formation.members.present, False)
@@ -211,7 +216,7 @@ cdef void alive_deaf(Host *h, int64_t time) noexcept nogil:
 
 
 cdef int64_t alive_deadline(const Host *h) noexcept nogil:
-    cdef int64_t when = min(h.alive_told + WALL_EVERY, h.doubted_at + _period(h)) if _tells(h) else INT64_MAX
+    cdef int64_t when = min(_tell_all_at(h), h.doubted_at + _period(h)) if _tells(h) else INT64_MAX
     cdef uint32_t i
     for i in range(h.formation.members.count):
         when = min(when, _lost_at(h, i), _send_at(h, i) if _tells(h) else INT64_MAX)

@@ -120,7 +120,7 @@ READING: Final[tuple[Mutant, ...]] = (
         "20: a read is answered together with a question that was sent before the read arrived",
         "group/_reads.pyx:add",
         "            self._new.append(read)\n",
-        "            (self._asked[-1][2] if self._asked else self._new).append(read)\n",
+        "            (self._asked[0][2] if self._asked else self._new).append(read)\n",
         hunt="test group/test_reads.py::test_reads_that_arrive_during_a_question_wait_for_the_next",
     ),
     Mutant(
