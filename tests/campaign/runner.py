@@ -545,6 +545,9 @@ def _run_traffic(plan: Plan, outcome: Outcome, inspect: Inspect | None) -> None:
         cluster.run(plan.seconds)
         workload.stop()  # its load may be more than the thinnest link can ever carry
         living = _recovers(cluster, faults, workload, None, None)
+        # A voter that has lost its log ignores proposals until it has its vote. It then fetches their values again.
+        if not cluster.run_until(lambda: all(map(cluster.votes, living)), LEVEL_WITHIN):
+            raise Violation(f"a node has no vote {LEVEL_WITHIN} s after all had caught up: {_states(living)}")
         cluster.run(CALM + round_trips(cluster, 10))
         if cluster.links:  # a single node has none
             outcome.operations.update(judge_burst(cluster, dice, living))
