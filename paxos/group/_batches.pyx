@@ -25,7 +25,7 @@ cdef object MOST_SECONDS = nanoseconds(float("inf")) / 1e9
 
 cdef enum:
     LONGEST_KEY = 1024              # see system/keys.py
-    # While batches take more than SLOW ns, they get only SHORT bytes. A node passes on only whole batches. So with long ones,
+    # Unless batches take less than SLOW ns, they get only SHORT bytes. A node passes on only whole batches. So with long ones,
     # a thin link from the leader would be idle while the link to the leader is busy.
     SLOW = 50000000
     SHORT = 32768
@@ -49,7 +49,7 @@ cdef class FastSender:
         self.state, self.agreed, self.group_id = group.state, group.agreed, group.id
         self.bounds, self.owners = bounds, owners
         self.most_bytes, self.most_values, self.largest, self.each = sizes
-        self.best_bytes = self.most_bytes
+        self.best_bytes = min(self.most_bytes, <Py_ssize_t>SHORT)
         self.margin, self.longest = margin, longest
 
     cdef bint attempt(self, Together batch) except -1:

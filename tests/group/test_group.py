@@ -434,13 +434,14 @@ def test_a_queue_that_is_never_empty_does_not_grow() -> None:
 
 
 frames = st.tuples(
-    st.integers(1, 65_000), st.none() | st.integers(0, 65_000)
+    st.integers(64, 65_000), st.none() | st.integers(0, 65_000)
 )  # larger ones: test_outqueue_and_pieces.py
 
 
 @given(st.lists(frames | st.floats(0, 1), max_size=60))
 def test_a_queue_returns_all_bytes_that_were_pushed(steps: list[tuple[int, int | None] | float]) -> None:
     queue = SendQueue()
+    queue.consume(len(queue.front(8)))  # the first probe
     left = b""
     count = 0
     for step in steps:
@@ -454,7 +455,7 @@ def test_a_queue_returns_all_bytes_that_were_pushed(steps: list[tuple[int, int |
         else:
             head, value = step
             count += 1
-            head_bytes = bytes([count % 251]) * head
+            head_bytes = bytes([100 + count]) * head  # no type of frame that waits in a lane
             value_bytes = None if value is None else bytes([255 - count % 251]) * value
             queue.push(head_bytes, value_bytes)
             left += head_bytes + (value_bytes or b"")

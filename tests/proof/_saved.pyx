@@ -205,7 +205,7 @@ cdef void get_core(Tape *t, Book *b, Replica *r) noexcept nogil:
     r.durable = 0
     r.heard_chosen, r.heard_from, r.learning, r.learn_deadline, r.learn_peer, r.diverged = 0, 0, False, 0, 0, False
     r.learn_end = 0
-    r.election_deadline, r.heard_leader, r.prepare_due, r.heartbeat_due = FAR, NOW, NOW + r.options.resend, FAR
+    r.election_deadline, r.heard_leader, r.prepare_due, r.heartbeat_due = FAR, NOW, FAR, FAR
     r.accept_at, r.notice_wait, r.awaiting, r.notice_due, r.expire_due, r.forward_due, r.settle_due, r.down = 0, 0, 0, 0, FAR, FAR, FAR, 0
     r.late, r.late_at = 0, 0
     _get_members(t, b, r)

@@ -78,6 +78,8 @@ LEFT_OUT: Final[dict[str, str]] = {
     "Replica.admitted": "only an engine sets it, and it only delays a change",
     "Replica.links": "no scope measures its links; they only decide when frames are sent",
     "Replica.link_indexes": "no scope measures its links",
+    "Replica.earlier_reads": "no scope has reads",
+    "Replica.earlier_count": "no scope has reads",
     "Slot.under_way": "no scope measures its links",
     "Slot.arrived": "no scope measures its links",
     "Replica.asleep": "the first group never sleeps",
