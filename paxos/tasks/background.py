@@ -122,6 +122,7 @@ class Threads:
         self._changed = threading.Condition()  # protects the fields below
         self._timers: list[tuple[float, int, Callable[[], object]]] = []  # a heap of (time, number, callback)
         self._number = 0
+        self._late: list[threading.Thread] = []
         self._clock: threading.Thread | None = None  # the thread for timers runs from the first timer on
         self._closed = False
 
@@ -136,8 +137,24 @@ class Threads:
             self.soon(lambda: done(result, error))
 
         with self._changed:
-            if not self._closed:
+            if self._closed:
+                return
+            try:
                 self._pool.submit(copy_context().run, worker)  # the records in the log name the node
+            except RuntimeError as error:
+                if "shutdown" not in str(error):
+                    raise
+                self._run_late(worker)
+
+    def _run_late(self, worker: Callable[[], None]) -> None:
+        """Python ends all pools with the main thread. But other threads and exit handlers may still use the node."""
+        thread = threading.Thread(target=copy_context().run, args=(worker,), name="paxos-files", daemon=True)
+        try:
+            thread.start()
+        except RuntimeError as error:
+            logger.info("work in the background is dropped, because the process ends: %s", error)
+        else:
+            self._late = [*filter(threading.Thread.is_alive, self._late), thread]
 
     def later(self, seconds: float, call: Callable[[], object]) -> None:
         with self._changed:
@@ -194,6 +211,8 @@ class Threads:
             self._timers.clear()
             self._changed.notify_all()
         self._pool.shutdown(wait=True, cancel_futures=True)
+        for thread in self._late:
+            thread.join()
         if self._clock is not None:
             self._clock.join()
         self._due.clear()

@@ -443,6 +443,22 @@ node = paxos.SyncNode.open("data", node_id=1, cluster={book(1)}, state_machine=B
         assert (ended.stdout, "Traceback" in ended.stderr) == (f"{total}\n", False), ended.stderr
 
 
+def test_a_node_works_on_after_the_main_thread_has_ended(tmp_path: Path) -> None:
+    main = f"""
+import threading
+node = paxos.SyncNode.open("data", node_id=1, cluster={book(1)}, state_machine=Bank, mirror=False)
+def work():
+    threading.main_thread().join()
+    total = node.execute(Bank.deposit(10), timeout={DEADLINE})
+    node.admin.checkpoint(timeout={DEADLINE})
+    print(total)
+threading.Thread(target=work).start()
+"""
+    (tmp_path / "script.py").write_text(BANK.format(fee=0, more=main))
+    ended = subprocess.run([sys.executable, "script.py"], cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert (ended.stdout, "Traceback" in ended.stderr) == ("10\n", False), ended.stderr
+
+
 @both_kinds
 def test_calls_wait_until_all_members_have_the_new_code(release: Release, kind: str) -> None:
     old, new = release(), release(1)
