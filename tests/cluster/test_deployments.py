@@ -450,7 +450,7 @@ node = paxos.SyncNode.open("data", node_id=1, cluster={book(1)}, state_machine=B
 def work():
     threading.main_thread().join()
     total = node.execute(Bank.deposit(10), timeout={DEADLINE})
-    node.admin.checkpoint(timeout={DEADLINE})
+    node.admin.checkpoint()
     print(total)
 threading.Thread(target=work).start()
 """
