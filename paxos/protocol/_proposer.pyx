@@ -599,6 +599,21 @@ cdef void _plan_forward(Replica *r) noexcept nogil:
     r.forward_due = r.now + ((pause + patience(pending_at(r, oldest).bytes.size)) << r.forward_copies)
 
 
+cdef bint _came_back(Replica *r, uint64_t seq) noexcept nogil:
+    """Whether the leader has proposed a chunk of this node for the next instance."""
+    cdef const Slot *s = slot_of(r, r.chosen)
+    cdef ChunkHead head
+    cdef size_t at = 0
+    if s == NULL or ballot_compare(&s.ballot, &r.leader_ballot) != 0 or s.value.kind != VALUE_BATCH:
+        return False
+    while at < s.value.size:
+        memcpy(&head, s.value.data + at, sizeof(ChunkHead))
+        if head.origin == r.options.node and head.seq == seq:
+            return True
+        at += sizeof(ChunkHead) + head.size
+    return False
+
+
 cdef bint _forward_lost(Replica *r) noexcept nogil:
     """Whether the leader may have ignored the oldest forwarded chunk. It answers only by choosing the chunk."""
     cdef const LinkState *link = link_to(r, remote_leader(r))
@@ -608,6 +623,8 @@ cdef bint _forward_lost(Replica *r) noexcept nogil:
         return True                 # a leader proposes chunks in the order of their arrival
     if oldest != r.forward_first or link_sending(link, r.forward_since):
         return False
+    if link.round_trip != 0 and _came_back(r, oldest):
+        return False                # the links to the other voters are slower
     # The chunk may be among the data that the leader is sending.
     return link.backlog_at < r.forward_at or r.now - r.forward_since >= FORWARD_WAIT * <int64_t>SECOND << r.forward_copies
 

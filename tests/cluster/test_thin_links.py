@@ -184,3 +184,10 @@ def test_copies_for_a_near_member_do_not_put_off_the_copy_for_a_far_one(sites: S
     cluster.run(0.15)
     cluster.world.reset(third.index, first.index)  # the vote is on its way
     assert write.finish().slowest() < 4
+
+
+def test_a_value_is_not_forwarded_again_while_it_travels_to_the_majority(sites: Sites) -> None:
+    cluster = sites({(1, node): THIN for node in (3, 4, 5)}, nodes=5)
+    meter = Meter(cluster)
+    Loop(cluster.replicas[1], size=LARGE).finish()
+    meter.judge_bytes(LARGE)
