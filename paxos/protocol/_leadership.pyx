@@ -213,10 +213,14 @@ cdef uint32_t leadership_best(const Replica *r) noexcept nogil:
     return best
 
 
+cdef inline int64_t _hand_deadline(const Replica *r) noexcept nogil:
+    return r.now + r.options.election_min + 2 * slack_of_voters(r)      # the open instances come first
+
+
 cdef void leadership_hand(Replica *r, uint32_t index) noexcept nogil:
     r.hand_to = index + 1
     r.handed = False
-    r.hand_until = r.now + r.options.election_min + 2 * slack_of_voters(r)      # the open instances come first
+    r.hand_until = _hand_deadline(r)
     r.released = True
 
 
@@ -243,6 +247,8 @@ cdef void leadership_tick(Replica *r) noexcept nogil:
     """Called with every heartbeat. Hands over to a member with a higher priority if that member has been able to take
     over for some time."""
     cdef uint32_t best
+    if r.hand_to != 0:
+        r.hand_until = min(r.hand_until, _hand_deadline(r))     # just after a pause, the round trips seem far too long
     if r.hand_to != 0 or not r.leader_settled:
         return
     best = leadership_best(r)

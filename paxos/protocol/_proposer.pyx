@@ -660,6 +660,17 @@ cdef void _notice(Replica *r) noexcept nogil:
     r.awaiting = 0
 
 
+cdef bint _brief_successor(Replica *r) noexcept nogil:
+    """Sends the last notice to the next leader. Returns False while it would overtake an Accept. Without both, that node
+    would fetch the values during its election."""
+    cdef const LinkState *link = link_to(r, r.hand_to - 1)
+    if link.waiting[0] != 0 and link_sending(link, r.accept_at):
+        return False
+    if link.round_trip != 0:
+        proposer_heartbeat(r, bit(r.hand_to - 1), False)
+    return True
+
+
 cdef void proposer_pump(Replica *r) noexcept nogil:
     cdef int64_t room
     while r.pending_first < r.pending_end and pending_at(r, r.pending_first) == NULL:
@@ -668,7 +679,7 @@ cdef void proposer_pump(Replica *r) noexcept nogil:
         r.pending_scan = r.pending_first
     if r.role == ROLE_LEADER:
         _propose_waiting(r)
-        if r.hand_to != 0 and not r.handed and r.chosen == r.next_instance:
+        if r.hand_to != 0 and not r.handed and r.chosen == r.next_instance and _brief_successor(r):
             leadership_tell(r)
         _notice(r)
     elif remote_leader(r) != NOWHERE and r.pending_scan < r.pending_end:

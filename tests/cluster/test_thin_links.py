@@ -191,3 +191,15 @@ def test_a_value_is_not_forwarded_again_while_it_travels_to_the_majority(sites: 
     meter = Meter(cluster)
     Loop(cluster.replicas[1], size=LARGE).finish()
     meter.judge_bytes(LARGE)
+
+
+@pytest.mark.parametrize("links", [THIN, {(1, 3): THIN, (2, 3): THIN}])
+def test_a_hand_over_does_not_overtake_the_last_value(sites: Sites, links: Links) -> None:
+    cluster = sites(links)
+    first, _, third = cluster.replicas
+    meter = Meter(cluster)
+    Loop(first, size=100_000).finish()
+    hand_over(first.groups.first, third.id, Callback())
+    assert cluster.run_until(lambda: cluster.leader() is third, 2)
+    meter.judge_bytes(100_000)
+    meter.judge_elections()
