@@ -29,8 +29,8 @@ __all__ = ["SETTLE", "SETTLE_STEP", "Closing"]
 #: The longest wait for the values under way, and the time between two looks at them, in seconds.
 SETTLE = 2.0
 SETTLE_STEP: Final = 0.002
-#: A node still votes for this many ns after its ``Closes``. A timestamp may be on its way, and a stop drops unsent messages.
-LINGER: Final = 20 * 10**6
+#: A node still votes for this many s after its ``Closes``. A timestamp may be on its way, and a stop drops unsent messages.
+LINGER: Final = 0.02
 #: The time limit for the checkpoints of all groups, in seconds.
 WRITE = 5.0
 #: A small state has at most this many bytes in a checkpoint, before the compression.
@@ -65,7 +65,7 @@ class Closing:
             if any(group.agreed.due is not None for group in groups):
                 for node in first.engine.node.peers():
                     first.peers.send(node, Closes())
-                    self._earliest = self._now() + LINGER
+                    self._earliest = first.peers.deadline(LINGER)
         waits = self._now() < self._earliest
         for group in groups:
             if not group.proposals.closing:
