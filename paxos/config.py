@@ -220,7 +220,8 @@ class Options:
     waits up to 2 s for the calls under way, and hands over. 0: the node stops at once. See docs/how-to/deploy.md."""
     slow_call: float = _number(0.2, Bounds(0.001, 3600, "seconds", or_zero=True))
     """A write or a read that takes longer at this node logs a warning that says where its time went. For 5 s after such a
-    line, only a call that is twice as slow gets one. 0: no call counts as slow."""
+    line, only a call that is twice as slow gets one. The limit is at least three round trips to the farthest node.
+    0: no call counts as slow."""
     max_value: int = _number(10 << 20, Bounds(1, 64 << 20, "bytes"))
     """Largest size of a value that is proposed at this node. Larger values are refused with ``InvalidValue``.
     The node learns larger values of other nodes, whatever this option says."""

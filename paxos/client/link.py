@@ -54,6 +54,7 @@ _PAUSE: Final = 0.02, 0.5  # shortest and longest time between two attempts to r
 _KEEPALIVE: Final = 10, 5, 3
 _MOST_KNOWN: Final = 10_000  # names whose groups a link remembers
 _THIN: Final = "has not answered in time, but data was still on its way. A slow network needs a longer timeout="
+_SILENT: Final = "no answer"
 _NO_TLS: Final = "this port needs TLS: give connect() tls_ca="
 
 #: An argument of a call.
@@ -471,6 +472,10 @@ class Link:
         finally:
             self._dialling = None
 
+    def _step(self) -> float:
+        """Returns the seconds for a step of a connection. Behind a proxy or a tunnel, one step takes two round trips."""
+        return self._patience or _DIAL * (2 if _SILENT in self._reasons.values() else 1)
+
     async def _reach(self, index: int) -> _Wire | None:
         """Returns a connection to a node, or None."""
         address = self.addresses[index]
@@ -479,7 +484,7 @@ class Link:
         self._denied.discard(address)
         try:
             context, begun = None if isinstance(place, str) else self._login.context(), self.loop.time()
-            async with asyncio.timeout(self._patience or _DIAL):
+            async with asyncio.timeout(self._step()):
                 if isinstance(place, str):
                     await self.loop.create_unix_connection(lambda: wire, place)
                 else:
@@ -487,7 +492,7 @@ class Link:
                     _keep_alive(wire.transport.get_extra_info("socket"))
             wire.round_trip = self.loop.time() - begun
             if context is not None:
-                async with asyncio.timeout((self._patience or _DIAL) + 2 * wire.round_trip):  # TLS 1.2 needs two
+                async with asyncio.timeout(self._step() + 2 * wire.round_trip):  # TLS 1.2 needs two
                     await wire.start_tls(context, place[0])
             if not isinstance(place, str) and (words := self._login.words()):
                 # PING comes first, so that a forgotten tls_ca= does not send the password unencrypted.
@@ -497,7 +502,7 @@ class Link:
             self.named(wire, Identity.of(await self._greet(wire, "HELLO", VERSION)))
             wire.round_trip = self.loop.time() - begun  # a near proxy may have accepted the connection
         except TimeoutError:
-            self._reasons[address] = "no answer"
+            self._reasons[address] = _SILENT
         except ssl.SSLError as error:
             self._reasons[address] = f"TLS has failed: {reason_of(error)}. Check tls_ca=, and access.tls of the node"
         except OSError as error:
@@ -521,7 +526,7 @@ class Link:
         reply: asyncio.Future[object] = self.loop.create_future()
         # Without `until`, the call goes to no other node. With `hold`, the check for late calls leaves it alone.
         wire.send(Call(reply, Target(), name, _DIAL, words, True, hold=math.inf), _DIAL)
-        async with asyncio.timeout((self._patience or _DIAL) + wire.round_trip):
+        async with asyncio.timeout(self._step() + wire.round_trip):
             return await reply
 
     def sockets(self) -> list[object]:

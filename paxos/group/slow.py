@@ -133,11 +133,14 @@ class SlowCalls:
         calls = tuple(call for at, call in reversed(self._calls.copy()) if at > since)
         return Slowness(calls, tuple(slowest.values())[:8])
 
-    def end_quiet(self) -> None:
-        """Lets the next slow call have a line, if the last line is old enough. Call this once in a second."""
-        if self._logged_at is not None and self._engine.now() - self._logged_at >= QUIET:
+    def end_quiet(self, usual: float) -> None:
+        """Lets the next slow call have a line, if the last line is old enough. Call this once in a second.
+
+        The distance between the nodes explains ``usual`` seconds, so a shorter call is not slow.
+        """
+        if self._logged_at is None or self._engine.now() - self._logged_at >= QUIET:
             self._logged_at = None
-            self.meter.limit = self._limit
+            self.meter.limit = max(self._limit, int(usual * 1e9))
 
     def ran(self, command: SlowCommand, ended: int, *, apart: bool) -> None:
         """Notes a command that has taken a notable share of the limit. ``apart``: it has held up only its own group."""

@@ -58,7 +58,7 @@ cdef enum:
     SECOND = 1000000000
     ROUND_BYTES = 1048576           # maximum bytes that one round reads from one connection
     LOOK_EVERY = 20                 # ms between two looks at a connection whose frames of an election are under way
-    FAR_ANSWER = 3                  # s that a starting node waits longer for the first answer, if it may be on its way
+    FAR_ANSWER = 3                  # s that a starting node waits longer, at most, if its peers may be far
     EXIT_LOG = 74                   # exit status EX_IOERR; see fatal()
 
 
@@ -549,8 +549,10 @@ cdef void native_ask(Native *n) noexcept nogil:
     cdef Net *net = &n.net
     cdef Conn *conn
     cdef const Frame *frame
+    cdef int64_t asked = clock_now(&h.queues.clock)
     # With TLS, a HELLO needs up to twice as many round trips.
-    cdef int64_t until = clock_now(&h.queues.clock) + h.options.election_min * (1 if net.tls == NULL else 2)
+    cdef int64_t until = asked + h.options.election_min * (1 if net.tls == NULL else 2)
+    cdef int64_t latest = until + FAR_ANSWER * <int64_t>SECOND
     cdef int64_t begun
     cdef uint32_t i, strangers
     if h.restart_count == 1:
@@ -559,7 +561,10 @@ cdef void native_ask(Native *n) noexcept nogil:
     while not h.old_copy_reason[0] and not h.outgrown and (strangers & ~net.came_up or not _heard_all(h)):
         net_poll(net, 0)
         h.now = net.now
-        if h.now >= until and (h.now >= until + FAR_ANSWER * <int64_t>SECOND or not _all_far(n)):
+        if _all_far(n):
+            # An answer alone proves nothing. The peer must also connect to this node, which takes as long again.
+            until = min(max(until, asked + 3 * (h.now - asked)), latest)
+        if h.now >= until:
             break
         say_hello(n)
         for i in range(net.peer_count):

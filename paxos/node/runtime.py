@@ -228,7 +228,7 @@ class NodeRuntime:
     def do_regular_work(self) -> None:
         """Does the regular work. Groups without events may have calls that are late, for example because the disk hangs."""
         self._hangs.note_progress()
-        self.slow.end_quiet()
+        self.slow.end_quiet(self.first.peers.stretch(0))
         # This loop over all groups takes about 2 ms for 10,000 idle groups.
         late: list[tuple[int, None]] = [
             (id_, None)

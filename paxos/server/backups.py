@@ -9,13 +9,14 @@
 While a checkpoint advances, a result is instead the bytes that it has so far, and about how many it will have. The client goes
 on with ``NEXT``. So its time limit need not cover the whole checkpoint.
 
-The client asks for each part. So a slow client takes no memory of the node. A backup ends with its connection, or
+The client asks for each part. So a slow client takes little memory of the node. A backup ends with its connection, or
 when the client has stalled.
 """
 
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final
@@ -27,6 +28,9 @@ __all__ = ["BackupSender"]
 
 #: Bytes in one reply. Other clients wait while the event loop copies them.
 PART: Final = 1 << 18
+#: Each part costs a round trip. So the parts grow up to this size, while the client asks again after a time within FAR.
+LARGEST_PART: Final = 1 << 22
+FAR: Final = 0.02, 4.0
 #: Seconds after a reply within which the client must ask again. A backup keeps an old checkpoint on the disk.
 IDLE: Final = 600.0
 #: Seconds between two replies that only show progress.
@@ -42,6 +46,7 @@ class BackupSender:
         self._under_way: tuple[BackupStream, ThreadPoolExecutor] | None = None
         self._part: asyncio.Future[bytes] | None = None  # the part that the client has not got yet
         self._idle: asyncio.TimerHandle | None = None
+        self._size, self._replied_at = PART, -math.inf
         self._replying = False
         self._stalled = False
         self._closed = False
@@ -84,13 +89,16 @@ class BackupSender:
         raise ConfigError("BACKUP takes BEGIN [PARTIAL], STATE name end, LOG name first end, ALL name, or NEXT")
 
     async def _next(self, stream: BackupStream, thread: ThreadPoolExecutor) -> bytes | list[int]:
+        now = asyncio.get_running_loop().time
         if (part := self._part) is None:
-            part = self._part = asyncio.wrap_future(thread.submit(stream.read, PART))
+            far = FAR[0] < now() - self._replied_at < FAR[1]
+            self._size = min(2 * self._size, LARGEST_PART) if far else max(self._size // 2, PART)
+            part = self._part = asyncio.wrap_future(thread.submit(stream.read, self._size))
             part.add_done_callback(asyncio.Future.exception)  # the client may leave before it gets the error
         while not (await asyncio.wait([part], timeout=TELL_EVERY))[0]:
             if (progress := stream.progress()) is not None:
                 return list(progress)
-        self._part = None
+        self._part, self._replied_at = None, now()
         return part.result()
 
     def _stop_timer(self) -> None:

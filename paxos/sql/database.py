@@ -22,6 +22,7 @@ from paxos.sql.protocol import (
     MOST_PAGES,
     MOST_WAITERS,
     PAGE,
+    PART_TIME,
     ZEROS,
     Outcome,
     WriteLock,
@@ -170,7 +171,9 @@ class Database(paxos.Replicated):
         for at, lease in enumerate(state.line):
             if lease.owner == owner:
                 wanted = len(state.line) > 1 or state.upload is not None
-                lease.until = self.paxos.steady + lease.seconds if wanted else math.inf
+                # A lone writer delays nobody. On a thin link, its renewals wait behind its next part.
+                seconds = lease.seconds if len(state.line) > 1 else max(lease.seconds, PART_TIME)
+                lease.until = self.paxos.steady + seconds if wanted else math.inf
                 state.busy = state.busy if at else busy and wanted
                 return True
         return False
@@ -191,9 +194,9 @@ class Database(paxos.Replicated):
         before = self._views()
         yield state
         state.serial += 1
-        if len(state.line) > 1 and state.line[0].until == math.inf:
+        if len(state.line) > 1:
             # The time begins only now. A lone writer begins its transactions without a word, so it may be in one.
-            state.line[0].until = self.paxos.steady + state.line[0].seconds
+            state.line[0].until = min(state.line[0].until, self.paxos.steady + state.line[0].seconds)
         # Each event wakes two threads of its process. So events for all would make a hand-over dearer with each process.
         if (after := self._views()) != before:
             write_lock = self._write_lock()

@@ -19,6 +19,7 @@ __all__ = [
     "MOST_PAGES",
     "MOST_WAITERS",
     "PAGE",
+    "PART_TIME",
     "ZEROS",
     "Change",
     "Outcome",
@@ -39,6 +40,8 @@ MOST_PAGES: Final = 240
 MOST_WAITERS: Final = 256
 #: The shortest and the longest time, in seconds, for which a silent process keeps the write lock or its place.
 LEASES: Final = 0.1, 600.0
+#: Seconds for each value of a commit.
+PART_TIME: Final = 30.0
 
 _COUNT: Final = struct.Struct("<I")
 _ENTRY: Final = struct.Struct("<II")  # the number of a page, and its new checksum

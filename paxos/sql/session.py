@@ -33,6 +33,7 @@ from paxos.sql.protocol import (
     MOST_PAGES,
     MOST_WAITERS,
     PAGE,
+    PART_TIME,
     ZEROS,
     Change,
     Outcome,
@@ -56,7 +57,6 @@ _COMING: Final = 0.5  # a connection that has waited keeps its place so long
 _ATTEMPT: Final = 0.25  # for a call of the thread, which has other databases to keep; the distance adds to it
 _PAUSE: Final = 0.2  # after such a call has failed
 _JOIN: Final = 5.0  # for a place in the queue
-_COMMIT: Final = 30.0  # for each value of a commit
 
 _REFUSALS: Final = {
     Outcome.OUTDATED: "the database has changed since this transaction has read it, or the write lock was lost halfway",
@@ -179,10 +179,8 @@ class _WriteLocks:
         self._renewed_at = self._ended_at = self._pause_until = -math.inf
         self._quick = False  # whether the last transaction has begun soon after the one before it
         self._linger = _LINGER[0]
-        self._quickest = (
-            0.0  # the shortest time of a `take`; a read or the answer of a far holder may need twice as long
-        )
-        self._quickest = 0.0  # the shortest time that a command has taken; 0: none was measured
+        # The shortest time of a `take`, or 0. A read or the answer of a far holder may need twice as long.
+        self._quickest = 0.0
         self._events: paxos.SyncSubscription | None = None
         self._news = True  # whether `_events` may have something
 
@@ -279,7 +277,6 @@ class _WriteLocks:
             took = monotonic() - begun
             self._quickest = min(self._quickest or took, took)
             self._linger = min(max(2 * took, _LINGER[0]), _LINGER[1])
-            self._quickest = min(self._quickest or math.inf, monotonic() - begun)
             self._left = False
             self.learn(write_lock)
         self._process.wake()
@@ -618,7 +615,7 @@ class Session:
                 command = Database.write(write_locks.owner, onto, packed, new_size, write_locks.keeps(commits=True))
                 sent = new_size is not None
                 try:
-                    outcome, after = shared.group.execute(command, timeout=_COMMIT)
+                    outcome, after = shared.group.execute(command, timeout=PART_TIME)
                 except ValueTooLarge:
                     if len(part) <= 1:
                         raise

@@ -202,6 +202,18 @@ def test_each_request_ends_the_idle_time_of_a_backup() -> None:
     asyncio.run(body())
 
 
+def test_only_a_far_client_gets_larger_parts(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def body() -> None:
+        monkeypatch.setattr(asyncio.get_running_loop(), "time", clock := MagicMock(return_value=0.0))
+        with closing(BackupSender(lambda partial, timeout: MagicMock(read=bytes))) as sender:
+            await sender.run([b"BEGIN"], DEADLINE)
+            for pause, kib in (0, 256), (0.1, 512), (1, 1024), (1, 2048), (1, 4096), (1, 4096), (9, 2048), (0, 1024):
+                clock.return_value += pause
+                assert len(await sender.run([b"NEXT"], DEADLINE)) == kib << 10
+
+    asyncio.run(body())
+
+
 def test_a_restore_reminds_of_secret_and_tls(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (file := tmp_path / "backup").write_bytes(framed(bodies()))
     assert main(["backup", "restore", str(file), "--cluster", "1=10.0.0.1:7101", "--to", str(tmp_path / "new")]) == 0

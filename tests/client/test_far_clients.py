@@ -87,6 +87,15 @@ def test_a_subscription_waits_for_events_that_are_on_their_way(sim: SimCluster) 
     sim.run(story())
 
 
+def test_a_client_gives_the_next_connection_more_time(sim: SimCluster) -> None:
+    async def story() -> None:
+        # A tunnel needs so long for its first answer at 600 ms.
+        client = await sim.connect(link=Link(round_trip=1.2))
+        await client.execute(Blobs.put(b""))
+
+    sim.run(story())
+
+
 def test_the_time_limit_of_the_caller_holds_while_bytes_move(sim: SimCluster) -> None:
     async def story() -> None:
         client = await sim.connect(link=THIN)

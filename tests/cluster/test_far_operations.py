@@ -47,7 +47,7 @@ class Sites(SimCluster):
         tuning = paxos.Tuning(window=DEFAULTS.tuning.window, batch_bytes=1 << 18)
         super().__init__(
             machine, kinds={"shop": Shop}, nodes=4, seed=seed, links=link, tuning=tuning, on_alarm=self.alarms.append,
-            max_value=6 << 20 if machine is Depot else 1 << 16,
+            max_value=6 << 20 if machine is Depot else 1 << 16, slow_call=DEFAULTS.slow_call,
         )  # fmt: skip
 
     def _below(self, nodes: int, options: NodeOptions) -> tuple[list[bool], list[int], dict[str, Any]]:
@@ -90,6 +90,12 @@ async def settings(sites: Sites) -> None:
     await sites.node(1).admin.transfer(3)
     await sites.sleep(1)
     await sites.node(3).admin.resign()
+
+
+async def usual_calls(sites: Sites) -> None:
+    await sites.node(2).execute(Shop.fill(1))
+    await sites.node(2).read_many(())
+    assert sites.cluster.replicas[1].runtime.slow.recent().calls == ()
 
 
 async def groups(sites: Sites) -> None:
@@ -193,7 +199,7 @@ async def jobs(sites: Sites) -> None:
 Story = Callable[[Sites], Awaitable[None]]
 STORIES: dict[Story, type[paxos.StateMachine]] = {
     settings: Shop, groups: Shop, members: Shop, replacement: Shop, new_node: Shop, upgrade: Bank, failed_call: Shop,
-    skip: Fussy, large_value: Depot, lock: Lock, jobs: Shop,
+    skip: Fussy, large_value: Depot, lock: Lock, jobs: Shop, usual_calls: Shop,
 }  # fmt: skip
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import importlib
 import shutil
 from collections.abc import Iterable, Iterator
 from pathlib import Path
@@ -16,6 +17,7 @@ from campaign.runner import Plan, run
 from campaign.workload import Registers
 from engines import Engines
 from paxos.alarm import Alarm
+from paxos.config import parse_address
 from paxos.log._segments import LogStore
 from paxos.members.member_table import ChangeKind, MembershipChange
 from paxos.testing.cluster import MS, Cluster, Replica
@@ -179,6 +181,29 @@ def test_a_copied_directory_is_found_among_real_nodes(tmp_path: Path) -> None:
         assert c.values(old) == [b"v", b"w"]
     finally:
         c.stop()
+
+
+def test_a_starting_copy_waits_until_far_nodes_have_connected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.syspath_prepend(Path(__file__).parents[2] / "benchmarks")
+    c = Engines(tmp_path)
+    with importlib.import_module("harness.proxy").Proxy(binds := c.addresses, dict) as proxy:
+        c.addresses = {node: parse_address(proxy.front(node, port)) for node, (_, port) in binds.items()}
+        try:
+            for node, bind in binds.items():
+                c.start(node, bind=bind)
+            old = 1 + c.wait_leader() % 3
+            c.stop(old)
+            shutil.copytree(tmp_path / str(old), tmp_path / "copy" / str(old))
+            c.start(old, bind=binds[old])
+            c.propose(c.wait_leader(), b"v")
+            c.wait_level()
+            c.stop(old)
+            proxy.shape(0.5)
+            proxy.shape(0.8, of=old)  # so the answers come before the connections of the others
+            c.directory = tmp_path / "copy"
+            assert c.open(old, bind=binds[old]).group(0).status().quarantined is not None
+        finally:
+            c.stop()
 
 
 def test_a_copy_that_runs_beside_its_node_changes_nothing(tmp_path: Path) -> None:

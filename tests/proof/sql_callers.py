@@ -189,8 +189,8 @@ def callers(name: str, audits: bool, **settings: Any) -> None:
         threading.__excepthook__(failure)
         os._exit(1)
 
-    assert session._COMMIT > GIVES_UP
-    session._COMMIT = GIVES_UP
+    assert session.PART_TIME > GIVES_UP
+    session.PART_TIME = GIVES_UP
     threading.excepthook = end_process
     faulthandler.register(signal.SIGUSR1)
     for number in range(THREADS):

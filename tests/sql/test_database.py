@@ -348,13 +348,18 @@ def test_a_holder_that_renews_keeps_the_turn(bare: Bare) -> None:
     assert not bare.run("leave", 1).busy
 
 
-def test_the_parts_of_a_dead_writer_go_away(bare: Bare) -> None:
+@pytest.mark.parametrize("alone", [True, False])
+def test_the_parts_of_a_dead_writer_go_away(bare: Bare, alone: bool) -> None:
     bare.run("take", 1, 2.0)
     packed = pack([(1, page(1), page(7)), (2, ZEROS, page(8))])
     base = bare.write_lock.base
     assert bare.run("write", 1, base, packed, None, False)[0] == Outcome.DONE
     assert bare.pages() == [page(0), page(1)]
-    bare.advance(2)
+    bare.advance(20)
+    assert bare.write_lock.holder == 1  # its next part may be on a thin link
+    if not alone:
+        bare.run("take", 2, 2.0)
+    bare.advance(10 if alone else 2)
     assert bare.sql("select number from pages union all select number from parts") == [(0,), (1,)]
     assert bare.machine.wake_at() is None
     bare.run("take", 1, 2.0)

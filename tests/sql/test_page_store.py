@@ -55,7 +55,7 @@ def test_the_bytes_are_those_of_the_reference(tmp_path: Path) -> None:
     assert _located(bare.machine.locate())[1].base == base
     upload(bare, range(1))
     name = base[:8] + hashlib.sha256(base + struct.pack("<q", -1) + packed).digest()[:16]
-    line = [(1, 2.0, 12.0, False)]
+    line = [(1, 2.0, 40.0, False)]
     assert bare.sql("select * from head") == head(1, 2, 0, 0, base, 2, line, False, (name, 0, 1, 0), 0, 0.0, False)
     bare.run("leave", 1)
     assert bare.machine.marks() == [(2, b"mark"), (3, b"mark")]
