@@ -27,7 +27,7 @@ from libc.string cimport memset
 
 from paxos.protocol._codec cimport frame_round
 from paxos.protocol._leadership cimport leadership_bound, leadership_fit
-from paxos.protocol._links cimport LANE_DATA, link_crowded, link_sending
+from paxos.protocol._links cimport DELAY_MAX, LANE_DATA, link_crowded, link_sending
 from paxos.protocol._membership cimport electors, membership_index, remote_leader, votes
 from paxos.protocol._replica cimport (
     ROLE_PRE_CANDIDATE, ROLE_FOLLOWER, ROLE_LEADER, ROLE_PREPARING, Replica, Slot, draw, frame_begin, frame_end, in_ring,
@@ -187,6 +187,7 @@ cdef void _raise(Replica *r) noexcept nogil:
     r.ballot = _own_ballot(r, r.highest_round)
     promise_here(r, &r.ballot)
     r.role = ROLE_PREPARING
+    r.promised_at = r.now
     r.report_until = 0
     r.counters.elections += 1
     _set_deadline(r)
@@ -215,11 +216,17 @@ cdef bint _held_up(const Replica *r) noexcept nogil:
     return _hears_leader(r) and link_crowded(link_to(r, _leader_index(r)), r.now, r.options.election_min)
 
 
+cdef bint _waking(const Replica *r) noexcept nogil:
+    """Whether the leader may still sleep, because data delays the frame that should wake it."""
+    return (r.options.group != 0 and r.leader != 0 and r.now - r.heard_leader < DELAY_MAX and moving(r, _leader_index(r))
+            and link_sending(link_to(r, _leader_index(r)), r.now - r.options.election_min // 2))
+
+
 cdef void election_tick(Replica *r) noexcept nogil:
     if r.role == ROLE_LEADER or r.now < r.election_deadline:
         if election_collects(r) and r.now >= r.prepare_due:
             _prepare_again(r)
-    elif r.role == ROLE_FOLLOWER and (_reporting(r) or _held_up(r)):
+    elif r.role == ROLE_FOLLOWER and (_reporting(r) or _held_up(r) or _waking(r)):
         _set_deadline(r)
     elif not r.may_lead or r.options.priority == 0 or not votes(r) or _used_up(r):
         r.role = ROLE_FOLLOWER

@@ -35,7 +35,7 @@ from paxos.protocol._replica cimport (
 )
 from paxos.protocol._batch_timestamps cimport proposed_count
 from paxos.protocol._types cimport (
-    Ballot, ChunkHead, EFFECT_BEHIND, EFFECT_CHOSEN, EFFECT_DIVERGED, EFFECT_INSTALLED, EFFECT_READ, Effect,
+    ALPHA, Ballot, ChunkHead, EFFECT_BEHIND, EFFECT_CHOSEN, EFFECT_DIVERGED, EFFECT_INSTALLED, EFFECT_READ, Effect,
     FRAME_LOG_TRUNCATED, FRAME_LEARN, Frame, LogTruncated, Learn, Learned, Membership, NOWHERE, RECORD_BASE,
     RECORD_LEARN, RECORD_WATERMARK, RING, RecordBase, RecordLearn, RecordWatermark, VALUE_BATCH, VALUE_CHANGE,
     VALUE_LEADER, Value, ValueHead, ballot_compare, bit, incarnation_tag_of, value_ref, value_unref,
@@ -123,10 +123,18 @@ cdef void learner_advance(Replica *r) noexcept nogil:
         s = slot_of(r, r.chosen)
 
 
+cdef inline bint _is_kept(const Slot *s, const Ballot *ballot) noexcept nogil:
+    """Whether a slot has the value that was proposed under `ballot`, but no vote. See _keep in _acceptor."""
+    return s != NULL and s.value == NULL and s.report_value != NULL and ballot_compare(&s.report_ballot, ballot) == 0
+
+
 cdef void learner_notice(Replica *r, const Ballot *ballot, uint64_t own_from, uint64_t chosen) noexcept nogil:
     cdef Slot *s
     while r.chosen < chosen and r.chosen >= own_from:
         s = slot_of(r, r.chosen)
+        if _is_kept(s, ballot):
+            _fetched(r, s.report_value)
+            continue
         if s == NULL or s.ballot.round == 0 or ballot_compare(&s.ballot, ballot) < 0:
             return
         _choose(r, s)
@@ -305,6 +313,16 @@ cdef bint _awaits_accept(Replica *r) noexcept nogil:
     return (r.now < r.accept_until and r.leader == r.accept_from) or (r.leader != 0 and _awaits_notice(r, leader))
 
 
+cdef uint64_t _end_of_gap(Replica *r) noexcept nogil:
+    """Returns where a long run of kept values begins. A short run is not worth another round trip."""
+    cdef uint64_t i, run = 0
+    for i in range(r.chosen + ALPHA, min(r.heard_chosen, r.chosen + r.slot_room)):
+        run = run + 1 if r.leader != 0 and _is_kept(slot_of(r, i), &r.leader_ballot) else 0
+        if run == ALPHA:
+            return i + 1 - run
+    return r.heard_chosen
+
+
 cdef void learner_ask(Replica *r) noexcept nogil:
     if r.shunned and r.now >= r.shunned_until:
         r.shunned = 0
@@ -313,8 +331,8 @@ cdef void learner_ask(Replica *r) noexcept nogil:
     if r.learning or r.heard_chosen <= r.chosen or _awaits_accept(r):
         return
     r.learning = True
-    r.learn_end = r.heard_chosen
-    _send_learn(r, _source(r), r.heard_chosen)
+    r.learn_end = _end_of_gap(r)
+    _send_learn(r, _source(r), r.learn_end)
     r.learn_deadline = r.answer_at = r.now + answer_time(r, r.learn_peer) + draw(r, 0, r.options.resend // 4)
 
 

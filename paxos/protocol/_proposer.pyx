@@ -35,12 +35,12 @@ from paxos.protocol._membership cimport (
 from paxos.protocol._replica cimport (
     CHUNK_FORWARDED, CHUNK_FREE, CHUNK_PROPOSED, CHUNK_QUEUED, Chunk, Origin, Pending, ROLE_LEADER, Replica, Slot,
     accept_here, frame_begin, frame_end, others, patience, pending_at, pending_take, set_leader, slot_of, slot_take,
-    answer_time, link_to, slack, slack_of_voters,
+    answer_time, link_to, moving, slack, slack_of_voters,
 )
 from paxos.protocol._batch_timestamps cimport STAMP_SIZE, stamp_write
 from paxos.protocol._types cimport (
     ALPHA, Accept, Accepted, Ballot, CHUNK_WINDOW, ChunkHead, EFFECT_SETTLED, Effect, FRAME_ACCEPT, FRAME_FORWARD,
-    FRAME_FORWARD_REFUSED, FRAME_HEARTBEAT, Forward, ForwardRefused, Frame, Heartbeat, Membership, NOWHERE,
+    FRAME_FORWARD_REFUSED, FRAME_HEARTBEAT, Forward, ForwardRefused, Frame, Heartbeat, Membership, NOWHERE, RING,
     SETTLE_FULL, SETTLE_NOT_AVAILABLE, SETTLE_OVERLOADED, SETTLE_UNKNOWN, VALUE_BATCH, VALUE_NOOP, Value,
     ballot_compare, bit, incarnation_tag_of, is_quorum, is_quorum_of_all, value_new, value_ref, value_unref, voters_at,
     xalloc, xzalloc,
@@ -145,12 +145,20 @@ cdef int64_t _of_quorum(const Replica *r, int64_t (*limit)(const Replica *, uint
 cdef uint32_t _left_behind(const Replica *r) noexcept nogil:
     """Returns the members that are too far behind to vote, and whose links are full. They fetch the values later."""
     cdef uint32_t i, mask = 0
+    cdef int64_t spare
     cdef const LinkState *link
     for i in range(r.members.count):
         link = link_to(r, i)
-        if r.known[i] + ALPHA + r.options.window < r.chosen and link.waiting[0] + link.waiting[1] != 0 and link.thin:
+        # A member that has almost caught up keeps early values. It can vote again only if none of them is left out.
+        spare = link.window if r.known[i] + RING > r.chosen else 0
+        if r.known[i] + ALPHA + r.options.window < r.chosen and link.waiting[0] + link.waiting[1] > spare and link.thin:
             mask |= bit(i)
     return mask
+
+
+cdef bint _still_forwarding(const Replica *r, uint32_t old) noexcept nogil:
+    """Whether chunks from before the last election are on their way to the old leader. It cannot have refused them yet."""
+    return moving(r, old) and link_sending(link_to(r, old), r.promised_at + r.options.election_min)
 
 
 # ---- proposing ----
@@ -730,7 +738,7 @@ cdef void proposer_settle_old(Replica *r, bint wait) noexcept nogil:
         if p == NULL or p.state == CHUNK_QUEUED or ballot_compare(&p.ballot, &r.leader_ballot) >= 0:
             continue
         old = membership_index(&r.members, p.ballot.node)
-        if wait and p.state == CHUNK_FORWARDED and old != NOWHERE and not r.down & bit(old):
+        if p.state == CHUNK_FORWARDED and old != NOWHERE and not r.down & bit(old) and (wait or _still_forwarding(r, old)):
             r.settle_due = r.now + r.options.election_min + slack_of_voters(r)
         else:
             _settle(r, p, SETTLE_UNKNOWN)

@@ -7,7 +7,7 @@ from libc.stdlib cimport free
 from libc.string cimport memset
 
 from paxos.protocol._codec cimport crc32c, crc_with_value, out_effect, out_head, value_head
-from paxos.protocol._links cimport DELAY_MAX, link_crowded
+from paxos.protocol._links cimport DELAY_MAX, link_crowded, link_sending
 from paxos.protocol._types cimport (
     Ballot, CHUNK_WINDOW, EFFECT_LOG, EFFECT_LEADER, EFFECT_SEND, Effect, FRAME_LEARN, FRAME_LEARNED,
     FRAME_LOG_TRUNCATED, FRAME_MAGIC, FRAME_REJECT, Frame, RECORD_ACCEPT, RECORD_PROMISE, RING, RecordAccept,
@@ -86,10 +86,16 @@ cdef int64_t slack_of_voters(const Replica *r) noexcept nogil:
     return most
 
 
+cdef bint _delayed(const Replica *r, uint32_t index) noexcept nogil:
+    """Whether data holds up the frames of a member, or the heartbeats that it should answer."""
+    cdef const LinkState *link = link_to(r, index)
+    return link_crowded(link, r.now, r.options.election_min) or (
+        r.role == ROLE_LEADER and link_sending(link, r.now - r.options.election_min // 2) and moving(r, index))
+
+
 cdef bint heard_within(const Replica *r, uint32_t index, int64_t heard, int64_t timeout) noexcept nogil:
     cdef int64_t overdue = r.now - heard - timeout - slack(r, index)
-    return overdue < 0 or (overdue < DELAY_MAX and not r.down & bit(index)
-                           and link_crowded(link_to(r, index), r.now, r.options.election_min))
+    return overdue < 0 or (overdue < DELAY_MAX and not r.down & bit(index) and _delayed(r, index))
 
 
 cdef bint moving(const Replica *r, uint32_t index) noexcept nogil:

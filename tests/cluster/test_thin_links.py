@@ -203,3 +203,40 @@ def test_a_hand_over_does_not_overtake_the_last_value(sites: Sites, links: Links
     assert cluster.run_until(lambda: cluster.leader() is third, 2)
     meter.judge_bytes(100_000)
     meter.judge_elections()
+
+
+def test_a_far_node_gets_back_in_step_under_unbroken_load(sites: Sites) -> None:
+    far = Link(round_trip=0.1, rate=15 * MBIT)
+    cluster = sites({(1, 3): far, (2, 3): far})
+    first, _, third = cluster.replicas
+    writes = Loop(first, size=2000, seconds=4, pause=0.001)
+    cluster.run(0.3)
+    cluster.world.reset(first.index, third.index)
+    cluster.run(3.5)
+    assert first.status().chosen - third.status().chosen < 40  # so many instances are on their way
+    writes.finish()
+    carried = cluster.carried()
+    assert carried[1, 3] + carried[2, 3] < 1.1 * carried[1, 2]
+
+
+@pytest.mark.parametrize("successor", [2, 3])
+def test_a_value_on_its_way_to_the_leader_survives_a_hand_over(sites: Sites, successor: int) -> None:
+    cluster = sites(THIN)
+    cluster.run(2)
+    write = Loop(cluster.replicas[1], size=LARGE)
+    cluster.run(1)
+    hand_over(cluster.replicas[0].runtime.first, successor, Callback())
+    write.finish()
+    assert cluster.leader() is cluster.replicas[successor - 1]
+
+
+@pytest.mark.parametrize("at_leader", [True, False])
+def test_the_first_burst_on_a_very_thin_link_deposes_no_sleeping_leader(sites: Sites, at_leader: bool) -> None:
+    cluster = sites(Link(rate=40_000))
+    cluster.replicas[0].runtime.cluster.create_group(Callback(), "sleepy", "registers", None, 5)
+    cluster.run(8)
+    (group,) = cluster.rows()
+    meter = Meter(cluster)
+    writer = next(replica for replica in cluster.replicas if (replica is cluster.leader(group)) == at_leader)
+    meter.judge_bytes(Loop(writer, size=400_000, group=group).finish().written)
+    meter.judge_elections()

@@ -42,6 +42,14 @@ FLOW: Final[tuple[Mutant, ...]] = (
         hunt="test protocol/test_slow_frames.py::test_a_notice_that_overtakes_an_accept_triggers_no_fetch",
     ),
     Mutant(
+        "kept-under-any-ballot",
+        "rule 5: a notice makes a node apply a value that it has kept from an earlier leader",
+        "protocol/_learner.pyx:_is_kept",
+        " and ballot_compare(&s.report_ballot, ballot) == 0",
+        "",
+        hunt="test protocol/test_slow_frames.py::test_a_kept_value_gets_no_vote_and_needs_a_notice_of_its_ballot",
+    ),
+    Mutant(
         "reports-asked-for-again",
         "liveness: a candidate asks again for reports that are arriving",
         "protocol/_election.pyx:_prepare_again",

@@ -279,3 +279,16 @@ def test_a_member_far_behind_a_full_link_gets_no_accepts() -> None:
         core.durable(T, core.state()["logged"])
         core.receive(T, frame(ACCEPTED, 2, ballot=ballot(1, 1), first=seq, last=seq))
     assert sent == [0b110] * 72 + [0b010] * 8
+
+
+@pytest.mark.parametrize(("round_", "chosen"), [(1, 65), (2, 64)])
+def test_a_kept_value_gets_no_vote_and_needs_a_notice_of_its_ballot(round_: int, chosen: int) -> None:
+    core = follower()
+    core.link(1, round_trip=FAR)
+    values = [chunk(2, seq, [b"a"]) for seq in range(1, 66)]
+    assert kinds(core.receive(T, accept(values[64], 64))) == []
+    for instance in range(64):
+        core.receive(T, accept(values[instance], instance))
+    core.receive(T, notice(64, values[:64]))
+    core.receive(T, frame(HEARTBEAT, 2, ballot=ballot(round_, 2), chosen=65, chain=chain([(1, v) for v in values])))
+    assert core.state()["chosen"] == chosen
