@@ -29,6 +29,7 @@ from paxos.network.credentials import CLIENTS, Sources, read_for_clients
 
 #: Seconds of each measurement, unless it has its samples earlier. So a node on the same disk hardly notices it.
 SECONDS = 1.0
+_FAR: Final = 0.7  # seconds; the default time limits suffice for round trips of about 600 ms
 _SAMPLES: Final = 500
 #: Seconds for a sync. Only a cache is faster than the first. A good SSD is far below the second.
 _TOO_FAST, _SLOW = 0.0001, 0.01
@@ -215,8 +216,8 @@ class Doctor:
             else:
                 trips.append(seconds)
                 text = f"{who} {'takes' if listens else 'refuses'} a connection after {_ms(seconds)}"
-                if 2 * seconds > self._options.election_timeout:
-                    yield Finding("addresses", "warning", f"{text}, which is long: raise the option election_timeout")
+                if seconds > _FAR:
+                    yield Finding("addresses", "warning", f"{text}, which is long: give your calls longer timeouts")
                 elif listens:
                     yield Finding("addresses", "ok", text)
                 elif join is not None:

@@ -108,6 +108,8 @@ cdef bint proposer_crowded(const Replica *r) noexcept nogil:
 
 cdef int64_t proposer_distance(const Replica *r) noexcept nogil:
     # A slack is three round trips. The voters count twice, because a proposal may first wait for a free instance.
+    if r.options.group == 0 and r.pending_first == r.pending_end:
+        return 0                    # nobody asks now, and the first group is asked again in each round
     return (slack(r, remote_leader(r)) + 2 * slack_of_voters(r)) // 3
 
 
@@ -268,6 +270,9 @@ cdef void _propose_batch(Replica *r, uint64_t most) noexcept nogil:
 
 cdef void _propose_batches(Replica *r, uint64_t end) noexcept nogil:
     """Proposes what the links have room for. The rest stays in the queue, where it is certainly not executed."""
+    if r.next_instance == r.chosen and r.queue_head.next == NULL:
+        _propose_batch(r, 0)        # a lone call need not look at the links
+        return
     cdef int64_t room = _of_quorum(r, _room)
     cdef uint64_t most = min(<int64_t>r.options.batch_bytes, _of_quorum(r, _portion))
     cdef uint64_t queued = r.queue_bytes
