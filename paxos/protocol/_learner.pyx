@@ -132,7 +132,8 @@ cdef void learner_notice(Replica *r, const Ballot *ballot, uint64_t own_from, ui
     cdef Slot *s
     while r.chosen < chosen and r.chosen >= own_from:
         s = slot_of(r, r.chosen)
-        if _is_kept(s, ballot):
+        # The host has only checked that its log has room for the notice. The rest is needed for a checkpoint.
+        if _is_kept(s, ballot) and not r.disk_full:
             _fetched(r, s.report_value)
             continue
         if s == NULL or s.ballot.round == 0 or ballot_compare(&s.ballot, ballot) < 0:

@@ -384,6 +384,13 @@ cdef void proposer_durable(Replica *r) noexcept nogil:
             _count(r, s, r.self)
 
 
+cdef inline int64_t _pause(const Replica *r, uint32_t index, const Value *value, uint32_t doublings) noexcept nogil:
+    """Returns the time before the next copy of an Accept. The part for the distance does not double, because the earlier copies
+    may all have gone to a near member."""
+    cdef int64_t distance = 2 * slack(r, index)
+    return distance + ((answer_time(r, index) - distance + patience(value.size)) << doublings)
+
+
 cdef uint32_t _overdue(Replica *r, Slot *s, uint32_t missing) noexcept nogil:
     """Returns the members in `missing` that have had the Accept for a while. A member may ignore a frame, for example while
     its disk is full. The pause doubles with each copy."""
@@ -399,7 +406,7 @@ cdef uint32_t _overdue(Replica *r, Slot *s, uint32_t missing) noexcept nogil:
     missing &= ~under_way & ~(r.down if under_way else 0)
     # All members share the timer. If the nearest one got its copies sooner, the others would never be due.
     for i in range(r.members.count):
-        if missing & bit(i) and r.now - max(s.sent, s.arrived) < (answer_time(r, i) + patience(s.value.size)) << doublings:
+        if missing & bit(i) and r.now - max(s.sent, s.arrived) < _pause(r, i, s.value, doublings):
             return 0
     return missing
 

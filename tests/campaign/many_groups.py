@@ -18,7 +18,7 @@ from campaign.callback import Callback
 from campaign.key_clients import KeyClient, judge_tables
 from campaign.member_changes import ASKED_FOR
 from campaign.sites import round_trips
-from campaign.workload import Probe, Workload
+from campaign.workload import LARGEST_BURST, Probe, Workload
 from paxos.errors import PaxosError, Refused
 from paxos.group.group import Group
 from paxos.system.group_table import GroupRow
@@ -241,10 +241,13 @@ class ManyGroups:
             hosts = self._hosts(group, replicas)
             return self.cluster.level(hosts, group) and all(host.status(group).votes for host in hosts)
 
-        if not self.cluster.run_until(lambda: not silent(), ANSWERED_WITHIN):
+        # A probe may wait behind a burst. Each of its values may fill an instance, and each window takes a round trip.
+        window = min((self.cluster.options | self.cluster.own.get(each.id, {}))["window"] for each in replicas)
+        within = ANSWERED_WITHIN + round_trips(self.cluster, LARGEST_BURST / window)
+        if not self.cluster.run_until(lambda: not silent(), within):
             group, node = silent()[0].workload.group, silent()[0].replica.id
             raise Violation(
-                f"no proposal of node {node} in group {group} was answered within {ANSWERED_WITHIN} s after the last fault: "
+                f"no proposal of node {node} in group {group} was answered within {within:g} s after the last fault: "
                 f"{self._states(group, replicas)}"
             )
         for load in self.loads.values():

@@ -11,6 +11,7 @@ import random
 from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
+from typing import Final
 
 from campaign.callback import Callback
 from campaign.sites import round_trips
@@ -18,7 +19,10 @@ from paxos.errors import PartialOutcome, PaxosError, Refused
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine
 from paxos.testing.cluster import MS, SECOND, Cluster, Replica, Violation
 
-__all__ = ["Client", "Probe", "Registers", "Workload", "machine_for"]
+__all__ = ["LARGEST_BURST", "Client", "Probe", "Registers", "Workload", "machine_for"]
+
+#: Values in one call.
+LARGEST_BURST: Final = 300
 
 
 class Registers(StateMachine):
@@ -353,7 +357,7 @@ class Workload:
         """Proposes more values in one call than the instances in flight can hold."""
         padding = b"x" * self.dice.choice([0, 0, 200, 4000])  # state machines ignore the padding, but the log stores it
         values = []
-        for _ in range(self.dice.choice([20, 100, 300])):
+        for _ in range(self.dice.choice([20, 100, LARGEST_BURST])):
             values.append(b"app:burst:+%d:%b" % (self.next_number(), padding))
 
         def settled(outcomes: Sequence[object]) -> None:

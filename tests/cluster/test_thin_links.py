@@ -240,3 +240,22 @@ def test_the_first_burst_on_a_very_thin_link_deposes_no_sleeping_leader(sites: S
     writer = next(replica for replica in cluster.replicas if (replica is cluster.leader(group)) == at_leader)
     meter.judge_bytes(Loop(writer, size=400_000, group=group).finish().written)
     meter.judge_elections()
+
+
+def test_kept_values_do_not_overrun_the_log_on_a_full_disk() -> None:
+    far = Link(round_trip=0.1, rate=100 * MBIT)
+    cluster = Cluster(
+        registers, links={(1, 3): far, (2, 3): far}, max_value=1 << 15, batch_bytes=1 << 15, segment_size=1 << 18,
+        log_budget=1 << 28, log_hold=10_000,
+    )  # fmt: skip
+    with quiet(), closing(cluster):
+        lead(cluster)
+        first, _, third = cluster.replicas
+        writes = Loop(first, size=2000, seconds=2, pause=0.001)
+        cluster.run(0.5)
+        cluster.world.reset(first.index, third.index)
+        cluster.run(0.3)
+        cluster.world.disk(third.index, full=True)
+        writes.finish()
+        assert third.status().disk_full
+        assert third.status().chosen <= third.status().log_records

@@ -292,3 +292,16 @@ def test_a_kept_value_gets_no_vote_and_needs_a_notice_of_its_ballot(round_: int,
     core.receive(T, notice(64, values[:64]))
     core.receive(T, frame(HEARTBEAT, 2, ballot=ballot(round_, 2), chosen=65, chain=chain([(1, v) for v in values])))
     assert core.state()["chosen"] == chosen
+
+
+def test_copies_for_a_near_member_do_not_multiply_the_wait_for_a_far_one() -> None:
+    core = leader()
+    core.link(2, round_trip=FAR, in_flight=100)
+    core.submit(T, 1, [b"a"], NEVER)
+    core.pump(T)
+    for after in (110, 320, 730):  # the near member has no vote yet, and so does not answer
+        assert "accept" in kinds(beat(core, T + after * MS))
+    core.link(2, in_flight=0)
+    arrived = T + 800 * MS
+    assert "accept" not in kinds(beat(core, arrived))
+    assert "accept" in kinds(beat(core, arrived + 8 * RESEND + 6 * FAR))
