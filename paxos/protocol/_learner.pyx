@@ -329,6 +329,9 @@ cdef void learner_ask(Replica *r) noexcept nogil:
         r.shunned = 0
     if r.chosen >= r.learn_end:
         r.learning = False          # the leader's notices have made the answer to the last Learn unnecessary
+    if r.learning:
+        # After a pause or a partition, the measured round trip is far too long for a moment.
+        r.learn_deadline = min(r.learn_deadline, r.now + answer_time(r, r.learn_peer) + r.options.resend // 4)
     if r.learning or r.heard_chosen <= r.chosen or _awaits_accept(r):
         return
     r.learning = True

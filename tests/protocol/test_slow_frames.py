@@ -305,3 +305,13 @@ def test_copies_for_a_near_member_do_not_multiply_the_wait_for_a_far_one() -> No
     arrived = T + 800 * MS
     assert "accept" not in kinds(beat(core, arrived))
     assert "accept" in kinds(beat(core, arrived + 8 * RESEND + 6 * FAR))
+
+
+def test_the_wait_for_a_lost_learn_follows_a_falling_round_trip() -> None:
+    core = follower()
+    core.link(1, round_trip=2000 * MS)
+    news = notice(1, [chunk(2, 1, [b"a"])])
+    assert "learn" in kinds(core.receive(T, news))
+    core.link(1, round_trip=MS)
+    core.receive(T, news)
+    assert "learn" in kinds(core.tick(T + 140 * MS))
