@@ -11,6 +11,8 @@ from collections import deque
 from collections.abc import Collection
 from typing import Final, TypeAlias
 
+from msgspec.structs import replace
+
 from paxos.group.group import Group
 from paxos.tasks.messages import AskDelays, Delays
 
@@ -42,6 +44,7 @@ class Scores:
 
     def __init__(self, first: Group, priority: int) -> None:
         self._engine = first.engine.node
+        self._node_id = first.node_id
         self._peers = first.peers
         self._priority = priority
         self._compare_at = 0
@@ -88,6 +91,11 @@ class Scores:
                 self._peers.send(node, question)
 
     def _better(self, own: Delays, voters: Voters, willing: Collection[int]) -> list[tuple[float, int]]:
+        # The probes of a leader follow its values, so they wait for log writes. The other end may know the link better.
+        theirs = {node: other.round_trips.get(self._node_id, math.inf) for node, (_, other) in self._heard.items()}
+        own = replace(
+            own, round_trips={node: min(trip, theirs.get(node, trip)) for node, trip in own.round_trips.items()}
+        )
         found = []
         for node, (_, other) in self._heard.items():
             if node in voters and node in willing and other.priority == own.priority and voters not in other.declines:

@@ -29,13 +29,13 @@ from paxos.network.credentials import CLIENTS, Sources, read_for_clients
 
 #: Seconds of each measurement, unless it has its samples earlier. So a node on the same disk hardly notices it.
 SECONDS = 1.0
-_FAR: Final = 0.7  # seconds; the default time limits suffice for round trips of about 600 ms
 _SAMPLES: Final = 500
 #: Seconds for a sync. Only a cache is faster than the first. A good SSD is far below the second.
 _TOO_FAST, _SLOW = 0.0001, 0.01
 #: Seconds to wait for a connection, and for a trial write.
 _CONNECT, _WRITE = 3.0, 60.0
 #: With fewer free bytes, the measurements could take the last room from a running node.
+_FAR: Final = 0.7  # seconds; the default time limits suffice for round trips of about 600 ms
 _LEAST_ROOM: Final = 256 << 20
 _SEGMENT: Final = 4 << 20
 _RECORD_ACCEPT: Final = 6
