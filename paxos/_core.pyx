@@ -98,8 +98,7 @@ from paxos.protocol._read_index cimport (
 from paxos.protocol._sleep cimport sleep_asked, sleep_asks, sleep_disturbed, sleep_due, sleep_end, sleep_ends
 from paxos.protocol._replica cimport (
     Chunk, LITTLE_ROOM, Options, Pending, ROLE_FOLLOWER, ROLE_LEADER, ROLE_PREPARING, ROOM, Replica, Slot, frame_begin,
-    frame_end, in_ring, others, send_reject, set_leader, slot_free, slot_take,
-    slack_of_voters,
+    frame_end, in_ring, others, send_reject, set_leader, slack_of_voters, slot_free, slot_take,
 )
 from paxos.protocol._types cimport (
     ALPHA, Accept, Accepted, Ballot, FRAME_ACCEPT, FRAME_ACCEPTED, FRAME_FORWARD, FRAME_FORWARD_REFUSED,

@@ -172,7 +172,7 @@ class Reads(WaitingReads):
 
         with self._lock:
             self._new = living(self._new)
-            self._asked = [(at, token, kept) for at, token, reads in self._asked if (kept := living(reads))]
+            self._asked = [(at, token, left) for at, token, reads in self._asked if (left := living(reads))]
             if self._new:
                 self._ask_soon()
             ready = [(at, index, deque(living(list(reads)))) for at, index, reads in self._ready]

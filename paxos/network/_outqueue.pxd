@@ -4,7 +4,7 @@
 The queue copies the head of each frame. It does not copy the value, because the queues of all peers share the value.
 """
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
-from paxos.network._flow cimport Flow
+from paxos.network._flow_control cimport Flow
 from paxos.network._sockets cimport iovec
 from paxos.protocol._links cimport LinkState
 from paxos.protocol._types cimport Frame, Value

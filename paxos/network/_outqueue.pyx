@@ -3,7 +3,7 @@
 
     control frames --------------------------------------+
     LANE_DATA --- three quarters ---+                    +--> ready bytes, in order --> socket
-    LANE_BULK --- one quarter ------+-- in pieces, while the window has room (_flow)
+    LANE_BULK --- one quarter ------+-- in pieces, while the window has room (_flow_control)
 
 A lane keeps the order of the frames of each group. A short frame may pass those of other groups.
 
@@ -13,13 +13,13 @@ peer does not ask for the value.
 from libc.stdint cimport INT64_MAX
 from libc.stdlib cimport free
 from libc.string cimport memcmp, memcpy, memmove, memset
-from paxos.network._flow cimport flow_deadline, flow_open, flow_probe, flow_probed, flow_receipt, flow_sent, flow_step
+from paxos.network._flow_control cimport flow_deadline, flow_open, flow_probe, flow_probed, flow_receipt, flow_sent, flow_step
 from paxos.network._pieces cimport piece_lane
 from paxos.protocol._codec cimport crc32c
 from paxos.protocol._links cimport LANE_BULK, LANE_CONTROL, LANE_DATA, LANES
 from paxos.protocol._types cimport (
     FRAME_ACCEPT, FRAME_FORWARD, FRAME_LEARNED, FRAME_MAGIC, FRAME_PEER_MESSAGE, FRAME_PIECE, FRAME_PROBE,
-    FRAME_PROMISE_VALUE, FRAME_RECEIPT, PIECE_MIN, WIRE_VERSION, Piece, Probe, value_ref, value_unref, xalloc, xrealloc,
+    FRAME_PROMISE_VALUE, FRAME_RECEIPT, PIECE_MIN, Piece, Probe, WIRE_VERSION, value_ref, value_unref, xalloc, xrealloc,
 )
 
 cdef enum:

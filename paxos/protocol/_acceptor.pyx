@@ -29,7 +29,7 @@ from paxos.protocol._types cimport (
 )
 
 cdef enum:
-    KEPT_BYTES = 67108864           # limit for the values that a group keeps without a vote
+    BUFFERED_BYTES = 67108864       # limit for the values that a group keeps without a vote
 
 
 cdef void acceptor_prepare(Replica *r, uint32_t index, const Prepare *p) noexcept nogil:
@@ -73,14 +73,14 @@ cdef void acceptor_prepare(Replica *r, uint32_t index, const Prepare *p) noexcep
     frame_end(r, NULL)
 
 
-cdef void _keep(Replica *r, uint32_t index, const Accept *a, Value *value) noexcept nogil:
+cdef void _buffer(Replica *r, uint32_t index, const Accept *a, Value *value) noexcept nogil:
     """Keeps a value without a vote, for learner_notice. A far leader may choose more than alpha instances while a Learn is
     under way. Without their values, each Learn would leave a new gap.
 
     A follower needs no reports, so the value takes their place. A candidate discards it.
     """
     cdef Slot *s
-    if r.role == ROLE_FOLLOWER and slack(r, index) != 0 and in_ring(r, a.instance) and value.size <= KEPT_BYTES // RING:
+    if r.role == ROLE_FOLLOWER and slack(r, index) != 0 and in_ring(r, a.instance) and value.size <= BUFFERED_BYTES // RING:
         s = slot_take(r, a.instance)
         value_unref(s.report_value)
         s.report_ballot, s.report_value = a.ballot, value_ref(value)
@@ -110,7 +110,7 @@ cdef bint acceptor_accept(Replica *r, uint32_t index, const Accept *a, Value *va
     if r.chosen < r.members.in_force <= a.instance or a.instance >= r.chosen + r.alpha:
         r.late = bit(index)
         r.late_at = a.instance
-        _keep(r, index, a, value)
+        _buffer(r, index, a, value)
         return True
     if not in_ring(r, a.instance) or not votes(r):
         # The instance is too far above the watermark to have a slot, or this node has no vote yet (rule 10).

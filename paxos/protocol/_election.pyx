@@ -30,9 +30,9 @@ from paxos.protocol._leadership cimport leadership_bound, leadership_fit
 from paxos.protocol._links cimport DELAY_MAX, LANE_DATA, link_crowded, link_sending
 from paxos.protocol._membership cimport electors, membership_index, remote_leader, votes
 from paxos.protocol._replica cimport (
-    ROLE_PRE_CANDIDATE, ROLE_FOLLOWER, ROLE_LEADER, ROLE_PREPARING, Replica, Slot, draw, frame_begin, frame_end, in_ring,
-    others, promise_here, set_leader, slot_of, slot_take,
-    arriving, heard_within, link_to, moving, slack, slack_of_voters,
+    ROLE_FOLLOWER, ROLE_LEADER, ROLE_PREPARING, ROLE_PRE_CANDIDATE, Replica, Slot, arriving, draw, frame_begin,
+    frame_end, heard_within, in_ring, link_to, moving, others, promise_here, set_leader, slack, slack_of_voters,
+    slot_of, slot_take,
 )
 from paxos.protocol._types cimport (
     Ballot, FRAME_PREPARE, FRAME_PREVOTE, FRAME_PREVOTE_REPLY, FRAME_RELIEVE, Frame, NOWHERE, Prepare, Prevote,

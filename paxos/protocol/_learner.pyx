@@ -29,9 +29,8 @@ from paxos.protocol._membership cimport (
     membership_write, votes,
 )
 from paxos.protocol._replica cimport (
-    CHUNK_FREE, Pending, ROLE_LEADER, Replica, Slot, draw, frame_begin, frame_end, others, pending_at,
-    record_add, slot_free, slot_of, slot_take,
-    answer_time, arriving, slack, slack_of_voters,
+    CHUNK_FREE, Pending, ROLE_LEADER, Replica, Slot, answer_time, arriving, draw, frame_begin, frame_end, others,
+    pending_at, record_add, slack, slack_of_voters, slot_free, slot_of, slot_take,
 )
 from paxos.protocol._batch_timestamps cimport proposed_count
 from paxos.protocol._types cimport (
@@ -123,8 +122,8 @@ cdef void learner_advance(Replica *r) noexcept nogil:
         s = slot_of(r, r.chosen)
 
 
-cdef inline bint _is_kept(const Slot *s, const Ballot *ballot) noexcept nogil:
-    """Whether a slot has the value that was proposed under `ballot`, but no vote. See _keep in _acceptor."""
+cdef inline bint _is_buffered(const Slot *s, const Ballot *ballot) noexcept nogil:
+    """Whether a slot has the value that was proposed under `ballot`, but no vote. See _buffer in _acceptor."""
     return s != NULL and s.value == NULL and s.report_value != NULL and ballot_compare(&s.report_ballot, ballot) == 0
 
 
@@ -133,7 +132,7 @@ cdef void learner_notice(Replica *r, const Ballot *ballot, uint64_t own_from, ui
     while r.chosen < chosen and r.chosen >= own_from:
         s = slot_of(r, r.chosen)
         # The host has only checked that its log has room for the notice. The rest is needed for a checkpoint.
-        if _is_kept(s, ballot) and not r.disk_full:
+        if _is_buffered(s, ballot) and not r.disk_full:
             _fetched(r, s.report_value)
             continue
         if s == NULL or s.ballot.round == 0 or ballot_compare(&s.ballot, ballot) < 0:
@@ -318,7 +317,7 @@ cdef uint64_t _end_of_gap(Replica *r) noexcept nogil:
     """Returns where a long run of kept values begins. A short run is not worth another round trip."""
     cdef uint64_t i, run = 0
     for i in range(r.chosen + ALPHA, min(r.heard_chosen, r.chosen + r.slot_room)):
-        run = run + 1 if r.leader != 0 and _is_kept(slot_of(r, i), &r.leader_ballot) else 0
+        run = run + 1 if r.leader != 0 and _is_buffered(slot_of(r, i), &r.leader_ballot) else 0
         if run == ALPHA:
             return i + 1 - run
     return r.heard_chosen

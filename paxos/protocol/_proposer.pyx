@@ -34,8 +34,8 @@ from paxos.protocol._membership cimport (
 )
 from paxos.protocol._replica cimport (
     CHUNK_FORWARDED, CHUNK_FREE, CHUNK_PROPOSED, CHUNK_QUEUED, Chunk, Origin, Pending, ROLE_LEADER, Replica, Slot,
-    accept_here, frame_begin, frame_end, others, patience, pending_at, pending_take, set_leader, slot_of, slot_take,
-    answer_time, link_to, moving, slack, slack_of_voters,
+    accept_here, answer_time, frame_begin, frame_end, link_to, moving, others, patience, pending_at, pending_take,
+    set_leader, slack, slack_of_voters, slot_of, slot_take,
 )
 from paxos.protocol._batch_timestamps cimport STAMP_SIZE, stamp_write
 from paxos.protocol._types cimport (

@@ -171,18 +171,18 @@ cdef inline void _confirm(Replica *r, Asked *asked) noexcept nogil:
 
 cdef void _answer(Replica *r) noexcept nogil:
     cdef Asked *asked
-    cdef uint32_t i, kept = 0
+    cdef uint32_t i, remaining = 0
     for i in range(r.earlier_count):
         asked = &r.earlier_reads[i]
         if r.asked_reads[asked.member].read.token == 0 or r.asked_reads[asked.member].answered or _passed(r, asked):
             continue                # the member is gone, or the answer to its newest request serves for this one
         _confirm(r, asked)
         if not asked.answered:
-            r.earlier_reads[kept] = asked[0]
-            kept += 1
-    if r.earlier_count != 0 and kept == 0:
+            r.earlier_reads[remaining] = asked[0]
+            remaining += 1
+    if r.earlier_count != 0 and remaining == 0:
         _forget_earlier(r)
-    r.earlier_count = kept
+    r.earlier_count = remaining
     for i in range(r.members.count):
         _confirm(r, &r.asked_reads[i])
 

@@ -114,7 +114,7 @@ cdef struct Piece:                  # head of a piece of a large frame; the byte
     uint32_t total                  # size of the large frame in bytes
     uint32_t offset                 # position of this piece in the large frame
 
-cdef struct Probe:                  # body of PROBE and RECEIPT; see network/_flow. Times are in ns
+cdef struct Probe:                  # body of PROBE and RECEIPT; see network/_flow_control. Times are in ns
     int64_t sent_at
     int64_t since                   # time of the last receipt before the probe
     int64_t oldest[2]               # per lane: time since which its first frame waits; 0: the lane is empty
@@ -434,7 +434,7 @@ cdef enum FrameType:
     FRAME_MEMBERS = 9               # sent after a HELLO: the sender's membership, in case the receiver's is older
     FRAME_STARTS = 10               # tells other members which starts the sender knows: see _starts
     FRAME_ALIVE = 11                # shows that the sender is alive, for all its groups: see engine/_alive
-    FRAME_PROBE = 12                # measures the link: see network/_flow
+    FRAME_PROBE = 12                # measures the link: see network/_flow_control
     FRAME_RECEIPT = 13              # answers a PROBE
     FRAME_PREVOTE = 16              # frames of types from 16 on concern one group: see _core
     FRAME_PREVOTE_REPLY = 17

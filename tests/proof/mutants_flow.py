@@ -44,7 +44,7 @@ FLOW: Final[tuple[Mutant, ...]] = (
     Mutant(
         "kept-under-any-ballot",
         "rule 5: a notice makes a node apply a value that it has kept from an earlier leader",
-        "protocol/_learner.pyx:_is_kept",
+        "protocol/_learner.pyx:_is_buffered",
         " and ballot_compare(&s.report_ballot, ballot) == 0",
         "",
         hunt="test protocol/test_slow_frames.py::test_a_kept_value_gets_no_vote_and_needs_a_notice_of_its_ballot",
@@ -68,7 +68,7 @@ FLOW: Final[tuple[Mutant, ...]] = (
     Mutant(
         "window-never-shrinks",
         "liveness: the queue in the network stays long after a link has become thin",
-        "network/_flow.pyx:flow_receipt",
+        "network/_flow_control.pyx:flow_receipt",
         "link.window * 7 // 8",
         "link.window",
         hunt="test network/test_outqueue_and_pieces.py::test_the_window_follows_a_route_that_changes_under_load",
@@ -76,7 +76,7 @@ FLOW: Final[tuple[Mutant, ...]] = (
     Mutant(
         "queue-counts-as-distance",
         "liveness: a queue makes the timeouts longer",
-        "network/_flow.pyx:_measure",
+        "network/_flow_control.pyx:_measure",
         "unqueued and not receipt.busy",
         "unqueued",
         hunt="test network/test_outqueue_and_pieces.py::test_the_window_fills_a_link_and_keeps_its_queue_short",
