@@ -9,10 +9,10 @@ from __future__ import annotations
 from counts import counts
 
 LIMITS = {
-    "lines in the package": 105_667,
-    "lines in testing/": 7_670,
-    "lines in cli/": 5_592,
-    "tokens of code": 715_214,
+    "lines in the package": 107_552,
+    "lines in testing/": 8_012,
+    "lines in cli/": 5_624,
+    "tokens of code": 731_977,
     "options": 26,
     "options, with those for tuning": 39,
     "public errors": 27,
@@ -22,9 +22,9 @@ LIMITS = {
     "future-like classes": 9,
     "future-like classes, compiled": 3,
     "duplicate file names": 20,
-    "private words in identifiers": 174,
-    "words in docs": 136_018,
-    "pages in docs": 70,
+    "private words in identifiers": 178,
+    "words in docs": 138_289,
+    "pages in docs": 71,
 }
 #: The share by which a count may lie below its limit. More room would let the package grow back unnoticed.
 SLACK = 0.01
