@@ -54,7 +54,7 @@ cdef inline int64_t admission_refuses(const Admission *a, int64_t now, int64_t o
     cdef int64_t distance = shared_get(&a.distance)
     if a.max_wait == 0 or oldest - distance < a.max_wait // 4:
         return 0
-    wait = min(admission_wait(&a.values), admission_wait(&a.bytes)) - distance
+    wait = min(admission_wait(&a.values), admission_wait(&a.bytes)) - <double>distance
     if now - a.since > a.max_wait and now - a.taken_at > a.max_wait:
         return 0                    # no proposal was finished or admitted for a long time: admit one as a test
     return <int64_t>min(wait, 1e18) if wait > a.max_wait else 0

@@ -85,6 +85,7 @@ cdef void _measure(Flow *f, LinkState *link, const Probe *receipt, int64_t trip,
 
 cdef void flow_receipt(Flow *f, LinkState *link, int64_t now, const Probe *receipt) noexcept nogil:
     cdef int64_t trip, transit, queued, allowed, window
+    cdef double rate
     if (f.opened == 0 or not f.opened <= receipt.since <= receipt.sent_at <= now
             or not f.sent - link.in_flight <= receipt.position <= f.sent):
         return                      # the probe was sent on an earlier connection
@@ -105,7 +106,8 @@ cdef void flow_receipt(Flow *f, LinkState *link, int64_t now, const Probe *recei
         link.data_at = now
     elif link.waiting[0] != 0:
         link.data_at = now
-    window = <int64_t>min(<double>receipt.in_flight / max(now - receipt.since, 1) * (trip - queued + allowed), <double>WINDOW_MAX)
+    rate = <double>receipt.in_flight / max(now - receipt.since, 1)
+    window = <int64_t>min(rate * <double>(trip - queued + allowed), <double>WINDOW_MAX)
     # Behind the data of the peer, receipts come in bursts. Then this node sends in bursts, too, which queue for a moment.
     if queued > (2 * allowed if receipt.busy else allowed):
         link.window = max(window - PIECE_MIN, link.window * 7 // 8, <int64_t>WINDOW_MIN)    # one piece goes beyond a window

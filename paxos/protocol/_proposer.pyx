@@ -708,6 +708,8 @@ cdef void proposer_pump(Replica *r) noexcept nogil:
         room = _room(r, remote_leader(r))
         if r.pending_scan == r.pending_first:
             room = max(room, 1)     # other groups must not keep this one from the link
+        if r.pending_scan <= r.forward_first:
+            r.forward_since = r.now     # another leader has refused the oldest chunk, so its way begins again
         r.pending_scan = _forward(r, r.pending_scan, r.pending_end, CHUNK_QUEUED, room)
         if r.forward_due == 0:
             _plan_forward(r)

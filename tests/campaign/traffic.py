@@ -123,7 +123,7 @@ def judge_burst(cluster: Cluster, dice: random.Random, replicas: Sequence[Replic
     writer, ballots = dice.choice(replicas), cluster.world.ballots
     # The values may cross two links, one after the other. Their windows need some round trips to open.
     within = 2 * OVERHEAD * total / min(link.rate for link in cluster.links.values()) + round_trips(cluster, 12) + 0.2
-    meter = Meter(cluster)
+    meter, leader = Meter(cluster), writer.status().leader_id  # a hand-over may have begun already
     writes = Loop(writer, size=total // callers, callers=callers)
     reads = [Loop(replica, seconds=within / 2, pause=within / 8) for replica in replicas]
     cluster.run(within)
@@ -132,7 +132,7 @@ def judge_burst(cluster: Cluster, dice: random.Random, replicas: Sequence[Replic
     for loop in late + prompt:
         loop.finish()
     meter.judge_elections()
-    if cluster.world.ballots != ballots:
+    if cluster.world.ballots != ballots or writer.status().leader_id != leader:
         return Counter(["bursts with a hand-over"])  # the new leader sends the open values again
     meter.judge_bytes(total)
     if late or max(loop.slowest() for loop in prompt) > round_trips(cluster, 3) + 0.01:

@@ -420,7 +420,10 @@ def test_a_recovery_drops_a_verdict_that_may_be_about_other_values() -> None:
     assert [as_verdict(each, 0) for each in comparisons_in([(SYSTEM, [kept])])] == [None]
 
 
-def test_a_call_that_fails_only_in_the_replay_is_not_undone() -> None:
+@pytest.mark.parametrize("lost", [False, True])
+def test_a_call_that_fails_only_in_the_replay_is_not_undone(lost: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    if lost:  # without the checksums of the last process, only the log protects the call
+        monkeypatch.setattr("paxos.node.shutdown_checksums.stored_checksums", lambda *_: {})
     sim = Banks("", "", "")
 
     async def story() -> None:

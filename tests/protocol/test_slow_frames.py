@@ -10,6 +10,7 @@ from frames import (
     ACCEPT,
     ACCEPTED,
     FORWARD,
+    FORWARD_REFUSED,
     HEARTBEAT,
     LEARN,
     PREPARE,
@@ -125,6 +126,18 @@ def test_only_a_later_chunk_shows_that_a_busy_leader_has_ignored_one(chosen: int
     core.receive(T, accept(sent[chosen - 1], 0))
     assert "chosen" in kinds(core.receive(T, notice(1, [sent[chosen - 1]])))
     assert times(FORWARD, lambda now: follow(core, now), 0, 1000) == copies
+
+
+def test_the_timer_for_an_old_leader_repeats_no_chunk_on_its_way_to_the_new_one() -> None:
+    core = follower()
+    core.submit(T, 1, [b"x"], NEVER)
+    tag = int.from_bytes(core.pump(T)[0][3][64 + 40 + 28 :][:4], "little")
+    fields = {"restart_count": 1, "reason": 1, "count": 1, "incarnation_tag": tag}
+    core.receive(T, frame(FORWARD_REFUSED, 2, ballot=ballot(1, 2), data=(1).to_bytes(8, "little"), **fields))
+    core.receive(T + 390 * MS, frame(HEARTBEAT, 3, ballot=ballot(2, 3), settled=1))
+    assert receivers(core.pump(T + 390 * MS), FORWARD) == [0b100]
+    core.link(2, in_flight=100, delivered_until=T + 390 * MS)
+    assert times(FORWARD, core.tick, 400, 650) == []
 
 
 def overtaken() -> Core:
