@@ -9,10 +9,10 @@ from __future__ import annotations
 from counts import counts
 
 LIMITS = {
-    "lines in the package": 107_552,
+    "lines in the package": 107_556,
     "lines in testing/": 8_012,
     "lines in cli/": 5_624,
-    "tokens of code": 731_977,
+    "tokens of code": 732_006,
     "options": 26,
     "options, with those for tuning": 39,
     "public errors": 27,
@@ -22,7 +22,7 @@ LIMITS = {
     "future-like classes": 9,
     "future-like classes, compiled": 3,
     "duplicate file names": 20,
-    "private words in identifiers": 178,
+    "private words in identifiers": 174,
     "words in docs": 138_289,
     "pages in docs": 71,
 }

@@ -40,7 +40,7 @@ __all__ = ["UNDECIDED", "Divergence", "Verdict", "decide", "electorate"]
 #: Seconds between two comparisons. Each comparison waits this long for answers.
 EVERY: Final = 1.0
 #: Without new instances, only one of so many comparisons takes place.
-IDLE_TURNS: Final = 10
+IDLE_LOOKS: Final = 10
 #: Seconds between two attempts to mark a wrong log.
 MARK_AGAIN: Final = 10
 #: If this many comparisons in a row find a difference but no majority, a node stops waiting for missing answers.
@@ -141,13 +141,13 @@ class Divergence:
         return self._tasks.closed or self.diverged is not None
 
     async def _compare_regularly(self) -> None:
-        for turn in itertools.cycle(range(IDLE_TURNS)):
+        for look in itertools.cycle(range(IDLE_LOOKS)):
             await self._tasks.sleep(max(EVERY, self._peers.stretch(0)))
             if self._ended:
                 return
             if self._instance >= 0:
                 self._conclude()
-            if turn == 0 or self._undecided or self.compared < self._engine.chosen():
+            if look == 0 or self._undecided or self.compared < self._engine.chosen():
                 self.compare()
 
     def catch_up(self, chosen: int) -> bool:
