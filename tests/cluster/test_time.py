@@ -255,6 +255,17 @@ def test_frequent_elections_do_not_stop_the_steady_time(sim_cluster: Any, restar
 
 
 @simulate(Timer, seeds=1, faults="none")
+async def test_a_new_leader_writes_down_how_long_a_timer_has_waited(world: SimCluster) -> None:
+    await lead(world, 1)
+    begun = await world.node(1).execute(Timer.note(1000))
+    await world.sleep(2)
+    await lead(world, 2)
+    await world.sleep(1.5)
+    now, _, _ = await world.node(2).read(Timer.state())
+    assert now - begun > 1.9
+
+
+@simulate(Timer, seeds=1, faults="none")
 async def test_a_restarted_node_does_not_guess_the_expiry_of_a_call(world: SimCluster) -> None:
     await lead(world, 1)
     await world.node(1).execute(Timer.note())

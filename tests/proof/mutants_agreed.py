@@ -87,7 +87,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "cluster/timestamps.py:_left",
         "group.leads() and group.leadership.now != seen.leader",
         "False",
-        hunt="test cluster/test_time.py::test_frequent_elections_do_not_stop_the_steady_time",
+        hunt="test cluster/test_time.py::test_a_new_leader_writes_down_how_long_a_timer_has_waited",
     ),
     Mutant(
         "fast-path-does-not-wake",
