@@ -258,11 +258,11 @@ def test_frequent_elections_do_not_stop_the_steady_time(sim_cluster: Any, restar
 async def test_a_new_leader_writes_down_how_long_a_timer_has_waited(world: SimCluster) -> None:
     await lead(world, 1)
     begun = await world.node(1).execute(Timer.note(1000))
-    await world.sleep(2)
+    await world.sleep(30)  # until the checks of that call are in the log, because they have timestamps, too
     await lead(world, 2)
     await world.sleep(1.5)
     now, _, _ = await world.node(2).read(Timer.state())
-    assert now - begun > 1.9
+    assert now - begun > 29
 
 
 @simulate(Timer, seeds=1, faults="none")

@@ -291,7 +291,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
         "7: the leader proposes without checking the distance to the last chosen instance",
         "protocol/_proposer.pyx:_propose_waiting",
         "    if r.queue_head != NULL and not r.throttled and r.next_instance < end:\n        _propose_batches(r, end)\n",
-        "    _propose_batches(r, r.chosen + 500)\n",
+        "    if r.queue_head != NULL:\n        _propose_batches(r, r.chosen + 500)\n",
     ),
     Mutant(
         "formed-by-a-majority",
