@@ -259,7 +259,7 @@ async def test_a_new_leader_writes_down_how_long_a_timer_has_waited(world: SimCl
     await lead(world, 1)
     begun = await world.node(1).execute(Timer.note(1000))
     await world.sleep(30)  # until the checks of that call are in the log, because they have timestamps, too
-    await lead(world, 2)
+    await world.crash(1)
     await world.sleep(1.5)
     now, _, _ = await world.node(2).read(Timer.state())
     assert now - begun > 29
