@@ -120,15 +120,17 @@ def test_a_late_greeting_does_not_undo_the_name_of_the_cluster(net: Net) -> None
     assert (net.request().name, net.link.cluster_identity.signature) == ("X", "first")
 
 
-@pytest.mark.parametrize(("patience", "step"), [(0, 1), (3, 3)])
-def test_a_link_with_patience_waits_longer_but_tries_each_address_once(net: Net, patience: int, step: int) -> None:
+@pytest.mark.parametrize(("patience", "step", "after_silence"), [(0, 1, 2), (3, 3, 3)])
+def test_a_link_with_patience_waits_longer_but_tries_each_address_once(
+    net: Net, patience: int, step: int, after_silence: int
+) -> None:
     link = net.connect("abc", patience)
     net.nodes, net.handshake = {"a": FIRST, "b": None, "c": DOWN}, 60
     done = begin(net.inside(link.apart))
     net.advance()
     net.handshake = 0
-    net.requests(2 * step + 0.01)
-    assert net.dialled == [("a", 0), ("b", 1000 * step), ("c", 2000 * step)]
+    net.requests(step + after_silence + 0.01)
+    assert net.dialled == [("a", 0), ("b", 1000 * step), ("c", 1000 * (step + after_silence))]
     assert outcome(done) == (NotAvailable if patience else "waits")
     done = begin(link, 0.99)
     for seconds, expected in ((patience + 1.48, "waits"), (0.03, NotAvailable)):

@@ -43,7 +43,7 @@ FLOW: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "kept-under-any-ballot",
-        "rule 5: a notice makes a node apply a value that it has kept from an earlier leader",
+        "5: a notice makes a node apply a value that it has kept from an earlier leader",
         "protocol/_learner.pyx:_is_buffered",
         " and ballot_compare(&s.report_ballot, ballot) == 0",
         "",
