@@ -547,6 +547,23 @@ def test_a_killed_node_without_the_code_fetches_a_checkpoint(release: Release, k
     play(story, old, kind)
 
 
+def test_a_checkpoint_has_the_versions_of_the_kinds(release: Release) -> None:
+    old = release()
+
+    async def story(bank: Service) -> None:
+        assert await bank.upgrade(release(1, copies=(old,))) == 2
+        await bank.world.sleep(1)
+        await bank.world.node(3).admin.checkpoint()
+        await bank.world.crash(3)
+        await bank.world.start(3)
+        await bank.world.sleep(1)
+        assert [
+            each.group and each.group.agreed.versions.kinds.get("bank") for each in bank.world.cluster.replicas
+        ] == [2] * 3
+
+    play(story, old, "bank")
+
+
 def test_a_group_that_has_missed_an_upgrade_names_the_code_that_it_needs(
     release: Release, monkeypatch: pytest.MonkeyPatch
 ) -> None:

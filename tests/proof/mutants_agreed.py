@@ -127,7 +127,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "system/agreed.py:snapshot",
         "self.versions.kinds",
         "{}",
-        hunt="service",
+        hunt="test cluster/test_deployments.py::test_a_checkpoint_has_the_versions_of_the_kinds",
     ),
     Mutant(
         "raised-for-one-member",
