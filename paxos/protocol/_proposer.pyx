@@ -628,7 +628,7 @@ cdef bint _came_back(Replica *r, uint64_t seq) noexcept nogil:
         return False
     while at < s.value.size:
         memcpy(&head, s.value.data + at, sizeof(ChunkHead))
-        if head.origin == r.options.node and head.seq == seq:
+        if _own(r, &head) and head.seq == seq:
             return True
         at += sizeof(ChunkHead) + head.size
     return False

@@ -140,6 +140,16 @@ def test_the_timer_for_an_old_leader_repeats_no_chunk_on_its_way_to_the_new_one(
     assert times(FORWARD, core.tick, 400, 650) == []
 
 
+@pytest.mark.parametrize(("restart_count", "copies"), [(1, []), (0, [450])])
+def test_only_its_own_chunk_shows_a_process_that_the_leader_has_it(restart_count: int, copies: list[int]) -> None:
+    core = follower()
+    core.link(1, round_trip=MS)
+    core.submit(T, 1, [b"x"], NEVER)
+    sent = core.pump(T)[0][3][64 + 40 :]
+    core.receive(T, accept(sent[:12] + restart_count.to_bytes(4, "little") + sent[16:], 0))
+    assert times(FORWARD, lambda now: follow(core, now), 0, 1000) == copies
+
+
 def overtaken() -> Core:
     """A follower that has heard of a chosen value while data waits for it at the leader."""
     core = follower()
