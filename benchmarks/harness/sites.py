@@ -25,7 +25,7 @@ NEW = NODES + 1
 
 
 class Sites(contextlib.ExitStack, ABC):
-    """What a situation needs of any system. Use it as a context manager. Not thread-safe."""
+    """The interface through which the situations drive a system. Use it as a context manager. Not thread-safe."""
 
     def __init__(self, directory: Path) -> None:
         super().__init__()

@@ -159,9 +159,8 @@ class Call:
     tried: int = 0  # number of connections on which the call has failed
     moves: int | None = None  # the moves of the client when the call, or an earlier attempt of it, was first sent
     hold: float = 0.0  # seconds for which a node may keep the call after its time limit
-    more: float = (
-        0.0  # seconds for which an attempt of a write goes on after its time limit, while the node sends bytes
-    )
+    # Seconds for which an attempt of a write goes on after its time limit, while the node sends bytes.
+    more: float = 0.0
     watches: bool = False  # whether the call waits for a change; such a call does not keep a dropped client alive
     refused: bool = False  # whether the last node has answered that it cannot serve the call
     follows: Call | None = None  # an earlier call; this one makes sense only on the connection that has answered it

@@ -61,7 +61,7 @@ class Closing:
     def settle(self, first: Group, groups: Collection[Group], timestamps: Timestamps) -> bool:
         """Refuses new proposals. Returns whether the node may stop applying. Call this on the applying thread."""
         if self._until is None:
-            self._until = self._now() + int(first.peers.stretch(SETTLE) * 1e9)
+            self._until = first.peers.deadline(SETTLE)
             if any(group.agreed.due is not None for group in groups):
                 for node in first.engine.node.peers():
                     first.peers.send(node, Closes())

@@ -109,7 +109,7 @@ cdef bint proposer_crowded(const Replica *r) noexcept nogil:
 cdef int64_t proposer_distance(const Replica *r) noexcept nogil:
     # A slack is three round trips. The voters count twice, because a proposal may first wait for a free instance.
     if r.options.group == 0 and r.pending_first == r.pending_end:
-        return 0                    # nobody asks now, and the first group is asked again in each round
+        return 0                    # no proposal waits, and the engine asks the first group again in each round
     return (slack(r, remote_leader(r)) + 2 * slack_of_voters(r)) // 3
 
 
