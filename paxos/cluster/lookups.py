@@ -113,7 +113,7 @@ class Lookups(FastLookups):
                 why = f"there was {no_leader(round(seconds, 1), False, first.engine.node.peers())}"
             raise NotAvailable(
                 f"this node must ask the first group which group has the name {call.reference.name!r}, but {why}"
-            ) from error
+            ) from refusal or error
 
     def _left(self, call: NamedCall) -> float:
         return max(call.deadline - self._tasks.now(), 0) / 1e9

@@ -482,6 +482,7 @@ class Versions:
                     "upgraded. Correct the code, and deploy it"
                 )
                 logger.error("%s", refusal, exc_info=error)
+                refusal.__cause__ = error.with_traceback(None)  # so the server knows that the text may quote data
                 self._failed_trials[kind] = self._tasks.now(), refusal
 
         self._failed_trials.pop(kind, None)

@@ -11,6 +11,7 @@ from paxos.server.users import Port, Right
 
 _PORT: Final = Port(
     rights={name: Right(row.categories, bool(row.last_key), bool(row.subcommands)) for name, row in RIGHTS.items()},
+    read=b"GET",
     clients="Redis clients",
     password_file="redis.password_file",
     acl_file="redis.acl_file",

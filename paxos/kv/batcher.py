@@ -23,6 +23,7 @@ from paxos.errors import ValueTooLarge
 from paxos.kv import values as v
 from paxos.kv.resp import ErrorReply, Unsure
 from paxos.kv.transactions import Transaction
+from paxos.server.permits import error_without_data
 
 if TYPE_CHECKING:  # a process that only makes snapshots of the state machine needs no nodes
     from paxos import Group
@@ -46,7 +47,7 @@ def error_reply(error: BaseException) -> ErrorReply:
     The code of the reply is ``ERR`` if the value is too large, ``UNAVAILABLE`` if the command was certainly not
     executed, and ``UNKNOWN`` if the command may have been executed.
     """
-    text = str(error) or type(error).__name__
+    text = str(error_without_data(error)) or type(error).__name__
     if isinstance(error, ValueTooLarge):
         return ErrorReply(f"ERR {text}")
     if isinstance(error, Refused):

@@ -441,10 +441,10 @@ def _info(session: Session, words: Words) -> Local | Work:
     server = session.server
     sections = wanted_sections([word.decode("latin-1").lower() for word in words[1:]])
     if WITH_USAGE.isdisjoint(sections):
-        return Local(server.info(sections).encode())
+        return Local(server.info(sections, session.user).encode())
 
     async def work() -> Reply:
-        return server.info(sections, await server.usage()).encode()
+        return server.info(sections, session.user, await server.usage()).encode()
 
     return Work(work)
 

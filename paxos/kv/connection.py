@@ -28,6 +28,7 @@ from paxos.kv.transactions import Transaction
 from paxos.kv.values import OP_SCAN
 from paxos.rpc.tls_contexts import reason_of
 from paxos.server._requests import ProtocolError, RequestReader
+from paxos.server.permits import error_without_data
 from paxos.server.strangers import Stranger
 from paxos.server.tls_transport import Certificates, Handshakes, Tunnel
 from paxos.server.users import NOBODY
@@ -102,7 +103,7 @@ class Clients:
         try:
             reply = await work.start()
         except PaxosError as error:
-            reply = ErrorReply(f"ERR {error}")
+            reply = ErrorReply(f"ERR {error_without_data(error)}")
         except Exception as error:  # the client must get a reply in any case
             logger.exception("an action that a client asked this node for has failed")
             reply = ErrorReply(f"ERR {type(error).__name__}: {error}")

@@ -26,6 +26,8 @@ from paxos.kv.memory import available_memory
 from paxos.kv.resp import OK, Reply
 from paxos.kv.values import OP_MEMORY, encode_bare
 from paxos.server.listener import Listener
+from paxos.server.permits import status_without_data
+from paxos.server.users import User
 
 if TYPE_CHECKING:  # a process that only makes snapshots of the state machine needs no nodes
     from paxos import Group, Node
@@ -133,7 +135,7 @@ class KvServer:
             work.cancel()
         await asyncio.gather(*self.clients.working, return_exceptions=True)
 
-    def info(self, sections: Collection[str], usage: Usage | None = None) -> str:
+    def info(self, sections: Collection[str], user: User, usage: Usage | None = None) -> str:
         """The text of ``INFO``. ``usage``: the result of :meth:`usage`, for the sections that need it."""
         uptime = time.monotonic() - self._started
         try:
@@ -143,10 +145,17 @@ class KvServer:
             UnknownGroup,
         ):  # the group does not run on this node, so it has no leader and no values here
             status = replace(
-                self.node.status().result(), role="follower", leader_id=0, chosen=0, applied=0, votes=False
+                status_without_data(self.node.status().result()),
+                role="follower",
+                leader_id=0,
+                chosen=0,
+                applied=0,
+                votes=False,
             )
         clients, commands = len(self.clients.connections), self.clients.count_commands()
-        return info_text(status, sections, clients, uptime, commands, usage)
+        return info_text(
+            status if user.reads_all else status_without_data(status), sections, clients, uptime, commands, usage
+        )
 
     async def usage(self) -> Usage | None:
         """Returns the figures of the state machine, or None if it has failed."""

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
+import socket
 import time
 from http import HTTPStatus
 from typing import Any, Final
@@ -33,6 +35,11 @@ MAX_UNSENT: Final = 16
 #: Largest size of a request in bytes.
 MAX_REQUEST: Final = 16384
 
+#: These answer to any host name, because a load balancer may send that of its site. They tell only the health.
+_PROBES: Final = b"/healthz", b"/readyz"
+_HOST: Final = re.compile(rb"\nhost:[ \t]*(\[[^]\s]*]|[^:\s]*)")
+_ADDRESS: Final = re.compile(r"[0-9.]*|\[.*]")
+_UNKNOWN_HOST: Final = b"unknown host name: use an IP address, or the name of this node in metrics= or cluster=\n"
 _STARTING: Final = Health(True, False, "the node is starting")
 _STOPPING: Final = Health(True, False, "the node is stopping")
 _open: set[MetricsServer] = set()
@@ -47,6 +54,7 @@ class MetricsServer:
         # Linux keeps a connection to itself until the client speaks. So silent clients take no time of the node, and no
         # place in the queue of the socket.
         defer_accept(self._socket, int(SECONDS))
+        self._names = ["localhost", socket.gethostname(), parse_address(address)[0]]
         self._node: object | None = None
         self._registry = CollectorRegistry()
         ProcessCollector(registry=self._registry)
@@ -74,7 +82,14 @@ class MetricsServer:
         self._registry.register(Collector(node))
         self._node = node
         if (runtime := RUNTIMES.get(node)) is not None:
+            self._names += [each.rpartition(":")[0] for each in runtime.cluster.addresses.values()]
             self._thread.run(self.page.watch(runtime))
+
+    def expects(self, request: bytes) -> bool:
+        """Whether a request is meant for this node. A web page can point its own name at this port (DNS rebinding)."""
+        names = {name.lower().rstrip(".") for name in self._names}
+        hosts = [host.decode("latin-1").rstrip(".") for host in _HOST.findall(request.lower())]
+        return all(host in names or _ADDRESS.fullmatch(host) for host in hosts)
 
     def answer(self, path: bytes) -> tuple[HTTPStatus, bytes]:
         """Returns the status and the body of a page."""
@@ -85,7 +100,7 @@ class MetricsServer:
                 self._metrics = generate_latest(self._registry)
                 self._metrics_until = time.monotonic() + REUSE * (time.thread_time() - begun)
             return HTTPStatus.OK, self._metrics
-        if path not in (b"/metrics", b"/healthz", b"/readyz"):
+        if path not in (b"/metrics", *_PROBES):
             return HTTPStatus.NOT_FOUND, b"the pages are /, /metrics, /healthz and /readyz\n"
         closed = (runtime := RUNTIMES.get(node)) is not None and runtime.first.closed
         health = _STARTING if node is None else _STOPPING if closed else Health.of(node)
@@ -154,7 +169,9 @@ class _Connection(asyncio.Protocol):
             status, body = HTTPStatus.BAD_REQUEST, b"this port speaks HTTP\n"
         elif words[0] not in (b"GET", b"HEAD"):
             status, body = HTTPStatus.METHOD_NOT_ALLOWED, b"use GET\n"
-        elif (path := words[1].partition(b"?")[0]) in PATHS:
+        elif (path := words[1].partition(b"?")[0]) not in _PROBES and not self._server.expects(self._request):
+            status, body = HTTPStatus.MISDIRECTED_REQUEST, _UNKNOWN_HOST
+        elif path in PATHS:
             self._answering = asyncio.create_task(self._answer_later(path))
             return
         else:

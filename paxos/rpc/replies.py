@@ -7,7 +7,7 @@ the name of its class.
 from __future__ import annotations
 
 import struct
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
 import hiredis
@@ -141,8 +141,11 @@ class Outcomes(list[object]):
         """Returns the outcomes of values of which some have no result."""
         return cls(each if isinstance(each, PaxosError) else final(each) for each in error.outcomes)
 
-    def encode(self, room: int) -> bytes:
-        """Returns the reply. If a result cannot be sent, or needs more than the rest of ``room`` bytes, only it is lost."""
+    def encode(self, room: int, shown: Callable[[BaseException], BaseException]) -> bytes:
+        """Returns the reply. If a result cannot be sent, or needs more than the rest of ``room`` bytes, only it is lost.
+
+        ``shown`` returns what the client may see of an error.
+        """
         if _only_bytes(self) and size_of(self) <= room:
             return encode(self)
         parts = [b"*%d\r\n" % len(self)]
@@ -153,7 +156,7 @@ class Outcomes(list[object]):
                         f"the node has a result of {size} bytes, but does not send it: too many bytes wait for this client. "
                         "Have fewer such calls under way, or let them return less"
                     )
-                parts.append(encode(outcome))
+                parts.append(encode(shown(outcome) if isinstance(outcome, BaseException) else outcome))
             except (Applied, RecursionError) as error:
                 parts.append(encode(unsent(error)))
             room -= len(parts[-1])

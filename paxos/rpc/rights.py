@@ -13,7 +13,7 @@ ANY_USER: Final = b"any user"
 EVERYBODY: Final = b"everybody"
 #: Programs make groups as they make other data, so this right is in ``@write``. A drop deletes all data, and is in ``@admin``.
 CREATE: Final = b"PAXOS.CREATE"
-#: The overview changes nothing, but its alarms may quote data. So this right is in ``@dangerous``.
+#: The overview changes nothing, but it describes the whole cluster. So this right is in ``@dangerous``.
 STATUS: Final = b"PAXOS.STATUS"
 
 #: ``VERBS`` names the other rights, which are all in ``@admin``. The node logs each call that needs one of those.

@@ -53,7 +53,9 @@ class Gate:
         if old is NOBODY:
             return old
         new = self.log_in(old.name, digest)
-        return new if new is not None and old.commands <= new.commands and old.keys <= new.keys else None
+        if new is None or not old.commands <= new.commands:
+            return None
+        return new if new.keys or (not old.keys and old.patterns <= new.patterns) else None
 
     def protect(self, sock: socket.socket, insecure: bool = False) -> None:
         """Raises ConfigError if other machines could use this bound socket without a password or certificate.

@@ -21,10 +21,10 @@ _NO_EFFECT: Final = (b"allchannels", b"resetchannels", b"sanitize-payload", b"sk
 
 
 def _with_unchecked(user: User, port: Port) -> User:
-    """Returns the user with the field ``unchecked``, which follows from the rights."""
+    """Returns the user with the fields ``unchecked`` and ``reads_all``, which follow from the rights."""
     rights = port.rights
     names = [name for name in user.commands if not rights[name].subcommands and (user.keys or not rights[name].keys)]
-    return replace(user, unchecked=frozenset(names))
+    return replace(user, unchecked=frozenset(names), reads_all=user.keys and port.read in names)
 
 
 def _read(path: Path, what: str) -> bytes:
@@ -93,7 +93,11 @@ def _apply(user: User, rule: bytes, port: Port) -> User:
     if word in (b"nopass", b"resetpass"):
         return replace(user, nopass=word == b"nopass", digests=frozenset())
     if word in (b"~*", b"%rw~*", b"%wr~*", b"allkeys", b"resetkeys"):
-        return replace(user, keys=word != b"resetkeys")
+        return replace(user, keys=word != b"resetkeys", patterns=frozenset())
+    if sign in b"~%" and port.has_groups:
+        if not re.fullmatch(r"~[^[\\\ufffd]+", text := rule.decode(errors="replace")):
+            raise ValueError("a pattern for groups looks like ~acme or ~acme-*. It is UTF-8, and has no [ and no \\")
+        return replace(user, patterns=user.patterns | {"" if text == '~""' else text[1:]})
     if word == b"reset":
         return User(user.name)
     if sign == b"&" or word in _NO_EFFECT:

@@ -24,16 +24,19 @@ from paxos.server.users import Port, Right
 
 __all__ = ["Endpoint", "ServeGate", "make_folder_above"]
 
-_FOR_ADMINS: Final = sorted({b"ACL|LOAD", b"BACKUP", *(verb.right for verb in VERBS.values())} - FOR_PROGRAMS)
+_FOR_ADMINS: Final = sorted({b"BACKUP", *(verb.right for verb in VERBS.values())} - FOR_PROGRAMS)
 _PORT: Final = Port(
     rights={
-        READ: Right("read", keys=True),
-        WRITE: Right("write", keys=True),
-        CREATE: Right("write slow", keys=True),
+        READ: Right("read"),
+        WRITE: Right("write"),
+        CREATE: Right("write slow"),
         b"PING": Right("fast connection"),
         **dict.fromkeys(_FOR_ADMINS, Right("admin slow dangerous")),
+        b"ACL|LOAD": Right("admin slow dangerous", keys=True),
         STATUS: Right("slow dangerous"),
     },
+    read=READ,
+    has_groups=True,
     clients="clients of serve=",
     password_file="access.password_file",
     acl_file="access.acl_file",

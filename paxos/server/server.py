@@ -60,6 +60,7 @@ from paxos.server.backups import BackupSender
 from paxos.server.endpoint import Endpoint
 from paxos.server.life_signs import LifeSigns
 from paxos.server.listener import Listener
+from paxos.server.permits import error_without_data, hidden, lacking_group
 from paxos.server.publishing import Channels
 from paxos.server.strangers import Stranger, takes_too_many_files
 from paxos.server.tls_transport import Handshakes, Tunnel
@@ -275,6 +276,8 @@ class _Connection(asyncio.BufferedProtocol):
             # The log does not get the name, because people type passwords in its place.
             self.server.warn(f"{self.address} has sent a wrong user name or password")
             return False
+        if self.user is not NOBODY and user is not self.user:
+            self.channels.end_all()
         self.user, self._digest = user, digest
         return True
 
@@ -286,9 +289,34 @@ class _Connection(asyncio.BufferedProtocol):
         if user is NOBODY:
             return "this node needs a password"
         rule = "~*" if right in user.commands else f"+{right.decode().lower()}"
-        why = f"the user {user.name.decode()} lacks the right {rule} in the ACL file of the node"
+        return self._lacks(f"the right {rule}")
+
+    def _lacks(self, what: str) -> str:
+        why = f"the user {self.user.name.decode()} lacks {what} in the ACL file of the node"
         self.server.warn(f"{self.address} was refused: {why}")
         return why
+
+    def _authorize(self, right: bytes, words: list[bytes]) -> None:
+        """Raises AccessDenied unless the user may make this call for this group (rule 65). Logs the call of an operator."""
+        if (why := self._denial(right)) is not None:
+            raise AccessDenied(why + (": give connect() user= and password=" if self.user is NOBODY else ""))
+        if right == EVERYBODY:
+            return
+        name, group = words[3].decode(), words[2].partition(b"\0")[0]
+        arguments = VERBS[name].parse(words[5]) if name in VERBS and words[5:] else {}
+        if not self.user.keys and (what := lacking_group(self.user, name, group.decode(), arguments)):
+            raise AccessDenied(self._lacks(what))
+        if arguments.get("voters") is not None:  # a group on one node keeps the operator from removing that node
+            right = VERBS["SETVOTERS"].right
+            if (why := self._denial(right)) is not None:
+                raise AccessDenied(f"{why}. Only an operator chooses voters: leave out voters=")
+        if right not in FOR_PROGRAMS and (name, words[6:]) != ("BACKUP", [b"NEXT"]):
+            told = [msgspec.json.encode(arguments)] if name in VERBS else words[5:]  # padding must hide no argument
+            self._log(words[3], *([b"GROUP", group] if group else []), *told)
+
+    def shown(self, error: BaseException) -> BaseException:
+        """Returns what the user may see of an error. May be called on any thread."""
+        return error if self.user.reads_all else error_without_data(error)
 
     def _log(self, *words: bytes) -> None:
         """Logs who has asked for the call of an operator. ``repr`` keeps a client from forging further lines."""
@@ -302,6 +330,8 @@ class _Connection(asyncio.BufferedProtocol):
         for one in list(self.server.connections):
             one.user = self.server.gate.renewed(one.user, one._digest) or NOBODY
             if one is self:  # it still gets the reply
+                if self.user is NOBODY:
+                    self.channels.end_all()
                 self._limit_stranger(0)
             elif one.user is NOBODY and one._stranger is None:
                 one._drop("the password or the rights of this user have changed: connect again")
@@ -382,13 +412,8 @@ class _Connection(asyncio.BufferedProtocol):
         with self._lock:
             self._asked += cost
         try:
-            if call.right not in self.user.unchecked and (why := self._denial(call.right)) is not None:
-                raise AccessDenied(why + (": give connect() user= and password=" if self.user is NOBODY else ""))
-            if call.right not in FOR_PROGRAMS and (words[3], words[6:]) != (b"BACKUP", [b"NEXT"]):
-                group = [b"GROUP", words[2].partition(b"\0")[0]] if words[2] else []
-                if (verb := VERBS.get(words[3].decode())) and words[5:]:  # padding must hide no argument from the log
-                    words[5] = msgspec.json.encode(verb.parse(words[5]))
-                self._log(words[3], *group, *words[5:])
+            if not (self.user.keys and call.right in (READ, WRITE) and call.right in self.user.unchecked):
+                self._authorize(call.right, words)
             words[4], _, more = words[4].partition(b" ")
             if more and call.right == WRITE:
                 self.signs.watch(reply, words[1], float(words[4]), float(more))
@@ -518,7 +543,7 @@ class _Reply:
 
     def set_result(self, result: object, /) -> None:
         if type(result) is Outcomes:
-            self._send(result.encode(_RESULT_BYTES - self._connection.held))
+            self._send(result.encode(_RESULT_BYTES - self._connection.held, self._connection.shown))
             return
         if type(result) is not bytes:
             result = final(result)
@@ -543,10 +568,11 @@ class _Reply:
             return
         if not isinstance(error, PaxosError | TypeError):
             self._connection.server.warn(f"a call of {self._connection.address} has failed with {error_repr(error)}")
-        self._send(encode(error))
+        self._send(encode(self._connection.shown(error)))
 
     def set_raised(self, error: BaseException, /) -> None:
-        self._send(encode(Raised.of(error)))
+        may_see = type(self) is _Read or self._connection.user.reads_all
+        self._send(encode(Raised.of(error) if may_see else hidden(PaxosError, error)))
 
     def _send(self, data: bytes) -> None:
         self._ended = True
@@ -716,7 +742,7 @@ def _verb(verb: Verb) -> _Call:
     """Returns the call for a row of :mod:`paxos.rpc.verbs`."""
 
     def run(client: _Connection, group: Group, reply: Completion, timeout: float, arguments: bytes) -> None:
-        serve_verb(verb, client.server.calls.of(group), reply, timeout, arguments)
+        serve_verb(verb, client.user, client.server.calls.of(group), reply, timeout, arguments)
 
     return _Call(verb.right, run)
 

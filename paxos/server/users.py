@@ -6,6 +6,7 @@ import hashlib
 import hmac
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from fnmatch import fnmatchcase
 from typing import Final, NamedTuple
 
 from msgspec import Struct
@@ -32,6 +33,8 @@ class Port(Struct, frozen=True):
 
     rights: Mapping[bytes, Right]
     """By the name of the command. The name of a subcommand is ``COMMAND|SUBCOMMAND``."""
+    read: bytes
+    """The right that also lets a user see data in statuses and errors."""
     clients: str
     password_file: str
     acl_file: str
@@ -40,6 +43,8 @@ class Port(Struct, frozen=True):
     page: str
     commands_page: str
     waiver: str = ""
+    has_groups: bool = False
+    """Whether a rule such as ``~acme-*`` names groups. Otherwise only ``~*`` is valid."""
     lacking: frozenset[bytes] = frozenset()
     """The commands that a rule may name, although nobody can run them. The port ``serve=`` has none: there ``-set`` would seem
     to forbid writes."""
@@ -56,9 +61,17 @@ class User:
     """The SHA-256 of each password."""
     commands: frozenset[bytes] = frozenset()
     keys: bool = False
-    """Whether the user may use keys."""
+    """Whether the user has ``~*``: all keys, or all groups."""
+    patterns: frozenset[str] = frozenset()
+    """The groups of a user without ``~*``. The name of the first group is empty."""
+    reads_all: bool = False
+    """Whether the user may read all data of the port."""
     unchecked: frozenset[bytes] = frozenset()
     """The commands that the user may run with any arguments. For these commands, the server needs only one look-up."""
+
+    def reaches(self, group: str) -> bool:
+        """Whether the rights of the user hold for the group with this name."""
+        return self.keys or any(fnmatchcase(group, pattern) for pattern in self.patterns)
 
     def accepts(self, digest: bytes) -> bool:
         """Whether the password with this digest is valid. The time does not depend on how much of it is right."""

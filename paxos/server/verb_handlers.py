@@ -17,6 +17,8 @@ from paxos.members.member_table import ChangeKind, MembershipChange
 from paxos.members.wait_reasons import waits_for
 from paxos.node.overview import take_overview
 from paxos.rpc.verbs import HOLD, Scope, Verb
+from paxos.server.permits import shown_to
+from paxos.server.users import User
 from paxos.tasks.completion import Completion, Then, complete, complete_raised, complete_with
 from paxos.tasks.subscriptions import ENDED
 
@@ -26,12 +28,16 @@ __all__ = ["serve_verb"]
 _overviews: Final[WeakKeyDictionary[LocalNode, dict[bool, asyncio.Future[Any]]]] = WeakKeyDictionary()
 
 
-def serve_verb(verb: Verb, calls: LocalGroup, reply: Completion, timeout: float, data: bytes) -> None:
+def serve_verb(verb: Verb, user: User, calls: LocalGroup, reply: Completion, timeout: float, data: bytes) -> None:
     """Begins a call. ``data`` is what ``verb.encode`` has returned. Raises the errors that are certain at once."""
     if verb.scope is Scope.NODE and not isinstance(calls, LocalNode):
         raise ConfigError("this call concerns all groups, so it must name none")
-    # Without a type, the backend may give any result, and the public method ignores it.
-    encode = msgspec.json.encode if verb.result is not None else lambda _: b"null"
+    group = calls.group.name
+
+    def encode(result: object) -> bytes:
+        # Without a type, the backend may give any result, and the public method ignores it.
+        return msgspec.json.encode(None if verb.result is None else shown_to(user, verb.method, group, result))
+
     run = _HANDLERS.get(verb.method) or getattr(type(calls), verb.method)
     run(calls, _Encoding(reply, encode), **verb.parse(data), timeout=timeout)
 

@@ -302,7 +302,7 @@ def test_recipes_bytes_large_values_and_a_failed_group(tmp_path: Path, tool: Too
 
 @pytest.mark.proof
 def test_the_key_value_service_and_its_rights(tmp_path: Path, tool: Tool, monkeypatch: pytest.MonkeyPatch) -> None:
-    (acl := tmp_path / "acl").write_text("user admin on >pw +backup\nuser app on >pw ~* +@all -@admin")
+    (acl := tmp_path / "acl").write_text("user admin on >pw ~* +backup\nuser app on >pw ~* +@all -@admin")
     monkeypatch.setenv("PAXOS_PASSWORD", "pw")
 
     async def story() -> None:

@@ -214,3 +214,18 @@ def test_paxos_serve_reports_a_disk_that_hangs(tmp_path: Path, at: str, shim_lib
             wait_until(lambda: get(at, "/healthz") == OK, "the node works again")
         finally:
             node.kill()
+
+
+def test_only_probes_answer_to_a_foreign_host_name(
+    tmp_path: Path, at: str, connect: Callable[[bytes], socket.socket]
+) -> None:
+    def refused(path: str, host: str) -> bool:
+        return connect(f"GET {path} HTTP/1.1\r\nhOst: {host}\r\n\r\n".encode()).recv(12).endswith(b"421")
+
+    options = arguments(at, cluster={1: "one.test:1"}, bind=book(1)[1], insecure=True, mirror=False)
+    with paxos.SyncNode.open(tmp_path, **options):
+        for host in (at, "10.0.0.1", "[::1]:9464", "LocalHost:1", socket.gethostname(), "one.test.:9464"):
+            assert not refused("/metrics", host), host
+        for host in ("evil.test:9464", "127.0.0.1.evil.test", "localhost.evil.test"):
+            assert all(refused(path, host) for path in ("/", "/metrics", "/status.json?/healthz"))
+            assert not any(refused(path, host) for path in ("/healthz", "/readyz"))

@@ -1,4 +1,4 @@
-"""Mutants of the writes of clients."""
+"""Mutants of the writes and the rights of clients."""
 
 from __future__ import annotations
 
@@ -136,6 +136,38 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
         "NodeClosed | NotAvailable)",
         "NodeClosed | NotAvailable | OutcomeUnknown)",
         hunt="test client/test_client.py::test_a_proposal_whose_outcome_the_node_does_not_know_is_not_repeated",
+    ),
+    Mutant(
+        "tenant-skips-the-check",
+        "65: reads and writes ignore the patterns",
+        "server/server.py:_run",
+        "self.user.keys and ",
+        "",
+        hunt="test server/test_permits.py::test_no_call_reaches_a_foreign_group",
+    ),
+    Mutant(
+        "tenant-chooses-voters",
+        "65: a writer chooses the voters of a new group",
+        "server/server.py:_authorize",
+        'arguments.get("voters") is not None',
+        "False",
+        hunt="test server/test_permits.py::test_a_tenant_uses_its_groups_but_chooses_no_voters",
+    ),
+    Mutant(
+        "error-quotes-data",
+        "65: each user sees the exception of a state machine",
+        "server/server.py:shown",
+        "self.user.reads_all",
+        "True",
+        hunt="test server/test_permits.py::test_only_readers_see_data_in_statuses_and_errors",
+    ),
+    Mutant(
+        "lost-pattern-stays",
+        "65: a connection outlasts a pattern of its user",
+        "server/access.py:renewed",
+        " and old.patterns <= new.patterns",
+        "",
+        hunt="test server/test_permits.py::test_a_subscription_ends_with_its_right",
     ),
     Mutant(
         "client-waits-for-a-lost-reply",

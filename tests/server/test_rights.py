@@ -31,7 +31,7 @@ user admin on >hunter2-admin ~* +@all
 user app on >hunter2-app ~* +@all -@dangerous
 user reader on >hunter2-reader ~* +@read
 user writer on >hunter2-writer ~* +@write
-user operator on >hunter2-operator +@admin +paxos.status
+user operator on >hunter2-operator ~* +@admin +paxos.status
 user keyless on >hunter2-keyless +@read +@write
 user gone off >hunter2-gone ~* +@all
 """
@@ -107,7 +107,7 @@ def test_each_call_and_command_needs_its_right() -> None:
     calls = set(server._CALLS) - {b"PING", b"AUTH"}
     writes = calls - harmless - admin - {b"READ", b"EVENTS"}
     allowed = {
-        "": set(), "keyless": harmless, "reader": harmless | {b"READ", b"EVENTS"}, "writer": harmless | writes,
+        "": set(), "keyless": harmless - {b"WAITING"}, "reader": harmless | {b"READ", b"EVENTS"}, "writer": harmless | writes,
         "app": calls - admin, "operator": harmless | admin,
     }  # fmt: skip
     with serving(access=paxos.Access(acl_file="acl")) as port:
@@ -118,7 +118,9 @@ def test_each_call_and_command_needs_its_right() -> None:
                     with socket.create_connection(("127.0.0.1", port), DEADLINE) as sock:
                         assert not user or ask(sock, "AUTH", user, f"hunter2-{user}") == b"OK"
                         replies |= {name: ask(sock, "CALL", 1, group, name, 5)[1] for name in some}
-                assert {name for name, reply in replies.items() if "AccessDenied" not in str(reply)} == names
+                assert {name for name, reply in replies.items() if "AccessDenied" not in str(reply)} == (
+                    set() if user == "keyless" and group else names
+                )
             if user != "operator":
                 with socket.create_connection(("127.0.0.1", port), DEADLINE) as sock:
                     assert not user or ask(sock, "AUTH", user, f"hunter2-{user}") == b"OK"
