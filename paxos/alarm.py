@@ -5,14 +5,15 @@ from __future__ import annotations
 import logging
 import threading
 import time
+from collections import Counter
 from collections.abc import Callable
-from dataclasses import dataclass
-from typing import Final, Literal
+from dataclasses import dataclass, field
+from typing import Final, Literal, cast
 
 from paxos.errors import error_repr
 from paxos.logs import logger
 
-__all__ = ["ADVICE", "Alarm", "Alarms", "Kind", "Raised", "ends_process", "text_of_peer"]
+__all__ = ["ADVICE", "Alarm", "Alarms", "Kind", "Raised", "ends_process", "kind_of", "text_of_peer"]
 
 #: The kinds of alarms. docs/how-to/monitor.md explains each kind and what to do about it.
 Kind = Literal[
@@ -20,83 +21,83 @@ Kind = Literal[
     "bug",
     "callback-failed",
     "certificate",
-    "checkpoint-damaged",
     "checkpoint-failed",
-    "checkpoint-foreign",
     "clock-wrong",
     "command-failed",
+    "data-damaged",
     "disk-full",
     "diverged",
+    "duplicate-node",
     "few-voters",
-    "group-failed",
-    "heal-failed",
     "insecure",
-    "log-damaged",
     "log-lost",
-    "log-set-aside",
-    "log-too-long",
     "majority-lost",
-    "many-keys",
     "mirror-differs",
-    "newer-members",
-    "old-copy",
-    "place-taken",
+    "other-cluster",
     "removed",
-    "replaced",
-    "schema-differs",
-    "state-damaged",
-    "state-set-aside",
+    "restart-needed",
     "state-warning",
     "stuck",
-    "time-ahead",
-    "unknown-version",
     "upgrade-overdue",
-    "value-skipped",
     "value-too-large",
     "values-differ",
+    "wrong-code",
 ]
+
+#: Causes that ask for the same action share a kind. The node keeps them apart, so that one never ends or hides another.
+_KIND_OF: Final[dict[str, Kind]] = {
+    "group-failed": "apply-failed",
+    "state-damaged": "apply-failed",
+    "log-too-long": "checkpoint-failed",
+    "time-ahead": "clock-wrong",
+    "checkpoint-damaged": "data-damaged",
+    "heal-failed": "data-damaged",
+    "log-damaged": "data-damaged",
+    "log-set-aside": "data-damaged",
+    "state-set-aside": "data-damaged",
+    "newer-members": "duplicate-node",
+    "replaced": "duplicate-node",
+    "many-keys": "state-warning",
+    "old-copy": "restart-needed",
+    "place-taken": "restart-needed",
+    "value-skipped": "restart-needed",
+    "schema-differs": "wrong-code",
+    "unknown-version": "wrong-code",
+}
 
 #: The short advice for each kind. ``paxos status`` shows this below the text of an alarm.
 ADVICE: Final = {
-    "apply-failed": "Remove the cause and restart the node, or skip the value; see docs/how-to/repair.md",
+    "apply-failed": "Remove the cause and restart the node, or skip the value if the alarm names one; see docs/how-to/repair.md",
     "bug": "Report the bug, with the log of the node",
     "callback-failed": "Correct the function that has raised the exception",
     "certificate": "Replace the files that the alarm names; see docs/how-to/security.md",
-    "checkpoint-damaged": "Check the disk",
     "checkpoint-failed": "Correct the cause. The alarm lasts until a checkpoint succeeds; `paxos admin checkpoint` makes one",
-    "checkpoint-foreign": "Find the node that runs with the data directory of another cluster",
-    "clock-wrong": "Correct the clock of this machine",
+    "clock-wrong": "Correct the clocks. If the agreed time is ahead, then run `paxos admin reset-time`",
     "command-failed": "Check what the call has left half done, and deploy a correction; see docs/how-to/repair.md",
+    "data-damaged": "Check the disk. The node repairs itself, unless the alarm says otherwise; see docs/how-to/repair.md",
     "disk-full": "Make room on the volume, but delete nothing in the data directory; see docs/how-to/repair.md",
     "diverged": "Follow the text of the alarm; see docs/how-to/repair.md",
+    "duplicate-node": "Stop one of the two processes, and keep its data directory. The alarm lasts until this node restarts",
     "few-voters": "Add a node, or change the voters of the group with `paxos member voters`",
-    "group-failed": "Correct the kind that the alarm names, and restart the node",
-    "heal-failed": "Follow the text of the alarm; see docs/how-to/repair.md",
     "insecure": "Use TLS and passwords; see docs/how-to/security.md",
-    "log-damaged": "Check the disk",
     "log-lost": "Unless you have replaced the disk, look for the old data directory: a volume may not be mounted",
-    "log-set-aside": "Check the disk",
-    "log-too-long": "Find out why the group that the alarm names makes no checkpoint",
     "majority-lost": "Keep all data directories, and choose a way out in docs/how-to/groups.md",
-    "many-keys": "Raise the limit with admin.set_key_limit(); see docs/how-to/retries.md",
     "mirror-differs": "Find the setting that the child process lacks; see docs/how-to/checks.md",
-    "newer-members": "Stop the node that runs on a copy of a data directory. The alarm lasts until this node restarts",
-    "old-copy": "Restart the node; see docs/how-to/repair.md",
-    "place-taken": "Start the node again; see docs/how-to/repair.md",
+    "other-cluster": "Find the node that runs with the data directory of another cluster",
     "removed": "Stop the node",
-    "replaced": "Stop one of the two processes that have this node id",
-    "schema-differs": "Start the node with the right code; see docs/how-to/change-your-code.md",
-    "state-damaged": "Remove the cause that the alarm names, and restart the node",
-    "state-set-aside": "Check the disk",
+    "restart-needed": "Restart the node; see docs/how-to/repair.md",
     "stuck": "Correct the code that does not return, and restart the node",
-    "time-ahead": "Correct the clocks, and then run `paxos admin reset-time`",
-    "unknown-version": "Start the node with the right code; see docs/how-to/change-your-code.md",
     "upgrade-overdue": "Finish the deployment, or go back to the old code; see docs/how-to/change-your-code.md",
-    "value-skipped": "Open the node again",
     "values-differ": "Wait until the wrong node raises the alarm `diverged`",
+    "wrong-code": "Start the node with the right code; see docs/how-to/change-your-code.md",
 }
 #: A node remembers this number of alarms, and this number of characters of each, and of its exception.
 _KEPT, _LONGEST_TEXT, _LONGEST_ERROR = 1000, 2000, 300
+
+
+def kind_of(cause: str) -> Kind:
+    """Returns the kind of the alarms with this cause. Most causes have the name of their kind."""
+    return _KIND_OF.get(cause, cast("Kind", cause))
 
 
 def ends_process(error: BaseException) -> bool:
@@ -122,7 +123,7 @@ class Alarm:
     """A problem that needs an operator."""
 
     kind: Kind
-    """The kind of problem, such as ``log-damaged``. Programs can rely on these names. docs/how-to/monitor.md explains
+    """The kind of problem, such as ``disk-full``. Programs can rely on these names. docs/how-to/monitor.md explains
     them."""
     text: str
     """The message that was logged, without the node. It describes the problem, names the place, and says what to do."""
@@ -140,13 +141,15 @@ class Alarm:
     """For ``apply-failed``: the checksum of this value. None: not known."""
     group: str | None = None
     """The name of the affected group. None: the first group, or the whole node."""
+    cause: str = field(default="", compare=False)
+    """A word that tells the causes of one kind apart. Unlike the kinds, these words may change in any release."""
 
 
 @dataclass(slots=True)
 class Raised:
-    """The newest alarm of one kind in one group. It has no exception, because that would keep the group alive."""
+    """The newest alarm of one cause in one group. It has no exception, because that would keep the group alive."""
 
-    kind: Kind
+    cause: str
     group: str | None
     group_id: int
     text: str
@@ -176,11 +179,11 @@ class Alarms:
         now: Callable[[], int] = time.monotonic_ns,
     ) -> None:
         self._now = now
-        self._raised: dict[tuple[Kind, str | None], Raised] = {}  # the oldest comes first
+        self._raised: dict[tuple[str, str | None], Raised] = {}  # the oldest comes first
         self._node_id = node_id
         self._callback = callback
         self._call = call or (lambda function, alarm: function(alarm))
-        self._counts: dict[str, int] = {}
+        self.by_cause: dict[str, int] = {}  # the number of alarms since the start
         self._group: str | None = None
         self._group_id = 0
 
@@ -188,23 +191,26 @@ class Alarms:
         """Returns an object that raises the alarms of a group of this node. They name the group."""
         alarms = Alarms(self._node_id, self._callback, self._call, self._now)
         alarms._raised = self._raised
-        alarms._counts = self._counts
+        alarms.by_cause = self.by_cause
         alarms._group, alarms._group_id = name, id_
         return alarms
 
     @property
     def counts(self) -> dict[str, int]:
         """Number of alarms since the start, by kind. Kinds without alarms are left out. Any thread may read this."""
-        return dict(self._counts)
+        counts: Counter[str] = Counter()
+        for cause, count in self.by_cause.copy().items():
+            counts[kind_of(cause)] += count
+        return dict(counts)
 
     @property
     def raised(self) -> list[Raised]:
-        """The newest alarm of each kind and group of the node. Any thread may read this."""
+        """The newest alarm of each cause and group of the node. Any thread may read this."""
         return list(self._raised.copy().values())
 
-    def end(self, kind: Kind) -> None:
+    def end(self, cause: str) -> None:
         """Notes that the cause of an alarm is gone, for ``paxos status``. Does nothing if there was no such alarm."""
-        if (raised := self._raised.get((kind, self._group))) is not None:
+        if (raised := self._raised.get((cause, self._group))) is not None:
             raised.ended = True
 
     def log(self, level: int, text: str, *arguments: object) -> None:
@@ -215,7 +221,7 @@ class Alarms:
 
     def sound(
         self,
-        kind: Kind,
+        cause: str,
         text: str,
         *arguments: object,
         level: int = logging.CRITICAL,
@@ -225,24 +231,25 @@ class Alarms:
         checksum: str | None = None,
         error: BaseException | None = None,
     ) -> None:
-        """Raises an alarm. ``text`` is a format string for ``arguments``, as in :mod:`logging`."""
+        """Raises an alarm of the kind ``kind_of(cause)``. ``text`` is a format string for ``arguments``, as in :mod:`logging`."""
         if self._group is not None:
             text, arguments = f"group %r: {text}", (self._group, *arguments)
         logger.log(level, text, *arguments, exc_info=error, stacklevel=2, extra={"node_id": self._node_id})
-        self._counts[kind] = self._counts.get(kind, 0) + 1
+        kind = kind_of(cause)
+        self.by_cause[cause] = self.by_cause.get(cause, 0) + 1
         said = text % arguments if arguments else text
         shortened = said[:_LONGEST_TEXT]
-        if error is not None and (cause := error_repr(error)[:_LONGEST_ERROR]) not in shortened:
+        if error is not None and (shown := error_repr(error)[:_LONGEST_ERROR]) not in shortened:
             shortened = (
-                f"{shortened[: _LONGEST_TEXT - _LONGEST_ERROR]}. The exception: {cause}"  # the status has no traceback
+                f"{shortened[: _LONGEST_TEXT - _LONGEST_ERROR]}. The exception: {shown}"  # the status has no traceback
             )
-        self._raised.pop((kind, self._group), None)
-        self._raised[kind, self._group] = Raised(kind, self._group, self._group_id, shortened, self._now())
+        self._raised.pop((cause, self._group), None)
+        self._raised[cause, self._group] = Raised(cause, self._group, self._group_id, shortened, self._now())
         if len(self._raised) > _KEPT:  # thousands of groups must not push out the alarms of the node
             self._raised.pop(next(key for key in self._raised.copy() if key[1] is not None), None)
         if self._callback is not None:
             self._call(
-                self._tell, Alarm(kind, said, self._node_id, instance, path, error, index, checksum, self._group)
+                self._tell, Alarm(kind, said, self._node_id, instance, path, error, index, checksum, self._group, cause)
             )
 
     def run_callback(self, what: str, call: Callable[..., object], *arguments: object) -> None:

@@ -79,7 +79,7 @@ class Admin(_Admin):
         """Skips a value that no node can apply, on all nodes. Call it at a node that has failed at this value.
 
         Take the arguments from the alarm ``apply-failed``. Afterwards, restart the nodes that raise the alarm
-        ``value-skipped``. They build their state without the value. Never skip a value that your service needs: if you
+        ``restart-needed``. They build their state without the value. Never skip a value that your service needs: if you
         can correct the state machine, do this instead.
 
         A majority of the voters must have failed at the value. If they have agreed to skip it, they never apply it any
@@ -169,7 +169,7 @@ class Admin(_Admin):
         await done
 
     async def reset_time(self, *, timeout: float = 5.0) -> None:
-        """Sets the agreed time of this group back to the wall clocks of a majority, after the alarm ``time-ahead``.
+        """Sets the agreed time of this group back to the wall clocks of a majority, after the alarm ``clock-wrong``.
 
         Only this call makes ``self.paxos.now`` go back. It does not change the steady time, so leases, timers and keys stay as
         they are. The errors are those of :meth:`Group.propose`. You may repeat the call.

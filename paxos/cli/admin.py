@@ -287,7 +287,7 @@ def skip(instance: int, index: int, checksum: str, group: str | None, at: Target
     name = at.run(work, late=". The value may still be skipped: repeat the command")
     click.echo(
         f"{group_title(name)}: the value at index {index} of instance {instance} is skipped\n"
-        "Now restart each node that has raised the alarm value-skipped. `paxos run` does this by itself. "
+        "Now restart each node that has raised the alarm restart-needed. `paxos run` does this by itself. "
         "These nodes then build their state again, without the value"
     )
 
@@ -353,7 +353,7 @@ Examples:
 @click.option("--group", metavar="NAME", default="", help="The group that has the alarm.  [default: the first group]")
 @at_option
 def reset_time(group: str, at: Target) -> None:
-    """Set the agreed time of a group back, after the alarm time-ahead.
+    """Set the agreed time of a group back, after the alarm clock-wrong.
 
     Correct the clocks of all nodes first. Then run this command for each group that has the alarm, at one node of this group.
     The agreed time goes back to the wall clocks of a majority. Leases, timers and keys stay as they are. See

@@ -113,7 +113,7 @@ async def opened(
             again.set()  # an operator may have added the id again
         elif alarm.kind == "removed" and settings.when_removed == "exit":
             end()
-        elif alarm.kind in ("place-taken", "value-skipped"):
+        elif alarm.cause in ("place-taken", "value-skipped"):
             again.set()
 
     def end() -> None:

@@ -262,7 +262,7 @@ class Fetcher:
         signature = self._engine.node.signature()
         if manifest.signature.hex() != signature:
             self._alarms.sound(
-                "checkpoint-foreign", "refused a fetched checkpoint of another cluster (instance %d)",
+                "other-cluster", "refused a fetched checkpoint of another cluster (instance %d)",
                 manifest.instance, instance=manifest.instance,
             )  # fmt: skip
             self._retention.discard(manifest)

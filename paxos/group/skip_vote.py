@@ -11,7 +11,7 @@ So when the record is chosen, a majority has not applied the value. These nodes 
 below the value. Together they have all chosen values.
 
 A node leaves the value out after it was opened again. It cannot do so before, because the object that has raised an
-exception is half applied, and may share data with other objects of the process. The alarm ``value-skipped`` says which
+exception is half applied, and may share data with other objects of the process. The alarm ``restart-needed`` says which
 nodes must be opened again.
 
 If all nodes have failed, one of them leads, so that the record can be chosen: see :mod:`paxos.group.last_resort`.

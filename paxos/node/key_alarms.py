@@ -16,7 +16,7 @@ LOW: Final = 0.6
 
 
 class KeyAlarms:
-    """Raises the alarm ``many-keys`` for the ``running`` groups of a node."""
+    """Raises the alarm ``state-warning`` for the ``running`` groups of a node."""
 
     def __init__(self, running: Mapping[int, Group]) -> None:
         self._running = running

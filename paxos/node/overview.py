@@ -11,7 +11,7 @@ from typing import Final, Literal
 
 from msgspec import Struct
 
-from paxos.alarm import ADVICE
+from paxos.alarm import ADVICE, kind_of
 from paxos.cluster.groups import Groups
 from paxos.errors import NodeClosed
 from paxos.group.slow import CAUSES
@@ -69,7 +69,7 @@ class GroupView(Struct, frozen=True):
 
 
 class AlarmView(Struct, frozen=True):
-    """The newest alarm of one kind, node and group."""
+    """The newest alarm of one cause, node and group."""
 
     node_id: int
     kind: str
@@ -181,9 +181,10 @@ def _alarms(facts: dict[int, Facts]) -> Iterator[AlarmView]:
         agreeing = sum(abs(wall - peer_clocks[node]) <= CLOCKS_AGREE for wall in peer_clocks.values())
         ended = "clock-wrong" if 2 * agreeing > len(peer_clocks) else None
         for alarm in told.alarms:
+            kind = kind_of(alarm.cause)
             yield AlarmView(
-                node, printable(alarm.kind), alarm.group and printable(alarm.group), printable(alarm.text), alarm.age,
-                alarm.active and alarm.kind != ended, ADVICE.get(alarm.kind, "Follow the text of the alarm"),
+                node, printable(kind), alarm.group and printable(alarm.group), printable(alarm.text), alarm.age,
+                alarm.active and alarm.cause != ended, ADVICE.get(kind, "Follow the text of the alarm"),
             )  # fmt: skip
 
 

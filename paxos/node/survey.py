@@ -11,7 +11,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-from paxos.alarm import Kind, Raised, text_of_peer
+from paxos.alarm import Raised, text_of_peer
 from paxos.cluster.groups import Groups
 from paxos.cluster.missing_voters import MissingVoters
 from paxos.cluster.timestamps import FAR_AHEAD
@@ -37,12 +37,12 @@ EVENT_LASTS, SHOWN = 10 * MINUTE, 60 * MINUTE
 
 FAILED, HANGS = "has failed", "hangs"
 #: These alarms are active until ``Alarms.end`` is called, or the node restarts. Only the overview can end ``clock-wrong``.
-_UNTIL_ENDED: Final[set[Kind]] = {
+_UNTIL_ENDED: Final = {
     "certificate", "clock-wrong", "insecure", "log-too-long", "many-keys", "newer-members", "old-copy", "state-warning",
     "upgrade-overdue", "value-too-large",
 }  # fmt: skip
 #: These alarms are active as long as their group is failed.
-_WHILE_FAILED: Final[set[Kind]] = {
+_WHILE_FAILED: Final = {
     "apply-failed", "diverged", "schema-differs", "state-damaged", "unknown-version", "value-skipped",
 }  # fmt: skip
 
@@ -184,7 +184,7 @@ class Survey:
             if active or age < SHOWN:
                 found.append((not active, alarm.group is not None, age, alarm))
         return [
-            AlarmFact(alarm.kind, alarm.group, printable(alarm.text), age / 1e9, not over)
+            AlarmFact(alarm.cause, alarm.group, printable(alarm.text), age / 1e9, not over)
             for over, _, age, alarm in sorted(found, key=lambda each: each[:3])[:MOST_FACTS]
         ]
 
@@ -193,16 +193,16 @@ class Survey:
         id_ = alarm.group_id
         if alarm.ended or (id_ and id_ not in self._groups.table.rows):  # dropped; a new group may have its name
             return False
-        if alarm.kind == "few-voters":
+        if alarm.cause == "few-voters":
             return id_ in self._missing_voters.groups
-        if alarm.kind in ("group-failed", "schema-differs") and not id_:  # the node raises these for a whole kind
+        if alarm.cause in ("group-failed", "schema-differs") and not id_:  # the node raises these for a whole kind
             return FAILED in troubles.values()
-        if alarm.kind in _WHILE_FAILED:
+        if alarm.cause in _WHILE_FAILED:
             return troubles.get(id_) == FAILED
         return (group := self._groups.running.get(id_)) is not None and self._lasts(alarm, group)
 
     def _lasts(self, alarm: Raised, group: Group) -> bool:
-        match alarm.kind:
+        match alarm.cause:
             case "stuck":
                 return group.state.hangs or self._engine.stuck()[1]
             case "disk-full":
@@ -217,4 +217,4 @@ class Survey:
                 return group.state.outside is not None
             case "log-lost":
                 return not self._first.engine.status().votes and self._engine.now() - alarm.at < EVENT_LASTS
-        return alarm.kind in _UNTIL_ENDED or self._engine.now() - alarm.at < EVENT_LASTS
+        return alarm.cause in _UNTIL_ENDED or self._engine.now() - alarm.at < EVENT_LASTS

@@ -284,7 +284,7 @@ MOST_FACTS: Final = 100
 
 
 class AlarmFact(msgspec.Struct, frozen=True, array_like=True):
-    kind: Text
+    cause: Text
     group: Text | None
     text: Text
     age: Seconds

@@ -69,7 +69,7 @@ class CallersCluster(SimCluster):
 
     def _reopen_if_asked(self, alarm: Alarm) -> None:
         """Opens a node again if its alarm asks for it, as ``paxos run`` does."""
-        if alarm.kind == "place-taken":
+        if alarm.cause == "place-taken":
             self.faults.reopen(self.cluster.replicas[alarm.node_id - 1])
 
     def _below(self, nodes: int, options: NodeOptions) -> tuple[list[bool], list[int], dict[str, Any]]:

@@ -30,12 +30,12 @@ class SkippingOperator:
         self._sim = sim
         self._dice = random.Random(f"skipping operator {sim.seed}")
         self._failures: list[Alarm] = []  # the alarms apply-failed that no skip has answered yet
-        self._to_restart: list[int] = []  # the nodes that have raised the alarm value-skipped
+        self._to_restart: list[int] = []  # the nodes that have raised the alarm restart-needed
 
     def hear(self, alarm: Alarm) -> None:
-        if alarm.kind == "apply-failed":
+        if alarm.cause == "apply-failed":
             self._failures.append(alarm)
-        elif alarm.kind == "value-skipped" and alarm.node_id not in self._to_restart:
+        elif alarm.cause == "value-skipped" and alarm.node_id not in self._to_restart:
             self._to_restart.append(alarm.node_id)
 
     async def run(self, handle: Callable[[int, str], Group], hits: Counter[str]) -> None:

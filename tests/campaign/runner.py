@@ -558,7 +558,7 @@ def _run_traffic(plan: Plan, outcome: Outcome, inspect: Inspect | None) -> None:
 def _reopen_if_asked(faults: Faults, alarm: Alarm) -> None:
     """Opens a node again if its alarm asks for it, as ``paxos run`` does."""
     cluster = faults.cluster
-    if alarm.kind == "place-taken":
+    if alarm.cause == "place-taken":
         cluster.world.call_at(cluster.now + 10 * MS, lambda: faults.reopen(cluster.replicas[alarm.node_id - 1]))
 
 
@@ -663,7 +663,7 @@ def _reported(cluster: Cluster, replicas: Sequence[Replica]) -> None:
     for replica, _, group in hanging:
         # A node whose log is damaged breaks off each other checkpoint, because it needs one for the repair.
         expected = {"checkpoint-failed", "log-damaged"}
-        if group is not None and group is replica.group and expected.isdisjoint(group.alarms.counts):
+        if group is not None and group is replica.group and expected.isdisjoint(group.alarms.by_cause):
             raise Violation(f"a checkpoint of node {replica.id} has hung, but the node has raised no alarm")
 
 

@@ -221,11 +221,11 @@ class ServiceCluster(SimCluster):
         """Opens a node again if its alarm asks for it, as ``paxos run`` does."""
         if alarm.group == DIARY and alarm.kind in ("apply-failed", "diverged"):
             return  # its tenant judges these
-        if alarm.kind == "diverged" or (alarm.kind == "apply-failed" and isinstance(alarm.error, Stumble)):
+        if alarm.cause == "diverged" or (alarm.cause == "apply-failed" and isinstance(alarm.error, Stumble)):
             raise Violation(f"node {alarm.node_id} has stopped: {alarm.text}")
         self.skipping.hear(alarm)
-        self.alarms[alarm.kind] += 1
-        if alarm.kind == "place-taken":
+        self.alarms[alarm.cause] += 1
+        if alarm.cause == "place-taken":
             self.faults.reopen(self.cluster.replicas[alarm.node_id - 1])
 
     def _below(self, nodes: int, options: NodeOptions) -> tuple[list[bool], list[int], dict[str, Any]]:

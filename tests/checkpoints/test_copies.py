@@ -721,7 +721,7 @@ def test_a_start_leaves_large_checkpoints_to_the_background(tmp_path: Path, monk
         assert not heard
         gate.open.set()
         await until(lambda: heard, "the damage is found")
-        assert [alarm.kind for alarm in heard] == ["checkpoint-damaged"]
+        assert [alarm.cause for alarm in heard] == ["checkpoint-damaged"]
         assert not gate.notes
 
     monkeypatch.setattr(retention, "READ_AT_ONCE", 0)

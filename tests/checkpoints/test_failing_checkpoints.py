@@ -123,7 +123,7 @@ def test_the_leadership_moves_while_the_leaders_checkpoint_hangs(
         await until(lambda: c.leader() in (2, 3), "another node leads")
         with pytest.raises(CheckpointFailed, match="no progress"):
             await begun
-        assert [(alarm.kind, alarm.node_id) for alarm in heard if alarm.kind != "log-too-long"] == [
+        assert [(alarm.cause, alarm.node_id) for alarm in heard if alarm.cause != "log-too-long"] == [
             ("checkpoint-failed", 1)
         ]
 

@@ -312,7 +312,7 @@ def test_a_damaged_checkpoint_is_replaced_by_a_new_one(tmp_path: Path, caplog: p
             assert f"checkpoint of instance {made} does not verify" in caplog.text
             await until(lambda: node.status().result().checkpoint >= made, "there is a new checkpoint")
         await until(lambda: bool(heard), "the callback has been called")
-        assert [(alarm.kind, alarm.node_id, alarm.instance) for alarm in heard] == [("checkpoint-damaged", 1, made)]
+        assert [(alarm.cause, alarm.node_id, alarm.instance) for alarm in heard] == [("checkpoint-damaged", 1, made)]
         store = node._calls.group.checkpoints.store
         for manifest in store.list():
             store.verify(manifest)

@@ -103,8 +103,8 @@ class Site:
         return await until(lambda: next((one for one in self.alarms if one.kind == "apply-failed"), None), "the alarm")
 
     def skipped(self) -> list[str | None]:
-        """The groups that have raised the alarm value-skipped."""
-        return [alarm.group for alarm in self.alarms if alarm.kind == "value-skipped"]
+        """The groups that have raised the alarm restart-needed."""
+        return [alarm.group for alarm in self.alarms if alarm.cause == "value-skipped"]
 
 
 @pytest.fixture
@@ -258,7 +258,7 @@ def test_the_advice_of_the_alarm_skips_the_value_in_its_group_only(site: Site, n
             assert advice is not None
             said = await site.paxos(*shlex.split(advice[1]))
             assert said.startswith(f"group {name!r}: the value" if name else "the first group: the value")
-            assert "restart each node that has raised the alarm value-skipped" in said
+            assert "restart each node that has raised the alarm restart-needed" in said
             assert await until(site.skipped, "the alarm") == [name or None]
         async with site.running() as node:
             await until(lambda: len(node.groups().result()) == 1 + bool(name), "the node has applied its log")
@@ -370,7 +370,7 @@ def test_the_advice_of_the_alarm_and_clients_reset_the_time_of_one_group(
                 async with asyncio.timeout(DEADLINE):
                     while await ahead(groups) != list(groups) or (not wrong[0] and len(site.alarms) < len(groups)):
                         await asyncio.sleep(0.01)
-            texts = {alarm.group or "": alarm.text for alarm in site.alarms if alarm.kind == "time-ahead"}
+            texts = {alarm.group or "": alarm.text for alarm in site.alarms if alarm.cause == "time-ahead"}
             for name, left in (("Bob's", ["", "a", "b"]), ("", ["a", "b"])):
                 advice = re.search(r"paxos (admin reset-time.*) --at ADDRESS", texts[name])
                 assert advice is not None

@@ -20,6 +20,7 @@ from paxos.calls import backup_stream
 from paxos.cli import main
 from paxos.errors import RecoveryRefused
 from paxos.offline import Recovery, restore, value_checksum
+from support.alarm_causes import causes
 
 KINDS: dict[str, Any] = {"sum": Sum, "journal": Journal}
 
@@ -210,7 +211,7 @@ def test_a_log_with_wrong_values_of_one_group_is_set_aside(tmp_path: Path) -> No
         c.nodes[3].group("a")._calls.group.engine.distrust(0, "a wrong value")
         await c.stop(3)
         await c.start(3)
-        assert "log-set-aside" in (await c.nodes[3].status()).alarms
+        assert "log-set-aside" in causes(c.nodes[3])
         await until(lambda: bool(c.nodes[3].groups().result()), "node 3 knows the group again")
         await until(lambda: c.nodes[3].group("a").status().result().votes, "node 3 votes in the group")
         assert await total(c, "a", 3) == 7
@@ -292,7 +293,7 @@ def test_a_kind_that_raises_on_one_node_leaves_the_others_alone(tmp_path: Path) 
         await c.stop(3)
         broken = True
         await c.start(3)
-        await until(lambda: "group-failed" in c.nodes[3].status().result().alarms, "node 3 reports the kind")
+        await until(lambda: "group-failed" in causes(c.nodes[3]), "node 3 reports the kind")
         with pytest.raises(paxos.NotAvailable, match=r"group 'a'.*no room"):
             await c.nodes[3].group("a").status()
         assert await c.nodes[1].group("a").propose(b"1", timeout=DEADLINE) == 4

@@ -200,7 +200,7 @@ def test_a_method_that_raises_after_a_hang_fails_as_usual() -> None:
         HANGING.clear()
         await sim.until(lambda: all(sim.failed(node, "shop") for node in (1, 2, 3)))
         await sim.at(1, "shop").admin.skip(*sides(sim, "shop")[0].applier.machines.failed, timeout=30)
-        await sim.until(lambda: [alarm.kind for alarm in sim.alarms].count("value-skipped") == 3)
+        await sim.until(lambda: [alarm.cause for alarm in sim.alarms].count("value-skipped") == 3)
         await sim.restart(1, 2, 3)
         assert await sim.total(1, "shop") == 100
 

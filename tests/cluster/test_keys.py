@@ -21,6 +21,7 @@ from paxos.system.skip_list import SkipList
 from paxos.tasks.completion import FOREVER
 from paxos.tasks.runner import run_call
 from paxos.testing import SimCluster, simulate
+from support.alarm_causes import causes
 
 
 @pytest.mark.proof
@@ -92,7 +93,7 @@ async def test_the_limit_is_replicated_and_an_alarm_comes_before_it(world: SimCl
         for count in range(1, 9):
             await two.execute(Bank.deposit(1), key=f"{turn} {count}")
             await world.sleep(2.5)
-            assert (await one.status()).alarms.get("many-keys", 0) == turn - (count < 6)
+            assert causes(one).get("many-keys", 0) == turn - (count < 6)
         for call in (two.execute(Bank.deposit(1), key="new"), two.abandon("new")):
             with pytest.raises(paxos.Overloaded, match="set_key_limit"):
                 await call

@@ -201,7 +201,7 @@ def test_a_long_log_is_an_alarm_that_names_the_group(monkeypatch: pytest.MonkeyP
             for _ in range(80):
                 await sim.node(1).propose(LARGE)
             await asyncio.sleep(20)
-            (alarm,) = [alarm for alarm in sim.alarms if alarm.kind == "log-too-long"]
+            (alarm,) = [alarm for alarm in sim.alarms if alarm.cause == "log-too-long"]
             assert alarm.group == "shop"
             assert "group 'shop' needs it: odd" in alarm.text
             await sim.restart(1)

@@ -28,6 +28,7 @@ from paxos.members.member_table import ChangeKind
 from paxos.members.members_copy import keep_copy
 from paxos.testing.cluster import Cluster, quiet
 from paxos.testing.contradictory_logs import contradict
+from support.alarm_causes import causes
 from virtual_time import VirtualTime
 
 FORM = 3  # the frame with which the first node asks the others to store the formation
@@ -154,7 +155,7 @@ def test_an_old_copy_from_before_the_cluster_grew_takes_no_writes(tmp_path: Path
         with pytest.raises(DamagedLog, match=r"node [23] has newer members.*`paxos member replace`"):
             await c.open(1, [1, 2, 3])
         alone = await c.open(1, [1])  # it cannot ask anybody, but the others will connect
-        await until(lambda: alone.status().result().alarms.get("newer-members") == 1, "the node hears of the cluster")
+        await until(lambda: causes(alone).get("newer-members") == 1, "the node hears of the cluster")
 
     run(tmp_path, story)
 
@@ -303,9 +304,7 @@ def test_a_data_directory_whose_place_was_taken_joins_again(tmp_path: Path) -> N
         shutil.rmtree(tmp_path / "3")
         (tmp_path / "volume").rename(tmp_path / "3")
         back = await c.open(3, [1, 2, 3])
-        await until(
-            lambda: back.status().result().alarms.get("place-taken") == 1, "the node knows that its place was taken"
-        )
+        await until(lambda: causes(back).get("place-taken") == 1, "the node knows that its place was taken")
         assert not (await back.status()).votes
         await c.nodes.pop(3).close()
         await c.open(3, [1, 2, 3])

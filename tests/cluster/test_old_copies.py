@@ -76,7 +76,7 @@ def test_a_node_sets_an_old_copy_aside_when_it_starts(cluster: Cluster, alarms: 
     cluster.world.restore(old.index, snapshot)
     assert old.start()
     assert cluster.world.incarnation(old.index) != incarnation
-    assert [alarm.kind for alarm in alarms] == ["log-set-aside"]
+    assert [alarm.cause for alarm in alarms] == ["log-set-aside"]
     assert "is an old copy" in alarms[0].text
     assert cluster.run_until(lambda: cluster.world.votes(old.index) and cluster.level(), 20)
 
@@ -109,13 +109,13 @@ def test_a_node_stops_voting_when_it_hears_late_that_it_is_old(cluster: Cluster,
     cluster.run(1.0)
     assert not alarms
     cluster.world.heal()
-    assert cluster.run_until(lambda: [alarm.kind for alarm in alarms] == ["old-copy"], 10)
+    assert cluster.run_until(lambda: [alarm.cause for alarm in alarms] == ["old-copy"], 10)
     cluster.run(0.1)
     cluster.crash(old)
     cluster.cut([old], [replica for replica in cluster.replicas if replica is not old])
     assert old.start()
     cluster.world.heal()
-    assert [alarm.kind for alarm in alarms] == ["old-copy", "log-set-aside"]
+    assert [alarm.cause for alarm in alarms] == ["old-copy", "log-set-aside"]
     assert cluster.run_until(lambda: cluster.world.votes(old.index) and cluster.level(), 20)
 
 
@@ -142,7 +142,7 @@ def test_an_old_copy_is_found_after_many_starts(cluster: Cluster, alarms: list[A
     cluster.world.disk(old.index, full=False)
     cluster.world.heal()
     assert old.start()
-    assert [alarm.kind for alarm in alarms] == ["log-set-aside"]
+    assert [alarm.cause for alarm in alarms] == ["log-set-aside"]
 
 
 def test_what_others_know_survives_their_restart(cluster: Cluster, alarms: list[Alarm]) -> None:
@@ -155,7 +155,7 @@ def test_what_others_know_survives_their_restart(cluster: Cluster, alarms: list[
     cluster.world.restore(old.index, snapshot)
     for replica in sorted(cluster.replicas, key=lambda replica: replica is old):
         assert replica.start()
-    assert [alarm.kind for alarm in alarms] == ["log-set-aside"]
+    assert [alarm.cause for alarm in alarms] == ["log-set-aside"]
     assert cluster.run_until(lambda: cluster.world.votes(old.index) and cluster.level(), 20)
 
 
@@ -472,7 +472,7 @@ def test_a_former_only_voter_does_not_lead_from_an_old_copy(alarms: list[Alarm])
         assert not one.start(), "node 3 has newer members, and only cluster= names it"
         cluster.world.configured = [1, 2]
         assert one.start()
-        assert cluster.run_until(lambda: alarms[-1].kind == "place-taken", 20)
+        assert cluster.run_until(lambda: alarms[-1].cause == "place-taken", 20)
         assert not one.status().votes
     finally:
         cluster.close()

@@ -19,6 +19,7 @@ from nodes import DEADLINE, SMALL, VALUE, Cluster, book, flip, other_than, run, 
 from paxos.errors import DamagedLog, WrongDirectory
 from paxos.tasks.background import Threads
 from paxos.tasks.messages import AskOffer, Piece
+from support.alarm_causes import causes
 
 
 @pytest.fixture
@@ -220,7 +221,7 @@ def test_a_new_checkpoint_replaces_a_damaged_one_of_the_same_instance(
             await c.start(hurt)
             await c.level()
         assert await c.nodes[hurt].admin.checkpoint() >= made
-        assert (await c.nodes[hurt].status()).alarms == {"checkpoint-damaged": 1}
+        assert causes(c.nodes[hurt]) == {"checkpoint-damaged": 1}
         store = c.nodes[hurt]._calls.group.checkpoints.store
         store.verify(store.list()[0])
 

@@ -9,6 +9,7 @@ import pytest
 import paxos
 from paxos.group.proposals import Proposals
 from paxos.system.records import SKIPS, Skip
+from support.alarm_causes import causes
 from support.failing import Failing, Fussy, Sum, ThreadFussy, knowing, no_machine
 
 #: The first group, a named group, and a named group on its own thread.
@@ -34,7 +35,7 @@ def test_a_value_is_skipped_after_the_log_was_cut_and_the_nodes_were_restarted(n
         await sim.restart(1, 2, 3)
         await sim.until(lambda: all(sim.failed(node, name) for node in (1, 2, 3)))
         await sim.at(1, name).admin.skip(*value, timeout=20)
-        await sim.until(lambda: sum(alarm.kind == "value-skipped" for alarm in sim.alarms) == 3)
+        await sim.until(lambda: sum(alarm.cause == "value-skipped" for alarm in sim.alarms) == 3)
         await sim.restart(1, 2, 3)
         assert [await sim.total(node, name) for node in (1, 2, 3)] == [100] * 3
 
@@ -119,7 +120,7 @@ def test_a_wiped_node_joins_after_the_old_rules_were_removed(name: str) -> None:
         await sim.wipe(3)
         await sim.start(3)
         assert await sim.total(3, name) == total
-        assert "unknown-version" in (await sim.node(3).status()).alarms
+        assert "unknown-version" in causes(sim.node(3))
         await sim.until(
             lambda: sim.at(3, name).status().result().votes and not sim.node(1).status().result().held_back_by
         )

@@ -30,6 +30,7 @@ from paxos.system.machines import Machines
 from paxos.system.skip_list import SkipList
 from paxos.testing import SimCluster, simulate
 from releases import follows
+from support.alarm_causes import causes
 from support.failing import Failing
 
 #: A group without its code raises the first alarm if its log needs this code, and otherwise the second.
@@ -113,7 +114,7 @@ def opened(path: Path, machine: Any = Shop, **options: Any) -> paxos.SyncNode:
 
 async def assert_stopped(world: SimCluster, node: int, words: str, group: str = "") -> None:
     await world.sleep(5)
-    alarms = (await world.node(node).status()).alarms
+    alarms = causes(world.node(node))
     assert alarms
     assert alarms.keys() <= STOPS
     assert alarms.get("schema-differs", 1) == 1
@@ -266,7 +267,7 @@ def test_a_new_cluster_with_two_schemas_applies_the_values_of_one(
         calls = [node.propose(Shop.add(1).data) for node in world.nodes]
         done = [not isinstance(each, Exception) for each in await asyncio.gather(*calls, return_exceptions=True)]
         await world.sleep(3)
-        stopped = [bool(STOPS & {*(await node.status()).alarms}) for node in world.nodes]
+        stopped = [bool(STOPS & {*causes(node)}) for node in world.nodes]
         assert stopped in ([False, False, True], [True, True, False])
         assert done == [not each for each in stopped]
         for node in (1, 2, 3) if other is Careless else ():
@@ -544,7 +545,7 @@ def test_a_replay_raises_no_alarm_for_a_dropped_group_whose_kind_took_bytes(drop
         await world.sleep(2)
         node = await world.deploy(1, kinds={"shop": Shop})
         await world.sleep(2)
-        assert (await node.status()).alarms == ({} if drops else {"schema-differs": 1})
+        assert causes(node) == ({} if drops else {"schema-differs": 1})
         if drops:
             assert await (await node.create_group("a", kind="shop")).execute(Shop.add(1)) == 1
 
@@ -619,7 +620,7 @@ def test_a_learner_with_another_schema_gets_no_vote(tmp_path: Path, kind: str) -
         for node, shop in ((2, Careless), (3, Second)):
             await c.nodes[1].admin.add(node, c.address(node), timeout=DEADLINE)
             await c.start(node, **code(shop))
-            await until(lambda: STOPS & {*c.nodes[2].status().result().alarms}, "node 2 has caught up, and stops")
+            await until(lambda: STOPS & {*causes(c.nodes[2])}, "node 2 has caught up, and stops")
         await until(lambda: 3 in c.nodes[1].members().result().voters, "the node with a frozen copy votes")
         assert 2 not in (await c.nodes[1].members()).voters
         await c.stop(2)

@@ -20,6 +20,7 @@ from paxos.recipes import Counter, Lock
 from paxos.system.machines import Machines
 from paxos.testing import SimCluster, simulate
 from paxos.testing.cluster import EPOCH
+from support.alarm_causes import causes
 
 
 class Timer(paxos.Replicated):
@@ -120,7 +121,7 @@ def test_one_wrong_clock_neither_moves_nor_stops_the_time(sim_cluster: Any, ahea
                 for _ in range(3):
                     assert abs(await error_at(world, 3)) < 0.1
                     await world.sleep(6)
-        assert [(await node.status()).alarms for node in world.nodes] == [{}, {"clock-wrong": 1}, {}]
+        assert [causes(node) for node in world.nodes] == [{}, {"clock-wrong": 1}, {}]
 
     world.run(story())
 
@@ -143,7 +144,7 @@ def test_the_time_follows_a_majority_and_goes_back_only_at_a_reset(sim_cluster: 
         assert await error_at(world, 1) == pytest.approx(3600 - 0.11, abs=0.03), "it goes on, but 1 % slower"
         before, steady = await plain.propose(b"")
         await world.sleep(2)
-        assert (await world.node(1).status()).alarms["time-ahead"] == 2, "once for each group"
+        assert causes(world.node(1))["time-ahead"] == 2, "once for each group"
         await plain.admin.reset_time()
         now, later = await plain.propose(b"")
         assert (before - now, later - steady) == pytest.approx((3597.9, 2), abs=0.1)
@@ -155,7 +156,7 @@ def test_the_time_follows_a_majority_and_goes_back_only_at_a_reset(sim_cluster: 
             await world.sleep(3)
             times.append((await plain.execute(b""))[0])  # a value with a key does not take the fast path
         assert times == sorted(times)
-        assert (await world.node(1).status()).alarms["time-ahead"] == 4, "once more for each group"
+        assert causes(world.node(1))["time-ahead"] == 4, "once more for each group"
 
     world.run(story())
 

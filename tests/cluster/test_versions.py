@@ -20,6 +20,7 @@ from paxos.engine import formats
 from paxos.machine.statemachine import make_machines
 from paxos.recipes import Lock
 from paxos.testing import SimCluster, simulate
+from support.alarm_causes import causes
 from support.failing import Sum
 
 
@@ -164,9 +165,7 @@ def test_code_that_does_not_know_the_version_applies_nothing(tmp_path: Path) -> 
         assert await c.nodes[1].execute(b"10") == 19
         for code, words in ((Sum, "the cluster uses version 2"), (OnlyFeeSum, "needs version 1")):
             await deploy(c, code, 3)
-            await until(
-                lambda: c.nodes[3].status().result().alarms == {"unknown-version": 1}, "the node says why it stops"
-            )
+            await until(lambda: causes(c.nodes[3]) == {"unknown-version": 1}, "the node says why it stops")
             with pytest.raises(paxos.NotAvailable, match=words):
                 await c.nodes[3].read(None)
         await deploy(c, FeeSum, 3)
@@ -186,9 +185,7 @@ def test_a_new_member_with_old_code_gets_no_vote(tmp_path: Path) -> None:
         for node, c.machine in ((4, Sum), (5, FeeSum)):
             await c.nodes[1].admin.add(node, c.address(node), timeout=DEADLINE)
             await c.start(node)
-            await until(
-                lambda: "unknown-version" in c.nodes[4].status().result().alarms, "node 4 has caught up, and stops"
-            )
+            await until(lambda: "unknown-version" in causes(c.nodes[4]), "node 4 has caught up, and stops")
         await until(lambda: 5 in c.nodes[1].members().result().voters, "the later node votes")
         assert 4 not in (await c.nodes[1].members()).voters
         await deploy(c, FeeSum, 4)

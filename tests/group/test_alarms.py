@@ -22,7 +22,7 @@ from campaign.workload import Registers
 from diverging import RIGHT, Net, wrong_from
 from handles import leads, submit
 from nodes import DEADLINE, Cluster, Journal, book, cluster, flip, run, table, until
-from paxos.alarm import Alarms, Kind
+from paxos.alarm import Alarms, Kind, kind_of
 from paxos.checkpoints.scrub import Scrub
 from paxos.engine.engine_events import ChainsDiffer, LeaderChanged, LeadershipChosen, LogLine, MembershipChanged
 from paxos.errors import DamagedCheckpoint
@@ -33,6 +33,7 @@ from paxos.testing.simcluster import SimCluster
 from recycled import Recycled
 from scripted_engine import AGAIN, MEMBERS, OutsiderEngine, Script, chosen, drain, group
 from simulated_disk import fill, work
+from support.alarm_causes import causes
 from virtual_time import VirtualTime
 
 TOP = Path(__file__).resolve().parent.parent.parent
@@ -114,7 +115,7 @@ def test_a_node_replaced_while_it_runs_keeps_its_log(quiet: pytest.LogCaptureFix
     engine.members = table(*MEMBERS)[:64] + b"\x09" * 16 + table(*MEMBERS)[80:]
     engine.events = [[MembershipChanged(0, 1)]]
     drain(g)
-    assert [alarm.kind for alarm in heard] == ["replaced"]
+    assert [alarm.cause for alarm in heard] == ["replaced"]
     assert not engine.distrusted
 
 
@@ -126,6 +127,13 @@ def test_only_alarms_log_critical_messages() -> None:
         if path.name != "alarm.py" and re.search(r"\.critical\(|log\((logging\.)?CRITICAL", path.read_text())
     ]
     assert not found
+
+
+def test_each_cause_in_the_sources_has_a_kind() -> None:
+    text = "".join(path.read_text() for path in (TOP / "paxos").rglob("*.py"))
+    used = re.findall(r'alarms\.end\("([a-z-]+)"', text) + re.findall(r'\.sound\(\s*"([a-z-]+)"', text)
+    of_engine = re.findall(r"ALARMS = .*", (TOP / "paxos/engine/_pending_proposals.pyx").read_text())[0]
+    assert {kind_of(cause) for cause in used + re.findall('"(.*?)"', of_engine)} == set(typing.get_args(Kind))
 
 
 def test_the_documentation_lists_every_kind_of_alarm() -> None:
@@ -210,7 +218,7 @@ def test_a_removed_or_replaced_node_raises_one_alarm(
         engine.events = [[MembershipChanged(0, 1)]]
         drain(g)
         engine.at += 2_000_000_000
-    assert [alarm.kind for alarm in heard] == ([] if kind is None else [kind])
+    assert [alarm.cause for alarm in heard] == ([] if kind is None else [kind])
     if kind is None:
         assert g.proposals.submit(concurrent.futures.Future(), b"x", 1.0, 0) is None
         return
@@ -245,7 +253,7 @@ def test_a_node_in_the_minority_raises_alarms(quiet: pytest.LogCaptureFixture, m
         net.time.run = lambda work, done: done(None, OSError("a read-only file system"))  # type: ignore[method-assign]
     net.advance(4)
     assert "restart this node" in str(stub.divergence.diverged), "the group raises an alarm with this text"
-    assert {alarm.kind for alarm in heard} == (set() if marks else {"heal-failed"})
+    assert {alarm.cause for alarm in heard} == (set() if marks else {"heal-failed"})
     assert all("Do not restart the node before" in alarm.text for alarm in heard)
     assert lines(quiet) == [alarm.text for alarm in heard]
     net.time.run = lambda work, done: done(work(), None)  # type: ignore[method-assign]
@@ -275,7 +283,7 @@ def test_a_damaged_segment_that_cannot_be_deleted_raises_one_alarm(quiet: pytest
     time = VirtualTime()
     Scrub(stub, time.tasks(), stub, 1000, Alarms(1, heard.append))
     time.advance(10)
-    assert [alarm.kind for alarm in heard] == ["log-damaged", "heal-failed"]
+    assert [alarm.cause for alarm in heard] == ["log-damaged", "heal-failed"]
     assert heard[1].text == "the damaged segment 1 cannot be deleted yet: no room"
     assert lines(quiet) == [alarm.text for alarm in heard]
 
@@ -318,7 +326,7 @@ def test_damage_in_the_log_raises_an_alarm(simulated: SimulatedNodes, quiet: pyt
     heard: list[paxos.Alarm] = simulated.heard  # type: ignore[attr-defined]
     assert simulated.world.flip(hurt.index) is not None
     assert simulated.run_until(lambda: bool(heard), 10)
-    assert [(alarm.kind, alarm.node_id) for alarm in heard] == [("log-damaged", hurt.id)]
+    assert [(alarm.cause, alarm.node_id) for alarm in heard] == [("log-damaged", hurt.id)]
     assert "0000000000000001.seg, offset" in heard[0].text
     assert lines(quiet) == [heard[0].text]
 
@@ -349,7 +357,7 @@ def test_alarms_during_open_are_raised_before_it_returns(
                 raise ValueError("not today")
 
         await c.start(hurt, on_alarm=on_alarm)
-        assert [alarm.kind for alarm, _ in heard[:2]] == ["log-set-aside", "checkpoint-damaged"]
+        assert [alarm.cause for alarm, _ in heard[:2]] == ["log-set-aside", "checkpoint-damaged"]
         first, second = (alarm for alarm, _ in heard[:2])
         assert first.path == str(directory / "quarantine" / "001")
         assert first.path in first.text
@@ -360,7 +368,7 @@ def test_alarms_during_open_are_raised_before_it_returns(
         assert {thread for _, thread in heard} == {threading.current_thread()}
         assert {alarm.node_id for alarm, _ in heard} == {hurt}
         assert lines(quiet) == [alarm.text for alarm, _ in heard]
-        counts = (await c.nodes[hurt].status()).alarms
+        counts = causes(c.nodes[hurt])
         assert counts["log-set-aside"] == counts["checkpoint-damaged"] == 1
         assert sum(counts.values()) == len(heard)
         assert sum("not today" in str(r.exc_info) for r in quiet.records) == (len(heard) if raises else 0)
@@ -383,7 +391,7 @@ def test_a_failed_open_still_raises_its_alarms(tmp_path: Path, quiet: pytest.Log
         with pytest.raises(DamagedCheckpoint):
             await paxos.Node.open(
                 tmp_path / "1", node_id=1, cluster=addresses, state_machine=c.machine, **c.options,
-                on_alarm=lambda alarm: heard.append(alarm.kind),
+                on_alarm=lambda alarm: heard.append(alarm.cause),
             )  # fmt: skip
         assert set(heard) == {"checkpoint-damaged"}
 
@@ -437,7 +445,7 @@ def test_a_checkpoint_of_another_cluster_raises_an_alarm(tmp_path: Path, quiet: 
             msgspec.structs.replace(newest, signature=bytes(len(newest.signature)))
         )
         await until(lambda: bool(heard), "the callback has been called")
-        assert [(alarm.kind, alarm.instance) for alarm in heard] == [("checkpoint-foreign", newest.instance)]
+        assert [(alarm.kind, alarm.instance) for alarm in heard] == [("other-cluster", newest.instance)]
         assert lines(quiet) == [heard[0].text]
 
     run(tmp_path, story, count=1, on_alarm=heard.append)

@@ -143,13 +143,13 @@ async def test_a_new_group_does_not_inherit_the_alarms_of_its_name(sim: SimClust
     group = await sim.node(1).create_group("shop", kind="k")
     await group.propose(b"two")
     runtime(sim, 1).groups.running[max(runtime(sim, 1).groups.running)].alarms.sound("log-too-long", "a lot", level=0)
-    assert alarms(await look(sim)) == [(1, "log-too-long", True)]
+    assert alarms(await look(sim)) == [(1, "checkpoint-failed", True)]
     await sim.node(1).drop_group("shop")
     await sim.sleep(3)
     await sim.node(1).create_group("shop", kind="k")
     await sim.sleep(3)
     seen = await look(sim)
-    assert (seen.health, alarms(seen)) == ("healthy", [(1, "log-too-long", False)])
+    assert (seen.health, alarms(seen)) == ("healthy", [(1, "checkpoint-failed", False)])
 
 
 @simulated
@@ -195,8 +195,8 @@ def test_an_alarm_about_one_event_ends_after_some_time(monkeypatch: pytest.Monke
     async def story(sim: SimCluster) -> None:
         runtime(sim, 1).first.alarms.sound("log-damaged", "a scratch")
         for expected in (
-            ("degraded", [(1, "log-damaged", True)]),
-            ("healthy", [(1, "log-damaged", False)]),
+            ("degraded", [(1, "data-damaged", True)]),
+            ("healthy", [(1, "data-damaged", False)]),
             ("healthy", []),
         ):
             seen = await look(sim)
@@ -243,6 +243,18 @@ async def test_the_alarms_of_many_groups_hide_no_alarm_of_the_node_and_fit_into_
     assert len(own.raised) == 1000
     seen = await look(sim)
     assert (len(seen.alarms), alarms(seen)[0]) == (MOST_FACTS, (1, "certificate", True))
+
+
+@simulated
+async def test_a_cause_neither_hides_nor_ends_another_of_its_kind(sim: SimCluster) -> None:
+    await sim.sleep(3)  # the keys are counted after each write
+    own = runtime(sim, 1).first.alarms
+    own.sound("many-keys", "keys")
+    own.sound("state-warning", "memory")
+    own.end("state-warning")
+    shown = [(alarm.kind, alarm.text, alarm.active) for alarm in (await look(sim)).alarms]
+    assert shown == [("state-warning", "keys", True), ("state-warning", "memory", False)]
+    assert (await sim.node(1).status()).alarms == {"state-warning": 2}
 
 
 def test_advice_is_only_for_kinds_that_exist() -> None:

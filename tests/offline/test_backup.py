@@ -219,7 +219,7 @@ def test_a_damaged_checkpoint_fails_the_backup_and_raises_an_alarm(tmp_path: Pat
             stream.read()
         with pytest.raises(paxos.PaxosError, match="has failed"):
             stream.read()
-        wait(lambda: "checkpoint-damaged" in [alarm.kind for alarm in alarms], "the alarm")
+        wait(lambda: "checkpoint-damaged" in [alarm.cause for alarm in alarms], "the alarm")
 
 
 def test_a_group_without_snapshots_is_named(tmp_path: Path) -> None:

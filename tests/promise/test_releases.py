@@ -18,6 +18,7 @@ from paxos.offline import Recovery, make_cluster, restore, verify, verify_backup
 from ports import free_port
 from promise.service import DEADLINE, KINDS, check, running
 from promise.versions import spoken
+from support.alarm_causes import causes
 
 RELEASES = sorted(Path(__file__).parent.glob("[0-9]*"))
 #: A clock that is behind the one of the release, or a busy machine, causes these alarms.
@@ -67,7 +68,7 @@ def test_a_node_opens_the_directory(directory: Path, noted: dict[str, Any], stor
         shutil.rmtree(folder)
     with running(directory, 1, {1: address()}) as (node, serve):
         check(node, serve, noted)
-        assert set(node.status().alarms) <= OF_THE_MACHINE  # so the node has repaired nothing
+        assert set(causes(node)) <= OF_THE_MACHINE  # so the node has repaired nothing
     assert verify(directory).good
 
 

@@ -28,6 +28,7 @@ from paxos.system import marks
 from paxos.system.folders import Folders
 from paxos.testing import SimCluster, cluster
 from proof.wrongwriter import substitute
+from support.alarm_causes import causes
 
 WAIT = 60.0
 
@@ -48,7 +49,7 @@ async def until(sim: SimCluster, condition: Callable[[], object]) -> None:
 
 
 def alarms(sim: SimCluster, node: int) -> dict[str, int]:
-    return dict(sim.node(node).status().result().alarms)
+    return causes(sim.node(node))
 
 
 def root(sim: SimCluster, node: int) -> Path:

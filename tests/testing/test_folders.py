@@ -16,6 +16,7 @@ from typing_extensions import override
 import paxos
 from paxos.testing import Nondeterministic, SimCluster, SimulationFailed, check_determinism, simulate
 from sources import TOP
+from support.alarm_causes import causes
 
 Stock: Any = runpy.run_path(str(TOP / "examples/stock.py"))["Stock"]
 
@@ -223,7 +224,7 @@ def test_damage_that_a_read_and_a_snapshot_find_is_repaired_once() -> None:
             await node.read(None)
         await asyncio.gather(checkpoint, return_exceptions=True)
         assert await node.read(None) == 1
-        assert (await node.status()).alarms["state-set-aside"] == 1
+        assert causes(node)["state-set-aside"] == 1
 
     with SimCluster(Rotten, nodes=1) as cluster:
         cluster.run(story())
