@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from paxos.machine.replicated import Replicated
     from paxos.machine.statemachine import Consistency, SnapshotReader, SnapshotWriter, StateMachine
     from paxos.members.member_table import Member, Members
+    from paxos.node.founding import init
     from paxos.release import __version__ as __version__
     from paxos.status import BackupInfo, GroupInfo, Leader, NodeStatus
     from paxos.system.outcome import Outcome
@@ -126,6 +127,7 @@ __all__ = [
     "command",
     "connect",
     "connect_sync",
+    "init",
     "query",
 ]
 
@@ -146,6 +148,7 @@ _MODULES = {
     "machine.replicated": ("Replicated",),
     "machine.statemachine": ("Consistency", "SnapshotReader", "SnapshotWriter", "StateMachine"),
     "members.member_table": ("Member", "Members"),
+    "node.founding": ("init",),
     "status": ("BackupInfo", "GroupInfo", "Leader", "NodeStatus"),
     "system.outcome": ("Outcome",),
 }

@@ -276,6 +276,10 @@ class Options:
     """``HOST:PORT`` of any member. A node without a place asks there, and the cluster adds it. ``cluster`` then needs only the
     node itself. The node needs the ``tls`` or ``secret`` of the cluster; without TLS, the members need ``insecure``. A node with
     this option never forms a cluster, and a member starts without asking. See docs/how-to/members.md."""
+    auto_init: bool | None = None
+    """Whether empty nodes form a cluster without ``paxos init``. They then do so again after their disks are lost, so this is
+    for throwaway clusters. Default: only if all addresses in ``cluster`` and ``bind`` are loopback. Set it to False if these
+    are tunnels. With other addresses, True raises the alarm ``insecure``. All first nodes need the same value."""
     tls: str | os.PathLike[str] | None = None
     """Folder with the certificates for TLS between the nodes: ``ca.crt``, ``tls.crt`` and ``tls.key``. ``paxos certs`` makes
     such folders. The node reads the files again when they change. See docs/how-to/security.md."""
@@ -337,6 +341,8 @@ class Options:
                     parse_address(address)
             except ConfigError as error:
                 raise ConfigError(f"option {name}: {error}") from None
+        if not isinstance(self.auto_init, bool | None):
+            raise ConfigError(f"option auto_init={self.auto_init!r} must be True or False")
         if len(self.follow) > 8 or not all(map(_is_id, self.follow)):
             raise ConfigError(f"option follow={self.follow!r}: give up to 8 node ids, as in (2, 3)")
         if self.on_alarm is not None and (not callable(self.on_alarm) or inspect.iscoroutinefunction(self.on_alarm)):
@@ -402,6 +408,7 @@ class NodeOptions(TypedDict, total=False):
     metrics: str | None
     follow: Sequence[int]
     join: str | None
+    auto_init: bool | None
     tls: str | os.PathLike[str] | None
     secret: bytes | str | os.PathLike[str] | None
     insecure: bool
@@ -475,6 +482,11 @@ def reachable_from(host: str) -> Literal["nowhere", "this machine", "anywhere"]:
     return "nowhere" if ip.is_unspecified else "this machine" if ip.is_loopback else "anywhere"
 
 
+def all_loopback(cluster: Mapping[int, str], bind: str | None) -> bool:
+    """Returns the default of the option ``auto_init``."""
+    return all(reachable_from(parse_address(at)[0]) == "this machine" for at in (*cluster.values(), bind) if at)
+
+
 def doubts(node_id: int, book: Mapping[int, tuple[str, int]], listening: str, formed: bool) -> list[str]:
     """Returns warnings about a cluster that may not work, or not be as safe as it could be.
 
@@ -505,7 +517,7 @@ def doubts(node_id: int, book: Mapping[int, tuple[str, int]], listening: str, fo
         return said
     if len(book) == 1:
         said.append(
-            "cluster= names only this node, so it forms a cluster of its own. If its disk fails, all data is lost. For "
+            "cluster= names only this node, so init would form a cluster of its own. If its disk fails, all data is lost. For "
             "a larger cluster, name the same nodes on each of them, and start with empty data directories"
         )
     elif len(book) % 2 == 0:

@@ -1,7 +1,8 @@
-"""Checks the volume of a data directory."""
+"""Checks the volume and the place of a data directory."""
 
 from __future__ import annotations
 
+import glob
 import os
 import re
 from typing import Final, NamedTuple
@@ -10,7 +11,7 @@ from paxos.errors import ConfigError, StorageError
 from paxos.kernel import mounted
 from paxos.logs import logger
 
-__all__ = ["check_mount", "file_system", "warn_of_volume"]
+__all__ = ["check_mount", "file_system", "has_log", "misplaced", "warn_of_volume"]
 
 
 #: File systems that lose their files, and the time when this happens.
@@ -49,6 +50,22 @@ def check_mount(mount: str, directory: str | os.PathLike[str]) -> None:
             f"option require_mount={mount!r}: nothing is mounted there, so the data of this node is missing. The node "
             "was not started, and nothing was written. Mount the volume, then start the node again"
         )
+
+
+def has_log(directory: str | os.PathLike[str]) -> bool:
+    """Returns whether a folder is a data directory."""
+    return bool(glob.glob("log/*.seg", root_dir=directory))
+
+
+def misplaced(directory: str | os.PathLike[str]) -> str | None:
+    """Returns the refusal for an empty node whose directory has a data directory just above or below it."""
+    top = os.path.realpath(directory)
+    for other in filter(has_log, [os.path.dirname(top), *sorted(glob.glob(f"{glob.escape(top)}/*"))]):
+        return (
+            f"{top} has no data of a cluster, but {other} is a data directory. If that has the data of this node, name it as "
+            "the path. Otherwise choose a path that is neither just above nor just below it"
+        )
+    return None
 
 
 def file_system(path: str | os.PathLike[str]) -> FileSystem:

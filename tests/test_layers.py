@@ -38,7 +38,20 @@ LAYERS = (
     "kv",
     "cli",
 )
-WORDS = {"_kernel", "alarm", "children", "config", "errors", "hints", "kernel", "logs", "mounts", "release", "status"}
+WORDS = {
+    "_kernel",
+    "alarm",
+    "children",
+    "config",
+    "errors",
+    "hints",
+    "kernel",
+    "logs",
+    "mounts",
+    "release",
+    "signatures",
+    "status",
+}
 #: The layers that a folder must not import, although they are above it.
 APART = {
     **{name: {"network"} for name in ("tasks", "members", "system", "checkpoints", "group", "cluster")},

@@ -7,7 +7,7 @@ spec:
   serviceName: paxos-nodes
   replicas: 3  # Before you change this number, read docs/how-to/deploy.md.
   ordinals: {start: 1}  # The number of a pod is its node id.
-  podManagementPolicy: Parallel  # No node gets ready without the others.
+  podManagementPolicy: Parallel  # No node gets ready without the others, or before you run `paxos init` by hand.
   minReadySeconds: 10
   persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Retain}
   selector:

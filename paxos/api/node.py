@@ -124,6 +124,7 @@ class Node(FirstGroup, AnyNode):
         Await the call to get the node, or write ``async with Node.open(...) as node:`` to close the node at the end. This
         method returns as soon as the node runs, even if no other node can be reached. Use :meth:`wait_ready` to
         wait for a leader. If the name of this machine does not resolve yet, the method waits for it, and logs this.
+        A new cluster needs :func:`paxos.init` once, unless all its addresses are loopback.
         With the option ``join``, a node without a place waits in the same way until a member answers.
         If all groups in the node's checkpoint were dropped, as after ``paxos recover``, it first applies the node's log.
         If the code has changed and has no frozen copy, it first asks the other members, for about a second.

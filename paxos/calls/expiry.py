@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from paxos.errors import ConfigError, NotAvailable, OutcomeUnknown, Overloaded, PaxosError
+from paxos.errors import NO_CLUSTER_ADVICE, ConfigError, NotAvailable, OutcomeUnknown, Overloaded, PaxosError
 from paxos.group.group import Group
 from paxos.group.numbers import MARGIN
 from paxos.node.runtime import NodeRuntime
@@ -57,7 +57,7 @@ class Proposing:
         has_time = False  # whether the empty record of this call was applied
         while True:
             if (refusal := group.state.refusal(None)) is not None or not versions.formed:
-                await self._failed(refusal or NotAvailable(_NO_MAJORITY), empty=True)
+                await self._failed(refusal or group.state.explain(NotAvailable(_NO_MAJORITY)), empty=True)
                 continue
             # In this order: a lifetime that is replaced meanwhile was still in force at the time that was seen.
             seen, lifetime = group.agreed.times.steady, group.agreed.keys.lifetime
@@ -135,7 +135,9 @@ def _set(
     node: NodeRuntime, group: Group, completion: Completion, record: Lifetime | KeyLimit | EventLimit, timeout: float
 ) -> None:
     if not node.cluster.versions.formed:
-        raise NotAvailable("the cluster has not been formed yet: call this after wait_ready() has returned")
+        raise NotAvailable(
+            f"the cluster has not been formed yet: call this after wait_ready() has returned. {NO_CLUSTER_ADVICE}"
+        )
     group.proposals.submit_record(completion, record.encode(), timeout)
 
 

@@ -14,8 +14,8 @@ from paxos.cli.output import complain
 
 #: Each subcommand is the object ``command`` in the module with its name.
 SUBCOMMANDS: Final = (
-    "admin", "backup", "bench", "certs", "demo", "doctor", "freeze", "inspect", "member", "recover", "run", "sim",
-    "sql", "status",
+    "admin", "backup", "bench", "certs", "demo", "doctor", "freeze", "init", "inspect", "member", "recover", "run",
+    "sim", "sql", "status",
 )  # fmt: skip
 
 EXAMPLES = """\b
@@ -23,6 +23,7 @@ Examples:
   paxos demo
   paxos doctor -c node.toml --node-id 1
   paxos run node.toml --node-id 1
+  paxos init -c node.toml            # once, when all nodes of a new cluster run
   paxos freeze -c node.toml
   paxos status -c node.toml
   paxos sql shop "select count(*) from orders" -c node.toml

@@ -19,6 +19,7 @@ from paxos.cli import redis_port
 from paxos.cli.app_option import load_app
 from paxos.cli.node_settings import REDIS, SQL, Settings, settings_options
 from paxos.cli.running import Say, keep_running, opened, raise_file_limit, run, until
+from paxos.config import all_loopback
 from paxos.kv import KvStateMachine
 from paxos.server.endpoint import make_folder_above
 
@@ -94,6 +95,8 @@ async def _get_ready(node: paxos.Node, settings: Settings, missing: dict[str, st
         await asyncio.sleep(0.01)
         status = await node.status()
     state = "applies no values of its class (see its log), but listens" if status.state_machine_error else "is ready"
+    if not status.formed and not settings.options.get("auto_init", all_loopback(settings.cluster, settings.bind)):
+        state = "waits for its cluster, for `paxos init` or for a restore, and listens"
     say(
         f"paxos: node {settings.node_id} {state} at {settings.serve}{redis}, "
         f"log writes: {status.log_mode}, data: {settings.path}"

@@ -219,7 +219,7 @@ async def _watch(node: paxos.Node, settings: Settings) -> None:
                     "or it refuses this node; a message above says so then"
                 )
                 logger.warning(text, ", ".join(down))
-            else:
+            elif status.formed:  # otherwise the node itself says what it waits for
                 logger.warning(
                     "no leader, although this node reaches all others. If it has a new address, name this address in "
                     "cluster= of all nodes, or move it: paxos member move %d HOST:PORT", settings.node_id,

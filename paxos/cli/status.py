@@ -28,6 +28,8 @@ SOON: Final = 30 * 86400
 def _lines(told: dict[str, Any], every: bool) -> Iterator[str]:
     health = click.style(told["health"], fg=_COLORS[told["health"]], bold=True)
     yield f"the cluster is {health}, as node {told['node_id']} sees it"
+    if told["cluster_id"]:
+        yield f"its id is {told['cluster_id']}, and it was made {_duration(told['cluster_age'])} ago"
     if told["members"]:
         yield ""
         yield from _members(told)

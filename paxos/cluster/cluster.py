@@ -17,7 +17,15 @@ from paxos.cluster.member_steps import MemberSteps
 from paxos.cluster.missing_voters import MissingVoters
 from paxos.cluster.versions import Versions
 from paxos.config import voter_ids
-from paxos.errors import ChangeRefused, ConfigError, NotAvailable, OutcomeUnknown, PaxosError, UnknownGroup
+from paxos.errors import (
+    NO_CLUSTER_ADVICE,
+    ChangeRefused,
+    ConfigError,
+    NotAvailable,
+    OutcomeUnknown,
+    PaxosError,
+    UnknownGroup,
+)
 from paxos.group.group import Group
 from paxos.members.change_requests import MembershipChanges
 from paxos.members.group_members import staying_voters
@@ -305,10 +313,8 @@ class Cluster:
 
     def _not_formed(self) -> NotAvailable:
         down = [node for node, connected in self._first.engine.node.peers().items() if not connected]
-        return NotAvailable(
-            "this node has not formed or joined a cluster in time. To form one, all nodes must run, but there "
-            f"is no connection to the nodes {down}"
-        )
+        who = f". There is no connection to the nodes {down}" if down else ""
+        return NotAvailable(f"this node has not formed or joined a cluster in time. {NO_CLUSTER_ADVICE}{who}")
 
     def _first_voters(self, name: str, voters: list[int] | None) -> list[tuple[int, str]]:
         """Returns the first members of a new group. Raises ConfigError if they cannot be members."""

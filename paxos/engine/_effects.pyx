@@ -17,7 +17,7 @@ from paxos._core cimport (
 from paxos.engine._busy cimport busy_wake
 from paxos.engine._queues cimport (
     EVENT_BEHIND, EVENT_DIVERGED, EVENT_FORMED, EVENT_LEADER, EVENT_LEADERSHIP, EVENT_MEMBERSHIP, EVENT_READ_INDEX,
-    EVENT_SETTLED, Event, Submission, clock_now, queues_event, queues_lease, queues_members,
+    EVENT_SETTLED, Event, Submission, clock_now, queues_event, queues_lease, queues_log, queues_members,
 )
 from paxos.engine._chosen_cache cimport cache_chosen, cache_jump
 from paxos.protocol._leadership cimport leadership_lease
@@ -361,6 +361,8 @@ cdef void form(Host *h) noexcept nogil:
     cdef size_t n
     if h.groups[0].replica == NULL:
         make_replica(h, h.groups[0], &h.formation.first)
+        if not h.groups[0].replica.outsider:
+            queues_log(&h.queues, 20 if h.formation.fresh_lo else 30, "this node has formed a NEW, EMPTY cluster")
     begin(h, h.groups[0])
     for n in range(h.waiting_count):
         submit(h, &h.waiting[n])

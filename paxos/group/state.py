@@ -8,6 +8,7 @@ from typing import Final, NamedTuple, TypeVar
 
 from paxos.engine._node_engine import GroupEngine
 from paxos.errors import (
+    NO_CLUSTER_ADVICE,
     ConfigError,
     Diverged,
     NodeClosed,
@@ -279,6 +280,13 @@ class GroupState:
             error.args = (f"group {self.name!r}: {error}{self._silent() if type(error) is NotAvailable else ''}",)
             if self.waits_for is not None and self.serves and isinstance(error, NotAvailable | OutcomeUnknown):
                 error.args = (f"{error}. Also, {self.waits_for}",)
+        elif (
+            type(error) is NotAvailable
+            and self.serves
+            and not self._engine.node.formed()
+            and NO_CLUSTER_ADVICE not in str(error)
+        ):
+            error.args = (f"{error}. This node has no cluster yet. {NO_CLUSTER_ADVICE}",)
         return error
 
     def _silent(self) -> str:

@@ -13,7 +13,7 @@ from typing import Final
 from msgspec import Struct
 
 from paxos.alarm import Alarms
-from paxos.errors import NotAvailable, OutcomeUnknown, PaxosError
+from paxos.errors import NO_CLUSTER_ADVICE, NotAvailable, OutcomeUnknown, PaxosError
 from paxos.status import Leader
 from paxos.tasks.completion import Completion, complete, complete_with
 from paxos.tasks.subscriptions import Subscriptions
@@ -150,9 +150,6 @@ def no_leader(timeout: float | None, formed: bool = True, peers: Mapping[int, bo
     if formed:
         advice = "Check that a majority of the nodes is running, and that they reach each other"
     else:
-        advice = (
-            "This node has not formed or joined a cluster yet. A new cluster waits for all its nodes, not only for a "
-            "majority: start each node that cluster= names, with the same cluster="
-        )
+        advice = f"This node has not formed or joined a cluster yet. {NO_CLUSTER_ADVICE}"
     who = f". This node has no connection to the nodes {missing}" if missing else ""
     return NotAvailable(f"no leader within {timeout} s. {advice}{who}")

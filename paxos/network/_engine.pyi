@@ -19,7 +19,7 @@ class Engine(NodeEngine):
 
     With ``credentials``, the engine talks only TLS, unless it is ``insecure``. If ``refuse_new`` is given and the directory
     has never belonged to a cluster, the constructor raises ConfigError with this text. With ``joins``, the node forms no
-    cluster.
+    cluster. Without ``auto_init``, it forms one only at ``paxos init``.
 
     The constructor raises ConfigError (for a wrong option or address, or a port in use), DirectoryInUse,
     WrongDirectory, DamagedLog or StorageError. If a log write fails later, the process ends with status 74 and a
@@ -45,6 +45,7 @@ class Engine(NodeEngine):
         spin_ns: int = 0,
         wake_every_ns: int = ...,
         gather_ns: int = ...,
+        auto_init: bool = True,
         **options: int | tuple[int, ...],
     ) -> None: ...
     def renew(self, credentials: Credentials) -> None:

@@ -24,6 +24,7 @@ from paxos.protocol._types cimport Membership, xzalloc
 
 from paxos.config import address_text, doubts, parse_address, reachable_from
 from paxos.errors import ConfigError, NodeClosed
+from paxos.signatures import new_signature
 
 logger = logging.getLogger("paxos")
 
@@ -102,7 +103,7 @@ cdef class Engine(NodeEngine):
 
     def __init__(self, directory, node_id, addresses, *, bind=None, segment_size=64 << 20, direct=True, quarantine=True,
                  credentials=None, insecure=False, refuse_new=None, joins=False, spin_ns=0, wake_every_ns=2_000_000,
-                 gather_ns=1_000_000, **options):
+                 gather_ns=1_000_000, auto_init=True, **options):
         if self.log is not None or self.stopped:
             raise RuntimeError("an Engine can be opened only once")
         self._configure(node_id, addresses, segment_size=segment_size, **options)
@@ -118,7 +119,7 @@ cdef class Engine(NodeEngine):
         named = "bind=" if bind is not None else "cluster= (on all nodes)"
         cdef Membership configured = self.host.configured
         try:
-            seed, fresh_hi, fresh_lo = struct.unpack("<3Q", os.urandom(24))
+            seed, fresh_hi, fresh_lo = struct.unpack(">3Q", os.urandom(8) + (new_signature() if auto_init else bytes(16)))
             self.recover(directory, segment_size, bool(direct), bool(quarantine), seed, fresh_hi, fresh_lo)
             if refuse_new is not None and self.host.formation.state == STATE_EMPTY and not self.host.formation.lost:
                 raise ConfigError(refuse_new)

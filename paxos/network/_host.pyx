@@ -6,7 +6,7 @@ Each pass of the loop is a round. _round contains the steps of a round.
 from libc.signal cimport SIGALRM, SIG_DFL, signal
 from libc.stdint cimport INT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdio cimport fflush, fprintf, snprintf, stderr
-from libc.string cimport memcpy, memset, strerror, strlen
+from libc.string cimport memcpy, memset, strerror, strlen, strncmp
 from paxos._kernel cimport TcpState, tcp_waits
 from paxos.protocol._codec cimport crc32c
 from paxos.network._conn cimport (
@@ -31,6 +31,7 @@ from paxos.network._net cimport (
 )
 from paxos.protocol._membership cimport membership_alone, membership_index
 from paxos.network._outqueue cimport out_fill, out_open
+from paxos.engine._init_request cimport INIT_ANSWER, init_asked
 from paxos.engine._member_gossip cimport members_told
 from paxos.engine._old_copies cimport copies_answer
 from paxos.engine._alive cimport long_write_pause
@@ -42,7 +43,7 @@ from paxos.engine._round cimport (
 from paxos.engine._state cimport Group, Host, arrays_ahead, group_ahead, group_of
 from paxos.protocol._types cimport (
     FRAME_HELLO, FRAME_MEMBERS, FRAME_PEER_MESSAGE, FRAME_PIECE, FRAME_REFUSE, Frame, Hello, MAX_MEMBERS, Member, Membership,
-    NOWHERE, Refuse, Value, WIRE_OLDEST, WIRE_VERSION, bit, value_new, value_unref,
+    NOWHERE, PeerMessage, Refuse, Value, WIRE_OLDEST, WIRE_VERSION, bit, value_new, value_unref,
 )
 
 cdef extern from "<unistd.h>" nogil:
@@ -147,7 +148,8 @@ cdef void refuse(Native *n, Conn *conn, int reason, const Frame *frame) noexcept
                  "this data directory is an old copy, or another process uses a copy of it", h.options.node,
                  frame.sender)
     elif reason == REFUSE_OTHER_CONFIG:
-        snprintf(text, sizeof(text), "node %u was given other members: compare the cluster= settings", h.options.node)
+        snprintf(text, sizeof(text), "node %u was given other members: compare the cluster= settings, and auto_init=",
+                 h.options.node)
     elif reason == REFUSE_NO_VERSION:
         snprintf(text, sizeof(text), "node %u speaks versions %d to %d of the protocol, and node %u speaks versions %u "
                  "to %u: they have none in common. Run the same release on both nodes. To upgrade a cluster, use only "
@@ -221,6 +223,22 @@ cdef bint may_introduce(const Native *n, const Conn *conn) noexcept nogil:
             or (n.host.groups[0].replica != NULL and membership_alone(n.host.groups[0].replica)))
 
 
+cdef void asked_to_init(Native *n, Conn *conn, const Hello *hello) noexcept nogil:
+    """Answers a question of `paxos init`. Its sender has passed the same TLS as a member."""
+    cdef uint8_t out[INIT_ANSWER + 128]
+    cdef Frame f
+    cdef size_t size = sizeof(Frame) + sizeof(PeerMessage)
+    memset(out, 0, size)
+    size += init_asked(&n.host, hello.address, <char *>out + size)
+    frame_head(&n.host, &f, FRAME_PEER_MESSAGE, size)
+    f.signature = f.inc_hi = f.inc_lo = 0
+    memcpy(out, &f, sizeof(Frame))
+    f.crc = crc32c(0, out + 12, size - 12)
+    memcpy(out, &f, sizeof(Frame))
+    net_stranger(&n.net, conn, 0)
+    net_hello(&n.net, conn, WIRE_VERSION, out, size)
+
+
 cdef void asked_to_join(Native *n, Conn *conn, const Frame *frame) noexcept nogil:
     """Handles a HELLO for any member. Python gets it as the message AskToJoin, and answers on this connection.
 
@@ -229,7 +247,9 @@ cdef void asked_to_join(Native *n, Conn *conn, const Frame *frame) noexcept nogi
     cdef const Hello *hello = <const Hello *>(frame + 1)
     cdef Value *message
     cdef size_t size = strlen(hello.address)
-    if conn.tls == NULL and not n.net.insecure:
+    if strncmp(hello.address, "init/", 5) == 0 and formation_version(hello) != 0:
+        asked_to_init(n, conn, hello)
+    elif conn.tls == NULL and not n.net.insecure:
         refuse(n, conn, REFUSE_NOT_MEMBER, frame)
     elif formation_version(hello) == 0:
         refuse(n, conn, REFUSE_NO_VERSION, frame)
@@ -478,23 +498,30 @@ cdef void replace_forgotten(Native *n) noexcept nogil:
 
 
 cdef void tell_missing(Native *n) noexcept nogil:
-    """Logs which nodes are missing to form the cluster, after two seconds and then every minute."""
+    """Logs what a node without a cluster waits for, after two seconds and then every minute."""
     cdef const Formation *f = &n.host.formation
     cdef Net *net = &n.net
     cdef uint32_t missing = f.members.present & ~(f.formed_ok if f.state == STATE_FORMING else f.empty) & ~bit(f.self)
     cdef char text[1024]
     cdef size_t size
     cdef uint32_t i
-    if f.state == STATE_FORMED or f.met_formed or not missing:
+    if f.state == STATE_FORMED or f.met_formed:
         return
-    if f.state != STATE_FORMING and not f.lost and not f.empty & bit(f.self):
-        return                      # with the option `join`, this node forms no cluster
     if net.waits_since == 0:
         net.waits_since = net.now
     if (net.now - net.waits_since < 2 * <int64_t>SECOND
             or (net.told_missing and net.now - net.told_missing < 60 * <int64_t>SECOND)):
         return
     net.told_missing = net.now
+    if f.state != STATE_FORMING and not f.lost and not f.empty & bit(f.self):
+        queues_log(&n.host.queues, 30, "this node is empty, but a cluster counts it as a member. It waits for a member that "
+                   "it knows: start that one, or restart this node with the address of a member in join=")
+        return
+    if f.state != STATE_FORMING and not f.lost and not f.fresh_lo:
+        queues_log(&n.host.queues, 30, "this node has an empty data directory, and waits for a cluster. For a new one, run "
+                   "`paxos init` once. If there was data, start the nodes that have it, or use `paxos backup restore`")
+    if not missing:
+        return
     size = <size_t>snprintf(text, sizeof(text), "%s. It waits for node",
                             <const char *>"this node has lost its log, and needs a node that has the data" if f.lost else
                             <const char *>"the cluster is not formed yet. At the first start, all nodes must run once")

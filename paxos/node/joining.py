@@ -200,7 +200,12 @@ def _ask_all(
     if refusals and not hopeful:
         raise refusals[0]
     if tell:
-        logger.warning("node %d cannot join yet, and keeps trying: %s", node, "; ".join(silent))
+        logger.warning(
+            "node %d cannot join yet, and keeps trying: %s. If no member is left, use `paxos backup restore`. "
+            "For a new cluster, start the nodes without join=, and run `paxos init`",
+            node,
+            "; ".join(silent),
+        )
     return None
 
 

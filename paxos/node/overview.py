@@ -13,12 +13,13 @@ from msgspec import Struct
 
 from paxos.alarm import ADVICE, kind_of
 from paxos.cluster.groups import Groups
-from paxos.errors import NodeClosed
+from paxos.errors import NO_CLUSTER_ADVICE, NodeClosed
 from paxos.group.slow import CAUSES
 from paxos.members.member_table import Member, node_names
 from paxos.members.wait_reasons import waits_for
 from paxos.node.runtime import NodeRuntime
 from paxos.node.survey import FAILED, HANGS, MAX_LAG, printable
+from paxos.signatures import age_of, id_of
 from paxos.status import GroupInfo
 from paxos.system.group_table import GroupRow
 from paxos.tasks.messages import MOST_FACTS, Facts, LinkFact
@@ -103,6 +104,8 @@ class Overview(Struct, frozen=True):
     attention: int  #: at least this number of them has problems or changes
     groups: list[GroupView]  #: up to 100 of these, the worst first
     slow: list[Problem]  #: the slow commands and calls of the last five minutes; they do not change the health
+    cluster_id: str | None = None  #: None while the node has no cluster
+    cluster_age: float | None = None  #: seconds since the cluster was formed, restored or recovered
 
 
 def take_overview(runtime: NodeRuntime, wait: float = WAIT, *, every_group: bool = False) -> Overview | None:
@@ -151,6 +154,8 @@ def _take(runtime: NodeRuntime, wait: float, every_group: bool) -> Overview:
         "down" if outages else "degraded" if degraded else "healthy", own, leader, members.version, members.pending,
         views, problems, alarms, [*map(printable, waiting)],
         len(runtime.groups.table.rows), attention, groups if every_group else groups[:MOST_FACTS], _slow(facts),
+        cluster_id=id_of(status.signature) if status.formed else None,
+        cluster_age=age_of(status.signature) if status.formed else None,
     )  # fmt: skip
 
 
@@ -199,10 +204,7 @@ def _outages(
             f"the native thread of node {own} stands still", "Check its disk. Ask another node about the rest"
         )
     elif not voters:
-        yield Problem(
-            f"node {own} has not formed or joined a cluster yet",
-            "A new cluster waits for all its nodes: start each of them. The log of this node says what it waits for",
-        )
+        yield Problem(f"node {own} has not formed or joined a cluster yet", NO_CLUSTER_ADVICE)
     elif runtime.first.state.outside is not None:
         yield Problem(f"node {own} is not a member of the cluster", "Ask a member")
     elif 2 * len(lost) >= len(voters):

@@ -23,6 +23,7 @@ from paxos.config import (
     BOUNDS,
     Options,
     address_text,
+    all_loopback,
     engine_options,
     own_name_known,
     parse_address,
@@ -33,7 +34,7 @@ from paxos.engine._node_engine import GroupEngine
 from paxos.errors import ConfigError
 from paxos.group.own_thread import WorkerThreads
 from paxos.machine.statemachine import StateMachineFactory
-from paxos.mounts import check_mount, warn_of_volume
+from paxos.mounts import check_mount, has_log, misplaced, warn_of_volume
 from paxos.network._engine import Engine
 from paxos.network.credentials import Sources
 from paxos.node.assemble import assemble
@@ -47,6 +48,9 @@ __all__ = ["may_open", "open_node"]
 
 #: Size of the segment that the largest value of any node needs, in bytes.
 LARGEST_FILE: Final = int(BOUNDS["max_value"].most) + (128 << 10)
+FORMS_ITSELF: Final = (
+    "with auto_init=True, nodes that lose their disks form an empty cluster. Remove it if the data matters"
+)
 
 
 def may_open(
@@ -97,10 +101,13 @@ def open_node(
     book = joined_addresses(path) | parse_cluster(node_id, cluster)
     sources, danger = Sources(options), unprotected(book, bind, options)
     credentials = sources.read()
+    local = all_loopback(cluster, bind)
+    auto_init = local if options.auto_init is None else options.auto_init
     engine = Engine(
         os.fspath(path), node_id, book, bind=parse_address(bind) if bind is not None else None,
-        credentials=credentials, insecure=options.insecure, refuse_new=danger, spin_ns=int(options.tuning.spin * 1e9),
-        joins=options.join is not None, **engine_options(options),
+        credentials=credentials, insecure=options.insecure, refuse_new=danger or misplaced(path),
+        spin_ns=int(options.tuning.spin * 1e9), joins=options.join is not None, auto_init=auto_init,
+        **engine_options(options),
     )  # fmt: skip
     threads = Threads(engine.group(0).poke)
     workers = WorkerThreads(threads)
@@ -134,7 +141,7 @@ def open_node(
             runtime.tasks.start(own.watch(sources, runtime.tasks, runtime.survey.certificates))
             if options.insecure:
                 danger = "this node has TLS, but insecure=True still lets anybody in. Remove it when all nodes have TLS"
-        for text in filter(None, (danger, exposed)):
+        for text in filter(None, (FORMS_ITSELF if auto_init and not local else None, danger, exposed)):
             alarms.sound("insecure", "%s", text, level=logging.ERROR)
     except BaseException:
         threads.close()
@@ -149,6 +156,8 @@ def _check_surroundings(path: str | os.PathLike[str], options: Options) -> None:
     open_standard_streams()
     if options.require_mount is not None:
         check_mount(options.require_mount, path)
+    if not has_log(path) and (text := misplaced(path)):  # before the node puts files beside the data
+        raise ConfigError(text)
     largest = resource.getrlimit(resource.RLIMIT_FSIZE)[0]
     if largest != resource.RLIM_INFINITY and largest < max(options.tuning.segment_bytes, LARGEST_FILE):
         raise ConfigError(

@@ -15,7 +15,6 @@ import io
 import itertools
 import json
 import os
-import secrets
 import shutil
 import time
 from collections import Counter
@@ -57,6 +56,7 @@ from paxos.offline.stopped_node import Progress, StoppedNode, silent
 from paxos.offline.survivors import Checkpoint
 from paxos.offline.verify import verify
 from paxos.protocol._codec import checksum
+from paxos.signatures import new_signature
 from paxos.system.epochs import epoch_at
 from paxos.system.group_table import GroupRow, GroupTable, files_of_group
 from paxos.system.records import (
@@ -395,7 +395,7 @@ class _Maker:
         self.folder = folder
         self.nodes = nodes
         self.progress = progress
-        self.signature = secrets.token_bytes(16)
+        self.signature = new_signature()
         self.incarnations: Incarnations = {}
         self.written: dict[int, _Written] = {}
 

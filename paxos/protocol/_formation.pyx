@@ -6,7 +6,8 @@
 **Forming a cluster.** The member with the lowest id is the coordinator. It logs the formation record. This record
 contains the signature, alpha, and the members with their incarnations. The coordinator tells other nodes about the
 formation only after the record is durable. So after a crash it continues with the same record. No node votes before the
-cluster is formed.
+cluster is formed. The coordinator begins only while its host gives it a signature, in `fresh_hi` and `fresh_lo`: always
+with the option `auto_init`, and otherwise for the moment of `paxos init` (rule 66).
 
 **Lost logs.** A node reports LOST instead of EMPTY if its damaged log was set aside, or if it has checkpoints but no
 log. Such a node forms no new cluster. Otherwise, nodes that have all lost their logs would replace the old cluster by a
@@ -51,7 +52,7 @@ cdef void formation_init(Formation *f, uint32_t node, uint64_t inc_hi, uint64_t 
     membership_first(&f.members)
     f.fresh_hi = fresh_hi
     f.fresh_lo = fresh_lo
-    f.config_crc = 0
+    f.config_crc = fresh_lo == 0        # so no coordinator with `auto_init` takes in a node without it
     for i in range(f.members.count):
         f.members.members[i].inc_hi = 0
         f.members.members[i].inc_lo = 0
@@ -238,6 +239,8 @@ cdef int formation_answered(const Formation *f, const Frame *frame) noexcept nog
 
 cdef void formation_try(Formation *f) noexcept nogil:
     cdef uint32_t i
+    if f.fresh_lo == 0:
+        return                          # nobody has consented (rule 66)
     if f.state != STATE_EMPTY or not _is_coordinator(f) or f.empty != f.members.present or f.met_formed != 0:
         return
     for i in range(f.members.count):
@@ -272,6 +275,8 @@ cdef int _receive_hello(Formation *f, const Frame *frame, const Hello *hello) no
     if (index == NOWHERE and f.state == STATE_FORMED and hello.state == STATE_FORMED and hello.sig_hi == f.sig_hi
             and hello.sig_lo == f.sig_lo and hello.config > f.members.version):
         return HELLO_NEWER
+    if index == NOWHERE and f.state == STATE_EMPTY and hello.state == STATE_FORMED and f.fresh_lo == 0:
+        f.empty &= ~bit(f.self)         # the cluster of this node has grown beyond its cluster=, so it refuses init
     if index == NOWHERE or index == f.self:
         return REFUSE_NOT_MEMBER
     member = &f.members.members[index]

@@ -210,9 +210,12 @@ class SimEngine(NodeEngine):
         segment_size: int = ...,
         log_budget: int = ...,
         quarantine: bool = ...,
+        auto_init: bool = ...,
         **options: int,
     ) -> None: ...
     def start(self, applied: int) -> int: ...
     def stop(self) -> None:
         """Asks the node to stop properly. The node stops in its next round."""
+    def ask_init(self, question: str) -> bytes:
+        """Returns the answer to a question of ``paxos init``."""
     def leave(self) -> None: ...

@@ -7,6 +7,7 @@ from libc.string cimport memcpy, memset
 
 from paxos.protocol._codec cimport crc32c
 from paxos.engine._queues cimport queues_free, queues_init, queues_stop
+from paxos.engine._init_request cimport INIT_ANSWER, init_asked
 from paxos.engine._old_copies cimport copies_answer, copies_hello
 from paxos.protocol._formation cimport Formation, HELLO_FRAME, REFUSE_NONE, STATE_FORMED, formation_answered
 from paxos.engine._node_engine cimport NodeEngine
@@ -452,7 +453,7 @@ cdef class SimEngine(NodeEngine):
             raise OSError("cannot create a mutex")
 
     def __init__(self, World world not None, index, *, batch_bytes=1 << 16, max_value=1 << 16, segment_size=1 << 18,
-                 log_budget=1 << 22, quarantine=True, **options):
+                 log_budget=1 << 22, quarantine=True, bint auto_init=True, **options):
         cdef SimNode *n = world.node(index)
         folder = world.folder(index)
         self.world = world
@@ -461,13 +462,13 @@ cdef class SimEngine(NodeEngine):
                         segment_size=segment_size, log_budget=log_budget, **options)
         try:
             self.recover(folder, segment_size, True, bool(quarantine), random_next(&world.w.random),
-                         random_next(&world.w.random), random_next(&world.w.random))
+                         random_next(&world.w.random), random_next(&world.w.random) * <uint64_t>auto_init)
             self.ask(n)
             self.refuse_outgrown()
             if self.host.old_copy_reason[0]:
                 self.close_old_copy()
                 self.recover(folder, segment_size, True, bool(quarantine), random_next(&world.w.random),
-                             random_next(&world.w.random), random_next(&world.w.random))
+                             random_next(&world.w.random), random_next(&world.w.random) * <uint64_t>auto_init)
             if n.inc_hi != self.log.incarnation_hi or n.inc_lo != self.log.incarnation_lo:
                 if (n.inc_hi or n.inc_lo) and not n.copy:
                     judge_lost(&world.w.judge, n.index, n.inc_hi, n.inc_lo)
@@ -526,6 +527,13 @@ cdef class SimEngine(NodeEngine):
         if end == RUN_ENDED:
             self.world.ended(self.sim.index)
         return chain
+
+    def ask_init(self, str question not None):
+        cdef char out[INIT_ANSWER]
+        self.ensure_process()
+        cdef size_t size = init_asked(self.host, question.encode(), out)
+        world_wake(self.sim)
+        return out[:size]
 
     def leave(self):
         """Frees the memory of the ended process."""

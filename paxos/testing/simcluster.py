@@ -117,6 +117,8 @@ def _options(options: NodeOptions, defaults: Tuning) -> Options:
                 f"option {name}=: other processes cannot reach a simulated node, so omit this option in a simulation. "
                 "cluster.connect() returns a client"
             )
+    if options.get("auto_init") is False:
+        raise ConfigError("option auto_init=: a simulated cluster forms by itself, so omit this option")
     if options.get("join"):
         raise ConfigError(
             "option join=: simulated nodes have no addresses to ask at, so omit this option. Add the node with admin.add()"

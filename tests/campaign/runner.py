@@ -33,6 +33,7 @@ from typing import Any, Final, TypeAlias
 from campaign.callback import Callback
 from campaign.client_calls import ClientCalls, ClientsCluster
 from campaign.events import Events, EventsCluster
+from campaign.inits import Inits
 from campaign.key_clients import KeyClient, judge_tables
 from campaign.leases import Leases, lease_of
 from campaign.long_logs import TRIMMED_WITHIN, logs_over_budget
@@ -505,6 +506,8 @@ def _run_registers(plan: Plan, outcome: Outcome, inspect: Inspect | None) -> Non
             judge_tables(members)
             if groups is not None:
                 groups.judge(members)
+            if seed % 10 == 8 and "wipe" in plan.kinds:
+                outcome.operations.update(Inits(seed).run())
         outcome.operations.update(workload.outcomes)
         outcome.operations["faults during the formation"] += faults.during_formation
         _count_changes(outcome, moves, leases)

@@ -234,7 +234,7 @@ def test_the_directory_of_another_node_stays_as_it_is(site: Site) -> None:
 
 @pytest.mark.proof
 def test_a_first_node_that_names_only_itself(site: Site, caplog: pytest.LogCaptureFixture) -> None:
-    site.first(cluster={1: site.at[1].replace("127.0.0.1", "0.0.0.0")}, bind=site.at[1], **SECRET)
+    site.first(cluster={1: site.at[1].replace("127.0.0.1", "0.0.0.0")}, bind=site.at[1], auto_init=True, **SECRET)
     wait_until(lambda: site.asks(2, 1, **SECRET), "the node has a place")
     assert joined_addresses(site.path / "2") == {1: parse_address(site.at[1])}
     assert "would form a second cluster" in caplog.text

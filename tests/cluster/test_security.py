@@ -47,6 +47,8 @@ def test_a_new_node_that_others_can_reach_needs_a_decision() -> None:
         ({"secret": bytes(32)}, {}),
     ):
         with alone(**far, **options) as node:
+            if options == {"insecure": True}:
+                paxos.init({1: far["bind"]}, timeout=DEADLINE)
             node.propose(b"x", timeout=DEADLINE)
             assert node.status().alarms == alarms
 

@@ -504,7 +504,9 @@ def test_a_node_waits_until_its_own_name_resolves(
 
     async def main() -> None:
         opening = asyncio.create_task(
-            paxos.Node.open(tmp_path / "1", node_id=1, cluster=cluster, state_machine=Journal, insecure=True)
+            paxos.Node.open(
+                tmp_path / "1", node_id=1, cluster=cluster, state_machine=Journal, insecure=True, auto_init=True
+            )
         )
         await until(
             lambda: "its own name 'db1.test' does not resolve (Name or service not known)" in caplog.text, "it says so"

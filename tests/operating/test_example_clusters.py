@@ -65,8 +65,14 @@ def test_the_example_forms_a_cluster_that_needs_the_password(tmp_path: Path, sec
                 owner = int(host[-1]) if host.startswith("10.") else id_
                 text = text.replace(f"{host}:{port}", f"127.0.0.1:{ports[owner, int(port)]}")
             arguments, variables = command(section, id_, text, tmp_path)
+            variables["PAXOS_AUTO_INIT"] = "false"  # as with the addresses of the example
             node = subprocess.Popen(["paxos", *arguments], cwd=tmp_path, env=environment | variables)
             stack.callback(stack.enter_context(node).kill)
+        probes = [f"127.0.0.1:{ports[n, 9464]}" for n in (1, 2, 3)]
+        wait_until(lambda: all("not formed" in get(at, "/readyz")[1] for at in probes), "all wait for init")
+        assert all(get(at, "/healthz")[0] == 200 for at in probes)
+        init = ["paxos", "init", *(f"--config={file}" for file in arguments[1:])]
+        subprocess.run(init, cwd=tmp_path, env=environment | variables, check=True)
         wait_until(
             lambda: all(get(f"127.0.0.1:{ports[n, 9464]}", "/readyz")[0] == 200 for n in (1, 2, 3)), "all are ready"
         )

@@ -56,7 +56,7 @@ class Machine(Node):
         (secret := self.base / "secret").write_text("5e" * 32)
         return [
             "-m", "paxos", "run", "--node-id", str(self.id), "--cluster", self.cluster.addresses(), "--path", str(self.data),
-            f"--set=serve={self.socket}", f"--set=secret={secret}", f"--set=databases={GROUP}",
+            f"--set=serve={self.socket}", f"--set=secret={secret}", f"--set=databases={GROUP}", "--set=auto_init=true",
             *(f"--set={name}={value}" for name, value in OPTIONS.items()),
         ]  # fmt: skip
 

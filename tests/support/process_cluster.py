@@ -101,7 +101,7 @@ class Node:
             (self.base / "password").write_text(self.password)
             command += ["--set=redis.password_file=password"]
             (self.base / "secret").write_text("5e" * 32)  # so the tests in network namespaces run over TLS
-            command += ["--set=secret=secret"]
+            command += ["--set=secret=secret", "--set=auto_init=true"]
         return command
 
     def spawn(self, arguments: Sequence[str]) -> subprocess.Popen[bytes]:

@@ -226,6 +226,7 @@ def test_every_option_of_a_node_is_honoured_or_refused(
         "tuning": paxos.Tuning(spin=0.001),
         "stop_delay": 1.0,
         "join": "127.0.0.1:1",
+        "auto_init": False,
     }
     refused |= {"access": paxos.Access(tls="a")}
     for name, value in refused.items():

@@ -1,0 +1,124 @@
+"""``paxos init``: asks each node whether it is empty, and then lets the coordinator form the cluster (rule 66)."""
+
+from __future__ import annotations
+
+import operator
+import os
+import socket
+import time
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import reduce
+from typing import Final
+
+import msgspec
+
+from paxos.alarm import text_of_peer
+from paxos.config import Options, address_text, parse_cluster
+from paxos.errors import ChangeRefused, ConfigError, NotAvailable, OutcomeUnknown
+from paxos.network._join_request import ask
+from paxos.network.credentials import Sources
+from paxos.node.joining import ANSWER_WITHIN, CONNECT_WITHIN
+from paxos.signatures import new_signature
+from paxos.tasks.completion import nanoseconds
+
+__all__ = ["form_cluster", "init"]
+
+EMPTY, FORMING, FORMED, LOST = range(4)
+#: Seconds between two rounds of questions.
+AGAIN: Final = 0.2
+
+
+class _Answer(msgspec.Struct, array_like=True):
+    node: int
+    state: int
+    incarnation: int
+    cluster_id: str
+    nodes: list[int]
+
+
+def init(
+    cluster: Mapping[int, str],
+    *,
+    node_id: int | None = None,
+    tls: str | os.PathLike[str] | None = None,
+    secret: bytes | str | os.PathLike[str] | None = None,
+    timeout: float = 10.0,
+) -> str:
+    """Forms a new, empty cluster of running nodes, and returns its id. Blocks; any thread or process may call it.
+
+    Call it once, by hand. In start-up code, it would make an empty cluster after the disks are lost. The arguments are those
+    of :meth:`Node.open` at any node; only ``tls`` needs ``node_id``. After ``timeout`` seconds, no node is asked again.
+
+    :raises ChangeRefused: a node has or had a cluster.
+    :raises ConfigError: a node has another ``cluster``, or does not accept the secret or the certificate.
+    :raises NotAvailable: a node has not answered. This call has no effect, now or later.
+    :raises OutcomeUnknown: the formation has not ended. You may repeat the call.
+    """
+    own = min(cluster, default=1) if node_id is None else node_id
+    book, credentials = parse_cluster(own, cluster), Sources(Options(tls=tls, secret=secret)).read()
+    deadline = time.monotonic_ns() + nanoseconds(timeout)
+
+    def send(node: int, question: str) -> bytes:
+        try:
+            with socket.create_connection(book[node], CONNECT_WITHIN) as sock:
+                return ask(sock, credentials, own, question, b"", ANSWER_WITHIN, lambda _, data: data)
+        except (EOFError, ConnectionResetError):
+            raise OSError("it closes the connection, so check secret= or tls=") from None
+        except ConfigError as error:
+            raise ConfigError(f"init cannot ask node {node} at {address_text(*book[node])}: {error}") from None
+
+    def pause() -> bool:
+        time.sleep(AGAIN)
+        return time.monotonic_ns() < deadline
+
+    return form_cluster(sorted(book), new_signature(), send, pause)
+
+
+def form_cluster(
+    nodes: list[int], signature: bytes, send: Callable[[int, str], bytes], pause: Callable[[], bool]
+) -> str:
+    """Does the work of :func:`init`. ``send`` raises OSError for a silent node. ``pause`` returns whether time is left."""
+    consent, begun = "", False
+    while True:
+        answers, silent = [], ""
+        for node in nodes:
+            try:
+                answers.append(_checked(send(node, "init/"), node, nodes, begun or bool(consent)))
+            except OSError as error:
+                silent += f"node {node} does not answer: {error}. "
+        begun |= any(each.state != EMPTY for each in answers)
+        if not silent and all(each.state == FORMED and each.cluster_id == answers[0].cluster_id for each in answers):
+            return answers[0].cluster_id
+        if not silent and not begun:
+            incarnations = reduce(operator.xor, [each.incarnation for each in answers])
+            consent = consent or f"init/{signature.hex()}/{incarnations:016x}"  # never for later data directories
+            with suppress(OSError):  # the next round shows the effect
+                send(nodes[0], consent)
+        if not pause():
+            break
+    if not consent and not begun:
+        raise NotAvailable(f"{silent}All nodes must answer that they are empty, so nothing was formed")
+    raise OutcomeUnknown(
+        f"{silent}The formation has not ended. All nodes must reach each other: see their logs, and repeat init. If a node has "
+        "lost its disk since the first init, first restart all nodes with new data directories, and keep the old ones"
+    )
+
+
+def _checked(data: bytes, node: int, nodes: list[int], under_way: bool) -> _Answer:
+    try:
+        answer = msgspec.json.decode(data, type=_Answer)
+    except msgspec.DecodeError:
+        raise ConfigError(f"node {node} refuses init: {text_of_peer(data)}") from None
+    if answer.state == FORMED and not under_way:
+        raise ChangeRefused(f"node {node} belongs to the cluster {answer.cluster_id!r} already. Nothing was changed")
+    if answer.state == LOST:
+        raise ChangeRefused(
+            f"node {node} refuses init: it has lost its log, a cluster counts it as a member, or it has join=. See its log"
+        )
+    if answer.node != node or (answer.state != FORMED and answer.nodes != nodes):
+        raise ConfigError(
+            f"init expects node {node} of the nodes {nodes}, but node {answer.node} of {answer.nodes} answers there: compare "
+            "the cluster= settings"
+        )
+    return answer
