@@ -79,7 +79,7 @@ ADVICE: Final = {
     "diverged": "Follow the text of the alarm; see docs/how-to/repair.md",
     "duplicate-node": "Stop one of the two processes, and keep its data directory. The alarm lasts until this node restarts",
     "few-voters": "Add a node, or change the voters of the group with `paxos member voters`",
-    "insecure": "Use TLS and passwords; see docs/how-to/security.md",
+    "insecure": "Use TLS and passwords, and no auto_init; see docs/how-to/security.md",
     "log-lost": "Unless you have replaced the disk, look for the old data directory: a volume may not be mounted",
     "majority-lost": "Keep all data directories, and choose a way out in docs/how-to/groups.md",
     "mirror-differs": "Find the setting that the child process lacks; see docs/how-to/checks.md",
