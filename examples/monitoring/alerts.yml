@@ -66,6 +66,13 @@ groups:
         annotations:
           summary: "Node {{ $labels.node_id }} has raised the alarm {{ $labels.kind }}."
 
+      - alert: PaxosLittleRoom
+        expr: paxos_disk_free_bytes < 256 * 1024 * 1024 or predict_linear(paxos_disk_free_bytes[6h], 4 * 3600) < 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of node {{ $labels.node_id }} will soon be full."
+
       - alert: PaxosDiskFull
         expr: paxos_disk_full == 1
         labels: {severity: critical}

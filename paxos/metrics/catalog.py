@@ -28,6 +28,7 @@ OF_NODE: Final = {
     "paxos_commands_total to get the time of one call.",
     "log_written_bytes_total": "Bytes written to the log.",
     "log_size_bytes": "Size of the log, without its spare segments.",
+    "disk_free_bytes": "Free room on the volume of the data directory.",
     "disk_full": "1 if the disk has no room for another segment of the log.",
     "scrubbed_bytes_total": "Bytes that the scrub has read again and found undamaged.",
     "peer_connected": "1 if the connection to the node `peer` is up.",

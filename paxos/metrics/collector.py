@@ -107,6 +107,7 @@ def _add_node(samples: _Samples, snapshot: NodeSnapshot, meter: Meter) -> None:
         applied_values_total=meter.values,
         log_written_bytes_total=status.log_bytes,
         log_size_bytes=snapshot.log_size,
+        disk_free_bytes=snapshot.disk_free,
         disk_full=status.disk_full,
         scrubbed_bytes_total=status.scrubbed_bytes,
         network_sent_bytes_total=status.bytes_sent,

@@ -6,6 +6,7 @@ Only the engine's thread uses these functions.
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from paxos._kernel cimport Poller
 from paxos.engine._queues cimport Queues
+from paxos.network._obstacle cimport Obstacle
 from paxos.network._outqueue cimport OutQueue
 from paxos.network._pieces cimport Transfer
 from paxos.network._resolver cimport Lookup
@@ -129,6 +130,7 @@ cdef struct Net:
     int64_t told_missing            # time of the last log message about nodes that are missing for the formation
     uint32_t peer_count
     Peer peers[31]                  # one entry for each member, in the order of the membership
+    Obstacle obstacles[32]          # by the index of the peer, and then VISITOR
     uint32_t configured_count       # number of nodes in the configuration of this node
     Configured configured[31]
     Conn *accepted[64]
@@ -158,6 +160,7 @@ cdef struct Net:
 
 cdef enum:
     NO_PEER = 0xFFFFFFFF
+    VISITOR = 31                    # a member of another cluster that has dialled this node, and has passed TLS
     MAX_ACCEPTED = 64
     HELLO_TIMEOUT = 5               # maximum number of seconds until a HELLO arrives on a new connection
     BACKOFF_LOW = 10                # ms between the first failed attempt to connect and the next attempt
@@ -167,6 +170,8 @@ cdef enum:
 cdef void note(Net *net, int reason, const Conn *conn) noexcept nogil
 # Like note, with another text than the usual one for this reason.
 cdef void note_as(Net *net, int reason, const Conn *conn, const char *why) noexcept nogil
+# Notes for the status why a handshake has failed. Ignores connections that a stranger could have made (rule 40).
+cdef void note_obstacle(Net *net, const Conn *conn, uint32_t node, uint32_t cause) noexcept nogil
 # Logs an error of a system call.
 cdef void complain(Net *net, const char *what, int error) noexcept nogil
 cdef Conn *conn_new(int fd, int kind, int state, int64_t now, int64_t deadline, const Address *address) noexcept nogil

@@ -7,12 +7,14 @@ from libc.stdio cimport snprintf
 from libc.stdlib cimport free
 from libc.string cimport strerror
 from paxos._kernel cimport TcpLimits, poller_remove, tcp_limit
+from paxos.engine._histogram cimport shared_set
 from paxos.engine._queues cimport queues_log
 from paxos.log._reserve cimport reserve_returned
 from paxos.network._outqueue cimport out_reset
 from paxos.network._pieces cimport transfer_free
 from paxos.network._sockets cimport address_text, close
 from paxos.network._tls cimport tls_free
+from paxos.protocol._formation cimport REFUSE_OTHER_CLUSTER
 from paxos.protocol._types cimport WIRE_VERSION, bit, xrealloc, xzalloc
 
 cdef enum:
@@ -69,6 +71,14 @@ cdef void note_as(Net *net, int reason, const Conn *conn, const char *why) noexc
     net.logged_at[reason] = net.now
     net.backlog[reason] = 0
     queues_log(net.queues, 30, text)
+
+
+cdef void note_obstacle(Net *net, const Conn *conn, uint32_t node, uint32_t cause) noexcept nogil:
+    cdef Obstacle *obstacle = &net.obstacles[conn.peer if conn.kind == CONN_DIALLED else <uint32_t>VISITOR]
+    if conn.kind == CONN_DIALLED or (cause == REFUSE_OTHER_CLUSTER and conn.tls != NULL and conn.tls.ready):
+        shared_set(&obstacle.node, node)
+        shared_set(&obstacle.cause, cause)
+        shared_set(&obstacle.at, net.now)
 
 
 cdef void complain(Net *net, const char *what, int error) noexcept nogil:
@@ -144,7 +154,7 @@ cdef void drop(Net *net, Conn *conn) noexcept nogil:
         p.try_next = not conn_held(net, conn)
         if not p.try_next:
             p.backoff = BACKOFF_LOW * MILLISECOND
-        # A node without TLS closes the connection without a word. The next attempt goes to the same address.
+        # A node without TLS closes the connection without a word of TLS. The next attempt goes to the same address.
         p.cleartext = net.insecure and conn.tls != NULL and conn.tls.closed and not conn.tls.heard
         if p.cleartext:
             p.try_next = False

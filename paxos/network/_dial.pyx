@@ -15,10 +15,11 @@ from libc.string cimport memcpy, memset, strcmp, strerror, strlen
 from paxos._kernel cimport READABLE, WRITABLE, poller_add, poller_change, tcp_open
 from paxos.network._conn cimport (
     BACKOFF_LOW, CONN_CONNECTING, CONN_DIALLED, CONN_HANDSHAKE, CONN_OPEN, HELLO_TIMEOUT, PEER_PLACES, PLACE_CLUSTER,
-    PLACE_HELLO, PLACE_MEMBERS, Conn, Net, Peer, Place, back_off, conn_new, drop, options,
+    PLACE_HELLO, PLACE_MEMBERS, Conn, Net, Peer, Place, back_off, conn_new, drop, note_obstacle, options,
 )
 from paxos.engine._queues cimport queues_log
 from paxos.log._reserve cimport FOR_LOG, reserve_lend, reserve_refill
+from paxos.network._obstacle cimport OBSTACLE_NONE, OBSTACLE_ONE_WAY
 from paxos.network._resolver cimport lookup_answered, lookup_drop, lookup_start
 from paxos.network._sockets cimport (
     SOL_SOCKET, SO_ERROR, Address, address_equal, address_family, address_pointer, address_set, address_size,
@@ -90,6 +91,10 @@ cdef void dial_failed(Net *net, uint32_t index, const char *why) noexcept nogil:
     cdef size_t length
     cdef Peer *p = &net.peers[index]
     cdef Place *place = &p.places[p.at]
+    if p.accepted != NULL and p.dialled != NULL:
+        note_obstacle(net, p.dialled, p.node, OBSTACLE_ONE_WAY)
+    elif p.dialled != NULL and net.obstacles[index].cause == OBSTACLE_ONE_WAY:
+        note_obstacle(net, p.dialled, p.node, OBSTACLE_NONE)
     if not place.failing:
         place.failing = True
         place.complained = net.now - (COMPLAIN_EVERY - COMPLAIN_AFTER) * <int64_t>SECOND
@@ -233,6 +238,7 @@ cdef void connected(Net *net, Conn *conn) noexcept nogil:
         conn.tls = tls_new(net.tls, conn.fd, conn.node)
         conn.more = True            # the first read begins the handshake, and the HELLO follows after it
     else:
+        conn.undecided = True
         net.to_greet |= bit(conn.peer)
 
 
@@ -245,6 +251,7 @@ cdef void dial_proved(Net *net, Conn *conn) noexcept nogil:
     conn.opened = net.now
     conn.deadline = INT64_MAX
     net.came_up |= bit(conn.peer)
+    note_obstacle(net, conn, p.node, OBSTACLE_NONE)
     for i in range(PEER_PLACES):
         p.places[i].failing = False
     if p.at == PLACE_MEMBERS or named.text[0] == 0 or (

@@ -50,6 +50,8 @@ class Engine(NodeEngine):
     ) -> None: ...
     def renew(self, credentials: Credentials) -> None:
         """Replaces the credentials within a second. Raises ConfigError if the new ones cannot be used."""
+    def obstacles(self) -> dict[int, int]:
+        """Returns why nodes that answer have no connection, as causes of ``_obstacle.pxd``."""
     def start(self, applied: int) -> int:
         """Starts the native thread. May be called only once. Raises NodeClosed after stop().
 

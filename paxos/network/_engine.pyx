@@ -11,7 +11,9 @@ import weakref
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 from libc.stdio cimport snprintf
 from libc.stdlib cimport free
-from paxos.network._conn cimport Net
+from paxos.network._conn cimport VISITOR, Net
+from paxos.network._obstacle cimport Obstacle
+from paxos.engine._histogram cimport shared_get
 from paxos.engine._queues cimport ORDER_STEP_LOG, queues_free, queues_init, queues_log, queues_order, queues_stop
 from paxos.engine._node_engine cimport NodeEngine
 from paxos.network._host cimport Native, native_ask, native_init, native_run
@@ -30,6 +32,7 @@ logger = logging.getLogger("paxos")
 
 cdef enum:
     MAX_OUT = 67108864              # maximum bytes in the queue for one peer; higher if values may be very large
+    OBSTACLE_LASTS = 10             # s; enough to try the other addresses of a peer, and then this one again
     FRAME_ROOM = 1114112            # a frame may exceed its largest value by this much
 
 
@@ -153,6 +156,17 @@ cdef class Engine(NodeEngine):
             context_free(context)
         else:
             stream_renew(&self.native.net, context)
+
+    def obstacles(self):
+        cdef Obstacle *each
+        cdef int i
+        found, connected, since = {}, self.peers(), self.now() - OBSTACLE_LASTS * <int64_t>1_000_000_000
+        for i in range(VISITOR + 1):
+            each = &self.native.net.obstacles[i]
+            node, cause = shared_get(&each.node), shared_get(&each.cause)
+            if cause and shared_get(&each.at) > since and not connected.get(node, i != VISITOR):
+                found.setdefault(node, cause)
+        return found
 
     cdef int open_net(self, dict book, object sock, str own, object credentials, bint insecure) except -1:
         """Prepares the connections. ``own`` is the address that this node tells the other nodes, or ""."""

@@ -12,6 +12,7 @@ from paxos.protocol._codec cimport crc32c
 from paxos.network._conn cimport (
     BACKOFF_LOW, CONN_HANDSHAKE, CONN_OPEN, NO_PEER, REASON_NOT_MEMBER, REASON_DIRECTION, REASON_GROUP, REASON_LENGTH,
     REASON_NOT_ADMITTED, REASON_NOT_FOR_ME, REASON_NO_HELLO, REASON_SENDER, Conn, Net, Peer, conn_held, drop,
+    note_obstacle,
 )
 from paxos.network._dial cimport dial_named, dial_proved
 from paxos.network._gate cimport gate_charge, gate_clock
@@ -30,6 +31,7 @@ from paxos.network._net cimport (
     net_read, net_refuse, net_refused, net_same, net_send, net_stranger, net_sweep, net_tick,
 )
 from paxos.protocol._membership cimport membership_alone, membership_index
+from paxos.network._obstacle cimport TO_NOBODY
 from paxos.network._outqueue cimport out_fill, out_open
 from paxos.engine._init_request cimport INIT_ANSWER, init_asked
 from paxos.engine._member_gossip cimport members_told
@@ -166,6 +168,10 @@ cdef void refuse(Native *n, Conn *conn, int reason, const Frame *frame) noexcept
     memcpy(out + sizeof(Frame) + sizeof(Refuse), text, body.size)
     f.crc = crc32c(0, out + 12, size - 12)
     memcpy(out, &f, sizeof(Frame))
+    if hello.to == <uint32_t>TO_NOBODY:         # this is no fault, so it is neither logged nor counted
+        net_hello(&n.net, conn, conn.version, out, size)
+        drop(&n.net, conn)
+        return
     net_refuse(&n.net, conn, reason - REFUSE_NOT_FOR_ME + REASON_NOT_FOR_ME, out, size)
 
 
@@ -292,6 +298,7 @@ cdef void receive(Native *n, Conn *conn, const Frame *frame) noexcept nogil:
         if reason == REFUSE_NONE and (index < 0 or <uint32_t>index == h.formation.self):
             reason = REFUSE_NOT_MEMBER
         if reason != REFUSE_NONE:
+            note_obstacle(net, conn, frame.sender, <uint32_t>reason)
             if reason == REFUSE_OLD_COPY and conn.state == CONN_HANDSHAKE and not answer(n, conn, frame):
                 return
             if reason == REFUSE_NOT_MEMBER or reason == REFUSE_OTHER_INCARNATION:
@@ -409,6 +416,7 @@ cdef void read_answer(Native *n, Conn *conn, bint only_hello) noexcept nogil:
                 dial_proved(net, conn)
                 copies_answer(&n.host, frame)
             else:
+                note_obstacle(net, conn, conn.node, <uint32_t>reason)
                 net_refuse(net, conn, reason - REFUSE_NOT_FOR_ME + REASON_NOT_FOR_ME, NULL, 0)
         elif frame.type == FRAME_MEMBERS and conn.state == CONN_OPEN:
             members_told(&n.host, frame, True)

@@ -5,6 +5,7 @@ import time
 
 from libc.stdint cimport uint8_t, uint32_t
 from libc.string cimport memcpy, memset
+from paxos.network._obstacle cimport OBSTACLE_LACKS_TLS, TLS_ALERT, TO_NOBODY
 from paxos.network._sockets cimport iovec
 from paxos.network._tls cimport Tls, TlsContext, context_free, context_new, tls_flush, tls_free, tls_new, tls_read, tls_write
 from paxos.protocol._codec cimport FRAME_OK, FRAME_SHORT, crc32c, frame_check
@@ -17,11 +18,12 @@ from paxos.protocol._types cimport (
 from paxos.errors import ConfigError
 
 
-cdef bytes _hello(uint32_t node, bytes address, bytes signature):
+cdef bytes _hello(uint32_t node, bytes address, bytes signature, bint trial):
     cdef Frame frame
     cdef Hello hello
     memset(&frame, 0, sizeof(frame))
     memset(&hello, 0, sizeof(hello))
+    hello.to = <uint32_t>TO_NOBODY if trial else 0
     hello.oldest = WIRE_OLDEST
     hello.newest = WIRE_VERSION
     hello.state = STATE_FORMED if signature else STATE_LOST
@@ -49,6 +51,8 @@ cdef bytes _decrypt(Tls *t, object sock, bytes hello):
     cdef ssize_t n = tls_read(t, out, sizeof(out), sizeof(out))
     if n < 0 and t.why[0]:
         raise ConfigError(t.why.decode("utf-8", "replace"))
+    if t.obstacle == OBSTACLE_LACKS_TLS:
+        raise EOFError("it uses no TLS, but this node does")
     if n < 0:
         raise EOFError
     if t.ready and not was_ready and (tls_write(t, &whole, 1) != whole.iov_len or tls_flush(t) != 0):
@@ -56,8 +60,9 @@ cdef bytes _decrypt(Tls *t, object sock, bytes hello):
     return (<char *>out)[:n]
 
 
-def ask(sock, credentials, uint32_t node, str address not None, bytes signature not None, double seconds, take):
-    cdef bytes hello = _hello(node, address.encode("ascii"), signature), data = b""
+def ask(sock, credentials, uint32_t node, str address not None, bytes signature not None, double seconds, take,
+        bint trial=False):
+    cdef bytes hello = _hello(node, address.encode("ascii"), signature, trial), data = b""
     cdef TlsContext *context = NULL if credentials is None else context_new(credentials, node)
     cdef Tls *t = NULL if context == NULL else tls_new(context, sock.fileno(), 1)
     cdef Frame frame
@@ -78,6 +83,8 @@ def ask(sock, credentials, uint32_t node, str address not None, bytes signature 
                 if t == NULL and not more:
                     raise EOFError
                 data += more
+                if t == NULL and data[0] == TLS_ALERT:
+                    raise EOFError("it demands TLS, but this node has none")
                 continue
             memcpy(&frame, <const char *>data, sizeof(Frame))
             if code != FRAME_OK or frame.type not in (FRAME_REFUSE, FRAME_PEER_MESSAGE):

@@ -26,12 +26,13 @@ from paxos.network._conn cimport (
     BACKOFF_HIGH, BACKOFF_LOW, CONN_ACCEPTED, CONN_CLOSED, CONN_CONNECTING, CONN_DIALLED, CONN_HANDSHAKE, CONN_LINGER,
     CONN_OPEN, HELLO_TIMEOUT, MAX_ACCEPTED, NO_PEER, PEER_PLACES, PLACE_HELLO, PLACE_MEMBERS, REASON_LENGTH,
     REASON_MAGIC, REASON_NO_HELLO, REASON_PIECE, REASON_TLS, REASON_TOO_MANY, Address, Peer, complain, conn_free,
-    conn_new, drop, note, note_as, options,
+    conn_new, drop, note, note_as, note_obstacle, options,
 )
 from paxos.engine._queues cimport Queues, queues_log
 from paxos.log._reserve cimport FOR_LOG, reserve_lend, reserve_refill
 from paxos.network._dial cimport connected, dial_due, dial_failed, dial_named, dial_to
 from paxos.network._gate cimport gate_admits, gate_charge, gate_clock, gate_pause, gate_tick
+from paxos.network._obstacle cimport OBSTACLE_NO_NODE, OBSTACLE_SILENT
 from paxos.network._outqueue cimport out_deadline, out_drop, out_heard, out_init, out_lane, out_push
 from paxos.network._pieces cimport TRANSFER_MORE, TRANSFER_WHOLE, Transfer, piece_lane, transfer_done, transfer_take
 from paxos.network._resolver cimport lookup_drop
@@ -64,7 +65,7 @@ cdef void admit(Net *net, Conn *conn) noexcept nogil:
     cdef Conn *oldest = conn
     cdef uint32_t i
     cdef int error
-    conn.undecided = net.tls != NULL
+    conn.undecided = True
     if net.tls != NULL and not gate_admits(net, conn):
         note_as(net, REASON_TOO_MANY, conn, "too many connections come from addresses that no member has")
         drop(net, conn)
@@ -198,6 +199,8 @@ cdef const Frame *next_frame(Net *net, Conn *conn) noexcept nogil:
     if code == FRAME_SHORT and size == conn.end - conn.start:
         return NULL
     if code != FRAME_OK:
+        if code == FRAME_BAD_MAGIC:
+            note_obstacle(net, conn, conn.node, OBSTACLE_NO_NODE)
         note(net, REASON_LENGTH if code == FRAME_SHORT else code - FRAME_BAD_MAGIC + REASON_MAGIC, conn)
         drop(net, conn)
         return NULL
@@ -300,6 +303,7 @@ cdef void net_refused(Net *net, Conn *conn, const Refuse *refuse) noexcept nogil
     """Logs a refusal when its reason is new, and then every minute. Sets the longest back-off for the peer."""
     cdef char text[1400]
     cdef Peer *p = &net.peers[conn.peer]
+    note_obstacle(net, conn, p.node, refuse.reason)
     p.backoff = BACKOFF_HIGH * <int64_t>MILLISECOND
     if (p.refused_at == 0 or p.refused_reason != refuse.reason
             or net.now - p.refused_at >= COMPLAIN_EVERY * <int64_t>SECOND):
@@ -495,6 +499,7 @@ cdef void net_tick(Net *net) noexcept nogil:
                 dial_failed(net, i, strerror(ETIMEDOUT))
             else:
                 dial_failed(net, i, "it accepts connections, but does not answer the HELLO")
+                note_obstacle(net, p.dialled, p.node, OBSTACLE_SILENT)
             drop(net, p.dialled)
     i = 0
     while i < net.accepted_count:

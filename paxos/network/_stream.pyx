@@ -5,13 +5,15 @@ from libc.stdint cimport SIZE_MAX, int64_t, uint8_t, uint32_t
 from libc.string cimport memset
 from paxos._kernel cimport READABLE, WRITABLE, poller_change
 from paxos.network._conn cimport (
-    CONN_DIALLED, CONN_HANDSHAKE, NO_PEER, REASON_NO_HELLO, REASON_TLS, Conn, Net, Peer, complain, drop, note, note_as,
+    CONN_DIALLED, CONN_HANDSHAKE, NO_PEER, REASON_MAGIC, REASON_NO_HELLO, REASON_TLS, Conn, Net, Peer, complain, drop, note,
+    note_as, note_obstacle,
 )
 from paxos.network._dial cimport dial_failed
+from paxos.network._obstacle cimport OBSTACLE_LACKS_TLS, OBSTACLE_WANTS_TLS, TLS_ALERT, TLS_BEGINS
 from paxos.network._outqueue cimport out_consume, out_fill, out_iovecs, out_ready
 from paxos.network._sockets cimport MSG_NOSIGNAL, MSG_PEEK, iovec, msghdr, recv, send, sendmsg
 from paxos.network._tls cimport Tls, TlsContext, context_free, tls_flush, tls_new, tls_read, tls_trusted, tls_write
-from paxos.protocol._types cimport bit
+from paxos.protocol._types cimport FRAME_MAGIC, bit
 
 cdef extern from * nogil:
     int SEQUENTIAL "__ATOMIC_SEQ_CST"
@@ -20,7 +22,6 @@ cdef extern from * nogil:
 cdef enum:
     FLUSH_BYTES = 16777216          # maximum bytes that one call of stream_flush sends
     IOVECS = 128
-    TLS_BEGINS = 22                 # the first byte of a TLS connection. No frame begins with it
     UNPROVED_READS = 48             # a handshake that needs more reads only wants to keep this node busy
     UNPROVED_BYTES = 1024           # maximum bytes for each of these reads
 
@@ -55,11 +56,30 @@ cdef size_t _read_tls(Net *net, Conn *conn, uint8_t *out, size_t room) noexcept 
             dial_failed(net, conn.peer, t.why)
         elif t.heard:
             dial_failed(net, conn.peer, "it closes the connection after the TLS handshake has begun; its log says why")
+        elif t.obstacle != OBSTACLE_LACKS_TLS:
+            dial_failed(net, conn.peer, "the connection ends without an answer, as at a proxy whose node is down")
         elif not net.insecure:
             dial_failed(net, conn.peer, "it does not answer with TLS. Give it tls= or secret=, too. While a running "
                         "cluster changes to TLS, the nodes with TLS need insecure=True")
+        if t.obstacle and not (net.insecure and t.obstacle == OBSTACLE_LACKS_TLS):
+            note_obstacle(net, conn, conn.node, t.obstacle)
     drop(net, conn)
     return 0
+
+
+cdef void _turn_away(Net *net, Conn *conn, uint8_t *out, size_t room) noexcept nogil:
+    """Ends a connection on which only one side uses TLS. `out` holds its first byte.
+
+    A node gets a few constant bytes of the protocol that this node speaks. A silent end would look like a stopped node.
+    """
+    cdef uint32_t magic = FRAME_MAGIC
+    if net.tls == NULL:
+        send(conn.fd, &magic, sizeof(magic), MSG_NOSIGNAL)
+    elif out[0] == <uint8_t>magic:
+        send(conn.fd, <const char *>b"\x15\x03\x03\x00\x02\x02\x0a", 7, MSG_NOSIGNAL)      # the alert unexpected_message
+    recv(conn.fd, out, room, 0)     # unread bytes would reset the connection, and the answer could be lost
+    note(net, REASON_MAGIC if net.tls == NULL else REASON_TLS, conn)
+    drop(net, conn)
 
 
 cdef size_t stream_read(Net *net, Conn *conn, uint8_t *out, size_t room) noexcept nogil:
@@ -67,11 +87,16 @@ cdef size_t stream_read(Net *net, Conn *conn, uint8_t *out, size_t room) noexcep
         if not _read_cleartext(net, conn, out, 1, MSG_PEEK):
             return 0
         conn.undecided = False
-        if out[0] == TLS_BEGINS:
+        if conn.kind == CONN_DIALLED:
+            if out[0] == TLS_ALERT:
+                dial_failed(net, conn.peer, "it demands TLS. Give this node tls= or secret=, too")
+                note_obstacle(net, conn, conn.node, OBSTACLE_WANTS_TLS)
+                drop(net, conn)
+                return 0
+        elif out[0] == TLS_BEGINS and net.tls != NULL:
             conn.tls = tls_new(net.tls, conn.fd, 0)
-        elif not net.insecure:
-            note(net, REASON_TLS, conn)
-            drop(net, conn)
+        elif out[0] == TLS_BEGINS or (net.tls != NULL and not net.insecure):
+            _turn_away(net, conn, out, room)
             return 0
     if conn.tls == NULL:
         return _read_cleartext(net, conn, out, room, 0)

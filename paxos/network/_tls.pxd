@@ -26,10 +26,11 @@ cdef struct Tls:                    # the session of one connection
     const Secret *secret
     size_t may_receive              # maximum bytes for the next system call; 0 after the only one of a tls_read
     bint more                       # true if another tls_read may return more
-    bint heard                      # true after the first bytes have arrived
+    bint heard                      # true after the first bytes have arrived, unless they say that there is no TLS
     bint closed                     # true after the socket has ended
     bint failed                     # true if the session cannot be used any more
     char why[320]                   # the reason for that; "": the socket has just ended
+    uint32_t obstacle               # the same as a cause of _obstacle.pxd
     uint32_t records                # number of records that were sent with the present key
     uint8_t *out                    # encrypted bytes; out[sent:size] still wait for the socket
     size_t sent

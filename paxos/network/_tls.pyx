@@ -18,8 +18,13 @@ from libc.stdlib cimport free
 from libc.string cimport memcmp, memcpy, memset, strcmp
 from libc.time cimport time_t, tm
 from paxos.network cimport _openssl as o
+from paxos.network._obstacle cimport (
+    OBSTACLE_ITS_CERTIFICATE, OBSTACLE_LACKS_TLS, OBSTACLE_NO_NODE, OBSTACLE_OWN_CERTIFICATE, OBSTACLE_SECRET, TLS_ALERT,
+    TLS_BEGINS,
+)
 from paxos.network._sockets cimport MSG_NOSIGNAL, iovec, recv, send
-from paxos.protocol._types cimport xrealloc, xzalloc
+from paxos.protocol._formation cimport REFUSE_NOT_FOR_ME
+from paxos.protocol._types cimport FRAME_MAGIC, xrealloc, xzalloc
 
 from paxos.errors import ConfigError
 
@@ -147,6 +152,7 @@ cdef void _screen(int sent, int version, int type, const void *data, size_t size
         snprintf(t.why, sizeof(t.why), "it uses certificates, but this node has only a secret; compare tls= and secret=")
     elif not _cheap(message, size):
         snprintf(t.why, sizeof(t.why), "it presents more than %d certificates, or a curve without a name", <int>CHAIN_LENGTH)
+        t.obstacle = OBSTACLE_ITS_CERTIFICATE
     else:
         return
     t.failed = True
@@ -162,12 +168,15 @@ cdef int _check_peer(o.X509_STORE_CTX *check, void *unused) noexcept nogil:
     if o.X509_verify_cert(check) != 1:
         snprintf(t.why, sizeof(t.why), "its certificate is not trusted (%s); compare ca.crt and the clocks of both nodes",
                  o.X509_verify_cert_error_string(o.X509_STORE_CTX_get_error(check)))
+        t.obstacle = OBSTACLE_ITS_CERTIFICATE
         return 0
     node = _named(o.X509_STORE_CTX_get0_cert(check), cluster)
     if node == 0 or strcmp(cluster, t.context.cluster) != 0:
         snprintf(t.why, sizeof(t.why), "its certificate names no node of this cluster, as in %sID", t.context.cluster)
+        t.obstacle = OBSTACLE_ITS_CERTIFICATE
     elif t.dialled and node != t.dialled:
         snprintf(t.why, sizeof(t.why), "the certificate of node %u answers there; compare the cluster= settings", node)
+        t.obstacle = REFUSE_NOT_FOR_ME
     else:
         t.node = node
         return 1
@@ -453,6 +462,10 @@ cdef int _receive(o.BIO *bio, char *out, int room) noexcept nogil:
         room = <int>min(<size_t>room, t.may_receive)
         t.may_receive = 0
         n = recv(t.fd, out, <size_t>room, 0)
+        if n > 0 and not t.heard and out[0] != TLS_BEGINS and out[0] != TLS_ALERT:
+            t.obstacle = OBSTACLE_LACKS_TLS if <uint8_t>out[0] == <uint8_t>FRAME_MAGIC else OBSTACLE_NO_NODE
+        if t.obstacle == OBSTACLE_LACKS_TLS:
+            n = 0                   # see _turn_away in _stream
         if n > 0:
             t.heard = True
             t.more = n == room
@@ -494,6 +507,8 @@ cdef int tls_flush(Tls *t) noexcept nogil:
 cdef void _fail(Tls *t) noexcept nogil:
     cdef const char *reason = _reason()
     t.failed = True
+    if not t.obstacle and not t.closed:
+        t.obstacle = OBSTACLE_OWN_CERTIFICATE if t.context.cluster[0] else OBSTACLE_SECRET
     if not t.why[0] and not t.closed:
         snprintf(t.why, sizeof(t.why), "TLS has failed (%s); compare tls= and secret= of both nodes, and read both logs",
                  reason)

@@ -86,8 +86,14 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
     files = DroppedFiles(engine, table, first.tasks, platform.directory)
     groups = Groups(engine, running, table, changes, builder, versions, files)
     cluster = Cluster(groups, versions, tasks, tuple(sorted(kinds.versions)), platform.addresses, platform.wall_clock)
+    free_space = (lambda: 1 << 40) if platform.simulated else platform.free_space  # a simulated disk has no size
     survey = Survey(
-        groups, cluster.missing_voters, CertificateAlarms(first.alarms), platform.wall_clock, platform.free_space
+        groups,
+        cluster.missing_voters,
+        CertificateAlarms(first.alarms),
+        platform.wall_clock,
+        free_space,
+        platform.obstacles,
     )
     scrub = Scrub(
         first.engine, first.tasks, first.checkpoints, options.tuning.scrub_rate, alarms,

@@ -57,6 +57,7 @@ class NodeSnapshot:
     #: Whether the native thread, and whether the applying thread, has stood still for ``stuck_limit``.
     stuck: tuple[bool, bool]
     log_size: int
+    disk_free: int
     links: dict[int, EngineLink]
     #: The times of log writes, and the times from an ACCEPT until its instance is chosen.
     histograms: tuple[_Histogram, _Histogram]
@@ -82,6 +83,7 @@ def take_snapshot(runtime: NodeRuntime, *, named: bool = True) -> NodeSnapshot |
         status=runtime.status(runtime.first),
         stuck=runtime.engine.stuck(),
         log_size=runtime.engine.log_used(),
+        disk_free=runtime.survey.disk_free(),
         links=runtime.engine.links(),
         histograms=runtime.engine.histograms(),
         has_kinds=bool(runtime.cluster.kinds),

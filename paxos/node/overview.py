@@ -17,6 +17,7 @@ from paxos.errors import NO_CLUSTER_ADVICE, NodeClosed
 from paxos.group.slow import CAUSES
 from paxos.members.member_table import Member, node_names
 from paxos.members.wait_reasons import waits_for
+from paxos.node.obstacles import explain
 from paxos.node.runtime import NodeRuntime
 from paxos.node.survey import FAILED, HANGS, MAX_LAG, printable
 from paxos.signatures import age_of, id_of
@@ -34,6 +35,9 @@ FRESH: Final = 3 * 10**9
 CLOCKS_AGREE: Final = 5 * 10**9
 #: A disk is slow if a log write takes more seconds on average. A fifth is enough if another member is ten times as fast.
 SLOW_DISK: Final = 0.05
+#: A disk has little room with fewer free bytes. These are four segments of the log, at their default size.
+LITTLE_ROOM: Final = 256 << 20
+_CHECK_NETWORK: Final = "Check the network and the firewall between them"
 
 
 class MemberView(Struct, frozen=True):
@@ -210,7 +214,9 @@ def _outages(
     elif 2 * len(lost) >= len(voters):
         yield Problem(
             f"node {own} reaches no majority of the voters",
-            f"Ask another node. If it answers, node {own} is cut off: check its network. Otherwise start {node_names(lost)}",
+            "Mend the problems below"
+            if facts[own].obstacles.keys() & lost
+            else f"Ask another node. If it answers, node {own} is cut off: check its network. Otherwise start {node_names(lost)}",
         )
     elif full := _too_many_full(voters, facts):
         yield Problem(
@@ -239,9 +245,19 @@ def _problems(
         )
     writes = [10 * told.log_write for told in facts.values() if told.log_write is not None]
     slow_disk = max(SLOW_DISK / 5, min([SLOW_DISK, *writes]))
+    hindered: defaultdict[tuple[int, int], list[int]] = defaultdict(list)
+    for node, its in facts.items():
+        for obstacle in its.obstacles.items():
+            hindered[obstacle].append(node)
+    yield from (Problem(*explain(nodes, *obstacle)) for obstacle, nodes in sorted(hindered.items()))
+    # Something answers for these nodes, so nobody must be told to replace them.
+    alive = {peer for peer, _ in hindered} | {link.to for its in facts.values() for link in its.links}
     for member in members:
         node, told = member.node_id, facts.get(member.node_id)
-        if not member.connected:
+        if not member.connected and node in alive:
+            if node not in facts[own].obstacles:
+                yield Problem(f"node {own} cannot reach node {node}, but another node can", _CHECK_NETWORK)
+        elif not member.connected:
             also = [other for other, its in facts.items() if node in its.unreached]
             yield Problem(
                 f"node {node} is down or cut off: {node_names(also or [own])} cannot reach it",
@@ -258,10 +274,10 @@ def _problems(
 
 
 def _problems_of(node: int, facts: Facts, answering: Collection[int], slow_disk: float) -> Iterator[Problem]:
-    if apart := [other for other in facts.unreached if other in answering]:
-        yield Problem(
-            f"node {node} cannot reach {node_names(apart)}", "Check the network and the firewall between them"
-        )
+    if apart := [other for other in facts.unreached if other in answering and other not in facts.obstacles]:
+        yield Problem(f"node {node} cannot reach {node_names(apart)}", _CHECK_NETWORK)
+    if facts.disk_free < LITTLE_ROOM and not facts.disk_full:  # a full disk has its alarm
+        yield Problem(f"the disk of node {node} has only {facts.disk_free >> 20} MiB free", ADVICE["disk-full"])
     if facts.log_write is not None and facts.log_write > slow_disk:
         yield Problem(
             f"the disk of node {node} is slow: a log write takes {facts.log_write * 1000:.0f} ms",

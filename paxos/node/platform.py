@@ -52,6 +52,8 @@ class Platform:
     """The addresses in ``cluster=``, by node."""
     free_space: Callable[[], int] = lambda: 0
     """Returns the free bytes on the volume of the data directory."""
+    obstacles: Callable[[], dict[int, int]] = dict
+    """Returns why nodes that answer have no connection; see :mod:`paxos.node.obstacles`."""
 
     # Only a simulation sets the following fields.
 

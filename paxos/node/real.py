@@ -130,7 +130,7 @@ def open_node(
         engine=engine, background=threads, workers=workers, wall_clock=time.time_ns,
         new_maker=new_maker, policy=CheckpointPolicy.of(options), directory=directory,
         addresses={node: address_text(*address) for node, address in book.items()},
-        free_space=lambda: shutil.disk_usage(directory).free,
+        free_space=lambda: shutil.disk_usage(directory).free, obstacles=engine.obstacles,
     )  # fmt: skip
     alarms, runtime = Alarms(node_id, options.on_alarm, call, engine.now), None
     try:

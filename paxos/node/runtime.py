@@ -246,6 +246,7 @@ class NodeRuntime:
             self.reports.check(self._active | self._written)
             self._scheduler.trials.check(self._active | self._written)
             self.survey.note_log_writes()
+            self.survey.check_other_clusters()
             self._scheduler.start_timed()
             self.first.guard(self._scheduler.start_if_due)  # the log may be long although no values arrive
             self.first.guard(self._log_budget.check)

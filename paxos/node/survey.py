@@ -19,7 +19,9 @@ from paxos.errors import NodeClosed
 from paxos.group.group import Group
 from paxos.group.slow import CONVERSION
 from paxos.machine.schema import CODE
+from paxos.members.member_table import node_names
 from paxos.node.certificates import CertificateAlarms
+from paxos.node.obstacles import OTHER_CLUSTER
 from paxos.release import __version__
 from paxos.tasks.messages import MOST_FACTS, AlarmFact, AskFacts, Facts, LinkFact
 
@@ -62,9 +64,12 @@ class Survey:
         certificates: CertificateAlarms,
         wall: Callable[[], int],
         free_space: Callable[[], int],
+        obstacles: Callable[[], dict[int, int]],
     ) -> None:
         self._engine = groups.first.engine.node
         self._free_space = free_space
+        self._obstacles = obstacles
+        self._foreign: set[int] = set()  # the members of other clusters that the alarm has named
         self._wall = wall
         self.certificates = certificates
         self._groups = groups
@@ -109,6 +114,23 @@ class Survey:
             self._writes.append((self._engine.now(), *self._written))
             self._written = written
 
+    def check_other_clusters(self) -> None:
+        """Raises or ends the alarm ``other-cluster``. Call this once in a second, on the thread that applies values."""
+        foreign = {node for node, cause in self._obstacles().items() if cause == OTHER_CLUSTER}
+        if foreign - self._foreign:
+            text = "this node has met %s of another cluster. Both sides keep their data, and may take different writes"
+            self._first.alarms.sound("other-cluster", text, node_names(sorted(foreign)))
+        elif self._foreign and not foreign:
+            self._first.alarms.end("other-cluster")
+        self._foreign = foreign
+
+    def disk_free(self) -> int:
+        """Returns the free bytes on the volume of the data directory."""
+        try:
+            return self._free_space()
+        except OSError:  # the volume is gone, so it has no room
+            return 0
+
     def _all_writes(self) -> tuple[int, float]:
         buckets, seconds = self._engine.histograms()[0]
         return buckets[-1][1], seconds
@@ -138,17 +160,14 @@ class Survey:
             elif lag > MAX_LAG or state.needs_checkpoint:
                 troubles[id_] = "is catching up"
         worst = sorted(troubles, key=lambda id_: (troubles[id_] not in (FAILED, HANGS), id_))[:MOST_FACTS]
-        try:
-            free = self._free_space()
-        except OSError:  # the volume is gone, so it has no room
-            free = 0
         links = sorted(engine.links().items())
         return Facts(
-            asked, self._wall(), __version__, most_lag, leads, free, self._first.engine.status().disk_full,
+            asked, self._wall(), __version__, most_lag, leads, self.disk_free(), self._first.engine.status().disk_full,
             self._log_write(), self.certificates.expires,
             sorted(node for node, up in engine.peers().items() if not up), self._alarms(troubles),
             {id_: troubles[id_] for id_ in worst}, len(troubles), self._slow(), self._code(),
             [LinkFact(to, link.round_trip / 1e9 or None, link.queued) for to, link in links if link.connected],
+            self._obstacles(),
         )  # fmt: skip
 
     def _code(self) -> list[str] | None:
@@ -209,6 +228,8 @@ class Survey:
                 return self._first.engine.status().disk_full or group.state.error is not None
             case "checkpoint-failed":
                 return group.checkpoints.failures.last is not None or group.state.hangs or group.error is not None
+            case "other-cluster" if self._foreign:
+                return True
             case "time-ahead":
                 return group.agreed.times.time - self._wall() > FAR_AHEAD / 2 * 1e9
             case "majority-lost":

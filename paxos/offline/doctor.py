@@ -9,6 +9,7 @@ import os
 import re
 import shutil
 import socket
+import stat
 import statistics
 import tempfile
 import time
@@ -18,13 +19,15 @@ from functools import partial
 from pathlib import Path
 from typing import Final, Literal, NamedTuple
 
+from paxos.alarm import text_of_peer
 from paxos.api.node import Node
-from paxos.config import Options, Tuning, address_text, doubts, parse_address, parse_cluster, unprotected
+from paxos.config import KEY, Options, Tuning, address_text, doubts, parse_address, parse_cluster, unprotected
 from paxos.errors import ConfigError, PaxosError, StorageError
 from paxos.kernel import clock_is_synchronized
 from paxos.log._segments import LogStore
 from paxos.machine.statemachine import StateMachine
 from paxos.mounts import check_mount, file_system
+from paxos.network._join_request import ask
 from paxos.network.credentials import CLIENTS, Sources, read_for_clients
 
 #: Seconds of each measurement, unless it has its samples earlier. So a node on the same disk hardly notices it.
@@ -160,6 +163,12 @@ class Doctor:
         """Judges the credentials for other nodes, and ``tls`` and ``client_ca`` of each port for clients, as a node does."""
         ports = [("other nodes", node, Sources(self._options).read)]
         ports += [("clients", CLIENTS, partial(read_for_clients, *files)) for files in clients]
+        folders = filter(None, [self._options.tls, *(folder for folder, _ in clients)])
+        for path in dict.fromkeys([self._options.secret, *(Path(folder, KEY) for folder in folders)]):
+            if isinstance(path, str | os.PathLike) and os.path.isfile(path) and os.stat(path).st_mode & stat.S_IROTH:
+                yield Finding(
+                    "certificates", "warning", f"the mode of {path} lets every user read it: chmod o-r {path}"
+                )
         for who, id_, read in ports:
             try:
                 if (found := read()) is None:
@@ -176,7 +185,7 @@ class Doctor:
                 yield Finding("certificates", "ok", f"{expiry}, and {who} can use it until then")
 
     def addresses(self, node: int, cluster: Mapping[int, str], bind: str | None) -> Iterator[Finding]:
-        """Checks the own address, and measures the round trips to the other nodes. These get no byte."""
+        """Checks the own address, measures the round trips to the other nodes, and makes the handshake with them."""
         book = parse_cluster(node, cluster)
         join = self._options.join
         others = {f"node {other}": book[other] for other in sorted(book) if other != node}
@@ -224,9 +233,37 @@ class Doctor:
                     yield Finding("addresses", "warning", f"{text}: name a member that runs, or check the firewalls")
                 else:
                     yield Finding("addresses", "ok", f"{text}; if that node runs already, check the firewalls")
+                if listens:
+                    yield from self._handshake(node, name, address)
         needed = (len(others) + 1) // 2  # with this node, so many others are a majority
         if len(trips) > needed:
             self._round_trip = sorted(trips)[needed]
+
+    def _handshake(self, node: int, name: str, address: tuple[str, int]) -> Iterator[Finding]:
+        """Checks TLS, the release and the id. The HELLO is for nobody, so it cannot displace a running node ``node``."""
+        who = f"{name} at {address_text(*address)}"
+        try:
+            if (credentials := Sources(self._options).read()) is not None:
+                credentials.judge(node)
+        except ConfigError:
+            return  # the check of the certificates reports this
+        try:
+            with socket.create_connection(address, _CONNECT) as sock:
+                said = ask(sock, credentials, node, "", b"", _CONNECT, lambda _, text: text_of_peer(text), trial=True)
+        except ConfigError as error:
+            yield passed_on("handshake", f"{who}: {error}")
+        except (EOFError, OSError) as error:
+            if isinstance(error, EOFError) and error.args:
+                level: Level = "warning" if credentials and self._options.insecure else "problem"
+                yield Finding("handshake", level, f"{who}: {error}; give all nodes the same tls or secret")
+            else:
+                text = f"{who} makes no handshake ({str(error) or 'closed'}): check that a node runs there"
+                yield Finding("handshake", "warning", text)
+        else:
+            if said.startswith("this is node " if self._options.join else f"this is {name}:"):
+                yield Finding("handshake", "ok", f"{who} answers {'with' if credentials else 'without'} TLS")
+            else:
+                yield passed_on("handshake", f"{who} says: {said}")
 
     def latency(self, trial: Mapping[int, str], apart: bool) -> Iterator[Finding]:
         """Predicts a write. ``trial`` has free addresses for the nodes that share this machine; ``apart``: there are more."""

@@ -91,7 +91,7 @@ def test_only_the_certificate_of_a_member_gets_an_answer(c: Engines, authority: 
         assert answer(c, context, perfect) == b"", who
     with connect(c) as plain, contextlib.suppress(ConnectionResetError):
         plain.sendall(perfect)
-        assert plain.recv(1) == b""
+        assert plain.makefile("rb").read() == bytes.fromhex("1503030002020a")  # only an alert of TLS
     c.until(lambda: refused(c, "tls") == len(strangers) + 1)
     assert answer(c, client_context(authority.issue(2, 1)), perfect)[13] == HELLO
 

@@ -36,6 +36,7 @@ CASES = {
     "PaxosApplyStopped": {'paxos_groups{state="failed"}': ("0x20", "1x20")},
     "PaxosAlarm": {'paxos_alarms_total{kind="bug"}': ("1x20", "1x20"), "paxos_start_time_seconds": ("0x20", "600x20")},
     "PaxosCertificateExpires": {"paxos_certificate_expiry_time_seconds": ("0x20", "86400x20")},
+    "PaxosLittleRoom": {"paxos_disk_free_bytes": ("9000000000x20", "9000000000-100000000x20")},
     "PaxosDiskFull": {"paxos_disk_full": ("0x20", "1x20")},
     "PaxosCheckpointsFail": {'paxos_groups{state="checkpoint_failed"}': ("0x20", "1x20")},
     "PaxosMissingVoters": {"paxos_groups_missing_voters": ("0x20", "1x20")},

@@ -13,6 +13,14 @@ _DIALS: Final = "test network/test_tls.py::test_a_node_tells_nothing_to_a_strang
 
 TLS: Final[tuple[Mutant, ...]] = (
     Mutant(
+        "stranger-names-cause",
+        "40: a stranger raises the alarm for another cluster",
+        "network/_conn.pyx:note_obstacle",
+        " and conn.tls != NULL and conn.tls.ready",
+        "",
+        hunt="test node/test_obstacles.py::test_a_stranger_cannot_forge_a_cause",
+    ),
+    Mutant(
         "any-authority",
         "40: a certificate of any authority counts",
         "network/_tls.pyx:_check_peer",

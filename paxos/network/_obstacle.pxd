@@ -1,0 +1,24 @@
+# cython: language_level=3
+"""Why a peer that answers has no connection. node/obstacles.py has the texts. The protocol does not depend on this."""
+from libc.stdint cimport int64_t
+
+cdef enum:                          # the causes 1 to 7 are those of RefuseReason
+    OBSTACLE_NONE = 0
+    OBSTACLE_SECRET = 100
+    OBSTACLE_ITS_CERTIFICATE = 101
+    OBSTACLE_OWN_CERTIFICATE = 102
+    OBSTACLE_LACKS_TLS = 103
+    OBSTACLE_WANTS_TLS = 104
+    OBSTACLE_NO_NODE = 105
+    OBSTACLE_SILENT = 106
+    OBSTACLE_ONE_WAY = 107
+
+cdef enum:
+    TLS_ALERT = 21                  # the first byte of a refusal by TLS
+    TLS_BEGINS = 22                 # the first byte of a TLS connection. No frame begins with one of these two
+    TO_NOBODY = 0xFFFFFFFF          # `to` in the HELLO of `paxos doctor`. No node has this id, so each one refuses it
+
+cdef struct Obstacle:               # other threads read the fields, with shared_get
+    int64_t node
+    int64_t cause
+    int64_t at                      # time of the last attempt that has met it

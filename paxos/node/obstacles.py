@@ -1,0 +1,59 @@
+"""Explains why a node has no connection to a peer that answers. The keys are the causes of ``network/_obstacle.pxd``.
+
+All texts are constants, so nobody who answers at an address can put advice into the status.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from paxos.members.member_table import node_names
+
+__all__ = ["OTHER_CLUSTER", "explain"]
+
+OTHER_CLUSTER: Final = 2
+_ADDRESS: Final = (
+    "Correct node_id= or cluster= of the wrong node, and restart it. If a member has moved: `paxos member move`"
+)
+_CERTIFICATES: Final = (
+    "Give each node its own valid certificate from the same authority, and restart those that you change. "
+    "Check the clocks. `paxos doctor` and the logs have the details"
+)
+_TLS: Final = "Give all nodes the same secret= or tls=, and restart those that you change; see docs/how-to/security.md"
+_TWICE: Final = "Make sure that only one process has the id of the refused node, and follow its alarm"
+_CAUSES: Final = {
+    1: ("a node with another id answers at its address", _ADDRESS),
+    OTHER_CLUSTER: (
+        "it belongs to another cluster",
+        "Keep all data directories, and ask both sides which one has your data. Then start the wrong node with its right "
+        "directory and cluster=. If that directory is lost, give it a new one, and it joins the others",
+    ),
+    3: (
+        "it does not know {own} as a member",
+        "Compare node_id= and cluster=. A new node needs join=. Stop a removed node",
+    ),
+    4: ("one side knows the other with another data directory", _TWICE),
+    5: ("it has other nodes in cluster=", "Give all nodes the same cluster=, and restart those that you change"),
+    6: ("its release has no version of the protocol in common", "Run the same release; see docs/how-to/upgrade.md"),
+    7: ("it knows a newer process or data directory of {own}", _TWICE),
+    100: ("it does not have the secret of {own}", _TLS),
+    101: ("its certificate is not valid now, or is of another authority or cluster", _CERTIFICATES),
+    102: ("it refuses the certificate of {own}, or has only a secret", _CERTIFICATES),
+    103: ("it uses no TLS", _TLS),
+    104: ("it demands TLS, which is not set on {own}", _TLS),
+    105: ("another program, or a port for clients, answers at its address", _ADDRESS),
+    106: (
+        "it takes connections, but says nothing",
+        "Check whether its process is paused, its disk hangs, or a proxy is in the way",
+    ),
+    107: (
+        "it runs, but only its own connections get through",
+        "Check its address, its bind= and the firewall. If it has moved: `paxos member move`",
+    ),
+}
+
+
+def explain(nodes: list[int], peer: int, cause: int) -> tuple[str, str]:
+    """Returns the problem that ``nodes`` have with ``peer``, and the advice."""
+    why, advice = _CAUSES.get(cause, ("it refuses for a reason that this release does not know", "Read both logs"))
+    return f"{node_names(nodes)} cannot connect to node {peer}: {why.format(own=node_names(nodes))}", advice

@@ -1,0 +1,220 @@
+"""Broken clusters, for somebody who has only the status: it names the cause on both sides, and its advice works."""
+
+from __future__ import annotations
+
+import contextlib
+import shutil
+import socket
+import socketserver
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+import frames
+import paxos
+from nodes import DEADLINE, Journal, book
+from paxos.config import parse_address
+from paxos.node import overview
+from paxos.offline import doctor
+from paxos.offline.authority import Authority
+from process_cluster import wait_until
+
+SECRET: dict[str, Any] = {"secret": b"a" * 32}
+WRONG = {"secret": b"b" * 32}
+proof = pytest.mark.proof
+
+
+class Site:
+    """Real nodes in the working directory. Two are enough to have two sides."""
+
+    def __init__(self) -> None:
+        self.cluster = book(2)
+        self.nodes: dict[int, paxos.SyncNode] = {}
+        self.free = 1 << 40
+
+    def start(self, *ids: int, path: str = "", **options: Any) -> None:
+        for id_ in ids:
+            self.stop(id_)
+            given: Any = {
+                "node_id": id_,
+                "cluster": self.cluster,
+                "tuning": paxos.Tuning(segment_bytes=1 << 20),
+            } | options
+            self.nodes[id_] = paxos.SyncNode.open(path or str(id_), state_machine=Journal, mirror=False, **given)
+
+    def stop(self, *ids: int) -> None:
+        for id_ in self.nodes.keys() & ids:
+            self.nodes.pop(id_).close()
+
+    def look(self, id_: int) -> overview.Overview:
+        seen = overview.take_overview(self.nodes[id_]._local.runtime)
+        assert seen is not None
+        return seen
+
+    def says(self, id_: int, cause: str, advice: str) -> None:
+        wait_until(lambda: any(cause in p.text and advice in p.advice for p in self.look(id_).problems), cause)
+        assert not any("replace" in p.advice or "start node" in p.advice for p in self.look(id_).problems)
+
+    def heals(self, *ids: int, **options: Any) -> None:
+        self.start(*ids, **options)
+        wait_until(lambda: all(self.look(id_).health == "healthy" for id_ in self.nodes), "health")
+
+    def doctor(self, **options: Any) -> str:
+        found = doctor.Doctor(Path("1"), paxos.Options(**options)).addresses(1, self.cluster, None)
+        return next(f"{one.level}: {one.text}" for one in found if one.check == "handshake")
+
+
+@pytest.fixture
+def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
+    made = Site()
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(overview, "SLOW_DISK", float("inf"))
+    monkeypatch.setattr(doctor, "_CONNECT", DEADLINE)
+    monkeypatch.setattr(shutil, "disk_usage", lambda path: SimpleNamespace(free=made.free))
+    yield made
+    made.stop(*made.nodes)
+
+
+@contextlib.contextmanager
+def answering(address: str, answer: bytes) -> Iterator[None]:
+    class Handler(socketserver.BaseRequestHandler):
+        def handle(self) -> None:
+            with contextlib.suppress(OSError):
+                self.request.recv(4096)
+                self.request.sendall(answer)
+
+    class Server(socketserver.TCPServer):
+        allow_reuse_address = True
+
+    with Server(parse_address(address), Handler) as server:
+        (thread := threading.Thread(target=server.serve_forever, args=(0.02,))).start()
+        try:
+            yield
+        finally:
+            server.shutdown()
+            thread.join()
+
+
+@pytest.mark.parametrize(
+    ("wrong", "at_good", "at_bad"),
+    [(WRONG, "the secret of node 1", "the secret of node 2"), ({}, "it uses no TLS", "it demands TLS")],
+)
+def test_another_secret_or_none(site: Site, wrong: dict[str, Any], at_good: str, at_bad: str) -> None:
+    site.heals(1, 2, **SECRET)
+    assert site.doctor(**wrong).startswith("problem")
+    site.start(2, **wrong)
+    site.says(1, at_good, "same secret=")
+    site.says(2, at_bad, "same secret=")
+    assert site.doctor(**SECRET).startswith("problem")
+    site.heals(2, **SECRET)
+
+
+@proof
+def test_another_authority(site: Site) -> None:
+    ours = Authority(Path("ours"))
+    site.start(1, tls=(own := ours.issue(1, 100)))
+    site.start(2, tls=Authority(Path("theirs")).issue(2, 100))
+    for id_ in (1, 2):
+        site.says(id_, "its certificate", "same authority")
+    assert "is not trusted" in site.doctor(tls=own)
+    site.start(2, **SECRET)
+    site.says(1, "has only a secret", "own valid certificate")
+    site.heals(2, tls=ours.issue(2, 100))
+    assert site.doctor(tls=own).startswith("ok")
+
+
+@proof
+def test_another_cluster(site: Site) -> None:
+    site.heals(1, 2, **SECRET)
+    alone: Any = {"path": "other", "cluster": {2: site.cluster[2]}, **SECRET}  # so it dials nobody
+    site.start(2, **alone)
+    for id_ in (1, 2):
+        site.says(id_, "another cluster", "right directory")
+    wait_until(
+        lambda: all(any(a.kind == "other-cluster" and a.active for a in site.look(n).alarms) for n in (1, 2)), "alarms"
+    )
+    site.nodes[2].propose(b"it keeps working", timeout=DEADLINE)
+    site.heals(2, **SECRET)
+
+
+@proof
+def test_other_nodes_in_the_configuration(site: Site) -> None:
+    site.start(1)
+    site.start(2, cluster=book(3) | site.cluster)
+    for id_ in (1, 2):
+        site.says(id_, "other nodes in cluster=", "same cluster=")
+    site.heals(2)
+
+
+@proof
+def test_another_id_at_the_address(site: Site) -> None:
+    site.heals(1, 2)
+    site.start(2, path="other", node_id=3, cluster={1: site.cluster[1], 3: site.cluster[2]})
+    site.says(1, "another id", "node_id=")
+    site.says(2, "does not know node 3", "node_id=")
+    assert site.doctor().startswith(f"problem: node 2 at {site.cluster[2]} says: this is node 3")
+    site.heals(2)
+
+
+@proof
+def test_a_node_that_listens_elsewhere(site: Site) -> None:
+    site.heals(1, 2)
+    site.start(2, bind=book(1)[1])
+    site.says(1, "only its own connections", "bind=")
+    site.heals(2)
+
+
+@proof
+@pytest.mark.parametrize(
+    ("answer", "cause", "advice"),
+    [(frames.frame(frames.REFUSE, 2, reason=6), "its release", "same release"),
+     (b"HTTP/1.1 400 Bad Request\r\n" * 4, "another program", "cluster=")],
+    ids=["release", "program"],
+)  # fmt: skip
+def test_something_else_answers(site: Site, answer: bytes, cause: str, advice: str) -> None:
+    site.heals(1, 2)
+    site.stop(2)
+    with answering(site.cluster[2], answer):
+        site.says(1, cause, advice)
+    site.heals(2)
+
+
+@proof
+def test_a_stopped_node_behind_a_proxy_is_down(site: Site, caplog: pytest.LogCaptureFixture) -> None:
+    site.heals(1, 2, **SECRET)
+    site.stop(1, 2)
+    with answering(site.cluster[2], b""):
+        site.start(1, **SECRET)
+        wait_until(lambda: "proxy whose node is down" in caplog.text, "the line in the log")
+        assert "node 2 is down" in site.look(1).problems[-1].text
+    assert "answer with TLS" not in caplog.text
+    site.heals(2, **SECRET)
+
+
+def test_little_room(site: Site) -> None:
+    site.heals(1, cluster=book(1))
+    site.free = 200 << 20
+    site.says(1, "node 1 has only 200 MiB free", "Make room")
+    site.free = 300 << 20
+    site.heals()
+
+
+def test_a_stranger_cannot_forge_a_cause(site: Site) -> None:
+    site.heals(1, cluster={1: site.cluster[1]})
+    with socket.create_connection(parse_address(site.cluster[1]), DEADLINE) as sock:
+        sock.sendall(frames.frame(frames.HELLO, 2, oldest=3, newest=3, to=1, state=2, sig_lo=1))
+        assert b"another cluster" in sock.recv(4096)
+    assert site.look(1).problems == []
+
+
+@proof
+def test_the_doctor_disturbs_no_node(site: Site) -> None:
+    site.heals(1, 2, **SECRET)
+    before = site.nodes[2].status().frames_refused
+    assert site.doctor(**SECRET).startswith("ok")
+    site.nodes[1].propose(b"one", timeout=DEADLINE)
+    assert site.nodes[2].status().frames_refused == before
