@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import json
 import shutil
 from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any
 
@@ -17,7 +18,7 @@ from campaign.inits import Inits
 from nodes import DEADLINE, Journal, book
 from paxos.cli import main
 from paxos.node.overview import take_overview
-from paxos.testing.cluster import quiet
+from paxos.testing.cluster import Cluster, quiet
 from process_cluster import wait_until
 
 SECRET = bytes(32)
@@ -139,3 +140,12 @@ def test_faults_during_init_form_no_cluster_later(seeds: int) -> None:
         hits = sum((Inits(seed).run() for seed in range(seeds)), Counter())
     assert hits["init: lost disk"] + hits["init: lost disks"]
     assert hits["init: OutcomeUnknown"]
+
+
+def test_the_coordinator_forgets_a_consent_that_it_cannot_use() -> None:
+    with quiet(), closing(Cluster(lambda *_: Journal(), auto_init=False)) as cluster:
+        ask = cluster.replicas[0].handle.ask_init
+        before = json.loads(ask("init/"))
+        ask(f"init/{'1' * 32}/{before[2]:016x}")  # it has not heard of the other incarnations yet
+        cluster.run(2)
+        assert json.loads(ask("init/")) == before

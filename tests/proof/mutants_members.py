@@ -642,7 +642,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "engine/_init_request.pyx:init_asked",
         "f.fresh_hi = f.fresh_lo = 0",
         "pass",
-        hunt="test cluster/test_init.py::test_faults_during_init_form_no_cluster_later",
+        hunt="test cluster/test_init.py::test_the_coordinator_forgets_a_consent_that_it_cannot_use",
     ),
     Mutant(
         "init-for-later-directories",
