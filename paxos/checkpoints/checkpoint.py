@@ -31,6 +31,7 @@ from paxos.checkpoints.files import (
     erase,
     file_name,
     found,
+    parse_name,
     read_manifest,
     write_manifest,
 )
@@ -42,6 +43,7 @@ from paxos.protocol._codec import checksum
 
 __all__ = ["CheckpointReceiver", "CheckpointStore", "CheckpointWriter", "Manifest", "StreamWriter"]
 
+SUSPECT: Final = "suspect-"  # before the names of the files of a checkpoint that waits for its replacement
 CLOSES_KEPT: Final = 2  # with the older one, the code of the last run can replay that run
 LEVEL: Final = 3  # compression level of zstd
 WORTH: Final = 0.9  # a stream is compressed only if its first piece shrinks to 90 % or less
@@ -251,6 +253,24 @@ class CheckpointStore:
                 raise StorageError(f"there is no checkpoint {instance}")
         finally:
             self._busy.discard(instance)
+
+    def set_aside(self, instance: int) -> None:
+        """Frees the names of a checkpoint for its replacement, but keeps its files. They may be the last copy (rule 26)."""
+        self._idle(instance)
+        self._busy.add(instance)
+        try:
+            # The manifest comes last, because a start removes data files that have none.
+            for text in sorted(found(self.files).get(instance, {}).values(), key=lambda text: MANIFEST in text):
+                self.files.rename(text, SUSPECT + text)
+                self.files.sync_directory()
+        finally:
+            self._busy.discard(instance)
+
+    def remove_replaced(self, verified: int) -> None:
+        """Removes the files that ``set_aside`` has kept, as far as the checkpoint of instance ``verified`` replaces them."""
+        for text in self.files.names():
+            if text.startswith(SUSPECT) and (name := parse_name(text[len(SUSPECT) :])) and name.instance <= verified:
+                self.files.remove_in_steps(text)
 
     def discard(self, instance: int) -> None:
         """Removes an unfinished transfer. Close the transfer first. Raises StorageError if the transfer is complete."""

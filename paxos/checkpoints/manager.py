@@ -468,7 +468,7 @@ class CheckpointManager:
         return True
 
     async def _replace_if_damaged(self, instance: int, after: float) -> None:
-        # The checkpoint is not removed at once, because the disk may have failed only for a moment. The checkpoint may
+        # The checkpoint is not set aside at once, because the disk may have failed only for a moment. The checkpoint may
         # also be the last copy of values that were deleted from the log.
         await self._tasks.sleep(after)
         await self.retention.read_again(instance)

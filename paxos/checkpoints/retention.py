@@ -155,8 +155,10 @@ class Retention:
 
         def remove() -> None:
             for instance in self.store.surplus(self._schedule.policy.kept, damaged, fetched):
-                self.store.remove(instance)
+                is_replaced = instance <= manifest.instance or instance not in damaged
+                (self.store.remove if is_replaced else self.store.set_aside)(instance)
                 gone.append(instance)
+            self.store.remove_replaced(manifest.instance)
 
         def removed(_: None, error: BaseException | None) -> None:
             for instance in gone:
@@ -191,12 +193,12 @@ class Retention:
         return True
 
     async def read_again(self, instance: int) -> None:
-        """Verifies a doubted checkpoint. Uses it again if it is sound, and removes it if the damage is real."""
-        reading = self._tasks.submit(partial(self._verify_or_remove, instance))
+        """Verifies a doubted checkpoint. Uses it again if it is sound, and sets it aside if the damage is real."""
+        reading = self._tasks.submit(partial(self._verify_or_set_aside, instance))
         error = await reading.error()
         self.doubted.remove(instance)
         if error is not None:
-            logger.error("the damaged checkpoint of instance %d could not be removed: %s", instance, error)
+            logger.error("the damaged checkpoint of instance %d could not be set aside: %s", instance, error)
         elif (manifest := reading.result()) is not None:
             logger.warning("the checkpoint of instance %d was read again and verifies, so it is kept", instance)
             self._offer(manifest)
@@ -209,7 +211,7 @@ class Retention:
         self.doubted.append(instance)
         return True
 
-    def _verify_or_remove(self, instance: int) -> Manifest | None:
+    def _verify_or_set_aside(self, instance: int) -> Manifest | None:
         """Runs on a background thread. Returns the manifest if the checkpoint verifies."""
         there = [manifest for manifest in self.store.list() if manifest.instance == instance]
         try:
@@ -219,5 +221,5 @@ class Retention:
         except DamagedCheckpoint:
             pass
         if there or any(instance == damaged for damaged, _ in self.store.damaged):
-            self.store.remove(instance)
+            self.store.set_aside(instance)
         return None

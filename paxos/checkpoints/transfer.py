@@ -340,11 +340,11 @@ class Fetch:
             try:
                 self._store.verify(manifest)
             except DamagedCheckpoint:
-                self._store.remove(instance)
+                self._store.set_aside(instance)
             else:
                 return manifest  # an earlier transfer has fetched the whole checkpoint already
         elif any(damaged == instance for damaged, _ in self._store.damaged):
-            self._store.remove(instance)  # the manifest on the disk is damaged
+            self._store.set_aside(instance)  # the manifest on the disk is damaged
         for other in self._store.resumable():
             if other.instance != instance:
                 self._store.discard(other.instance)  # this transfer replaces older, unfinished transfers

@@ -49,6 +49,7 @@ async def serve(settings: Settings, machines: dict[str, Any], say: Say, stop: as
     raise_file_limit()
     # A group that is dropped later must not return when the node is opened again.
     missing = dict.fromkeys(settings.databases or (), SQL) | ({REDIS: REDIS} if settings.redis else {})
+    tried: set[object] = set()
     while not stop.is_set():
         again = asyncio.Event()
         async with contextlib.AsyncExitStack() as stack:
@@ -60,7 +61,7 @@ async def serve(settings: Settings, machines: dict[str, Any], say: Say, stop: as
                 return
             if "serve" not in settings.options:
                 make_folder_above(settings.need("path"), settings.options.get("require_mount"))
-            if node := await stack.enter_async_context(opened(settings, say, stop, again, **machines)):
+            if node := await stack.enter_async_context(opened(settings, say, stop, again, tried, **machines)):
                 for name in missing:
                     node.group(name)  # raises ConfigError if the name is not valid
                 if port:

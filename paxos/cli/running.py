@@ -99,11 +99,12 @@ def _on_signal(stop: asyncio.Event) -> None:
 
 @contextlib.asynccontextmanager
 async def opened(
-    settings: Settings, say: Say, stop: asyncio.Event, again: asyncio.Event, **machines: Any
+    settings: Settings, say: Say, stop: asyncio.Event, again: asyncio.Event, tried: set[object], **machines: Any
 ) -> AsyncIterator[paxos.Node | None]:
     """Opens the node, and closes it at the end. Yields None if ``stop`` is set before the node is open.
 
-    An alarm sets ``again`` if the node must be opened again. ``machines`` are ``state_machine`` and ``kinds``.
+    An alarm sets ``again`` if the node must be opened again. ``tried`` collects the problems for which that was done.
+    ``machines`` are ``state_machine`` and ``kinds``.
     """
 
     options: dict[str, Any] = {**settings.options, "serve": settings.serve}
@@ -113,8 +114,15 @@ async def opened(
             again.set()  # an operator may have added the id again
         elif alarm.kind == "removed" and settings.when_removed == "exit":
             end()
-        elif alarm.cause in ("place-taken", "value-skipped"):
-            again.set()
+        elif alarm.kind == "restart-needed" and (alarm.cause != "old-copy" or options.get("self_repair", True)):
+            # Only once for each problem. Otherwise two processes with one id could take the place in turns.
+            if (problem := (alarm.cause, alarm.group, alarm.instance, alarm.index)) in tried:
+                logger.error(
+                    "this problem has returned after an automatic restart: find its cause, and restart the node"
+                )
+            else:
+                tried.add(problem)
+                again.set()
 
     def end() -> None:
         say(f"paxos: node {settings.node_id} has been removed from the cluster, and ends")

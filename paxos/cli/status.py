@@ -143,9 +143,9 @@ def _alarms(alarms: list[dict[str, Any]], most: int | None) -> Iterator[str]:
             each["node_id"]
         )
     alarms = list(same.values())
-    # The first alarm of each kind comes first, so that many groups with the same alarm hide no other one.
-    firsts = {(alarm["kind"], alarm["active"]): alarm for alarm in reversed(alarms)}
-    ordered = sorted(alarms, key=lambda each: (not each["active"], firsts[each["kind"], each["active"]] is not each))
+    # The first alarm of each cause comes first, so that many groups with the same alarm hide no other one.
+    firsts = {(alarm["cause"], alarm["active"]): alarm for alarm in reversed(alarms)}
+    ordered = sorted(alarms, key=lambda each: (not each["active"], firsts[each["cause"], each["active"]] is not each))
     for alarm in ordered[:most]:
         head = f"alarm {alarm['kind']} at {_nodes(alarm['nodes'])}, {_duration(alarm['age'])} ago"
         yield ""

@@ -225,15 +225,18 @@ class Divergence:
     def old_copy(self, why: str) -> None:
         """Call this if the log is an old copy (rule 31). Even if the next start reaches no other node, it sets the log
         aside. The values in the log were chosen, so the checkpoints stay."""
-        self._distrust((1 << 64) - 1, why)
+        # The alarm asks for a restart. Without the mark, the next start could vote with this log.
+        self._distrust((1 << 64) - 1, why, lambda: self._alarms.sound("old-copy", "%s", why))
 
-    def _distrust(self, first: int, why: str) -> None:
-        """Marks the log as wrong from instance ``first`` on. If the disk refuses the mark, tries again later."""
+    def _distrust(self, first: int, why: str, then: Callable[[], None] = lambda: None) -> None:
+        """Marks the log as wrong from instance ``first`` on, and calls ``then``. Tries again if the disk refuses."""
         mark = partial(self._engine.distrust, first, why)
         # The first write begins now, and not in a later step, because the program may close the node after the alarm.
-        self._tasks.start(self._repeat_until_marked(self._tasks.submit(mark), mark))
+        self._tasks.start(self._repeat_until_marked(self._tasks.submit(mark), mark, then))
 
-    async def _repeat_until_marked(self, writing: Future[None], mark: Callable[[], None]) -> None:
+    async def _repeat_until_marked(
+        self, writing: Future[None], mark: Callable[[], None], then: Callable[[], None]
+    ) -> None:
         while (error := await writing.error()) is not None:
             self._alarms.sound(
                 "heal-failed",
@@ -244,6 +247,7 @@ class Divergence:
             )
             await self._tasks.sleep(MARK_AGAIN)
             writing = self._tasks.submit(mark)
+        then()
 
     def _nobody_is_right(self, instance: int, answers: dict[int, int]) -> None:
         said = ", ".join(f"node {node}: {chain:08x}" for node, chain in sorted(answers.items()))

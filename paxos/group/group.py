@@ -312,10 +312,10 @@ class Group:
         elif type(event) is LogLine:
             if event.alarm is None:
                 logger.log(event.level, "%s", event.text)
+            elif event.alarm == "old-copy":
+                self.divergence.old_copy(event.text)
             else:
                 self.alarms.sound(event.alarm, "%s", event.text, level=event.level)
-            if event.alarm == "old-copy":
-                self.divergence.old_copy(event.text)
         elif type(event) is ClusterFormed:
             logger.info("the cluster is formed")
             self.members.mark_changed()

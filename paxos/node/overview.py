@@ -83,6 +83,7 @@ class AlarmView(Struct, frozen=True):
     age: float  #: seconds
     active: bool  #: False: its cause is gone
     advice: str
+    cause: str
 
 
 class Problem(Struct, frozen=True):
@@ -194,6 +195,7 @@ def _alarms(facts: dict[int, Facts]) -> Iterator[AlarmView]:
             yield AlarmView(
                 node, printable(kind), alarm.group and printable(alarm.group), printable(alarm.text), alarm.age,
                 alarm.active and alarm.cause != ended, ADVICE.get(kind, "Follow the text of the alarm"),
+                printable(alarm.cause),
             )  # fmt: skip
 
 

@@ -7,6 +7,7 @@ import logging
 import struct
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 from proof._memory_disk import MemoryDisk
@@ -19,7 +20,7 @@ from nodes import Cluster as RealCluster
 from paxos.alarm import Alarms
 from paxos.checkpoints.manifest import Manifest
 from paxos.checkpoints.scrub import Scrub
-from paxos.errors import DamagedLog
+from paxos.errors import DamagedCheckpoint, DamagedLog
 from paxos.log._recovery import recover
 from paxos.log._scrub import SegmentScrub
 from paxos.log._segments import LogStore
@@ -281,6 +282,29 @@ def test_a_checkpoint_is_kept_after_one_failed_read(calls: int | None) -> None:
         assert lost.start()
         cluster.world.heal()
         assert cluster.run_until(lambda: all(map(cluster.world.votes, range(3))) and cluster.level(), 30)
+    finally:
+        cluster.close()
+
+
+def test_a_damaged_checkpoint_stays_until_it_is_replaced() -> None:
+    life = Life()
+    cluster = life.cluster
+    try:
+        life.idle()
+        group = leader_of(cluster).group
+        assert group is not None
+        manager, store, made = group.checkpoints, group.checkpoints.store, group.applied + 1
+        manager.make(lambda manifest, error: None)
+        assert cluster.run_until(lambda: manager.newest == made, 10)
+        kept = {f"suspect-{name}" for name in store.files.names() if name.startswith(f"{made:016x}")}
+        with patch.object(store, "verify", side_effect=DamagedCheckpoint("a bad disk")):  # the replacement fails, too
+            manager.on_damage(made, "a bad disk")
+            assert cluster.run_until(lambda: manager.failures.last is not None, 10)
+        store.remove_replaced(made - 1)
+        assert kept <= set(store.files.names())
+        manager.make(lambda manifest, error: None)
+        assert cluster.run_until(lambda: kept.isdisjoint(store.files.names()), 10)
+        assert manager.newest >= made
     finally:
         cluster.close()
 

@@ -114,7 +114,14 @@ def test_equal_alarms_are_printed_once_and_each_certificate_that_ends_soon_is_na
         }
         for node, days in {1: 3, 2: 3, 3: 5.5, 4: 31}.items()
     ]  # fmt: skip
-    alarm = {"kind": "certificate", "text": "it ends", "age": 1, "active": True, "advice": "Renew it"}
+    alarm = {
+        "kind": "certificate",
+        "cause": "certificate",
+        "text": "it ends",
+        "age": 1,
+        "active": True,
+        "advice": "Renew it",
+    }
     told["alarms"] = [{**alarm, "node_id": node} for node in (2, 1)]
     monkeypatch.setattr(status, "_ask", lambda at, every: told)
     main(AT)

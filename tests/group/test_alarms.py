@@ -12,6 +12,7 @@ import typing
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock, Mock, patch
 
 import msgspec
 import pytest
@@ -24,6 +25,7 @@ from handles import leads, submit
 from nodes import DEADLINE, Cluster, Journal, book, cluster, flip, run, table, until
 from paxos.alarm import Alarms, Kind, kind_of
 from paxos.checkpoints.scrub import Scrub
+from paxos.cli.running import opened
 from paxos.engine.engine_events import ChainsDiffer, LeaderChanged, LeadershipChosen, LogLine, MembershipChanged
 from paxos.errors import DamagedCheckpoint
 from paxos.group.divergence import MARK_AGAIN
@@ -240,7 +242,43 @@ def test_an_unexpected_exception_raises_an_alarm(quiet: pytest.LogCaptureFixture
     assert lines(quiet) == [heard[0].text]
 
 
+@pytest.mark.parametrize(
+    ("cause", "repairs", "restarts"),
+    [
+        ("old-copy", True, 1),
+        ("old-copy", False, 0),
+        ("place-taken", True, 1),
+        ("value-skipped", False, 1),
+        ("replaced", True, 0),
+    ],
+)
+def test_paxos_run_restarts_once_for_a_problem(
+    quiet: pytest.LogCaptureFixture, cause: str, repairs: bool, restarts: int
+) -> None:
+    tried: set[object] = set()
+
+    async def opens_again() -> bool:
+        settings, again = Mock(options={"self_repair": repairs}), asyncio.Event()
+        with patch.object(paxos.Node, "open", AsyncMock()) as opening:
+            async with opened(settings, print, asyncio.Event(), again, tried):
+                Alarms(1, opening.call_args.kwargs["on_alarm"]).sound(cause, "a text")
+        return again.is_set()
+
+    assert [asyncio.run(opens_again()) for _ in range(2)] == [restarts, False]
+
+
 # ---- alarms of the comparison and of the scrub ----
+
+
+def test_an_old_copy_asks_for_a_restart_only_after_its_log_is_marked(quiet: pytest.LogCaptureFixture) -> None:
+    net = Net({1: RIGHT, 2: RIGHT, 3: RIGHT})
+    alarms = net.nodes[2].divergence._alarms = Alarms(2)
+    with patch.object(net.time, "run", lambda work, done: done(None, OSError("a read-only file system"))):
+        net.nodes[2].divergence.old_copy("an old copy")
+        net.advance(4)
+    assert alarms.by_cause.keys() == {"heal-failed"}
+    net.advance(2 * MARK_AGAIN)
+    assert alarms.counts["restart-needed"] == 1
 
 
 @pytest.mark.parametrize("marks", [True, False])

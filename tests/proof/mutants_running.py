@@ -189,6 +189,14 @@ RUNNING: Final[tuple[Mutant, ...]] = (
         hunt="test cluster/test_leadership.py::test_a_node_of_priority_0_never_leads",
     ),
     Mutant(
+        "damaged-checkpoint-deleted",
+        "26: a damaged checkpoint is deleted before another one replaces it",
+        "checkpoints/retention.py:_verify_or_set_aside",
+        "self.store.set_aside(instance)",
+        "self.store.remove(instance)",
+        hunt="test checkpoints/test_scrub.py::test_a_damaged_checkpoint_stays_until_it_is_replaced",
+    ),
+    Mutant(
         "doubt-for-ever",
         "repair: after one failed read of a checkpoint, a node makes no more checkpoints",
         "checkpoints/retention.py:read_again",
