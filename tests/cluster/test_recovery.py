@@ -257,9 +257,7 @@ def test_a_fetched_checkpoint_replaces_a_damaged_one_of_the_same_instance(tmp_pa
         await c.level()
         newest = await node.admin.checkpoint()
         await until(lambda: [m.instance for m in store.list()] == [newest, newer], "the two newest are kept")
-        assert removed == [(made[0], 0), (made[0], newest)], (
-            "once before the fetch, and once after two newer ones were made"
-        )
+        assert removed == [(made[0], newest)], "not before the fetch, but only after two newer ones were made"
 
     run(tmp_path, story, check_results=False)  # a record of the checks would add an instance
 
