@@ -221,7 +221,8 @@ async def test_a_group_whose_kind_raises_has_failed_and_is_not_elsewhere(site: S
         await node.wait_ready(DEADLINE)
         said = await site.paxos("status", status=3)
         assert "has failed on node 1" in said
-        assert "what to do: Correct the kind" in said
+        assert "what to do: Remove the cause and restart the node" in said
+    assert "correct the kind" in " ".join(said.split())
 
 
 @story
