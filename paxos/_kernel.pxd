@@ -3,7 +3,7 @@
 
 A function with the result `int` returns -1 and sets errno if it fails, unless a comment says otherwise.
 """
-from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
+from libc.stdint cimport int64_t, uint32_t, uint64_t
 
 # ---- time ----
 
@@ -70,20 +70,12 @@ cdef struct TcpState:
     uint32_t since_acknowledged     # ms since the last acknowledgement
     uint32_t round_trip             # ms
 
-cdef struct FilterStep:             # an instruction of classic BPF
-    uint16_t code
-    uint8_t skip_if
-    uint8_t skip_else
-    uint32_t number
-
 # These two return a socket that does not block, and that other programs do not inherit.
 cdef int tcp_open(int family) noexcept nogil
 cdef int tcp_accept(int listening, void *address, void *size) noexcept nogil
 cdef int tcp_limit(int fd, const TcpLimits *limits) noexcept nogil
 # Returns whether bytes wait for an acknowledgement, and then fills `state`. The portable calls never know of any.
 cdef bint tcp_waits(int fd, TcpState *state) noexcept nogil
-# Lets the kernel drop packets. No steps remove the filter. The portable calls fail with EOPNOTSUPP.
-cdef int tcp_filter(int fd, FilterStep *steps, unsigned short count) noexcept nogil
 
 # ---- files and memory ----
 

@@ -90,8 +90,6 @@ cdef extern from * nogil:
     #define px_socket(family) LINUX_ONLY(socket(family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0))
     #define px_accept(fd, address, size) LINUX_ONLY(accept4(fd, address, size, SOCK_NONBLOCK | SOCK_CLOEXEC))
     #define px_tcp_info(fd, info) LINUX_ONLY(getsockopt(fd, IPPROTO_TCP, TCP_INFO, info, &(socklen_t){sizeof *(info)}))
-    #define px_attach(fd, filter) LINUX_ONLY(setsockopt(fd, SOL_SOCKET, SO_ATTACH_FILTER, filter, sizeof *(filter)))
-    #define px_detach(fd) LINUX_ONLY(setsockopt(fd, SOL_SOCKET, SO_DETACH_FILTER, &(int){0}, sizeof(int)))
     #define px_fallocate(fd, size) LINUX_ONLY(fallocate(fd, 0, 0, size))
     #define px_statx(fd, mask, out) LINUX_ONLY(syscall(SYS_statx, fd, "", AT_EMPTY_PATH, mask, out))
     #define px_huge_pages(memory, size) LINUX_ONLY(madvise(memory, size, MADV_HUGEPAGE))
@@ -144,8 +142,6 @@ cdef extern from * nogil:
     int px_socket(int family)
     int px_accept(int fd, void *address, void *size)
     int px_tcp_info(int fd, tcp_info *info)
-    int px_attach(int fd, void *filter)
-    int px_detach(int fd)
     int px_fallocate(int fd, int64_t size)
     long px_statx(int fd, unsigned int mask, void *out)
     int px_huge_pages(void *memory, size_t size)
@@ -162,10 +158,6 @@ cdef struct Statx:
     uint32_t unused[3]
     uint32_t stx_nlink
     uint64_t rest[29]
-
-cdef struct Filter:
-    unsigned short count
-    FilterStep *steps
 
 cdef bint portable = PORTABLE
 
@@ -404,13 +396,6 @@ cdef bint tcp_waits(int fd, TcpState *state) noexcept nogil:
         return False
     state[0] = TcpState(tcp.tcpi_retransmits != 0, tcp.tcpi_last_data_sent, tcp.tcpi_last_ack_recv, tcp.tcpi_rtt // 1000)
     return True
-
-
-cdef int tcp_filter(int fd, FilterStep *steps, unsigned short count) noexcept nogil:
-    cdef Filter program = Filter(count, steps)
-    if portable:
-        return _fail(EOPNOTSUPP)
-    return px_attach(fd, &program) if count else px_detach(fd)
 
 
 # ---- files and memory ----

@@ -33,7 +33,7 @@ cdef enum:                          # why a frame or a connection was refused; a
     REASON_NOT_ADMITTED = 15        # after a valid handshake, a frame came from another cluster or incarnation
     REASON_DIRECTION = 16           # a frame of this type must not be sent in this direction; see _net.pxd
     REASON_GROUP = 17               # a frame is for a group that does not exist here; the connection stays open
-    REASON_TOO_MANY = 18            # MAX_ACCEPTED connections are open
+    REASON_TOO_MANY = 18            # MAX_ACCEPTED connections are open, or a budget of _gate is used up
     REASON_PIECE = 19               # a piece of a large frame does not fit the previous pieces
     REASON_TLS = 20                 # the other side has not proved by TLS that it is the node that it claims to be
 
@@ -136,9 +136,6 @@ cdef struct Net:
     Conn *accepted[64]
     uint32_t accepted_count
     int64_t accept_again            # time when this node accepts connections again; 0: the node accepts connections
-    int64_t filter_until            # until this time, only the addresses of members reach the listening socket; or 0
-    bint filter_refused             # the log has said that the kernel refuses the filter
-    int64_t limited_at              # time of the last log message about a budget that is used up
     int64_t paid_at[2]              # time when a budget has paid for all work so far, by Conn.familiar
     TlsContext *tls                 # NULL: this node uses no TLS
     TlsContext *renewed             # the next context, or NULL. Other threads set it, with stream_renew

@@ -10,6 +10,7 @@ from paxos._kernel cimport TcpLimits, poller_remove, tcp_limit
 from paxos.engine._histogram cimport shared_set
 from paxos.engine._queues cimport queues_log
 from paxos.log._reserve cimport reserve_returned
+from paxos.network._obstacle cimport OBSTACLE_LACKS_TLS
 from paxos.network._outqueue cimport out_reset
 from paxos.network._pieces cimport transfer_free
 from paxos.network._sockets cimport address_text, close
@@ -154,8 +155,8 @@ cdef void drop(Net *net, Conn *conn) noexcept nogil:
         p.try_next = not conn_held(net, conn)
         if not p.try_next:
             p.backoff = BACKOFF_LOW * MILLISECOND
-        # A node without TLS closes the connection without a word of TLS. The next attempt goes to the same address.
-        p.cleartext = net.insecure and conn.tls != NULL and conn.tls.closed and not conn.tls.heard
+        # A node without TLS says so; a silent end may come from a flood. The next attempt goes to the same address.
+        p.cleartext = net.insecure and conn.tls != NULL and conn.tls.obstacle == OBSTACLE_LACKS_TLS
         if p.cleartext:
             p.try_next = False
             p.next_dial = net.now

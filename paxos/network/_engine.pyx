@@ -57,7 +57,7 @@ cdef object listen(object node, object where, object option):
             # This allows a port with old connections in TIME_WAIT, but not a port with another listener.
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             sock.bind(address)
-            sock.listen(128)
+            sock.listen(4096)       # a flood must not fill the queue while the engine writes its log; see _gate
             return sock
         except OSError as error:
             if sock is not None:

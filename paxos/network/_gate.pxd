@@ -9,4 +9,4 @@ cdef bint gate_admits(const Net *net, Conn *conn) noexcept nogil
 # Counts the work for a connection since `begun`, a time of gate_clock.
 cdef void gate_charge(Net *net, const Conn *conn, int64_t begun) noexcept nogil
 cdef void gate_pause(Net *net, int64_t until) noexcept nogil    # accepts no connections until this time
-cdef void gate_tick(Net *net) noexcept nogil                    # ends the limits whose time is over
+cdef void gate_tick(Net *net) noexcept nogil                    # ends a pause whose time is over

@@ -52,6 +52,8 @@ cdef enum:
     SMALL_BUFFER = 4096             # size of the read buffer before the handshake, and for answers to a HELLO
     BUFFER = 262144                 # size of the read buffer after the handshake
     OUT_RESERVE = 4194304           # part of each peer's queue that is reserved for control frames, in bytes
+    ROUND_ACCEPTS = 1024            # most connections that one round takes from the listening socket
+    ROUND_ADMITS = 16               # most of these that it keeps; more would push each other out before they are read
     TYPE_AT = 13                    # offset of Frame.type; the head of a frame to send may not be aligned
 
 # ---- accepting ----
@@ -66,10 +68,6 @@ cdef void admit(Net *net, Conn *conn) noexcept nogil:
     cdef uint32_t i
     cdef int error
     conn.undecided = True
-    if net.tls != NULL and not gate_admits(net, conn):
-        note_as(net, REASON_TOO_MANY, conn, "too many connections come from addresses that no member has")
-        drop(net, conn)
-        return
     if net.accepted_count == MAX_ACCEPTED:
         # Members must be able to connect even if strangers use up all connections. So close the oldest connection
         # without a finished handshake.
@@ -97,8 +95,8 @@ cdef void take_connection(Net *net) noexcept nogil:
     cdef int fd
     cdef int n
     cdef int error
-    for n in range(16):
-        begun = gate_clock()
+    cdef int admitted = 0
+    for n in range(ROUND_ACCEPTS):
         fd = tcp_accept(net.listening, address_pointer(&address), address_room(&address))
         error = errno if fd < 0 else 0
         if reserve_lend(error, FOR_LOG):
@@ -120,9 +118,18 @@ cdef void take_connection(Net *net) noexcept nogil:
             complain(net, "accepting a connection failed", error)
             return
         conn = conn_new(fd, CONN_ACCEPTED, CONN_HANDSHAKE, net.now, net.now + HELLO_TIMEOUT * <int64_t>SECOND, &address)
+        if not gate_admits(net, conn):
+            note_as(net, REASON_TOO_MANY, conn, "too many connections arrive that prove nothing. Let a firewall keep "
+                    "strangers from this port")
+            drop(net, conn)
+            continue
+        begun = gate_clock()
         admit(net, conn)
         if net.tls != NULL:
             gate_charge(net, conn, begun)
+        admitted += 1
+        if admitted == ROUND_ADMITS:
+            return
 
 
 # ---- reading ----
@@ -515,8 +522,6 @@ cdef void net_tick(Net *net) noexcept nogil:
 cdef int64_t net_deadline(const Net *net) noexcept nogil:
     cdef int64_t when = net.accept_again if net.accept_again else INT64_MAX
     cdef uint32_t i
-    if net.filter_until:
-        when = min(when, net.filter_until)
     for i in range(net.peer_count):
         if not net.peers[i].known:
             continue

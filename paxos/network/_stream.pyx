@@ -57,7 +57,7 @@ cdef size_t _read_tls(Net *net, Conn *conn, uint8_t *out, size_t room) noexcept 
         elif t.heard:
             dial_failed(net, conn.peer, "it closes the connection after the TLS handshake has begun; its log says why")
         elif t.obstacle != OBSTACLE_LACKS_TLS:
-            dial_failed(net, conn.peer, "the connection ends without an answer, as at a proxy whose node is down")
+            dial_failed(net, conn.peer, "the connection ends without an answer, as in a flood, or at a proxy whose node is down")
         elif not net.insecure:
             dial_failed(net, conn.peer, "it does not answer with TLS. Give it tls= or secret=, too. While a running "
                         "cluster changes to TLS, the nodes with TLS need insecure=True")

@@ -23,7 +23,6 @@ from paxos.network.credentials import Credentials, Sources
 from paxos.offline.authority import Authority
 from raw_peer import HELLO, REFUSE, connect, frame, hello, incarnation, refused, signature, still_works, until_closed
 from stranger import client_context, client_hello
-from tcp_filters import forbid_filters
 
 OLD, NEW = b"o" * 32, b"n" * 32
 
@@ -226,49 +225,45 @@ def test_a_handshake_byte_by_byte_is_ended(c: Engines) -> None:
     assert refused(c, "tls") == 0, "the node has read the whole record"
 
 
-@pytest.mark.linux_calls
-@pytest.mark.tcp_filters
 def test_strangers_use_up_only_their_own_budget(c: Engines, authority: Authority) -> None:
     form(c, authority)
     costly = client_hello()
 
-    def served(source: str, timeout: float) -> bool | None:
-        """None: not even the kernel has answered."""
-        try:
-            s = socket.create_connection(c.addresses[1], timeout, (source, 0))
-        except TimeoutError:
-            return None
-        with s, contextlib.suppress(OSError):
-            s.sendall(costly)
-            return s.recv(1) != b""
-        return False
+    def served(*sources: str) -> list[bool]:
+        """The handshakes come at once. On a busy machine, one after the other would not use up the budget."""
+        answered = [False] * len(sources)
+        with contextlib.ExitStack() as stack:
+            ends = [stack.enter_context(socket.create_connection(c.addresses[1], PATIENCE, (at, 0))) for at in sources]
+            for s in ends:
+                with contextlib.suppress(ConnectionError):
+                    s.sendall(costly)
+            for i, s in enumerate(ends):
+                with contextlib.suppress(ConnectionError):
+                    answered[i] = s.recv(1) != b""
+        return answered
 
-    for _ in range(3):
-        assert any(served("127.0.0.2", 0.05) is None for _ in range(3000))
-        assert served("127.0.0.1", 0.9) is not None  # TCP would repeat a dropped packet only after a second
-        assert served("127.0.0.1", PATIENCE)
-    c.until(lambda: bool(served("127.0.0.2", 0.5)))
+    strangers = ["127.0.0.2"] * 25
+    c.until(lambda: not any(served(*strangers)))  # they are closed, and do not wait in front of a member
+    for _ in range(5):
+        assert served(*strangers, "127.0.0.1", *strangers)[len(strangers)]
+    c.until(lambda: "too many connections arrive that prove nothing" in c.logs(1))
+    c.until(lambda: all(served("127.0.0.2")))
     still_works(c)
 
 
-@pytest.mark.linux_calls
-def test_a_node_says_that_the_kernel_refuses_its_filter(c: Engines, authority: Authority) -> None:
-    form(c, authority)
-    forbid_filters(c.addresses[1][1])
-    costly = client_hello()
-
-    def said() -> bool:
-        # The handshakes come at once. On a busy machine, one after the other would not use up the budget.
-        with contextlib.ExitStack() as stack, contextlib.suppress(OSError):
-            for _ in range(50):
-                s = stack.enter_context(socket.create_connection(c.addresses[1], 1, ("127.0.0.2", 0)))
-                s.sendall(costly)
-            s.recv(1)
-        return "refuses a packet filter (Operation not permitted)" in c.logs(1)
-
-    c.until(said)
-    still_works(c)
-    assert c.logs(1).count("refuses a packet filter") == 1
+@pytest.mark.parametrize("tls", [False, True], ids=["plain", "tls"])
+def test_silent_strangers_do_not_push_out_a_far_member(c: Engines, authority: Authority, tls: bool) -> None:
+    for node in c.addresses:
+        c.start(node, credentials=certified(authority.issue(node, 1)) if tls else None)
+    c.wait_leader()
+    said = client_hello() if tls else hello(c)
+    c.stop(2)
+    with connect(c) as member, contextlib.ExitStack() as stack:
+        for _ in range(100):
+            stack.enter_context(socket.create_connection(c.addresses[1], PATIENCE, ("127.0.0.2", 0)))
+        c.until(lambda: refused(c, "too_many") > 30)
+        member.sendall(said)
+        assert member.recv(1)
 
 
 @pytest.mark.parametrize("kind", ["many", "curve"])

@@ -9,6 +9,7 @@ from proof.mutant import Mutant
 __all__ = ["TLS"]
 
 _ACCEPTS: Final = "test network/test_tls.py::test_only_the_certificate_of_a_member_gets_an_answer"
+_FLOODS: Final = "test network/test_tls.py::test_strangers_use_up_only_their_own_budget"
 _DIALS: Final = "test network/test_tls.py::test_a_node_tells_nothing_to_a_stranger_at_the_address_of_a_member"
 
 TLS: Final[tuple[Mutant, ...]] = (
@@ -51,6 +52,14 @@ TLS: Final[tuple[Mutant, ...]] = (
         "t.dialled and node != t.dialled",
         "False",
         hunt=_DIALS,
+    ),
+    Mutant(
+        "one-budget-for-handshakes",
+        "40: strangers use up the budget of the members",
+        "network/_gate.pyx:gate_admits",
+        "net.paid_at[conn.familiar]",
+        "net.paid_at[False]",
+        hunt=_FLOODS,
     ),
     Mutant(
         "plain-accepted",

@@ -10,7 +10,7 @@ import stat
 import struct
 from collections.abc import Iterator
 
-SO_ATTACH_FILTER, SO_LOCK_FILTER = 26, 44
+SO_ATTACH_FILTER = 26
 DROP_ALL = ctypes.create_string_buffer(struct.pack("HBBI", 0x06, 0, 0, 0))  # the BPF program "return 0"
 
 
@@ -22,13 +22,6 @@ def sockets() -> Iterator[socket.socket]:
                 with socket.socket(fileno=os.dup(fd)) as each:
                     if each.family == socket.AF_INET:
                         yield each
-
-
-def forbid_filters(port: int) -> None:
-    """From now on the kernel refuses a filter at this port, as it does without CAP_NET_ADMIN."""
-    for each in sockets():
-        if each.getsockname()[1] == port:
-            each.setsockopt(socket.SOL_SOCKET, SO_LOCK_FILTER, 1)
 
 
 def forget(end: socket.socket) -> None:
