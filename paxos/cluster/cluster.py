@@ -186,7 +186,13 @@ class Cluster:
     # -- calls of the program: any thread
 
     def create_group(
-        self, completion: Completion, name: str, kind: str, voters: Iterable[int] | None, timeout: float
+        self,
+        completion: Completion,
+        name: str,
+        kind: str,
+        voters: Iterable[int] | None,
+        timeout: float,
+        owner: str = "",
     ) -> None:
         """Makes a group. ``completion`` gets its row after this node has applied the record.
 
@@ -199,7 +205,7 @@ class Cluster:
             )
         wanted, deadline = voter_ids(voters), self._tasks.now() + nanoseconds(timeout)
         self.steps.expect_groups()
-        self._tasks.start(self._create(name, kind, wanted, deadline), completion)
+        self._tasks.start(self._create(name, kind, wanted, deadline, owner), completion)
 
     def drop_group(self, completion: Completion, name: str, timeout: float, force: bool = False) -> None:
         """Drops a group on all nodes; see :mod:`paxos.cluster.drops`."""
@@ -245,7 +251,9 @@ class Cluster:
                 f"it still has the voters {list(info.voters)}, and the change goes on: {group_waits_for(info, reached)}"
             )
 
-    async def _create(self, name: str, kind: str, voters: list[int] | None, deadline: int) -> GroupRow | None:
+    async def _create(
+        self, name: str, kind: str, voters: list[int] | None, deadline: int, owner: str
+    ) -> GroupRow | None:
         first, table = self._first, self._table
         repeat_until = deadline - min(LAST_ATTEMPT, (deadline - self._tasks.now()) // 2)
         with _about_group(name):
@@ -270,7 +278,7 @@ class Cluster:
                 else:
                     epoch = epoch_at(await self._confirmed_wall(deadline))
                     record = CreateGroup(
-                        name, kind, members, voters is None, seen, len(asked), epoch, creator=first.node_id
+                        name, kind, members, voters is None, seen, len(asked), epoch, creator=first.node_id, owner=owner
                     )
                     answer = await self._commit(record.encode(), deadline)
                     if not answer.refusal:

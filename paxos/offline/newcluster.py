@@ -360,6 +360,7 @@ def renewed_groups(
                     wanted=row.wanted,
                     epoch=epoch,
                     first_epoch=row.first_epoch,
+                    owner=row.owner,
                 )
             )
             assert new is not None

@@ -51,7 +51,7 @@ from paxos.logs import logger
 from paxos.rpc.addresses import give_up
 from paxos.rpc.cluster_identity import Identity
 from paxos.rpc.replies import LARGEST, VERSION, Outcomes, Raised, encode, final, size_of, unsent
-from paxos.rpc.rights import ANY_USER, EVERYBODY, FOR_PROGRAMS, READ, WRITE
+from paxos.rpc.rights import ANY_USER, CREATE, EVERYBODY, FOR_PROGRAMS, READ, WRITE
 from paxos.rpc.tls_contexts import reason_of
 from paxos.rpc.verbs import VERBS, Scope, Verb
 from paxos.server import answering
@@ -60,6 +60,7 @@ from paxos.server.backups import BackupSender
 from paxos.server.endpoint import Endpoint
 from paxos.server.life_signs import LifeSigns
 from paxos.server.listener import Listener
+from paxos.server.new_groups import NewGroups
 from paxos.server.permits import error_without_data, hidden, lacking_group
 from paxos.server.publishing import Channels
 from paxos.server.strangers import Stranger, takes_too_many_files
@@ -96,6 +97,7 @@ class Server:
         self.runtime = calls.runtime
         self.here = here
         self.connections: set[_Connection] = set()
+        self.new_groups = NewGroups(self.runtime)
         self._tasks: set[asyncio.Task[None]] = set()
         # All connections receive into one buffer. A new buffer for each call would take longer than the call itself.
         self.buffer = memoryview(bytearray(_RECEIVED))
@@ -742,6 +744,10 @@ def _verb(verb: Verb) -> _Call:
     """Returns the call for a row of :mod:`paxos.rpc.verbs`."""
 
     def run(client: _Connection, group: Group, reply: Completion, timeout: float, arguments: bytes) -> None:
+        if verb.right == CREATE and not group.id and not (client.user.keys and b"PAXOS.MEMBER" in client.user.commands):
+            owner = client.user.name.decode()
+            client.server.spawn(client.server.new_groups.create(reply, owner, timeout, **verb.parse(arguments)))
+            return
         serve_verb(verb, client.user, client.server.calls.of(group), reply, timeout, arguments)
 
     return _Call(verb.right, run)

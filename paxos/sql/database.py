@@ -16,6 +16,7 @@ import msgspec
 import paxos
 from paxos.errors import DamagedState, StorageError
 from paxos.kernel import boot_name
+from paxos.sql.open_stores import Seat
 from paxos.sql.page_store import Head, Reader, Row, Store, copied_state, create
 from paxos.sql.protocol import (
     LEASES,
@@ -125,7 +126,9 @@ class Database(paxos.Replicated):
 
     emits = WriteLock
 
-    _store: Store  # only while the files are open
+    # Both exist only between `open_files` and `close_files`.
+    _store: Store
+    _seat: Seat
 
     def __init__(self) -> None:
         self._forget()
@@ -138,6 +141,12 @@ class Database(paxos.Replicated):
         self._restored = False
         self._expected_wal = 0  # bytes that the largest transaction accounts for; they sound no alarm
         self._pinned = False  # whether a checkpoint reads the store
+
+    def _opened(self) -> Store:
+        """Returns the store, which keeps its descriptors until its seat rests."""
+        self._seat.use()
+        self._store.resume()
+        return self._store
 
     # -- the write lock. It only saves writers from repeating their work.
 
@@ -279,7 +288,7 @@ class Database(paxos.Replicated):
         apart = upload is not None or size is None
         if not apart:
             self._abandon()
-        self._store.put(rows, state.size, apart=apart, merging=state.merging)
+        self._opened().put(rows, state.size, apart=apart, merging=state.merging)
         added = sum([number >= state.size for number, _, _ in rows])
         name, last = following(onto, packed, size), rows[-1][0] if rows else before.last
         after = _Upload(name, last, before.end + added, before.apart + len(rows) - added if apart else 0)
@@ -309,7 +318,7 @@ class Database(paxos.Replicated):
             return None
         rows = []
         for number, expected, difference in changes:
-            new = xor(self._store.page(number, state.merging)[2] if number < state.size else ZEROS, difference)
+            new = xor(self._opened().page(number, state.merging)[2] if number < state.size else ZEROS, difference)
             if checksum(number, new) != expected:
                 return None
             rows.append((number, expected, new))
@@ -324,7 +333,7 @@ class Database(paxos.Replicated):
     def _do_chore(self) -> None:
         state = self._state
         if state.chores:
-            self._store.tidy(state.size, state.merging)
+            self._opened().tidy(state.size, state.merging)
             self._spent += MOST_PAGES
             state.chores, state.chore_at = state.chores - 1, self.paxos.steady + 0.001
             state.merging = state.merging and state.chores > 0
@@ -334,6 +343,7 @@ class Database(paxos.Replicated):
     @paxos.query
     def locate(self) -> bytes:
         """Returns the path of this node's store, and the :class:`WriteLock`. Each transaction asks this, so it is cached."""
+        self._opened()  # the caller needs the WAL and its index
         if not self._located:
             if not self._state.serial:  # a new group has its epoch before its first instance
                 self._follow_epoch()
@@ -342,6 +352,7 @@ class Database(paxos.Replicated):
                 self._store.commit(self._state.head())
             self._store.keep_wal_short(quiet=True)
             self._located, self._unread = msgspec.msgpack.encode((os.fsencode(self._store.path), self._write_lock())), 0
+        self._seat.rest()
         return self._located
 
     @paxos.query
@@ -353,12 +364,14 @@ class Database(paxos.Replicated):
     def verify(self, number: int) -> None:
         """Makes the node repair itself if a page is damaged. -1 stands for the head of the store."""
         # The connection of the node may still have the sound page in its cache.
-        with contextlib.closing(Reader(self._store.path)) as reader:
+        with contextlib.closing(Reader(self._opened().path)) as reader:
             reader.state()
             if 0 <= number < self._state.size:
                 reader.page(number, self._state.merging)
+        self._seat.rest()
 
     def local_status(self) -> tuple[dict[str, float], str | None]:
+        self._seat.age()
         size = self._store.wal_size()
         figures: dict[str, float] = {"database_bytes": self._state.size * PAGE, "wal_bytes": size}
         if self._state.upload is None and not self._state.chores:
@@ -381,6 +394,8 @@ class Database(paxos.Replicated):
         if len(paths := list(directory.absolute().glob("*.db"))) != 1:
             raise DamagedState(f"the folder {directory} must have one store, but has {len(paths)}")
         self._forget()
+        self._seat = Seat(paths[0].stem, lambda: not self._pinned and self._store.release())
+        self._seat.use()
         copied, store = copied_state(paths[0]), Store(paths[0])
         try:
             self._state = _decoded(store.state(), f"the store {store.path}")
@@ -390,28 +405,35 @@ class Database(paxos.Replicated):
             store.prepare()
         except BaseException:
             Reader.close(store)
+            self._seat.leave()
             raise
         self._store = store
+        self._seat.rest()
 
     def close_files(self) -> None:
-        if (store := vars(self).pop("_store", None)) is not None:
-            store.close()
+        if (seat := vars(self).pop("_seat", None)) is not None:
+            seat.use()
+            if (store := vars(self).pop("_store", None)) is not None:
+                store.close()
+            seat.leave()
         self._forget()
 
     def marks(self) -> Iterable[tuple[int, bytes]]:
-        marks = self._store.marks()
+        marks = self._opened().marks()
+        self._seat.rest()
         if not marks and self._state.serial:
             raise self._store.damaged("it has a state, but no marks")
         return marks
 
     def commit_instance(self, instance: int, mark: bytes, oldest: int) -> None:
         self._follow_epoch()
-        self._store.mark(instance, mark, oldest)
+        self._opened().mark(instance, mark, oldest)
         self._store.commit(self._state.head())
         if self._restored:
             self._store.sync()
         self._located, self._spent, self._unread, self._restored = b"", 0, self._unread + 1, False
         self._store.keep_wal_short(quiet=self._unread > 3)
+        self._seat.rest()
 
     def digest(self) -> str:
         """Returns the name of the state, with the write lock. The name covers all pages."""
@@ -421,7 +443,7 @@ class Database(paxos.Replicated):
         state = self._state
         encoded, end, merging = state.encoded(), state.end(), state.merging
         apart = 0 if state.upload is None else state.upload.apart
-        reader = Reader(self._store.path)
+        reader = Reader(self._opened().path)
         try:
             reader.run("begin")
             reader.state()  # the first read pins the state
@@ -429,6 +451,7 @@ class Database(paxos.Replicated):
             reader.close()
             raise
         self._pinned = True
+        self._seat.rest()
 
         def release() -> None:
             reader.close()

@@ -19,6 +19,7 @@ from typing import Any, ClassVar, Final, NamedTuple
 from paxos.errors import NotAvailable, PaxosError, UnknownGroup
 from paxos.sql._vfs import Gate, Pages, describe, hold, release
 from paxos.sql.errors import MayBeCommitted, NotCommitted, Unavailable
+from paxos.sql.open_stores import with_open_names
 from paxos.sql.session import Session
 
 __all__ = ["OPTIONS", "File", "last_error", "last_writer", "opening"]
@@ -87,9 +88,9 @@ def _identity(file: int | str) -> tuple[int, int] | None:
 
 
 class _Descriptors:
-    """The descriptors of the files of stores. One is closed only when its file is gone; until then it is used again.
+    """The descriptors of the files of stores. One is closed when its file is gone, or when no node of this process has it open.
 
-    The node may run in this process. Closing any descriptor of a file would take all its locks on that file away.
+    Closing any descriptor of a file would take all locks of such a node on that file away. So until then it is used again.
     """
 
     def __init__(self) -> None:
@@ -117,9 +118,13 @@ class _Descriptors:
         while descriptors:
             release(descriptor := descriptors.pop())
             self._spare[descriptor] = True
+        with_open_names(lambda names: self._close(lambda path, _: os.path.basename(path).split(".")[0] not in names))
         there = {path: _identity(path) for path in {path for path, _ in self._files.copy().values()}}
         # The second look is for a file that has come meanwhile.
-        for descriptor in self._take_spare(lambda path, file: there.get(path) != file and _identity(path) != file):
+        self._close(lambda path, file: there.get(path) != file and _identity(path) != file)
+
+    def _close(self, wanted: Callable[[str, object], bool]) -> None:
+        for descriptor in self._take_spare(wanted):
             del self._files[descriptor]
             os.close(descriptor)
 

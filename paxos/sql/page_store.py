@@ -98,12 +98,14 @@ class Reader:
 
     def __init__(self, path: Path, mode: str = "mode=rw") -> None:
         self.path = path
-        self._db = sqlite3.connect(
-            f"{path.as_uri()}?{mode}", timeout=_WAIT / 1000, isolation_level=None, check_same_thread=False, uri=True
-        )
+        self._last_mark = -1  # its instance, as the head names it
+        self._connect(mode)
+
+    def _connect(self, mode: str = "mode=rw") -> None:
+        uri = f"{self.path.as_uri()}?{mode}"
+        self._db = sqlite3.connect(uri, timeout=_WAIT / 1000, isolation_level=None, check_same_thread=False, uri=True)
         self._db.execute(_FULL_SYNC)
         self._db.text_factory = bytes  # damage may turn a blob into a text
-        self._last_mark = -1  # its instance, as the head names it
 
     def damaged(self, what: str) -> DamagedState:
         return DamagedState(f"the store {self.path} is damaged: {what}")
@@ -197,16 +199,51 @@ class Store(Reader):
         self.held = 0
         self._failure: Exception | None = None
         self._descriptor: int | None = None
+        self._released = False
+        self._found = b""  # the state in the head before the first commit
 
     def prepare(self) -> None:
         """Makes the connection ready for writes. Readers keep away until :meth:`commit`."""
+        self._configure()
+        self.run("update head set serving = 0")
+        self._found = self.run("select state from head")[0][0]
+        self._watch_length()
+
+    def _configure(self) -> None:
         if self.run("pragma journal_mode") != [(b"wal",)]:
             raise self.damaged("it has no WAL")
         # With `synchronous = off`, a loss of power can leave a file that is wrong and looks sound.
         for setting in ("synchronous = normal", "wal_autocheckpoint = 0", "secure_delete = off"):
             self.run(f"pragma {setting}")
-        self.run("update head set serving = 0")
-        self._watch_length()
+
+    def release(self) -> bool:
+        """Closes the files until :meth:`resume`, unless a thread works on them. Readers go on."""
+        if any(thread.is_alive() for thread in filter(None, (self._copier, self._cutter))):
+            return False
+        self._disconnect()
+        return True
+
+    def resume(self) -> None:
+        """Opens the files if they are released."""
+        if self._released:
+            with open(os.devnull), open(os.devnull), open(os.devnull), open(os.devnull):
+                pass  # the error of SQLite would not say that the process lacks descriptors
+            try:
+                self._connect()
+                self._configure()
+                # SQLite drops a WAL from its first wrong byte on.
+                if self.run("select state from head") != [(self._head[-1] if self._head else self._found,)]:
+                    raise self.damaged("it has lost commits while it was closed")
+            except BaseException:
+                self._disconnect()
+                raise
+            self._released = False
+
+    def _disconnect(self) -> None:
+        self._db.close()
+        if self._descriptor is not None:
+            os.close(self._descriptor)
+        self._descriptor, self._released = None, True
 
     def _begin(self) -> None:
         if not self._db.in_transaction:
@@ -389,11 +426,11 @@ class Store(Reader):
         for thread in filter(None, (self._copier, self._cutter)):
             thread.join()
         try:
+            if self._released:
+                self._connect()
             self._db.rollback()
             self.run("update head set serving = 0 where serving")
         except (sqlite3.Error, DamagedState) as error:
             logger.warning("stale readers cannot be told that the store %s is closed: %s", self.path, error)
         finally:
-            super().close()
-            if self._descriptor is not None:
-                os.close(self._descriptor)
+            self._disconnect()

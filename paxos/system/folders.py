@@ -30,10 +30,10 @@ ROOM: Final = 8 << 20
 
 
 def is_full_disk(error: BaseException | None) -> bool:
-    """Returns whether an error of a state machine, or its cause, says that the disk is full."""
+    """Returns whether an error of a state machine, or its cause, says that the disk is full, or that descriptors lack."""
     return any(
         [
-            (isinstance(each, OSError) and each.errno in (errno.ENOSPC, errno.EDQUOT))
+            (isinstance(each, OSError) and each.errno in (errno.ENOSPC, errno.EDQUOT, errno.EMFILE, errno.ENFILE))
             or getattr(each, "sqlite_errorname", None) in ("SQLITE_FULL", "SQLITE_IOERR_SHMSIZE")
             for each in (error, error and error.__cause__)
         ]

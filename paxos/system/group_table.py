@@ -11,6 +11,7 @@ group, and these records must never belong to a new group.
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Final, Protocol
 
@@ -37,6 +38,9 @@ __all__ = [
 VERSION: Final = 3
 #: The largest number of groups of a cluster.
 MAX_GROUPS: Final = 65_536
+#: The users that are no operators share so many of them, and never get the last ``RESERVED`` ones.
+USER_GROUPS: Final = 16_384
+RESERVED: Final = 1024
 
 
 class GroupRow(msgspec.Struct, frozen=True):
@@ -63,6 +67,8 @@ class GroupRow(msgspec.Struct, frozen=True):
     """The number of voters that the group wants, if it is not on all nodes. It has fewer hosts while nodes are missing."""
     placement: int = 0
     """Counts the changes of the hosts, so that a late proposal of a leader cannot undo the choice of an operator."""
+    owner: str = ""
+    """The user in whose share the group counts. Empty: an operator has made it, or the process of a node."""
 
     def awaits(self, node: int) -> bool:
         """Whether this voter of the cluster should vote in the group, but is not among its reported voters."""
@@ -147,6 +153,7 @@ class GroupTable:
         self.dropping: dict[int, None] = {}
         #: Rises with each record and each restore in this process. While it is the same, the table is the same.
         self.revision = 0
+        self._owned: Counter[str] = Counter()  # the number of groups, by owner
         self._dropped_epoch = 0  # the highest epoch of all dropped groups
         self._left = -1  # the last instance at which a node has left
 
@@ -157,6 +164,18 @@ class GroupTable:
     def has_groups(self, kind: str) -> bool:
         """Returns whether a group has this kind."""
         return any(row.kind == kind for row in reversed(self.rows.values()))
+
+    def lacks_room(self, owner: str) -> str:
+        """Returns why this owner may have no further group, or an empty text."""
+        count, own = len(self.rows), self._owned[owner]
+        if count >= MAX_GROUPS:
+            return f"there are {MAX_GROUPS} groups already, which is the limit"
+        free = min(USER_GROUPS - count + self._owned[""], MAX_GROUPS - RESERVED - count)
+        if owner and own >= 3 * free:  # each user leaves a quarter of its room to the others
+            return (
+                f"the user {owner} has its share of {own} groups. Ask an operator to make this group, or to drop others"
+            )
+        return ""
 
     def nodes_with(self, kind: str) -> list[int]:
         """Returns the nodes that have reported this kind."""
@@ -237,17 +256,19 @@ class GroupTable:
         if seen is not None and seen < self._left:
             # A voter may have left, and come back with another disk. The old incarnation of that voter would never vote.
             return GroupAnswer(refusal="the members have changed meanwhile", missing=tuple(node for node, _ in voters))
-        if len(self.rows) >= MAX_GROUPS:
-            return GroupAnswer(refusal=f"there are {MAX_GROUPS} groups already, which is the limit")
+        # A restore makes the groups again that the shares have allowed once, perhaps in another order.
+        if why := self.lacks_room(record.owner if record.creator else ""):
+            return GroupAnswer(refusal=why)
         ids = tuple(node for node, _ in voters)
         row = GroupRow(self.next_id, name, kind, instance, voters, record.everywhere, ids, ids)
         epoch = max(record.epoch, self._dropped_epoch + 1)
         row = replace(row, epoch=epoch, first_epoch=epoch if record.first_epoch is None else record.first_epoch)
-        row = replace(row, wanted=record.wanted or len(ids))
+        row = replace(row, wanted=record.wanted or len(ids), owner=record.owner)
         if begin_kind is not None and not self.has_groups(kind):
             begin_kind(kind, voters, self.nodes_with(kind), record.creator)
         self.rows[row.id] = row
         self.names[name] = row.id
+        self._owned[row.owner] += 1
         self.next_id += 1  # last, so that `was_dropped` is right on other threads, too
         if self.listener is not None:
             self.listener.made(row)
@@ -265,6 +286,7 @@ class GroupTable:
         if row is None or group not in (0, row.id):  # each node of a group proposes the record, and some are late
             return GroupAnswer(refusal=f"there is no group {name!r}")
         del self.rows[row.id], self.names[name]
+        self._owned[row.owner] -= 1
         self.dropping.pop(row.id, None)
         self._dropped_epoch = max(self._dropped_epoch, row.epoch)
         self.versions.pop(row.id, None)
@@ -362,6 +384,7 @@ class GroupTable:
         self.revision += 1
         self.rows = {row.id: row for row in saved.rows}
         self.names = {row.name: row.id for row in saved.rows}
+        self._owned = Counter(row.owner for row in saved.rows)
         self.dropping, self._dropped_epoch = dict.fromkeys(saved.dropping), saved.dropped_epoch
         self.kinds, self.leaving, self.versions = saved.kinds, saved.leaving, saved.versions
         self.joining, self.next_id, self._left = saved.joining, saved.next_id, saved.left

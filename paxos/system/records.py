@@ -403,6 +403,7 @@ class CreateGroup(TableRecord, frozen=True):
     """The epoch at instance 0 of a group that keeps its old log. None: the log is new."""
     creator: int = 0
     """The node whose schema a kind gets with its first group. 0: a tool makes the group again, and binds no schema."""
+    owner: str = ""
 
 
 class BeginDrop(TableRecord, frozen=True):

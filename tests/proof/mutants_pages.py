@@ -91,4 +91,20 @@ PAGES: Final[tuple[Mutant, ...]] = (
         "if wanted and not at else math.inf",
         hunt=f"{_MACHINE}test_several_dead_processes_delay_a_live_one_no_longer_than_one",
     ),
+    Mutant(
+        "sql-release-in-use",
+        "liveness: a store is closed in the middle of an instance",
+        "sql/open_stores.py:_vacate",
+        " and not self._in_use",
+        "",
+        hunt="test sql/test_open_stores.py::test_a_store_in_use_stays_open_and_none_is_refused",
+    ),
+    Mutant(
+        "sql-resume-unchecked",
+        "55: a store that has lost commits during its rest is used",
+        "sql/page_store.py:resume",
+        'raise self.damaged("it has lost commits while it was closed")',
+        "pass",
+        hunt="test sql/test_open_stores.py::test_a_store_that_loses_commits_during_its_rest_is_damaged",
+    ),
 )

@@ -214,3 +214,14 @@ def test_patterns_that_would_mislead_are_refused(tmp_path: Path) -> None:
         (tmp_path / "acl").write_bytes(b"user a on >pw " + rule)
         with pytest.raises(paxos.ConfigError, match=r"word 5: .*pattern"):
             gate(paxos.Access(acl_file=tmp_path / "acl"))
+
+
+def test_a_group_beyond_the_share_is_refused_without_a_proposal(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("paxos.system.group_table.USER_GROUPS", 1)
+    tenant = site.client("acme")
+    for _ in range(2):
+        tenant.create_group("acme-1", kind="dict")
+    site.client("admin").create_group("acme-2", kind="dict")
+    monkeypatch.delattr("paxos.cluster.cluster.CreateGroup")
+    with pytest.raises(paxos.ChangeRefused, match="the user acme has its share of 1 groups"):
+        tenant.create_group("acme-3", kind="dict")

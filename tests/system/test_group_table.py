@@ -193,3 +193,21 @@ def test_names_ids_and_epochs_follow_a_model_through_any_creates_drops_and_resta
             assert table.names == ids == {row.name: id_ for id_, row in table.rows.items()}
             assert table.dropping.keys() == {ids[name] for name in dropping}
             assert [id_ for id_ in range(1, newest + 2) if not table.was_dropped(id_)] == [*ids.values(), newest + 1]
+
+
+def test_each_user_leaves_groups_to_the_others_and_to_operators(monkeypatch: pytest.MonkeyPatch) -> None:
+    def fill(owner: str, creator: int = 1) -> int:
+        before = table.newest
+        for number in range(before, before + 40):
+            table.change(9, CreateGroup(f"g{number}", "ledger", MEMBERS, True, creator=creator, owner=owner))
+        return table.newest - before
+
+    for name, value in {"MAX_GROUPS": 30, "USER_GROUPS": 16, "RESERVED": 4}.items():
+        monkeypatch.setattr(f"paxos.system.group_table.{name}", value)
+    table = table_with("ledger")
+    assert fill("greedy") == 12
+    table = copy_of(table)
+    table.change(9, DropGroup("g0"))
+    assert [fill(owner) for owner in ("greedy", "second", "third", "")] == [1, 3, 1, 14]
+    table.change(9, DropGroup("g1"))
+    assert (fill("late"), fill("restored", creator=0)) == (0, 1)

@@ -42,7 +42,7 @@ WRITTEN: list[tuple[r.Record, bytes]] = [
     (r.Skip(1, 2, "0000abcd"), tagged('{"type":"Skip","instance":1,"index":2,"checksum":"0000abcd"}')),
     (r.CreateGroup("a", "k", [(1, "ab")], True, 4), tagged(
         '{"type":"CreateGroup","name":"a","kind":"k","members":[[1,"ab"]],"everywhere":true,"seen":4,"wanted":0,'
-        '"epoch":0,"first_epoch":null,"creator":0}')),
+        '"epoch":0,"first_epoch":null,"creator":0,"owner":""}')),
     (r.DropGroup("a", 7), tagged('{"type":"DropGroup","name":"a","group":7}')),
     (r.BeginDrop("a"), tagged('{"type":"BeginDrop","name":"a"}')),
     (r.NewEpoch(7), tagged('{"type":"NewEpoch","least":7}')),

@@ -1,0 +1,55 @@
+"""Makes the groups of users that are no operators: within their share, and at a pace that leaves time for other work."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from concurrent.futures import Future
+from typing import Any, Final
+
+from paxos.errors import ChangeRefused, Overloaded
+from paxos.node.runtime import NodeRuntime
+from paxos.tasks.completion import Completion, complete, complete_with
+
+__all__ = ["NewGroups"]
+
+#: After a new group, its user pauses for so many times the duration of the call, but at most for so many seconds.
+_PAUSE, _LONGEST_PAUSE = 3, 0.1
+
+
+class NewGroups:
+    """Gives the calls of each user their turns. A new group takes the applying thread of every node for a while."""
+
+    def __init__(self, runtime: NodeRuntime) -> None:
+        self._runtime = runtime
+        self._turns: Final[defaultdict[str, asyncio.Lock]] = defaultdict(asyncio.Lock)
+
+    async def create(
+        self, done: Completion, owner: str, timeout: float, name: str, kind: str, voters: list[int] | None
+    ) -> None:
+        """Gives ``done`` the id of the group, or the error."""
+        loop, turn = asyncio.get_running_loop(), self._turns[owner]
+        first, table, deadline = self._runtime.first, self._runtime.groups.table, loop.time() + timeout
+        try:
+            await asyncio.wait_for(turn.acquire(), timeout * 0.9)
+        except TimeoutError:
+            complete_with(done, Overloaded(f"group {name!r}: the user {owner} is making other groups. Try again later"))
+            return
+        began, new = loop.time(), table.find(name) is None
+        try:
+            step: Future[Any]
+            if new and table.lacks_room(owner):  # this node may not have heard of a drop yet
+                machine = first.proposals.machine
+                first.reads.submit(
+                    step := Future(), (), False, machine, "linearizable", None, max(deadline - began, 0.001)
+                )
+                await asyncio.wrap_future(step)
+                if table.find(name) is None and (why := table.lacks_room(owner)):
+                    raise ChangeRefused(f"group {name!r}: {why}")
+            left = max(deadline - loop.time(), 0.001)
+            self._runtime.cluster.create_group(step := Future(), name, kind, voters, left, owner)
+            complete(done, b"%d" % (await asyncio.wrap_future(step)).id)
+        except Exception as error:
+            complete_with(done, error)
+        finally:
+            loop.call_later(min(_PAUSE * (loop.time() - began), _LONGEST_PAUSE) if new else 0, turn.release)

@@ -1,0 +1,94 @@
+"""Keeps few stores open in a process, so that a node may have more databases than descriptors.
+
+A store that rests may lose its descriptors, and opens its files again at its next use. No use is ever refused, so the limit of
+one process cannot decide the result of a command.
+"""
+
+from __future__ import annotations
+
+import os
+import resource
+import threading
+from collections.abc import Callable
+from typing import Final
+
+__all__ = ["Seat", "with_open_names"]
+
+#: One store may be open for so many descriptors of the process. It takes up to 4, and readers in the process leave 3 more.
+_SHARE: Final = 32
+_MOST: Final = 2048  # each open store also has a cache
+_IDLE: Final = 3  # calls of `Seat.age` without a use
+
+_lock = threading.Lock()
+_open: Final[dict[Seat, None]] = {}  # the least recently used comes first
+
+
+def _most() -> int:
+    limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+    return _MOST if limit == resource.RLIM_INFINITY else min(limit // _SHARE, _MOST)
+
+
+class Seat:
+    """The place of one store among the open ones. ``name`` is the stem of its files.
+
+    ``release`` closes the files, or returns False if they are still needed. Any thread may call it, but only during a rest.
+    """
+
+    def __init__(self, name: str, release: Callable[[], bool]) -> None:
+        self.name, self._release = name, release
+        self._in_use, self._age = False, 0
+
+    def use(self) -> None:
+        """Makes room for the store. The caller may then open it, and it stays open until :meth:`rest`."""
+        if self._in_use:
+            return
+        with _lock:
+            self._in_use, self._age = True, 0
+            if self in _open:
+                del _open[self]
+            else:
+                most = _most()
+                for other in list(_open):
+                    if len(_open) < most:
+                        break
+                    other._vacate()
+            _open[self] = None
+
+    def rest(self) -> None:
+        """Says that the store has no open transaction."""
+        self._in_use = False
+
+    def age(self) -> None:
+        """Releases a store that nobody uses. Call this at intervals."""
+        self._age += 1
+        if self._age > _IDLE:
+            with _lock:
+                self._vacate()
+
+    def _vacate(self) -> None:
+        if self in _open and not self._in_use and self._release():
+            del _open[self]
+
+    def leave(self) -> None:
+        """Says that the store is closed for good."""
+        with _lock:
+            _open.pop(self, None)
+
+
+def with_open_names(work: Callable[[set[str]], None]) -> None:
+    """Calls ``work`` with the names of the open stores. None opens meanwhile. A finalizer may call this, so it rather does
+    nothing than wait."""
+    if _lock.acquire(blocking=False):
+        try:
+            work({seat.name for seat in _open})
+        finally:
+            _lock.release()
+
+
+def _after_fork() -> None:
+    global _lock
+    _lock = threading.Lock()
+    _open.clear()  # they belong to the parent
+
+
+os.register_at_fork(after_in_child=_after_fork)
