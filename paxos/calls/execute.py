@@ -12,13 +12,23 @@ from functools import partial
 from typing import Any, Final
 
 from paxos.calls.expiry import Expiry, Proposing
-from paxos.errors import Fenced, NotAvailable, OutcomeUnknown, PartialOutcome, PaxosError, ResultNotKept, ValueTooLarge
+from paxos.errors import (
+    Fenced,
+    NotAvailable,
+    OutcomeUnknown,
+    Overloaded,
+    PartialOutcome,
+    PaxosError,
+    ResultNotKept,
+    ValueTooLarge,
+)
 from paxos.group._batches import FastSender, Together
 from paxos.group._caller import deliver
 from paxos.group.group import Group
 from paxos.group.numbers import LONGEST, MARGIN, MOST_BYTES, MOST_VALUES, Ticket
 from paxos.node.runtime import NodeRuntime
 from paxos.system.answers import Answer, Verdict
+from paxos.system.callers import NODES
 from paxos.system.records import Calls
 from paxos.tasks.completion import (
     Completion,
@@ -44,6 +54,10 @@ _MISSING: Final[dict[Verdict, tuple[type[PaxosError], str]]] = {
         "the value was executed once, but its result was too long or no plain data, or only other nodes know it",
     ),
 }
+_FULL: Final = (
+    "the group has no room for more clients or open calls of this user: use fewer clients, and keep them open. "
+    "A client has its place until the timeouts of its calls have passed"
+)
 
 
 def checked(group: Group, values: Sequence[bytes], machine: int, head: int = HEAD) -> list[bytes]:
@@ -68,6 +82,8 @@ def outcomes_of(call: Proposing, answer: Answer) -> list[object]:
     """Returns the result or the verdict of each value of a batch. Raises the caller's error if the answer has none."""
     if answer.verdict is Verdict.EXPIRED:
         raise call.retry.for_caller(NotAvailable("the call has expired before its value was chosen"))
+    if answer.verdict is Verdict.FULL:  # an attempt that is still under way may find room
+        raise call.retry.for_caller(Overloaded(_FULL))
     if answer.result is None:
         raise OutcomeUnknown(f"the group has answered {answer.verdict.name}, so it has no outcome for the call")
     outcomes: list[object] = answer.result
@@ -107,7 +123,8 @@ async def _send_new(node: NodeRuntime, group: Group, deadline: int, machine: int
     expires = (await call.choose_expiry(length)).lifetime_start + min(length + MARGIN, LONGEST)
 
     def new_id() -> bytes:
-        return hashlib.blake2b(f"{group.proposals.unique()} {expires}".encode() + node.salt, digest_size=16).digest()
+        unique = f"{group.proposals.unique()} {expires}".encode() + node.salt
+        return NODES + hashlib.blake2b(unique, digest_size=16 - len(NODES)).digest()
 
     return await _send_numbered(call, values, machine, group.proposals.numbers.open(new_id), expires)
 

@@ -15,7 +15,7 @@ from paxos.offline.log_records import value_checksum
 from paxos.offline.replay import GroupSource, machines_of
 from paxos.system.agreed import FIRST, is_stamp
 from paxos.system.answers import Runs
-from paxos.system.callers import WINDOW
+from paxos.system.callers import NODES, WINDOW
 from paxos.system.parts import PartTable
 from paxos.system.records import (
     BATCHES,
@@ -156,7 +156,7 @@ class _Values:
             key = batch.rest[batch.EACH * in_batch : batch.EACH * in_batch + 16]
             note, *earlier = self._keys.setdefault(key, ("repeats the key of", instance, index))
         else:
-            caller = self._callers.setdefault(batch.caller, _Caller(0, {}))
+            caller = self._callers.setdefault(batch.caller[len(NODES) :], _Caller(0, {}))
             if batch.watermark > caller.watermark:
                 for number in range(caller.watermark, min(batch.watermark, caller.watermark + WINDOW)):
                     caller.batches.pop(number, None)

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Sequence
-from functools import partial
 from typing import Final
 
 from paxos.calls.execute import checked, send_batch
@@ -18,6 +17,7 @@ from paxos.group.group import Group
 from paxos.group.numbers import LONGEST, MOST_BYTES, MOST_VALUES
 from paxos.machine.replicated import misfits
 from paxos.rpc.replies import NAME, Limits, Outcomes
+from paxos.system.callers import client_name
 from paxos.system.records import KeyedCalls
 from paxos.tasks.completion import FOREVER
 
@@ -34,7 +34,9 @@ async def limits(call: Proposing) -> Outcomes:
     return _reply(call.group, await call.choose_expiry(FOREVER), Outcomes())
 
 
-async def batch(call: Proposing, expires: int, machine: int, name: bytes, values: Sequence[bytes]) -> Outcomes:
+async def batch(
+    call: Proposing, user: bytes, operator: bool, expires: int, machine: int, name: bytes, values: Sequence[bytes]
+) -> Outcomes:
     """Executes values without keys. If one of them is bad, none is proposed, and the reply has the error of each."""
     if len(name) != NAME.size or not 0 < len(values) <= MOST_VALUES:
         raise PaxosError(f"a batch needs a name of {NAME.size} bytes, and 1 to {MOST_VALUES} values")
@@ -43,8 +45,10 @@ async def batch(call: Proposing, expires: int, machine: int, name: bytes, values
     expiry = _allowed(expires, latest)
     if refusals:
         return _reply(call.group, latest, Outcomes(map(refusals.get, range(len(values)))), refused=True)
+    secret, number, watermark = NAME.unpack(name)
+    caller = client_name(user, operator, secret)
     try:
-        results = await send_batch(call, accepted, machine, partial(NAME.unpack, name), expiry.expiry)
+        results = await send_batch(call, accepted, machine, lambda: (caller, number, watermark), expiry.expiry)
     except PartialOutcome as error:
         return _reply(call.group, latest, Outcomes.of_partial(error))
     return _reply(call.group, latest, Outcomes.of_results(results))

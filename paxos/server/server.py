@@ -692,7 +692,9 @@ def _batch(
     *values: bytes,
 ) -> None:
     into = _machine(group, machine, classes, values)
-    run_call(answering.batch(_proposing(client, group, reply, timeout), int(expiry), into, name, values), reply)
+    call = _proposing(client, group, reply, timeout)
+    operator = not _FOR_OPERATORS.isdisjoint(client.user.commands)
+    run_call(answering.batch(call, client.user.name, operator, int(expiry), into, name, values), reply)
 
 
 def _keyed(
@@ -808,3 +810,4 @@ _CALLS: Final[dict[bytes, _Call]] = {
     b"BACKUP": _Call(b"BACKUP", _backup),
     **{name.encode(): _verb(verb) for name, verb in VERBS.items()},
 }
+_FOR_OPERATORS: Final = frozenset(call.right for call in _CALLS.values()) - FOR_PROGRAMS

@@ -10,6 +10,11 @@ __test__: dict[str, str]
 
 #: The number of a batch is less than this far above the watermark.
 WINDOW: Final[int]
+#: The names of the nodes begin with these bytes. In the name of a client, as many bytes stand for its user. The id follows.
+NODES: Final[bytes]
+
+def client_name(user: bytes, operator: bool, secret: bytes) -> bytes:
+    """Returns the name of a client in records. Its id is a hash of what the client sends, so no client can choose an id."""
 
 @final
 class Batch:
@@ -24,8 +29,14 @@ class Batch:
 @final
 class Caller:
     @property
+    def name(self) -> bytes:
+        """The name in its first batch. The caller counts for that user."""
+    @property
     def until(self) -> int:
         """The latest expiry of its batches."""
+    @property
+    def due(self) -> int:
+        """After this time, the table looks at ``until`` again."""
     @property
     def watermark(self) -> int: ...
     @property
@@ -35,25 +46,21 @@ class Caller:
 class CallerStore:
     """The native part of ``CallerTable``. Its method ``repeat(stored, count)`` returns the answer to a late copy of a batch."""
 
-    #: The second of the steady time in which the table has last looked for expired callers.
-    swept: int
-
-    def __init__(self, budget: int) -> None:
-        """Above ``budget`` bytes of results, the caller with the most bytes loses its results."""
+    def __init__(self, budget: int, most_callers: int, most_batches: int) -> None: ...
     @property
     def callers(self) -> dict[bytes, Caller]: ...
     @property
     def size(self) -> int:
         """The bytes of all kept results."""
-    def admit(self, id: bytes, number: int, watermark: int, expiry: int, count: int, time: int) -> Any:
+    def admit(self, name: bytes, number: int, watermark: int, expiry: int, count: int, time: int) -> Any:
         """Takes a record. Returns a :class:`Batch` if its values must be applied. Then set ``given``, and call :meth:`keep`.
 
         Otherwise returns the answer, or ``given`` of the first copy.
         """
     def keep(self, batch: Batch, results: list[object]) -> None:
         """Keeps copies of the results of a batch."""
-    def add_caller(self, id: bytes, until: int, watermark: int) -> Caller: ...
-    def add_batch(self, id: bytes, number: int) -> Batch: ...
+    def add_caller(self, name: bytes, until: int, due: int, watermark: int) -> Caller: ...
+    def add_batch(self, caller: Caller, number: int) -> Batch: ...
     def store(self, batch: Batch, stored: list[Any]) -> None:
         """Is :meth:`keep` for results that have the form of ``Batch.stored``."""
     def enter(self, record: bytes, start: int, time: int) -> bool:

@@ -6,15 +6,25 @@ from libc.stdint cimport uint64_t
 from libc.string cimport memcpy
 from paxos.engine._call_head cimport CallHead
 
+from collections import OrderedDict, defaultdict
+from hashlib import blake2b
+from heapq import heappop, heappush
+
 from paxos.system import answers
 
 # These limits are part of the format, because all nodes must use the same ones.
 cdef enum:
     NUMBERS = 4096
-    SWEEP = 1_000_000_000           # the table looks for expired callers once in this many ns
+    AT_ONCE = 16                    # a batch looks at no more callers whose time may be over
+    PARTS = 8                       # a user leaves one of this many parts of the room to the others. Operators have one more
+    PREFIX = 5                      # the bytes of a name before the id: the role, and a checksum of the user
     EACH = 48                       # the bytes that a result takes besides its content
 
+cdef enum:
+    NODE, USER, OPERATOR            # the roles
+
 WINDOW = NUMBERS
+NODES = bytes(PREFIX)
 
 cdef object Answer = answers.Answer
 cdef object DONE = answers.Verdict.DONE
@@ -32,6 +42,32 @@ cdef object _stored(result):
     return int(answers.Verdict.NOT_KEPT) if data is None else [data]
 
 
+def client_name(bytes user not None, bint operator, bytes secret not None):
+    role = bytes([OPERATOR if operator else USER])
+    return role + blake2b(user).digest()[:PREFIX - 1] + blake2b(secret).digest()[:16 - PREFIX]
+
+
+cdef inline bytes _id_in(bytes name):
+    if len(name) != 16:
+        raise ValueError(f"the name of a caller must have 16 bytes, but it is {name!r}")
+    return PyBytes_FromStringAndSize(<const char *>name + <int>PREFIX, 16 - PREFIX)     # a slice takes much longer
+
+
+cdef inline bint _has_room(Py_ssize_t own, Py_ssize_t total, Py_ssize_t limit, int role) except -1:
+    """Returns whether a user may take another place. It has `own` of the `total` places that are taken."""
+    if role == OPERATOR:
+        limit += limit // PARTS
+    return role == NODE or own < (PARTS - 1) * (limit - total)
+
+
+@cython.final
+cdef class _Share:
+    """What the callers of one user have in the table. The nodes count as one user."""
+
+    cdef Py_ssize_t callers, batches, size
+    cdef object ranks               # the ids of the callers by their `rank`, the oldest first
+
+
 @cython.final
 cdef class Batch:
     """See the stub _callers.pyi."""
@@ -47,9 +83,13 @@ cdef class Batch:
 cdef class Caller:
     """See the stub _callers.pyi."""
 
-    cdef readonly uint64_t until, watermark
+    cdef readonly bytes name
+    cdef readonly uint64_t until, due, watermark
     cdef readonly dict batches
+    cdef bytes id
+    cdef _Share share
     cdef Py_ssize_t size
+    cdef int rank                   # `size` has at most this many bits. It stays when `size` falls, so most batches need no move
 
 
 @cython.final
@@ -66,22 +106,23 @@ cdef class CallerStore:
 
     cdef readonly dict callers
     cdef readonly Py_ssize_t size
-    cdef public uint64_t swept
-    cdef Py_ssize_t budget
+    cdef Py_ssize_t batches, budget, most_callers, most_batches
+    cdef dict shares
+    cdef list queue                 # a heap with (due, id) of each caller
     cdef list entered
 
     def __cinit__(self):
-        self.callers, self.entered = {}, []
+        self.callers, self.shares, self.queue, self.entered = {}, {}, [], []
 
-    def __init__(self, Py_ssize_t budget):
-        self.budget = budget
+    def __init__(self, Py_ssize_t budget, Py_ssize_t most_callers, Py_ssize_t most_batches):
+        self.budget, self.most_callers, self.most_batches = budget, most_callers, most_batches
 
-    cpdef admit(self, bytes id, uint64_t number, uint64_t watermark, uint64_t expiry, Py_ssize_t count, uint64_t time):
+    cpdef admit(self, bytes name, uint64_t number, uint64_t watermark, uint64_t expiry, Py_ssize_t count, uint64_t time):
         cdef Batch batch
         if number < watermark or number - watermark >= NUMBERS:
             return answers.MALFORMED
-        if time // SWEEP != self.swept:
-            self.forget(time)
+        self.forget(time)
+        cdef bytes id = _id_in(name)
         cdef Caller caller = self.callers.get(id)
         if caller is not None:
             self.acknowledge(caller, watermark)
@@ -92,22 +133,48 @@ cdef class CallerStore:
                 return self.repeat(batch.stored, count) if batch.given is None else batch.given
         if time > expiry:
             return answers.EXPIRED
+        if not self.has_room(name, caller):
+            return answers.FULL
         if caller is None:
-            caller = self.add_caller(id, 0, watermark)
+            caller = self.add_caller(name, expiry, expiry, watermark)
         caller.until = max(caller.until, expiry)
-        return self.add_batch(id, number)
+        return self.add_batch(caller, number)
 
-    cpdef Caller add_caller(self, bytes id, uint64_t until, uint64_t watermark):
+    cdef bint has_room(self, bytes name, Caller caller) except -1:
+        """Returns whether the table takes a new batch. The place of a caller includes one batch."""
+        if caller is not None:
+            return not caller.batches or _has_room(caller.share.batches, self.batches, self.most_batches, name[0])
+        cdef _Share share = self.shares.get(name[:PREFIX])
+        return _has_room(0 if share is None else share.callers, len(self.callers), self.most_callers, name[0])
+
+    cpdef Caller add_caller(self, bytes name, uint64_t until, uint64_t due, uint64_t watermark):
         cdef Caller caller = Caller.__new__(Caller)
-        caller.until, caller.watermark, caller.batches = until, watermark, {}
-        self.callers[id] = caller
+        caller.until, caller.due, caller.watermark, caller.batches = until, due, watermark, {}
+        caller.name, caller.id, caller.share = name, _id_in(name), self.shares.get(name[:PREFIX])
+        if caller.share is None:
+            caller.share = self.shares[name[:PREFIX]] = _Share()
+            caller.share.ranks = defaultdict(OrderedDict)
+        caller.share.callers += 1
+        self.callers[caller.id] = caller
+        heappush(self.queue, (due, caller.id))
         return caller
 
-    cpdef Batch add_batch(self, bytes id, number):
+    cpdef Batch add_batch(self, Caller caller, number):
         cdef Batch batch = Batch.__new__(Batch)
-        batch.caller, batch.number = id, number
-        (<Caller>self.callers[id]).batches[number] = batch
+        batch.caller, batch.number = (<Caller?>caller).id, number
+        caller.batches[number] = batch
+        self.count(caller, 1, 0)
         return batch
+
+    @cython.final
+    cdef inline int count(self, Caller caller, Py_ssize_t batches, Py_ssize_t size) except -1:
+        """Notes that a caller has this many more batches, and bytes of results."""
+        caller.size += size
+        caller.share.size += size
+        self.size += size
+        caller.share.batches += batches
+        self.batches += batches
+        return 0
 
     cpdef keep(self, Batch batch, list results):
         self.store(batch, [_stored(result) for result in results])
@@ -122,23 +189,37 @@ cdef class CallerStore:
             content = each[0] if type(each) is list else each
             if type(content) is bytes:
                 batch.size += len(<bytes>content)
-        caller.size += batch.size
-        self.size += batch.size
+        self.count(caller, 0, batch.size)
+        if caller.size >> caller.rank:
+            self.set_rank(caller)
         while self.size > self.budget:
             self.drop_results()
 
-    cdef int drop_results(self) except -1:
-        """Drops the results of the caller with the most bytes."""
-        cdef Caller caller, largest = None
-        cdef Batch batch
-        for caller in self.callers.values():
-            if largest is None or caller.size > largest.size:
-                largest = caller
-        for batch in largest.batches.values():
-            batch.stored, batch.size = None, 0
-        self.size -= largest.size
-        largest.size = 0
+    cdef int set_rank(self, Caller caller) except -1:
+        ranks = caller.share.ranks
+        if caller.rank:
+            del ranks[caller.rank][caller.id]
+            if not ranks[caller.rank]:
+                del ranks[caller.rank]
+        caller.rank = (<object>caller.size).bit_length()
+        if caller.rank:
+            ranks[caller.rank][caller.id] = None
         return 0
+
+    cdef int drop_results(self) except -1:
+        """The user with the most bytes loses the results of its caller with the highest rank, unless that rank is outdated."""
+        cdef _Share share, largest = None
+        cdef Batch batch
+        for share in self.shares.values():
+            if largest is None or share.size > largest.size:
+                largest = share
+        id = next(iter(largest.ranks[max(largest.ranks)]))
+        cdef Caller caller = self.callers[id]
+        if caller.size >> (caller.rank - 1):
+            for batch in caller.batches.values():
+                batch.stored, batch.size = None, 0
+            self.count(caller, 0, -caller.size)
+        return self.set_rank(caller)
 
     cdef int acknowledge(self, Caller caller, uint64_t watermark) except -1:
         if watermark <= caller.watermark:
@@ -156,18 +237,27 @@ cdef class CallerStore:
     cdef int drop_batch(self, Caller caller, number) except -1:
         cdef Batch batch = caller.batches.pop(number, None)
         if batch is not None:
-            caller.size -= batch.size
-            self.size -= batch.size
+            self.count(caller, -1, -batch.size)
         return 0
 
     cdef int forget(self, uint64_t time) except -1:
-        """Forgets the callers whose time is over. Only a batch causes this, so other values need not look at the table."""
+        """Forgets some callers whose time is over. Only a batch causes this, so other values need not look at the table."""
         cdef Caller caller
-        self.swept = time // SWEEP
-        for id, caller in list(self.callers.items()):
-            if caller.until < time:
-                self.size -= caller.size
-                del self.callers[id]
+        for _ in range(AT_ONCE):
+            if not self.queue or <uint64_t>(<tuple>self.queue[0])[0] >= time:
+                break
+            id = heappop(self.queue)[1]
+            caller = self.callers[id]
+            if caller.until >= time:
+                caller.due = caller.until
+                heappush(self.queue, (caller.due, id))
+                continue
+            del self.callers[id]
+            self.count(caller, -len(caller.batches), -caller.size)
+            self.set_rank(caller)
+            caller.share.callers -= 1
+            if not caller.share.callers:
+                del self.shares[caller.name[:PREFIX]]
         return 0
 
     # -- the fast path
@@ -179,8 +269,8 @@ cdef class CallerStore:
             raise ValueError(f"the record of a batch has {sizeof(CallHead)} bytes or more, but this one has {len(record)}")
         memcpy(&head, <const char *>record, sizeof(CallHead))
         cdef Py_ssize_t count = head.count or 1
-        id = PyBytes_FromStringAndSize(<const char *>head.caller, sizeof(head.caller))
-        found = self.admit(id, head.number, head.watermark, head.expiry, count, time)
+        name = PyBytes_FromStringAndSize(<const char *>head.caller, sizeof(head.caller))
+        found = self.admit(name, head.number, head.watermark, head.expiry, count, time)
         if type(found) is not Batch:
             self.entered.append(found)
             return False

@@ -6,7 +6,8 @@ table keeps the batches from the watermark on, and applies no batch below it.
 A forgotten caller would look like a new one. So each record has an expiry, after which it has no effect, and the table keeps a
 caller until the expiry of each of its applied batches.
 
-No decision depends on a result, and the table never refuses a batch for lack of room.
+So a full table refuses new callers. Each user has a share, so a record names the user before the id. Only the id tells callers
+apart, because a client may be another user at its next node. No decision depends on a result.
 """
 
 from __future__ import annotations
@@ -19,17 +20,20 @@ from typing import Final
 import msgspec
 
 from paxos.machine.statemachine import RESERVED, StateMachine
-from paxos.system._callers import WINDOW, Batch, CallerStore
+from paxos.system._callers import NODES, WINDOW, Batch, CallerStore, client_name
 from paxos.system.answers import MALFORMED, Answer, Given, GivenMany, Step, Verdict, answer_of
 from paxos.system.records import Calls
 
-__all__ = ["LEFT_OUT", "WINDOW", "CallerTable"]
+__all__ = ["LEFT_OUT", "NODES", "WINDOW", "CallerTable", "client_name"]
 
-#: A group keeps results of this many bytes. Above that, the caller with the most bytes loses its results.
+#: A group keeps results of this many bytes. Above that, the user with the most bytes loses those of its largest callers.
 BUDGET: Final = 64 << 20
+#: The places for callers, and for the batches that they have not acknowledged. Both are part of the format.
+MOST_CALLERS: Final = 1 << 17
+MOST_BATCHES: Final = 1 << 19
 
-_TABLE: Final = struct.Struct("<QI")  # the last sweep, callers
-_CALLER: Final = struct.Struct("<16sQQI")  # id, until, watermark, batches
+_TABLE: Final = struct.Struct("<I")  # callers
+_CALLER: Final = struct.Struct("<16sQQQI")  # name, until, due, watermark, batches
 _BATCH: Final = struct.Struct("<QI")  # number, size of the results
 
 
@@ -61,14 +65,14 @@ class CallerTable(CallerStore):
     __slots__ = ()
 
     def __init__(self) -> None:
-        super().__init__(BUDGET)
+        super().__init__(BUDGET, MOST_CALLERS, MOST_BATCHES)
 
     def __len__(self) -> int:
         return len(self.callers)
 
     def decided(self) -> list[tuple[bytes, int, int, list[int]]]:
-        """Returns the id, the expiry, the watermark and the batches of each caller. This is for tests."""
-        return [(id_, each.until, each.watermark, sorted(each.batches)) for id_, each in self.callers.items()]
+        """Returns the name, the expiry, the watermark and the batches of each caller. This is for tests."""
+        return [(each.name, each.until, each.watermark, sorted(each.batches)) for each in self.callers.values()]
 
     def take(
         self, record: Calls, time: int, step: Step, applies: Callable[[int], bool], values: list[bytes] | None = None
@@ -114,9 +118,9 @@ class CallerTable(CallerStore):
 
     def snapshot(self, write: Callable[[bytes], object]) -> None:
         """Writes the table to a checkpoint."""
-        write(_TABLE.pack(self.swept, len(self.callers)))
-        for id_, caller in self.callers.items():
-            write(_CALLER.pack(id_, caller.until, caller.watermark, len(caller.batches)))
+        write(_TABLE.pack(len(self.callers)))
+        for caller in self.callers.values():
+            write(_CALLER.pack(caller.name, caller.until, caller.due, caller.watermark, len(caller.batches)))
             for number, batch in caller.batches.items():
                 data = b"" if batch.stored is None else msgspec.msgpack.encode(batch.stored)
                 write(_BATCH.pack(number, len(data)) + data)
@@ -125,15 +129,19 @@ class CallerTable(CallerStore):
     def restored(cls, take: Callable[[int], bytes]) -> CallerTable:
         """Reads a table. ``take(size)`` returns the next bytes. Raises ValueError if the data is not valid."""
         table = cls()
-        table.swept, callers = _TABLE.unpack(take(_TABLE.size))
+        (callers,) = _TABLE.unpack(take(_TABLE.size))
         for _ in range(callers):
-            id_, until, watermark, batches = _CALLER.unpack(take(_CALLER.size))
-            table.add_caller(id_, until, watermark)
+            name, until, due, watermark, batches = _CALLER.unpack(take(_CALLER.size))
+            if name[len(NODES) :] in table.callers:
+                raise ValueError(f"the checkpoint has the caller {name.hex()} twice")
+            caller = table.add_caller(name, until, due, watermark)
             for _ in range(batches):
                 number, size = _BATCH.unpack(take(_BATCH.size))
                 if size > BUDGET:
                     raise ValueError(f"the callers in the checkpoint have results of {size} bytes for one batch")
-                batch = table.add_batch(id_, number)
+                if number in caller.batches:
+                    raise ValueError(f"the checkpoint has a batch of the caller {name.hex()} twice")
+                batch = table.add_batch(caller, number)
                 if size:
                     table.store(batch, _restored(take(size)))
         return table

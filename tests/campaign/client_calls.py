@@ -12,8 +12,10 @@ import random
 import re
 from collections import defaultdict
 from collections.abc import Sequence
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
 from typing import Any, Final
+from unittest.mock import patch
 
 import msgspec
 
@@ -29,7 +31,7 @@ from paxos.testing.cluster import Violation
 from paxos.testing.faults import Fault
 from paxos.testing.simlinks import Links
 
-__all__ = ["ClientCalls", "ClientsCluster", "Notes", "Request", "judge"]
+__all__ = ["ClientCalls", "ClientsCluster", "Notes", "Request", "few_places", "judge"]
 
 #: A call of a client must end within this many simulated seconds after its time limit.
 ENDED_WITHIN: Final = 1.5
@@ -202,6 +204,11 @@ def judge(notes: Notes, entries: Sequence[int]) -> None:
     _judge_keys(notes, places)
 
 
+def few_places(few: bool) -> AbstractContextManager[object]:
+    """Gives all groups tiny tables of callers, so that one attempt of a batch is refused and another one is applied."""
+    return patch.multiple("paxos.system.callers", MOST_CALLERS=5, MOST_BATCHES=6) if few else nullcontext()
+
+
 class ClientsCluster(CallersCluster):
     """The cluster of this workload. The ``first`` nodes form it."""
 
@@ -353,6 +360,8 @@ class ClientCalls:
             request.outcomes.append(outcome)
             place = _place_in(outcome, request)
             self.hits["answered" if place is not None else f"ended with {type(outcome).__name__}"] += 1
+            if isinstance(outcome, PaxosError) and "no room for more clients" in str(outcome):
+                self.hits[f"full tables ended with {type(outcome).__name__}"] += 1
             if place is not None:
                 notes.length = max(notes.length, place + 1)
         if isinstance(outcomes[0], asyncio.CancelledError):

@@ -31,7 +31,7 @@ from time import perf_counter
 from typing import Any, Final, TypeAlias
 
 from campaign.callback import Callback
-from campaign.client_calls import ClientCalls, ClientsCluster
+from campaign.client_calls import ClientCalls, ClientsCluster, few_places
 from campaign.events import Events, EventsCluster
 from campaign.inits import Inits
 from campaign.key_clients import KeyClient, judge_tables
@@ -413,7 +413,10 @@ def _run_clients(plan: Plan, outcome: Outcome, inspect: Inspect | None) -> None:
     seed = outcome.seed
     first = _life(plan, random.Random(seed)).nodes
     cluster, workload = _WITH_CLIENTS[workload_of(plan, seed)]
-    with cluster(seed, first + plan.spares, first, plan.seconds, outcome.schedule, _links(plan, seed, first)) as sim:
+    with (
+        few_places(workload is ClientCalls and seed % 5 == 1),
+        cluster(seed, first + plan.spares, first, plan.seconds, outcome.schedule, _links(plan, seed, first)) as sim,
+    ):
         moves = Operator(seed, sim.cluster, sim.faults) if plan.spares else None
         groups = sim.random.choice([0, 1, 1, 2]) if plan.groups is None else plan.groups
         calls = workload(sim, groups=groups, rate=plan.rate, changing=moves is not None)

@@ -260,7 +260,7 @@ def test_a_truncated_snapshot_is_refused_and_changes_nothing() -> None:
 def test_a_snapshot_of_an_unknown_format_is_refused() -> None:
     data = bytearray(state(filled()))
     data[0] = 9
-    with pytest.raises(ValueError, match="has format 9; this release knows 6"):
+    with pytest.raises(ValueError, match="has format 9; this release knows 7"):
         system().restore(io.BytesIO(data))
 
 

@@ -18,7 +18,7 @@ from paxos.testing import NotSimulated, SimCluster, Violation
 FEATURES = (
     "connections broken", "connections half open", "connections stalled", "connections silent", "fail-overs",
     "batches repeated", "clients killed", "clients closed during calls", "keys taken up again", "keys abandoned",
-    "keys abandoned too late",
+    "keys abandoned too late", "full tables ended with Overloaded", "full tables ended with OutcomeUnknown",
     *(f"ended with {name}" for name in ("CancelledError", "Fenced", "KeyReused", "NotAvailable", "OutcomeUnknown")),
     *(f"ended with {name}" for name in ("InvalidValue", "NodeClosed", "ResultNotKept", "ValueTooLarge")),
     *(
