@@ -78,10 +78,10 @@ def test_an_acknowledged_batch_is_never_applied_again() -> None:
 
 def test_a_late_copy_does_not_look_like_a_new_caller() -> None:
     table, long = Table(), batch(0, 0, 100, b"x")
-    table.take(0, long + batch(1, 0, 10, b"y"))
-    assert table.take(50, long) == [done(0)], "the shorter call of the same caller has expired"
+    table.take(0, batch(1, 0, 10, b"y") + long + batch(2, 0, 10, b"z"))
+    assert table.take(50, long) == [done(1)], "the shorter calls of the same caller have expired"
     assert table.take(102, long) == [Answer(Verdict.EXPIRED)]
-    assert (len(table.journal.values), len(table.callers), table.callers.size) == (2, 0, 0)
+    assert (len(table.journal.values), len(table.callers), table.callers.size) == (3, 0, 0)
 
 
 def test_values_in_a_batch_are_never_taken_for_records() -> None:
