@@ -13,6 +13,7 @@ import signal
 import socket
 import sys
 import time
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final
 
@@ -20,6 +21,7 @@ __all__ = [
     "DATA_SYNC",
     "LONGEST_SOCKET_PATH",
     "PORTABLE",
+    "available_memory",
     "boot_name",
     "clock_is_synchronized",
     "defer_accept",
@@ -189,3 +191,24 @@ def clock_is_synchronized() -> bool | None:
 
     state: int = ctypes.CDLL(None).adjtimex(ctypes.create_string_buffer(512))  # a struct timex of zeros changes nothing
     return None if state < 0 else state != _TIME_ERROR
+
+
+def available_memory(root: Path = Path("/")) -> int:
+    """Returns the memory that this process may use, in bytes: that of the machine, or less if a control group has a
+    limit, as in a container."""
+    return min([os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES"), *_group_limits(root)])
+
+
+def _group_limits(root: Path) -> Iterator[int]:
+    groups = root / "proc/self/cgroup"
+    for line in groups.read_text().splitlines() if groups.exists() else ():
+        _, kinds, own = line.split(":", 2)
+        if kinds not in ("", "memory"):
+            continue
+        folder, name = ("", "memory.max") if not kinds else ("memory", "memory.limit_in_bytes")
+        # A limit of a group also holds for the groups in it. A container may see its own group as the top.
+        path = Path(own.lstrip("/"))
+        for group in (path, *path.parents):
+            file = root / "sys/fs/cgroup" / folder / group / name
+            if file.exists() and (text := file.read_text().strip()).isdigit():
+                yield int(text)

@@ -16,9 +16,8 @@ from paxos.cli.files import exit_on_sigterm, showing_progress
 from paxos.cli.node_settings import Settings, settings_options
 from paxos.cli.params import json_option
 from paxos.cli.processes import free_ports
-from paxos.cli.redis_port import client_limit
+from paxos.cli.redis_port import FEW_CLIENTS, client_limit
 from paxos.config import parse_address, reachable_from
-from paxos.kv.server import MAX_CLIENTS
 from paxos.offline.doctor import Doctor, Finding, passed_on
 
 _COLOURS: Final = {"ok": "green", "warning": "yellow", "problem": "red"}
@@ -33,7 +32,7 @@ def _descriptors(nodes: int) -> Iterator[Finding]:
         return
     most = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
     text = f"`paxos run` may open {most} files, enough for {clients} clients"
-    if clients < MAX_CLIENTS:
+    if clients < FEW_CLIENTS:
         yield Finding("descriptors", "warning", f"{text}: raise the limit with LimitNOFILE= of systemd, or ulimit -n")
     else:
         yield Finding("descriptors", "ok", text + f"; your own program gets {soft}" * (soft < most))

@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 import itertools
 import logging
-import resource
 from typing import Final
 
 import paxos
@@ -18,6 +17,7 @@ from paxos.kv.access import RedisGate
 from paxos.kv.cluster import offer_address
 from paxos.kv.memory import lower_memory_limit
 from paxos.kv.server import MAX_CLIENTS
+from paxos.server.budgets import Share, connections_for
 from paxos.server.listener import listen
 
 logger = logging.getLogger("paxos")
@@ -26,6 +26,8 @@ logger = logging.getLogger("paxos")
 #: node.
 _OWN_FILES: Final = 40
 _FILES_PER_NODE: Final = 2
+#: A limit of open files that allows fewer clients gets a warning.
+FEW_CLIENTS: Final = 3000
 #: The length of leases in seconds, unless ``redis.lease`` gives one.
 _LEASE: Final = 0.25
 
@@ -38,16 +40,19 @@ def client_limit(nodes: int) -> int:
     """
     own = _OWN_FILES + _FILES_PER_NODE * nodes
     soft = raise_file_limit()
-    if soft == resource.RLIM_INFINITY or soft >= MAX_CLIENTS + own:
+    clients = connections_for(soft).room(Share(operator=True))
+    if clients >= MAX_CLIENTS:
         return MAX_CLIENTS
     way_out = "To raise the limit, use LimitNOFILE= of systemd, or ulimit -n"
     if soft <= own:
         raise paxos.ConfigError(f"this process may open only {soft} files, but a node needs {own + 1}. {way_out}")
-    logger.warning(
+    clients = min(clients, soft - own)
+    logger.log(
+        logging.WARNING if clients < FEW_CLIENTS else logging.INFO,
         "at most %d clients can connect at the same time, because this process may open only %d files. %s",
-        soft - own, soft, way_out,
+        clients, soft, way_out,
     )  # fmt: skip
-    return soft - own
+    return clients
 
 
 class RedisPort:

@@ -27,6 +27,7 @@ from paxos.errors import (
     NodeClosed,
     NotAvailable,
     OutcomeUnknown,
+    Overloaded,
     PaxosError,
     UnknownGroup,
 )
@@ -681,7 +682,7 @@ class _Wire(asyncio.BufferedProtocol):
                     self.moved_at = self._received_at
                 elif reply in self.calls:
                     self.calls[reply].more = 0.0
-            elif isinstance(reply, AccessDenied):  # the node ends the connection
+            elif isinstance(reply, AccessDenied | Overloaded):  # the node ends the connection
                 self.end(str(reply))
             elif isinstance(reply, PaxosError) and str(reply) == NEEDS_TLS:
                 self.end(_NO_TLS)

@@ -4,8 +4,8 @@ The server keeps the commands of each connection in order, and gives them to the
 one batch under way. Commands that arrive meanwhile form the next batch. So the pipelined commands of a connection take
 effect in the order in which they were sent, and a busy connection makes larger batches.
 
-Requests of clients need memory, and so do answers that they have not taken. The server counts these bytes. If all clients
-together hold too many, it disconnects the client that holds the most.
+Requests of clients need memory, and so do answers that they have not taken. The server counts these bytes; see
+:mod:`paxos.server.budgets`.
 """
 
 from __future__ import annotations
@@ -28,6 +28,7 @@ from paxos.kv.transactions import Transaction
 from paxos.kv.values import OP_SCAN
 from paxos.rpc.tls_contexts import reason_of
 from paxos.server._requests import ProtocolError, RequestReader
+from paxos.server.budgets import MANY, Account, Budgets
 from paxos.server.permits import error_without_data
 from paxos.server.strangers import Stranger
 from paxos.server.tls_transport import Certificates, Handshakes, Tunnel
@@ -48,17 +49,15 @@ _WARN_PERIOD: Final = 60.0
 
 
 class Clients:
-    """All connections of a server, and their common limits: ``most`` connections, which hold at most ``memory`` bytes."""
+    """All connections of a server, and their common limits: ``most`` connections, and the budgets of the node."""
 
-    def __init__(self, most: int, memory: int) -> None:
+    def __init__(self, most: int, budgets: Budgets) -> None:
         self.most = most
         self.connections: set[Connection] = set()
-        self.strangers: dict[Stranger, None] = {}
+        self.budgets = budgets
         self.handshakes = Handshakes()
         self.working: set[asyncio.Task[None]] = set()
         self.ids = itertools.count(1)
-        self._memory = memory
-        self._held = 0
         self._past_commands = 0  # of the connections that have ended
         self._warned = -_WARN_PERIOD
 
@@ -79,18 +78,6 @@ class Clients:
     def count_commands(self) -> int:
         """Returns the number of commands that all clients have sent since the start."""
         return self._past_commands + sum([connection.commands for connection in self.connections])
-
-    def count_bytes(self, more: int) -> None:
-        """Counts that a connection holds ``more`` bytes than before. If all clients together hold too many bytes,
-        disconnects the clients that hold the most."""
-        self._held += more
-        while more > 0 and self._held > self._memory:
-            largest = max(self.connections, key=lambda one: one.held)
-            self.warn(
-                f"the clients hold {self._held} bytes, and the limit is {self._memory}. The one that holds the "
-                f"most was disconnected: {largest.session.address} with {largest.held} bytes"
-            )
-            largest.drop("the commands and answers of all clients need too much memory, and those of this one the most")
 
     def work(self, connection: Connection, work: Work) -> None:
         """Starts an action of this node. Its result becomes the reply to the connection."""
@@ -144,7 +131,6 @@ class Connection(asyncio.Protocol):
         self._closing = False  # True: take no more commands, and close after the last reply
         self._idle = False  # True: `_send_and_start` has nothing to do, also not after the batch
         self._batch_limit = min(BATCH_BYTES, server.max_value)
-        self.held = 0  # bytes that `clients` has counted for this connection
         self.commands = 0  # number of commands that the client has sent
 
     def connection_made(self, base: asyncio.BaseTransport) -> None:
@@ -154,6 +140,7 @@ class Connection(asyncio.Protocol):
         address = f"{peer[0]}:{peer[1]}" if isinstance(peer, tuple) else "?"
         self.session = Session(self._server, next(self._clients.ids), address)
         self._transport = transport
+        self.account = Account(self._clients.budgets, "redis", self._take, lambda error: self._reject(str(error)))
         self._clients.connections.add(self)
         if self._certificates is not None:
             self._tunnel = Tunnel(self._certificates.context, transport)
@@ -164,7 +151,9 @@ class Connection(asyncio.Protocol):
         self._closing = True
         self._queue.clear()
         self._ready.clear()
-        self._hold(0)
+        self._reader = RequestReader(0)  # these bytes must not wait for the garbage collector
+        self.session.end_transaction()
+        self.account.close()
         self._clients.release(self)
         self._limit_stranger(0)
 
@@ -186,7 +175,7 @@ class Connection(asyncio.Protocol):
         elif not self._closing:
             self._pause(True)
             self._clients.handshakes.add(self, lambda: tunnel.shake(data), lambda: self._receive(data))
-            self._hold(len(data))
+            self.account.hold(len(data), 0, 0)
 
     def _receive(self, data: bytes) -> None:
         if self._closing:
@@ -205,11 +194,13 @@ class Connection(asyncio.Protocol):
                 return
             if self._tunnel.ended:
                 self._idle = False
+        paced = self._clients.budgets.alone is not self.account.share
         if (
             self._idle
             and not self._batch
             and stranger is None
-            and (fast_path := fast_path_commands(data, self.session.user.unchecked, BATCH_VALUES, self._batch_limit))
+            and (most := self.account.turn(BATCH_VALUES) if paced else BATCH_VALUES)
+            and (fast_path := fast_path_commands(data, self.session.user.unchecked, most, self._batch_limit))
         ):
             values, size, writes = fast_path
             self._batch = values
@@ -217,6 +208,8 @@ class Connection(asyncio.Protocol):
             self.commands += len(values)
             batcher = self._server.batcher
             (batcher.proposer if writes else batcher.reader).submit(self, values, size)
+            if paced:
+                self.account.spend(len(values))
             if size > _FEW_BYTES:
                 self._send_and_start()
         else:
@@ -227,19 +220,16 @@ class Connection(asyncio.Protocol):
         """Begins, enforces or ends the limits for a stranger. ``commands``: how many the client has just sent."""
         clients, stranger = self._clients, self._stranger
         known = self.session.user is not NOBODY and (self._tunnel is None or self._tunnel.open)
-        if known or self._transport is None:
+        # A client whose user has no room stays a stranger, because it may still log in as another user.
+        if (known and not self.account.enter(self.session.user)) or self._transport is None:
             if stranger is not None:
                 stranger.leave()
                 self._stranger = None
         elif stranger is None:
-            self._stranger = Stranger(clients.strangers, len(clients.connections) >= clients.most, self._reject)
+            crowded = len(clients.connections) >= clients.most or clients.budgets.crowded()
+            self._stranger = Stranger(clients.budgets.strangers, crowded, self._reject)
         else:
             stranger.count_commands(commands)
-
-    def _hold(self, held: int) -> None:
-        """Reports how many bytes this connection holds now."""
-        more, self.held = held - self.held, held
-        self._clients.count_bytes(more)
 
     def _reject(self, why: str) -> None:
         self._clients.warn(f"{self.session.address} was disconnected: {why}")
@@ -253,15 +243,18 @@ class Connection(asyncio.Protocol):
         session = self.session
         max_value = self._server.max_value
         queue = self._queue
+        account, stranger = self.account, self._stranger
+        paced = self._clients.budgets.alone is not account.share and stranger is None
+        most = account.turn(_PAUSE_COMMANDS) if paced else stranger.commands_left if stranger else _PAUSE_COMMANDS
         try:
-            commands = self._reader.commands(self._stranger.commands_left if self._stranger else _PAUSE_COMMANDS)
+            commands = self._reader.commands(most) if most else []
         except ProtocolError as error:
             commands = []
             queue.append(Local(ErrorReply(f"ERR {error}"), close=True))
             self._closing = True
         for words in commands:
             self.commands += 1
-            entry = dispatch(session, words)
+            entry = dispatch(session, words) if session.user is account.user else self._enter(words)
             if type(entry) is bytes:
                 size = len(entry)
                 if size > max_value:
@@ -276,10 +269,22 @@ class Connection(asyncio.Protocol):
                 break
             queue.append(entry)
         self._send_and_start()
-        if self._stranger is not None or session.user is NOBODY:
+        if paced:
+            account.spend(len(commands))
+        elif len(commands) > MANY:
+            self._clients.budgets.begin_rounds()
+        if stranger is not None or session.user is not account.user or session.user is NOBODY:
             self._limit_stranger(len(commands))
-        if self._tunnel is not None and self._tunnel.ended and not self._reader.more:
+            if not self._closing:
+                self._send_and_start()  # it counts the bytes for the new user
+        if self._tunnel is not None and self._tunnel.ended and not (self._reader.more or account.waits):
             self.finish()
+
+    def _enter(self, words: list[bytes]) -> Entry:
+        """Like ``dispatch``, for a connection that is not counted for its user yet."""
+        if words[0].upper() not in (b"AUTH", b"HELLO") and (full := self.account.enter(self.session.user)):
+            return Local(ErrorReply(f"ERR max number of clients reached: {full}"), close=True)
+        return dispatch(self.session, words)
 
     def complete(self, outcomes: Sequence[object]) -> None:
         """Receives the outcomes of the values in the batch, in order. If the batch consists of an action, ``outcomes``
@@ -348,13 +353,13 @@ class Connection(asyncio.Protocol):
             self._send(transport)
         if queue and not self._batch and self._writable:
             self._start()
-        held = self._unanswered + self._reader.held
+        arriving = self._reader.held
         if self.session.multi is not None:
-            held += self.session.multi.size
-        if not self._writable:
-            held += transport.get_write_buffer_size() + sum(map(size_of, ready))
-        if held > _FEW_BYTES or self.held:
-            self._hold(held)
+            arriving += self.session.multi.size
+        unread = 0 if self._writable else transport.get_write_buffer_size() + sum(map(size_of, ready))
+        held = arriving + self._unanswered + unread
+        if held > _FEW_BYTES or self.account.held:
+            self.account.hold(arriving, self._unanswered, unread)
         waiting = len(queue) + len(self._batch) + len(ready)
         self._idle = not (waiting or held or self._closing) and self._writable and self.session.multi is None
         if self._closing:
@@ -365,9 +370,9 @@ class Connection(asyncio.Protocol):
         share = 1 if self._reading else 2
         if waiting * share > _PAUSE_COMMANDS or self._unanswered * share > _PAUSE_BYTES or not self._writable:
             self._pause(True)
-        elif self._reader.more:
+        elif self._reader.more or self.account.waits:
             self._pause(True)
-            if not self._taking:
+            if not (self._taking or self.account.waits):
                 self._taking = True
                 asyncio.get_running_loop().call_soon(self._take)
         elif not self._reading and self not in self._clients.handshakes:

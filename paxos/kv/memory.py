@@ -8,12 +8,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import os
-from collections.abc import Iterator
-from pathlib import Path
 from typing import TYPE_CHECKING, Final, cast
 
 from paxos import NodeClosed, PaxosError
+from paxos.kernel import available_memory
 from paxos.kv.values import OP_MEMORY, encode_bare, encode_maxmemory
 
 if TYPE_CHECKING:
@@ -24,27 +22,6 @@ logger = logging.getLogger("paxos")
 #: The data may take a quarter of the memory. The process that makes checkpoints needs the data a second time. A node
 #: that fetches a checkpoint holds the old and the new data for a moment.
 SHARE: Final = 4
-
-
-def available_memory(root: Path = Path("/")) -> int:
-    """Returns the memory that this process may use, in bytes: that of the machine, or less if a control group has a
-    limit, as in a container."""
-    return min([os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES"), *_group_limits(root)])
-
-
-def _group_limits(root: Path) -> Iterator[int]:
-    groups = root / "proc/self/cgroup"
-    for line in groups.read_text().splitlines() if groups.exists() else ():
-        _, kinds, own = line.split(":", 2)
-        if kinds not in ("", "memory"):
-            continue
-        folder, name = ("", "memory.max") if not kinds else ("memory", "memory.limit_in_bytes")
-        # A limit of a group also holds for the groups in it. A container may see its own group as the top.
-        path = Path(own.lstrip("/"))
-        for group in (path, *path.parents):
-            file = root / "sys/fs/cgroup" / folder / group / name
-            if file.exists() and (text := file.read_text().strip()).isdigit():
-                yield int(text)
 
 
 async def lower_memory_limit(group: Group) -> None:

@@ -22,9 +22,9 @@ from paxos.kv.batcher import Batcher, error_reply
 from paxos.kv.client_state import Session
 from paxos.kv.connection import Clients, Connection
 from paxos.kv.info import Usage, info_text
-from paxos.kv.memory import available_memory
 from paxos.kv.resp import OK, Reply
 from paxos.kv.values import OP_MEMORY, encode_bare
+from paxos.server.budgets import budgets_of
 from paxos.server.listener import Listener
 from paxos.server.permits import status_without_data
 from paxos.server.users import User
@@ -49,7 +49,8 @@ class KvServer:
         smaller.
     :param max_clients: largest number of connections at the same time.
     :param client_memory: largest number of bytes that all clients hold together, in unfinished and unanswered commands
-        and in answers that they have not taken. Default: an eighth of the memory of this machine or container.
+        and in answers that they have not taken. Default: an eighth of the memory of this machine or container, from
+        256 MiB to 1 GiB. The clients of ``serve=`` share this budget.
     :param reads: the consistency of read-only commands.
     :param group: returns the group that has the keys, or raises UnknownGroup until it exists. Default: the first group.
     :param access: users and certificates. Default: all clients have all rights, but only on a loopback address.
@@ -71,7 +72,9 @@ class KvServer:
         self.gate = RedisGate(access)
         self.node: Node = node
         self.max_value = max_value
-        self.clients = Clients(max_clients, client_memory or max(available_memory() // 8, 4 * max_value))
+        self.clients = Clients(max_clients, budgets_of(node))
+        if client_memory:
+            self.clients.budgets.bytes.resize(client_memory)
         self.batcher = Batcher(group or (lambda: node), timeout, reads)
         self._timeout = timeout
         self._renewing: asyncio.Task[None] | None = None
@@ -97,7 +100,9 @@ class KvServer:
         self._listener = Listener(
             sock,
             lambda: Connection(self, self.clients, self.gate.certificates),
-            lambda starting: len(self.clients.connections) + starting >= self.clients.most,
+            lambda starting: (
+                len(self.clients.connections) + starting >= self.clients.most or self.clients.budgets.full(starting)
+            ),
             self.warn,
         )
 

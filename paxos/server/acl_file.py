@@ -21,10 +21,11 @@ _NO_EFFECT: Final = (b"allchannels", b"resetchannels", b"sanitize-payload", b"sk
 
 
 def _with_unchecked(user: User, port: Port) -> User:
-    """Returns the user with the fields ``unchecked`` and ``reads_all``, which follow from the rights."""
+    """Returns the user with the fields ``unchecked``, ``reads_all`` and ``operator``, which follow from the rights."""
     rights = port.rights
     names = [name for name in user.commands if not rights[name].subcommands and (user.keys or not rights[name].keys)]
-    return replace(user, unchecked=frozenset(names), reads_all=user.keys and port.read in names)
+    operator = any("admin" in rights[name].categories for name in user.commands)
+    return replace(user, unchecked=frozenset(names), operator=operator, reads_all=user.keys and port.read in names)
 
 
 def _read(path: Path, what: str) -> bytes:

@@ -14,16 +14,19 @@ from paxos.group.group import Group
 from paxos.group.publisher import Arrival
 from paxos.machine.events import LONGEST_TOPIC, names_of
 from paxos.rpc.channels import HOLD, MOST_ADDED, Added, FeedNews, News, Request, read_request
+from paxos.server.budgets import Account, Budget
 from paxos.tasks.background import Background
 from paxos.tasks.completion import Completion, complete, complete_with
 from paxos.tasks.feeds import Entry, Feed
 
 __all__ = ["Channels"]
 
-#: The most feeds of one connection.
-MOST_FEEDS: Final = 50_000
-#: The feeds of one connection take no more events while they refer to this many. Each reference takes 8 bytes.
-MOST_WAITING: Final = 4 << 20
+#: The feeds of one connection take no more events while they hold this many bytes.
+MOST_HELD: Final = 32 << 20
+#: The connection hears of these bytes in such steps. While its user is tight, one step is the limit.
+_STEP: Final = 1 << 15
+#: A refused feed stays until its client takes the answer. Beyond this many of one user, a refusal ends the whole channel.
+_MOST_REFUSED: Final = 2 * MOST_ADDED
 #: The most bytes in the argument of a call. They are enough for the longest prefixes.
 _LONGEST_REQUEST: Final = 2 * MOST_ADDED * LONGEST_TOPIC
 #: Seconds for which a node may be without a leader before its client should try another node. Checks are a second apart.
@@ -39,16 +42,23 @@ _OF_ONE_FEED: Final = EventsLost, Overloaded, ConfigError, TypeError
 
 
 class Channels:
-    """The channels of one connection. ``background`` is that of the node. ``here``: this is its applying thread."""
+    """The channels of one connection. ``background`` is that of the node. ``here``: this is its applying thread.
 
-    def __init__(self, background: Background, here: bool) -> None:
+    ``budget`` has the subscriptions of the node. ``grown`` is called when ``held`` has grown by a step.
+    """
+
+    def __init__(
+        self, background: Background, here: bool, budget: Budget, account: Account, grown: Callable[[], None]
+    ) -> None:
+        self.budget, self.account, self._grown = budget, account, grown
         self.background = background
         self._here = here
         self.by_id: dict[int, _Channel] = {}
-        #: The number of feeds in all channels.
-        self.feeds = 0
-        #: The number of events that wait in them.
+        #: The bytes of the events in all feeds, as if no feeds shared an event.
         self.waiting = 0
+        #: The most bytes that these events really take.
+        self.held = 0
+        self._last: Sequence[Entry] = ()
         self._closed = False
         self._ticking = False  # whether `_tick` will be called
         self._ticks = 0
@@ -82,9 +92,21 @@ class Channels:
         else:
             channel.take(reply, request, arrival)
 
-    def count(self, events: int) -> None:
-        """Adds to ``waiting``."""
-        self.waiting += events
+    def count(self, entries: Sequence[Entry], size: int) -> None:
+        """Counts events that a feed has got. If the last feed has got the same, they take only references."""
+        before = self.held
+        self.waiting += size
+        self.held += 8 * len(entries) if entries == self._last else size
+        self._last = entries
+        if self.held // _STEP > before // _STEP:
+            self._grown()
+
+    def release(self, size: int) -> None:
+        """Counts bytes that have left a feed."""
+        self.waiting -= size
+        self._last = ()
+        if self.held > self.waiting:
+            self.held = self.waiting
 
     def hold(self) -> None:
         """Call this when a channel keeps a call."""
@@ -127,14 +149,15 @@ class _RemoteFeed(Feed):
 
     @property
     def full(self) -> bool:
-        return super().full or self._owner.waiting >= MOST_WAITING
+        held = self._owner.held
+        return super().full or held >= MOST_HELD or (held >= _STEP and self._owner.account.share.tight)
 
     def put(self, entries: Sequence[Entry], size: int, number: int) -> None:
         super().put(entries, size, number)
-        self._owner.count(len(entries))
+        self._owner.count(entries, size)
 
     def take_all(self) -> list[Entry]:
-        self._owner.count(-len(self.entries))
+        self._owner.release(self._put - self._taken)
         return super().take_all()
 
     def wake(self) -> None:
@@ -148,6 +171,8 @@ class _Channel:
     def __init__(self, owner: Channels, id_: int, group: Group) -> None:
         self._owner, self._id = owner, id_
         self.group = group
+        self._share = owner.account.share
+        self._weight = self._counted = 0  # of its feeds, and what the budget has of it
         self._feeds: dict[int, _RemoteFeed] = {}
         self._changed: OrderedDict[_RemoteFeed, None] = OrderedDict()  # in order, so that each feed gets its turn
         self._reply: Completion | None = None  # of the call that waits
@@ -178,17 +203,26 @@ class _Channel:
             self._owner.hold()
         if not self._feeds and not request.added:
             self._owner.by_id.pop(self._id, None)
+            self._count(0)
+
+    def _count(self, weight: int) -> None:
+        """Tells the budget of a change. An open channel without feeds counts as one."""
+        self._weight += weight
+        before, self._counted = self._counted, max(self._weight, self._owner.by_id.get(self._id) is self)
+        self._owner.budget.add(self._share, self._counted - before)
 
     def _add(self, added: Added, arrival: Arrival) -> None:
         if len(added.prefix) > LONGEST_TOPIC or added.id in self._feeds:
             raise ConfigError(f"the feed {added.id} has too long a prefix, or its id is in use")
-        if max(self._owner.feeds, len(self._owner.by_id)) >= 2 * MOST_FEEDS:
-            raise ConfigError("this client adds feeds, but does not take the answers")
+        budget = self._owner.budget
+        room = budget.room(self._share)
+        refusal = budget.refusal(self._share) if room < _weight(added.prefix) else None
+        if refusal and room <= -_MOST_REFUSED:
+            raise refusal
         feed = self._feeds[added.id] = _RemoteFeed(added, self._owner, self._note)
-        self._owner.feeds += 1
-        if self._owner.feeds > MOST_FEEDS:
-            text = f"this client has {MOST_FEEDS:,} subscriptions already: close some, or use a second client"
-            feed.detach(Overloaded(text))
+        self._count(_weight(added.prefix))
+        if refusal:
+            feed.detach(refusal)
         else:
             feed.attach(lambda done, feed: self.group.publisher.attach(feed, done, _START, arrival, added.classes))
 
@@ -196,7 +230,7 @@ class _Channel:
         if (feed := self._feeds.pop(id_, None)) is not None:
             feed.close()
             feed.take_all()
-            self._owner.feeds -= 1
+            self._count(-_weight(feed.prefix))
             self._changed.pop(feed, None)
 
     def _note(self, feed: _RemoteFeed) -> None:
@@ -213,6 +247,7 @@ class _Channel:
         """Removes the channel. A call that waits gets the error."""
         if self._owner.by_id.get(self._id) is self:
             del self._owner.by_id[self._id]
+            self._count(0)
         for id_ in list(self._feeds):
             self._forget(id_)
         reply, self._reply = self._reply, None
@@ -262,6 +297,11 @@ class _Channel:
         reply, self._reply = self._reply, None
         assert reply is not None
         complete(reply, msgspec.msgpack.encode(news))
+
+
+def _weight(prefix: bytes) -> int:
+    """Returns how many subscriptions a feed counts. Its objects take about as much as 1 KiB of prefix."""
+    return 1 + len(prefix) // 1024
 
 
 def _news_of(feed: _RemoteFeed, entries: list[Entry], indexes: list[int]) -> FeedNews:

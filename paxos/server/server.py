@@ -11,7 +11,8 @@ come in another order than the calls.
 
 Each connection has a budget for its calls under way, and one for the replies that its client has not taken. While a budget
 is used up, the connection starts no calls. Reads that are under way then are put off, and start again later. A write cannot
-start again, so its result has a larger budget.
+start again, so its result has a larger budget. These budgets keep one client from the share of its whole user; see
+:mod:`paxos.server.budgets`.
 
 The first call is HELLO, and its result names the cluster. If the node has no cluster yet, it names the cluster later, in a reply
 with the number 0. That reply comes before all results from the cluster.
@@ -57,13 +58,14 @@ from paxos.rpc.verbs import VERBS, Scope, Verb
 from paxos.server import answering
 from paxos.server._requests import ProtocolError, RequestReader
 from paxos.server.backups import BackupSender
+from paxos.server.budgets import MANY, Account, budgets_of
 from paxos.server.endpoint import Endpoint
 from paxos.server.life_signs import LifeSigns
 from paxos.server.listener import Listener
 from paxos.server.new_groups import NewGroups
 from paxos.server.permits import error_without_data, hidden, lacking_group
 from paxos.server.publishing import Channels
-from paxos.server.strangers import Stranger, takes_too_many_files
+from paxos.server.strangers import Stranger
 from paxos.server.tls_transport import Handshakes, Tunnel
 from paxos.server.users import DEFAULT, NOBODY, digest_of
 from paxos.server.verb_handlers import serve_verb
@@ -73,7 +75,7 @@ from paxos.tasks.runner import run_call
 __all__ = ["Server"]
 
 
-_MOST_CLIENTS: Final = 10_000
+_FEW_BYTES: Final = 1 << 14  # a connection that holds no more is not counted
 _RECEIVED: Final = 1 << 18  # bytes that a connection receives at once
 _WARN_PERIOD: Final = 60.0  # seconds
 _AT_ONCE: Final = 1024  # calls of one connection that start before the event loop can serve other clients
@@ -102,7 +104,7 @@ class Server:
         # All connections receive into one buffer. A new buffer for each call would take longer than the call itself.
         self.buffer = memoryview(bytearray(_RECEIVED))
         self.gate = endpoint.gate
-        self.strangers: dict[Stranger, None] = {}
+        self.budgets = budgets_of(self.runtime)
         self.handshakes = Handshakes()
         self._renewing: asyncio.Task[None] | None = None
         self._endpoint = endpoint
@@ -113,19 +115,13 @@ class Server:
         """Begins to accept clients."""
         self.loop = asyncio.get_running_loop()
         self._renewing = self.gate.watch(self.runtime)
-        self._listener = self._endpoint.listen(
-            lambda: _Connection(self), lambda starting: len(self.connections) + starting >= _MOST_CLIENTS, self.warn
-        )
+        self._listener = self._endpoint.listen(lambda: _Connection(self), self.budgets.full, self.warn)
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> None:
         """Runs a coroutine until the server closes."""
         task = self.loop.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
-
-    def crowded(self) -> bool:
-        """Whether a new stranger displaces the oldest one. Strangers must not take the descriptors that the node needs."""
-        return len(self.connections) >= _MOST_CLIENTS or takes_too_many_files(self.strangers)
 
     def warn(self, text: str) -> None:
         """Logs a warning about clients, at most one a minute."""
@@ -177,7 +173,6 @@ class _Connection(asyncio.BufferedProtocol):
         self._taking = False  # whether `_take` will be called soon
         self._reading = True
         self.backup = BackupSender(server.calls.open_backup)
-        self.channels = Channels(server.runtime.tasks.background, server.here)
         self.signs = LifeSigns(server.loop, server.runtime, self._send_sign)
         self._greeted = False  # other clients, such as redis-cli, would take a sign for a reply
         self._loading_users = False  # whether ACL LOAD is under way
@@ -196,7 +191,12 @@ class _Connection(asyncio.BufferedProtocol):
         self.transport = cast("asyncio.Transport", transport)
         peer = transport.get_extra_info("peername")
         self.address = address_text(*peer[:2]) if isinstance(peer, tuple) else "the local socket"
-        self.server.connections.add(self)
+        server = self.server
+        self.account = Account(server.budgets, "serve", self._take, self._reject)
+        self.channels = Channels(
+            server.runtime.tasks.background, server.here, server.budgets.subscriptions, self.account, self._count_soon
+        )
+        server.connections.add(self)
         if (certificates := self.server.gate.certificates) is not None:
             self._tunnel = Tunnel(certificates.context, self.transport)
         self._limit_stranger(0)
@@ -207,6 +207,8 @@ class _Connection(asyncio.BufferedProtocol):
         self.backup.close()
         self.channels.close()
         self._todo.clear()
+        self._reader = RequestReader(LARGEST)  # its bytes must not wait for the garbage collector
+        self.account.close()
         self.server.handshakes.discard(self)
         self._limit_stranger(0)
         with self._lock:
@@ -251,23 +253,24 @@ class _Connection(asyncio.BufferedProtocol):
         """Begins, enforces or ends the limits for a stranger. ``commands``: how many the client has just sent."""
         server, stranger = self.server, self._stranger
         known = self.user is not NOBODY and (self._tunnel is None or self._tunnel.open)
-        if known or self not in server.connections:
+        # A client whose user has no room stays a stranger, because it may still log in as another user.
+        if (known and not self.account.enter(self.user)) or self not in server.connections:
             if stranger is not None:
                 stranger.leave()
                 self._stranger = None
         elif stranger is None:
-            self._stranger = Stranger(server.strangers, server.crowded(), self._reject)
+            self._stranger = Stranger(server.budgets.strangers, server.budgets.crowded(), self._reject)
         else:
             stranger.count_commands(commands)
 
-    def _reject(self, why: str) -> None:
+    def _reject(self, why: str | PaxosError) -> None:
         self.server.warn(f"{self.address} was disconnected: {why}")
         self._drop(why)
 
-    def _drop(self, why: str) -> None:
+    def _drop(self, why: str | PaxosError) -> None:
         """Ends the connection at once."""
         if not (self.transport.is_closing() or self.transport.get_write_buffer_size()):
-            (self._tunnel or self.transport).write(encode(AccessDenied(why)))
+            (self._tunnel or self.transport).write(encode(AccessDenied(why) if isinstance(why, str) else why))
         self.transport.abort()
         self.connection_lost(None)
 
@@ -345,35 +348,58 @@ class _Connection(asyncio.BufferedProtocol):
 
     def _take(self) -> None:
         """Starts calls while the budgets allow it, and decides whether to read from the client."""
-        todo, closing = self._todo, self.transport.is_closing
+        todo, closing, account = self._todo, self.transport.is_closing, self.account
         self._taking = True
         arrived: list[list[bytes]] = []
+        paced = self.server.budgets.alone is not account.share and self._stranger is None
+        most = account.turn(_AT_ONCE) if paced else _AT_ONCE
+        partial = self._reader.held if todo or not most else 0
         try:
-            if len(todo) < _AT_ONCE:
-                arrived = self._reader.commands(self._stranger.commands_left if self._stranger else _AT_ONCE)
-                todo.extend(arrived)
-                if self._greeted and (self._reader.held or not arrived):
+            if len(todo) < most:
+                arrived = self._reader.commands(self._stranger.commands_left if self._stranger else most)
+                todo += arrived
+                partial = self._reader.held
+                if self._greeted and (partial or not arrived):
                     self.signs.arriving()
         except ProtocolError as error:
             self._refuse(str(error))
-        for _ in range(min(len(todo), _AT_ONCE)):
+        count = len(todo)  # these calls have their bytes already, so they need no room of the user
+        for _ in range(count if count < _AT_ONCE else _AT_ONCE):
             if closing() or not self._has_room():
                 break
             self._run(todo.popleft())
         self._taking = False
         if self._stranger is not None:
             self._limit_stranger(len(arrived))
+        if paced:
+            account.spend(len(arrived))
+        elif count > MANY:
+            self.server.budgets.begin_rounds()
+        if account.held or todo or partial + self._asked > _FEW_BYTES:
+            self._count()
         if closing():
             return
         # Until a call has to wait, the connection goes on reading. So it notices when the client has gone.
-        reading = not (todo or self._reader.more)
+        reading = not (todo or self._reader.more or account.waits)
         if reading is not self._reading:
             self._reading = reading
             (self.transport.resume_reading if reading else self.transport.pause_reading)()
-        self._take_soon()
+        if not reading:
+            self._take_soon()
+
+    def _count(self) -> None:
+        """Reports the bytes of this connection, which may end it."""
+        waiting = sum([sum(map(len, words)) + 64 * len(words) for words in self._todo.copy()])
+        sizes = self._reader.held, self._asked + waiting, self.held, self.channels.held
+        self.account.hold(*(sizes if sum(sizes) > _FEW_BYTES else (0, 0, 0, 0)))
+        if waiting and self.account.share.clogged:  # its reads would be put off again
+            self.account.wait_for_room()
+
+    def _count_soon(self) -> None:
+        self.server.loop.call_soon_threadsafe(self._count)
 
     def _take_soon(self) -> None:
-        if (self._todo or not self._reading) and not self._taking and self._has_room():
+        if not (self._taking or self.account.waits) and self._has_room():
             self._taking = True
             self.server.loop.call_soon(self._take)
 
@@ -414,6 +440,12 @@ class _Connection(asyncio.BufferedProtocol):
         with self._lock:
             self._asked += cost
         try:
+            if (
+                self.user is not self.account.user
+                and call.right != EVERYBODY
+                and (full := self.account.enter(self.user))
+            ):
+                raise full
             if not (self.user.keys and call.right in (READ, WRITE) and call.right in self.user.unchecked):
                 self._authorize(call.right, words)
             words[4], _, more = words[4].partition(b" ")
@@ -482,6 +514,8 @@ class _Connection(asyncio.BufferedProtocol):
         with self._lock:
             self._asked -= cost
             self.held += len(data)
+            if self.held > _FEW_BYTES and len(data) > _EACH_CALL:  # the reads of other connections must see this
+                self.account.add_reply(len(data))
             self._out.append(data)
             at_once = self.server.here and not self._asked
             if not at_once:
@@ -513,7 +547,10 @@ class _Connection(asyncio.BufferedProtocol):
         with self._lock:
             before, self._buffered = self._buffered, self.transport.get_write_buffer_size()
             self.held += self._buffered - before - len(data)
-        self._take_soon()
+        if self.account.held or self._buffered or self._todo:
+            self._count()
+        if self._todo or not self._reading:
+            self._take_soon()
 
     def end(self) -> None:
         """Ends the connection after the last reply."""
@@ -609,7 +646,7 @@ class _Read(_Reply):
         self._words = words
 
     def done(self) -> bool:
-        if not self._ended and self._connection.held >= _REPLY_BYTES:
+        if not self._ended and (self._connection.held >= _REPLY_BYTES or self._connection.account.share.clogged):
             self._ended = True
             cost, self._cost = self._cost, 0
             self._connection.put_off(self._words, cost)

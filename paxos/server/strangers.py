@@ -19,8 +19,8 @@ MOST: Final = 1000
 
 
 def takes_too_many_files(crowd: dict[Stranger, None]) -> bool:
-    """Whether the strangers of a port have a quarter of the descriptors of the process. The node needs the rest."""
-    return 0 < resource.getrlimit(resource.RLIMIT_NOFILE)[0] <= 4 * len(crowd)
+    """Whether the strangers of the port ``metrics`` have their part of the descriptors; see :mod:`paxos.server.budgets`."""
+    return 0 < resource.getrlimit(resource.RLIMIT_NOFILE)[0] <= 16 * len(crowd)
 
 
 class Stranger:

@@ -66,6 +66,8 @@ class User:
     """The groups of a user without ``~*``. The name of the first group is empty."""
     reads_all: bool = False
     """Whether the user may read all data of the port."""
+    operator: bool = False
+    """Whether the user has a right of ``@admin``, and so may use the reserves of the budgets."""
     unchecked: frozenset[bytes] = frozenset()
     """The commands that the user may run with any arguments. For these commands, the server needs only one look-up."""
 

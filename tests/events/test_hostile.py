@@ -15,7 +15,7 @@ from emitting import Board, cursor_of, numbers, simulated
 from nodes import until
 from paxos.client.link import Call, Target
 from paxos.rpc.channels import Added, Request, read_news
-from paxos.server import publishing
+from paxos.server import budgets, publishing
 from paxos.testing import SimCluster
 
 
@@ -76,28 +76,29 @@ def test_any_calls_get_answers_and_harm_nobody(steps: list[tuple[Any, str, bool]
         await client.close()
         await sim.sleep(2.5)
         assert [(await each.status()).subscribers for each in (node, group)] == [0, 0]
-        assert not any(each.by_id or each.feeds for each in left)
+        assert not any(each.by_id or each.budget.used for each in left)
 
     simulated(story, nodes=1)
 
 
-def test_the_feeds_of_one_connection_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(publishing, "MOST_FEEDS", 3)
+def test_the_feeds_of_one_user_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(budgets, "SUBSCRIPTIONS", 4)
+    monkeypatch.setattr(publishing, "_MOST_REFUSED", 3)
 
     async def story(sim: SimCluster) -> None:
         client = await sim.connect()
         subscriptions = [await client.events().__aenter__() for _ in range(3)]
-        with pytest.raises(paxos.Overloaded, match="has 3 subscriptions already"):
+        with pytest.raises(paxos.Overloaded, match="has 3 of the 4 subscriptions"):
             await client.events().get(10)
         await client.execute(Board.say())
         assert [await numbers(each, 1) for each in subscriptions] == [[1]] * 3
 
         read_news(await send(client, Request(7, True, feeds(1, 2), [])))
-        with pytest.raises(paxos.ConfigError, match="does not take the answers"):
+        with pytest.raises(paxos.Overloaded, match="has 6 of the 4"):
             await send(client, Request(8, True, feeds(1, 2), []))
         with pytest.raises(paxos.ConfigError, match="not valid"):
             await send(client, Request(9, True, feeds(*range(1001)), []))
-        assert channels(sim).feeds == 5
+        assert channels(sim).budget.used == 5
 
     simulated(story, nodes=1)
 
@@ -110,13 +111,13 @@ def test_a_client_that_asks_no_more_costs_bounded_memory() -> None:
         for _ in range(4):
             await sim.node(1).execute(Board.say("a", 4, 200_000))
         assert len(read_news(await send(client, Request(7, False, [], []))).entries) == 8
-        assert channels(sim).feeds == 0
+        assert channels(sim).budget.used == 0
 
     simulated(story, nodes=1)
 
 
 def test_the_feeds_of_one_connection_share_a_budget(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(publishing, "MOST_WAITING", 25)
+    monkeypatch.setattr(publishing, "MOST_HELD", 2500)
 
     async def story(sim: SimCluster) -> None:
         node, client = sim.node(1), await sim.connect()
@@ -126,7 +127,7 @@ def test_the_feeds_of_one_connection_share_a_budget(monkeypatch: pytest.MonkeyPa
         await node.execute(Board.say("a", 10))
         await send(client, Request(8, True, [Added(id_, b"", before, None, ()) for id_ in range(20)], []))
         await sim.sleep(1)
-        assert channels(sim).waiting == 30
+        assert 2500 <= channels(sim).held < 2580  # the feeds share the events
         await client.close()
 
         client = await sim.connect()  # subscribers that take their events only need more turns

@@ -19,6 +19,7 @@ from paxos.group.publisher import Publisher
 from paxos.machine._checksums import Tally
 from paxos.rpc.channels import Added, News, Request, read_news
 from paxos.server import publishing
+from paxos.server.budgets import Budget, Share
 from paxos.server.publishing import Channels
 from paxos.system.event_log import EventLog
 from paxos.tasks.completion import complete, complete_with
@@ -43,7 +44,9 @@ class Group:
         self.failed_calls = SimpleNamespace(doubt=None)
         choice = SimpleNamespace(of_subscriber=lambda machine, _: machine)
         self.publisher = Publisher(self, self, self, self.leadership, choice, self.time)
-        self.channels = Channels(self.time, here)
+        self.channels = Channels(
+            self.time, here, Budget("subscriptions", 64), SimpleNamespace(share=Share()), lambda: None
+        )
 
     def now(self) -> int:
         return self.time.now
@@ -289,7 +292,12 @@ def test_a_call_waits_for_news_and_carries_each_event_once(group: Group) -> None
     group.emit(b"1")
     reply = group.call(removed=(1, 99))
     group.emit(b"1")
-    assert (reply.done(), group.channels.feeds, group.channels.waiting, len(group.publisher.feeds)) == (False, 2, 0, 2)
+    assert (reply.done(), group.channels.budget.used, group.channels.waiting, len(group.publisher.feeds)) == (
+        False,
+        2,
+        0,
+        2,
+    )
     assert (news(group.call(removed=(12, 3))).feeds, group.channels.by_id) == ([], {})
 
 
@@ -333,7 +341,12 @@ def test_a_bad_cursor_ends_only_its_feed(group: Group) -> None:
     assert group.reads[0][-1] == 2  # seconds
     group.confirm()
     (refused,) = news(reply).feeds
-    assert (refused.origin, refused.follows, refused.error[:11], group.channels.feeds) == ("", False, "EventsLost ", 1)
+    assert (refused.origin, refused.follows, refused.error[:11], group.channels.budget.used) == (
+        "",
+        False,
+        "EventsLost ",
+        1,
+    )
 
 
 @pytest.mark.parametrize("waits", [False, True])
@@ -362,7 +375,7 @@ def test_any_other_fault_ends_the_channel_and_leaves_nothing(group: Group, fault
     assert (type(raised), "has no leader" in str(raised)) == (error, fault == "no leader")
     group.time.deliver()
     group.publisher.check()
-    assert (group.channels.by_id, group.channels.feeds, group.publisher.feeds, group.reads) == ({}, 0, {}, [])
+    assert (group.channels.by_id, group.channels.budget.used, group.publisher.feeds, group.reads) == ({}, 0, {}, [])
 
 
 def test_the_id_of_a_channel_stands_for_one_beginning_in_one_group(group: Group) -> None:
@@ -371,14 +384,14 @@ def test_the_id_of_a_channel_stands_for_one_beginning_in_one_group(group: Group)
     other.channels = group.channels
     assert (type(other.call().exception(0)), waiting.done()) == (NotAvailable, False)
     group.open(1)
-    assert (type(waiting.exception(0)), group.channels.feeds) == (NotAvailable, 1)
+    assert (type(waiting.exception(0)), group.channels.budget.used) == (NotAvailable, 1)
 
 
 def test_a_server_on_another_thread_leaves_its_channels_to_the_applying_thread() -> None:
     group = Group(here=False)
     assert not group.call(1, first=True).done()
     group.time.deliver()
-    assert group.channels.feeds == 1
+    assert group.channels.budget.used == 1
     group.confirm()
 
 
@@ -386,8 +399,9 @@ def test_the_limits_of_a_connection_are_exact(group: Group) -> None:
     for size, text in ((16_384_000, "not valid"), (16_384_001, "the limit is")):
         with pytest.raises(ConfigError, match=text):
             group.channels.call(group, Future(), b"x" * size)
-    group.channels.feeds, group.channels.waiting = 49_998, (4 << 20) - 1
+    group.channels.budget.add(group.channels.account.share, 47)
+    group.channels.held = group.channels.waiting = publishing.MOST_HELD - 1
     group.open(1, 2, 3)
-    assert (group.channels.feeds, len(group.publisher.feeds)) == (publishing.MOST_FEEDS, 2)
+    assert (group.channels.budget.used, len(group.publisher.feeds)) == (49, 2)
     group.emit(b"1", b"2")
     assert [(each.events, each.follows) for each in news(group.call()).feeds] == [([0], True), ([], False)]

@@ -381,7 +381,7 @@ def test_nothing_stays_at_the_node_after_its_subscribers_have_gone(where: str) -
         assert (left._by_prefix, left._lengths, left._log._listener, closed.cursor) == ({}, {}, None, cursor)
         if "client" in where:
             (connection,) = sim.connections._ports[3]._server.connections  # type: ignore[union-attr]
-            assert (connection.channels.by_id, connection.channels.feeds) == ({}, 0)
+            assert (connection.channels.by_id, connection.channels.budget.used) == ({}, 0)
             async with group.events() as again:
                 await writer.execute(Board.say())
                 assert await numbers(again, 1) == [2]

@@ -202,7 +202,7 @@ def test_a_stranger_may_send_little_but_a_user_much(acl: Path) -> None:
             wire = await connect()
             wire.send("AUTH app secret", *pipeline)
             assert set(await wire.replies(1 + len(pipeline))) == {b"OK"}
-        assert not kv.clients.strangers
+        assert not kv.clients.budgets.strangers
 
     with_server(body, access=Access(acl_file=acl))
 
@@ -210,8 +210,8 @@ def test_a_stranger_may_send_little_but_a_user_much(acl: Path) -> None:
 def test_a_stranger_has_little_time_also_after_reset(acl: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def body(node: FakeNode, kv: KvServer, connect: Connect) -> None:
         user = await connect()
-        await until(lambda: bool(kv.clients.strangers))
-        (limits,) = kv.clients.strangers
+        await until(lambda: bool(kv.clients.budgets.strangers))
+        (limits,) = kv.clients.budgets.strangers
         user.send("AUTH app secret")
         assert await user.reply() == b"OK"
         assert limits._timer.cancelled()

@@ -65,16 +65,16 @@ def test_the_client_that_holds_the_most_memory_is_disconnected(caplog: pytest.Lo
         wires = [await connect() for _ in range(4)]
         for number, wire in enumerate(wires):
             wire.writer.write(b"*2\r\n$4\r\nECHO\r\n$50000\r\n" + bytes(20_000 + 1000 * number))
-            await until(lambda: len([one for one in kv.clients.connections if one.held]) == number + 1)  # noqa: B023
-        assert kv.clients._held > 80_000
+            await until(lambda: len([one for one in kv.clients.connections if one.account.held]) == number + 1)  # noqa: B023
+        assert kv.clients.budgets.bytes.used > 80_000
         wires[0].writer.write(bytes(25_000))  # now this client holds the most, and all together too much
         answer = await wires[0].reply()
         assert isinstance(answer, tuple)
-        assert answer[1].startswith("ERR the commands and answers of all clients need too much memory")
+        assert answer[1].startswith("ERR the user default has 111,088 of the 100,000 bytes")
         for number, wire in enumerate(wires[1:], 1):
             wire.writer.write(bytes(30_000 - 1000 * number) + b"\r\n")
             assert await wire.reply() == bytes(50_000)
-        await until(lambda: kv.clients._held == 0)
+        await until(lambda: kv.clients.budgets.bytes.used == 0)
 
     with_server(body, client_memory=100_000)
     assert "was disconnected" in caplog.text

@@ -72,7 +72,7 @@ def test_silent_clients_are_asked_for_a_sign_of_life() -> None:
     [
         ((1024, 524288), (524288, 524288), 10_000),
         ((1024, resource.RLIM_INFINITY), (65_536, resource.RLIM_INFINITY), 10_000),
-        ((1024, 1024), None, 978),
+        ((1024, 1024), None, 336),
         ((resource.RLIM_INFINITY, resource.RLIM_INFINITY), None, 10_000),
     ],
 )

@@ -92,9 +92,9 @@ def test_the_fast_path_keeps_rights_and_limits(tmp_path: Path) -> None:
         node.hold = True
         wire.send("SET k " + "v" * 5000)
         await until(lambda: bool(node.held))
-        assert kv.clients._held > 5000
+        assert kv.clients.budgets.bytes.used > 5000
         node.release()
-        assert (await wire.reply(), kv.clients._held) == (b"OK", 0)
+        assert (await wire.reply(), kv.clients.budgets.bytes.used) == (b"OK", 0)
 
     with_server(body, access=Access(acl_file=tmp_path / "acl"), max_value=9000)
 
@@ -129,7 +129,7 @@ def test_the_fast_path_stops_if_the_client_takes_no_replies() -> None:
         while one._writable:
             one.data_received(pack_command(("GET", "k")))
             await until(lambda: not one._batch)
-        assert kv.clients._held
+        assert kv.clients.budgets.bytes.used
         assert not one._reading
         wire.writer.transport.abort()
         await until(lambda: not kv.clients.connections)

@@ -89,7 +89,7 @@ def test_a_bad_or_slow_handshake_ends_the_connection(tmp_path: Path, monkeypatch
             wire = await connect()
             wire.writer.write(sent)
             assert (await wire.reader.read()).startswith(start)
-        assert (kv.clients.count_commands(), kv.clients.connections, kv.clients.strangers) == (0, set(), {})
+        assert (kv.clients.count_commands(), kv.clients.connections, kv.clients.budgets.strangers) == (0, set(), {})
 
     with_server(body, access=Access(tls=tmp_path))
 

@@ -124,10 +124,10 @@ def test_a_slow_health_check_outlasts_many_strangers(
     assert check.recv(1000).split()[1] == b"200"
 
 
-def test_strangers_get_a_quarter_of_the_descriptors(
+def test_strangers_get_a_sixteenth_of_the_descriptors(
     server: MetricsServer, at: str, connect: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(resource, "getrlimit", lambda what: (32, 32))
+    monkeypatch.setattr(resource, "getrlimit", lambda what: (128, 128))
     ended = select.poll()
     for _ in range(20):
         ended.register(connect(b"G"), select.POLLIN)

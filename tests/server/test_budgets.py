@@ -1,11 +1,11 @@
-"""One client of ``serve=``, slow or greedy, takes a bounded amount of the node's memory."""
+"""One client of ``serve=``, slow or greedy, takes a bounded amount of the node's memory. So does one user."""
 
 from __future__ import annotations
 
 import asyncio
 import socket
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from typing import Any
 
@@ -16,7 +16,8 @@ import paxos
 from kv_wire import until
 from nodes import DEADLINE, book
 from paxos.errors import ValueTooLarge
-from paxos.server import server
+from paxos.kv import KvServer
+from paxos.server import budgets, server
 
 LARGE = bytes(100_000)
 
@@ -124,3 +125,131 @@ def test_calls_that_cannot_end_are_not_all_taken(tmp_path: Path, monkeypatch: py
             assert (await client.status()).node_id == 1
 
     asyncio.run(main())
+
+
+# ---- one user against the others ----
+
+
+class Ports:
+    """Both ports of a node. The users are a, b, and the operator o."""
+
+    def __init__(self, node: Any, redis: KvServer, stack: AsyncExitStack) -> None:
+        self.node, self.budgets, self._stack = node, node._server.budgets, stack
+        self._at = {"serve": node._server._listener.address, "redis": redis.address}
+
+    async def bare(self, port: str, user: str) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+        reader, writer = await asyncio.open_connection(*self._at[port])
+        self._stack.callback(lambda: writer.is_closing() or writer.transport.abort())
+        writer.write(f"AUTH {user} p\r\n".encode())
+        assert await reader.readline() == b"+OK\r\n"
+        return reader, writer
+
+    async def client(self, user: str) -> paxos.Client:
+        return await self._stack.enter_async_context(
+            paxos.connect("{}:{}".format(*self._at["serve"]), user=user, password="p")
+        )
+
+
+def with_ports(path: Path, body: Any) -> None:
+    async def main() -> None:
+        (path / "acl").write_text(
+            "user o on >p ~* +@all\n" + "".join(f"user {name} on >p ~* +@all -@admin\n" for name in "ab")
+        )
+        access, addresses = paxos.Access(acl_file=path / "acl"), book(2)
+        given: Any = {"node_id": 1, "cluster": {1: addresses[1]}, "serve": addresses[2], "mirror": False}
+        async with asyncio.timeout(DEADLINE), AsyncExitStack() as stack:
+            node = await paxos.Node.open(path / "1", state_machine=Large, access=access, **given)
+            stack.push_async_callback(node.close)
+            await node.wait_ready()
+            redis = KvServer(node, access=access)
+            await redis.start()
+            stack.push_async_callback(redis.close)
+            await body(Ports(node, redis, stack))
+
+    asyncio.run(main())
+
+
+def test_connections_leave_room_for_others_and_for_operators(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(budgets, "CONNECTIONS", 24)
+
+    async def body(ports: Ports) -> None:
+        first = [await ports.bare("redis", "a") for _ in range(19)]
+        first[-1][1].write(b"SET k v\r\n")
+        assert b"the user a has 18 of the 24 connections" in await first[-1][0].readline()
+        *_, (reader, writer) = [await ports.bare("serve", "b") for _ in range(3)]
+        call = b'CALL 1 "" PROPOSE 60 0 "" x\r\n'
+        before = (await ports.node.status()).chosen
+        writer.write(call)
+        assert b"Overloaded" in await reader.readuntil(b"another node\r\n")
+        assert (await (await ports.client("o")).status()).chosen == before
+        for _, each in first:
+            each.close()
+        await until(lambda: ports.budgets.connections.used == 3)
+        writer.write(call)
+        assert await reader.readexactly(15) == b"*2\r\n:1\r\n$100000"
+
+    with_ports(tmp_path, body)
+
+
+@pytest.mark.parametrize("port", ["serve", "redis"])
+@pytest.mark.parametrize("stalls", [False, True])
+def test_halves_of_requests_wait(port: str, stalls: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(budgets, "BYTES", 16 << 20)
+    monkeypatch.setattr(budgets, "PATIENCE", DEADLINE)
+
+    async def body(ports: Ports) -> None:
+        wires = [await ports.bare(port, "a") for _ in range(8)]
+        for _, writer in wires:  # together, they are above the share
+            writer.write(b"*3\r\n$4\r\nAUTH\r\n$1\r\na\r\n$2000000\r\n" + bytes(2_000_000))
+        await until(lambda: any(len(share.for_room) > 3 for share in ports.budgets.bytes.held))
+        assert await (await ports.client("b")).read(bytes(300_000)) == bytes(300_000)
+        assert (await (await ports.client("a")).status()).node_id == 1
+        if stalls:
+            monkeypatch.setattr(budgets, "PATIENCE", 0.01)
+            await until(lambda: ports.budgets.connections.used < 10)
+            return
+        for _, writer in wires:
+            writer.write(b"\r\n")
+        assert [await reader.readexactly(10) for reader, _ in wires] == [b"-WRONGPASS"] * 8
+        await until(lambda: ports.budgets.bytes.used == 0)
+
+    with_ports(tmp_path, body)
+
+
+def test_unread_replies_put_off_the_reads_of_only_their_user(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(budgets, "BYTES", 3 << 20)
+    monkeypatch.setattr(budgets, "PATIENCE", DEADLINE)
+
+    async def body(ports: Ports) -> None:
+        wires = [await ports.bare("serve", "a") for _ in range(8)]
+        for _, writer in wires:
+            writer.write(reads(100, "", "linearizable"))
+        await until(lambda: any(share.for_room for share in ports.budgets.bytes.held))
+        assert await (await ports.client("b")).read(b"large") == LARGE
+        await asyncio.gather(*[reader.readexactly(100 * len(LARGE)) for reader, _ in wires])
+
+    with_ports(tmp_path, body)
+
+
+@pytest.mark.parametrize("port", ["serve", "redis"])
+def test_a_flood_takes_turns_with_another_user(port: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def spend(account: budgets.Account, commands: int) -> None:  # so no clock decides
+        account.share.spent += commands * budgets._COMMAND
+        taken.extend(account.share.name * commands)
+
+    taken: list[str] = []
+    monkeypatch.setattr(budgets.Account, "spend", spend)
+    monkeypatch.setattr(budgets, "_MOMENT", DEADLINE)
+
+    async def body(ports: Ports) -> None:
+        wires = [await ports.bare(port, "a") for _ in range(8)]
+        reader, writer = await ports.bare("serve", "b")
+        for number in range(20):
+            for _, each in wires if number == 1 else ():
+                each.write(b"PING\r\n" * 1000)
+            writer.write(b"PING\r\n")
+            assert await reader.readline() == b"+PONG\r\n"
+        assert 0 < taken.count("a") < 3000
+        assert [await each.readexactly(7000) for each, _ in wires] == [b"+PONG\r\n" * 1000] * 8
+
+    with_ports(tmp_path, body)

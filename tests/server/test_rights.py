@@ -6,7 +6,6 @@ import asyncio
 import io
 import logging
 import os
-import resource
 import socket
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
@@ -23,7 +22,7 @@ from paxos.cli import main
 from paxos.kv import KvStateMachine
 from paxos.recipes import Dict
 from paxos.rpc import rights
-from paxos.server import endpoint, server, strangers, tls_transport
+from paxos.server import budgets, endpoint, server, strangers, tls_transport
 from ports import free_port
 
 USERS = """
@@ -293,6 +292,7 @@ def test_new_users_end_the_connections_that_have_lost_a_right() -> None:
 
 
 def test_strangers_have_limits(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(budgets, "CONNECTIONS", 12)
     with serving(access=paxos.Access(acl_file="acl")) as port, ExitStack() as stack:
 
         def dial() -> socket.socket:
@@ -304,8 +304,10 @@ def test_strangers_have_limits(monkeypatch: pytest.MonkeyPatch) -> None:
         (sock := dial()).sendall(b"AUTH app hunter2-app\n" + hiredis.pack_command(("PING", bytes(100_000))))  # type: ignore[arg-type]
         with sock.makefile("rb") as replies:
             assert [replies.readline(), replies.readline()] == [b"+OK\r\n", b"+PONG\r\n"]
-        monkeypatch.setattr(resource, "getrlimit", lambda what: (8, 8))
-        oldest, _, _ = dial(), dial(), dial()
+        oldest = dial()
+        for _ in range(11):
+            (sock := dial()).sendall(b"PING\n")
+            assert sock.recv(100).startswith(b"-NOAUTH")
         assert b"has waited longest" in until_closed(oldest)
         monkeypatch.setattr(strangers, "SECONDS", 0.01)
         assert b"must authenticate within" in until_closed(dial())

@@ -1,0 +1,304 @@
+"""What the clients of a node may take: connections, subscriptions, bytes, and time of the event loop.
+
+The port ``serve=`` and the port for Redis clients have the same :class:`Budgets`. Each connection has an :class:`Account`.
+
+A user that holds half of its share of the bytes is *tight*. The node then reads no more of its large requests, so its clients
+only get slower. The other half is for what the node cannot put off, such as the results of writes.
+
+While several users are active, each gets the same time in a *round*, which is an iteration of the event loop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import resource
+import threading
+from collections import Counter, OrderedDict
+from collections.abc import Callable
+from typing import Final
+from weakref import WeakKeyDictionary
+
+from paxos.errors import Overloaded
+from paxos.kernel import available_memory
+from paxos.node.runtime import RUNTIMES
+from paxos.server.strangers import Stranger
+from paxos.server.users import NOBODY, User
+
+#: The totals of a node. Few descriptors lower the connections.
+CONNECTIONS: Final = 16_000
+SUBSCRIPTIONS: Final = 1 << 17
+BYTES: Final = min(max(available_memory() // 8, 256 << 20), 1 << 30)
+#: A connection with at most this many bytes goes on while its user is tight. So a status still gets its answer.
+SMALL: Final = 1 << 16
+#: Seconds for which a user may be tight. Its largest connections then end, because their clients may have stalled.
+PATIENCE: Final = 10.0
+#: A connection that takes more commands at once must call :meth:`Budgets.begin_rounds`.
+MANY: Final = 32
+#: Seconds: the least that a command counts, the shortest turn of a user in a round, and the longest one.
+_COMMAND, _SHORTEST, _LONGEST = 10e-6, 40e-6, 0.01
+#: Seconds for which a user counts as active, and between two looks at a tight user.
+_MOMENT: Final = 0.05
+
+
+class Share:
+    """The state of one user of one port."""
+
+    def __init__(self, name: str = "without a login", operator: bool = False) -> None:
+        self.name, self.operator = name, operator
+        self.arriving = self.unread = 0  # bytes of requests that have not begun, and of replies
+        self.tight = False
+        self.clogged = False  # whether it is tight, and unread replies are a cause
+        self.tight_since = 0.0
+        self.watched = False  # whether `Budgets._look` will be called
+        self.finisher: Account | None = None
+        self.spent = 0.0  # seconds in this round, with the debt of earlier rounds
+        self.for_turn: OrderedDict[Account, None] = OrderedDict()  # the connections that wait
+        self.for_room: OrderedDict[Account, None] = OrderedDict()
+
+
+class Budget:
+    """A total, of which an eighth is only for operators. A user may have seven eighths of what the others leave."""
+
+    def __init__(self, what: str, total: int) -> None:
+        self._what, self.total = what, total
+        self.used = 0
+        self.held: Counter[Share] = Counter()
+
+    def resize(self, total: int) -> None:
+        """Changes the total."""
+        self.total = total
+
+    def add(self, share: Share, amount: int) -> None:
+        """Counts what a user takes. A negative amount gives it back."""
+        self.used += amount
+        self.held[share] += amount
+
+    def room(self, share: Share) -> int:
+        """Returns how much more a user may take. It is negative if the user has too much."""
+        total, own = self.total - (0 if share.operator else self.total // 8), self.held[share]
+        return (total - self.used + own) * 7 // 8 - own
+
+    def refusal(self, share: Share) -> Overloaded:
+        """Returns the error for a user without room."""
+        return Overloaded(
+            f"the user {share.name} has {self.held[share]:,} of the {self.total:,} {self._what} that this node allows, "
+            "and the rest is for other users: use fewer, or use another node"
+        )
+
+
+def connections_for(files: int) -> Budget:
+    """Returns the budget of a process that may open so many files.
+
+    Clients get half of them: 6/16 for this budget, 1/16 for connections that are starting, and 1/16 for the metrics.
+    """
+    return Budget("connections", CONNECTIONS if files < 0 else min(CONNECTIONS, files * 6 // 16))
+
+
+class Budgets:
+    """The budgets of one node. Use them in the event loop of its ports, but ``subscriptions`` on its applying thread."""
+
+    def __init__(self) -> None:
+        self.connections = connections_for(resource.getrlimit(resource.RLIMIT_NOFILE)[0])
+        self.subscriptions = Budget("subscriptions", SUBSCRIPTIONS)
+        self.bytes = Budget("bytes of requests, replies and events", BYTES)
+        self.strangers: dict[Stranger, None] = {}
+        #: The only active user, unless it is tight or sends much. Its connections need not ask for their turn.
+        self.alone: Share | None = None
+        self._lock = threading.Lock()  # for `bytes`
+        self._accounts: dict[Account, None] = {}
+        self._shares: dict[tuple[str, bytes], Share] = {}
+        self._nobody = Share()
+        self._active: dict[Share, float] = {}  # with the time of the last request
+        self._turn = _LONGEST
+        self._in_round = False  # whether `_next_round` will be called
+
+    def crowded(self) -> bool:
+        """Whether a new stranger displaces the oldest one."""
+        return len(self._accounts) > self.connections.total
+
+    def full(self, starting: int) -> bool:
+        """Whether a port must refuse a connection before it knows the user."""
+        return len(self._accounts) + starting >= self.connections.total * 7 // 6
+
+    def begin_rounds(self) -> None:
+        """Makes all connections ask for their turn."""
+        if self.alone is not None:
+            self._active[self.alone], self.alone = asyncio.get_running_loop().time(), None
+        if not self._in_round:
+            self._in_round = True
+            asyncio.get_running_loop().call_soon(self._next_round)
+
+    def _next_round(self) -> None:
+        self._in_round = False
+        since = asyncio.get_running_loop().time() - _MOMENT
+        self._active = {share: at for share, at in self._active.items() if at > since or share.for_turn}
+        active, last = list(self._active), self._turn
+        # The most modest user sets the length of a turn. So it waits little, and users that are all busy get large batches.
+        least = min([last, *[share.spent for share in active]])
+        self._turn = min(_SHORTEST + least, _LONGEST) if len(active) > 1 else _LONGEST
+        for share in active:
+            share.spent = max(share.spent - last, 0)
+            while share.for_turn and share.spent < self._turn:
+                share.for_turn.popitem(last=False)[0]._resume()
+        if any(share.for_turn for share in active):
+            self.begin_rounds()
+        elif len(self._active) == 1 and not (self._in_round or active[0].tight):
+            self.alone = active[0]
+
+    def _judge(self, share: Share) -> None:
+        held = self.bytes.held[share]
+        share.tight = held > max(self.bytes.room(share), 0)
+        share.clogged = share.tight and 4 * share.unread > held
+        if not share.tight:
+            share.tight_since = 0.0
+
+    def _watch(self, share: Share) -> None:
+        if not share.watched:
+            share.watched = True
+            asyncio.get_running_loop().call_later(_MOMENT, self._look, share)
+        self.begin_rounds()
+
+    def _look(self, share: Share) -> None:
+        """Lets the connections of a tight user try again. Other users may have made room, too."""
+        share.watched, now = False, asyncio.get_running_loop().time()
+        self._judge(share)
+        while share.tight and now - (share.tight_since or now) >= PATIENCE:
+            self._end_largest(share)
+        if share.tight:
+            share.tight_since = share.tight_since or now
+            self._watch(share)
+        self._retry(share, len(share.for_room))
+
+    def _retry(self, share: Share, count: int) -> None:
+        for _ in range(count):
+            share.for_room.popitem(last=False)[0]._wait_for_turn()
+
+    def _end_largest(self, share: Share) -> None:
+        largest = max((one for one in self._accounts if one.share is share), key=lambda one: one.held)
+        largest._drop(self.bytes.refusal(share))
+
+
+_OF_NODES: Final[WeakKeyDictionary[object, Budgets]] = WeakKeyDictionary()
+
+
+def budgets_of(node: object) -> Budgets:
+    """Returns the budgets of a node, or of its runtime."""
+    return _OF_NODES.setdefault(RUNTIMES.get(node) or node, Budgets())
+
+
+class Account:
+    """What one connection has of the budgets. ``take`` goes on after a wait. ``drop`` must call :meth:`close`."""
+
+    def __init__(
+        self, budgets: Budgets, port: str, take: Callable[[], None], drop: Callable[[Overloaded], None]
+    ) -> None:
+        self._budgets, self._port, self._take, self._drop = budgets, port, take, drop
+        self._now = asyncio.get_running_loop().time
+        self.user, self.share = NOBODY, budgets._nobody
+        self.held = self._arriving = self._unread = self._events = 0
+        #: Whether the connection must not read until ``take`` is called.
+        self.waits = False
+        self._begun = 0.0
+        budgets._accounts[self] = None
+
+    def enter(self, user: User) -> Overloaded | None:
+        """Counts the connection for a user, or returns why that user has no room for it."""
+        budgets, share = self._budgets, self._budgets._nobody
+        if user is not NOBODY and self in budgets._accounts:
+            share = budgets._shares.setdefault((self._port, user.name), Share(user.name.decode()))
+            share.operator = user.operator
+            if share is not self.share and budgets.connections.room(share) < 1:
+                return budgets.connections.refusal(share)
+        if share is not self.share:
+            budgets.connections.add(self.share, -(self.share is not budgets._nobody))
+            budgets.connections.add(share, share is not budgets._nobody)
+            with budgets._lock:
+                self._count(-self.held, -self._arriving, -self._unread)  # the next `hold` counts them for the new user
+                self.share = share
+        self.user = user
+        return None
+
+    def close(self) -> None:
+        """Gives everything back. You may repeat the call."""
+        self.share.for_turn.pop(self, None)
+        self.share.for_room.pop(self, None)
+        self.enter(NOBODY)
+        with self._budgets._lock:
+            self._count(-self.held, -self._arriving, -self._unread)
+            self._budgets._accounts.pop(self, None)
+
+    # -- bytes
+
+    def hold(self, arriving: int, calls: int, unread: int, events: int = 0) -> None:
+        """Reports the bytes of the connection. Beyond the share, connections of the user that holds the most end."""
+        budgets, share, self._events = self._budgets, self.share, events
+        with budgets._lock:
+            more = arriving + calls + unread + events - self.held
+            self._count(more, arriving - self._arriving, unread - self._unread)
+        if more < 0 and share.for_room:
+            budgets._retry(share, 1)
+        while share.tight and self.held and budgets.bytes.room(share) < 0:
+            budgets._end_largest(budgets.bytes.held.most_common(1)[0][0])
+        if share.tight:
+            budgets._watch(share)
+
+    def add_reply(self, size: int) -> None:
+        """Counts a reply before the next ``hold``. May be called on any thread."""
+        with self._budgets._lock:
+            self._count(size, 0, size)
+
+    def _count(self, more: int, arriving: int, unread: int) -> None:
+        if self not in self._budgets._accounts:
+            return
+        share = self.share
+        self.held += more
+        self._arriving += arriving
+        self._unread += unread
+        share.arriving += arriving
+        share.unread += unread
+        if arriving < 0 and share.finisher is self:
+            share.finisher = None
+        self._budgets.bytes.add(share, more)
+        self._budgets._judge(share)
+
+    def _may_finish(self) -> bool:
+        """Halves of requests would wait for each other for ever. So one connection at a time may receive its rest."""
+        share = self.share
+        if share.finisher is None and self._arriving and 2 * share.arriving > self._budgets.bytes.held[share]:
+            share.finisher = self
+        return share.finisher is self
+
+    # -- turns
+
+    def turn(self, most: int) -> int:
+        """Returns how many commands the connection may take now. If that is 0, it ``waits``. Call ``spend`` after them."""
+        budgets, share = self._budgets, self.share
+        self._begun = budgets._active[share] = self._now()
+        budgets.begin_rounds()
+        if share.tight and self.held - self._events > SMALL and not self._may_finish():
+            self.wait_for_room()
+        elif share.spent >= budgets._turn and not self.waits:
+            self._wait_for_turn()
+        if self.waits:
+            return 0
+        # A short pipeline stays whole, and the next rounds pay for it.
+        return 1 if share.tight else min(most, MANY // 2 + int((budgets._turn - share.spent) / _COMMAND))
+
+    def spend(self, commands: int) -> None:
+        """Counts the time since ``turn``."""
+        self.share.spent += max(commands * _COMMAND, self._now() - self._begun)
+
+    def wait_for_room(self) -> None:
+        """Makes the connection wait until its user may have room again."""
+        if not self.waits:
+            self.waits, self.share.for_room[self] = True, None
+            self._budgets._watch(self.share)
+
+    def _wait_for_turn(self) -> None:
+        self.waits, self.share.for_turn[self] = True, None
+        self._budgets._active[self.share] = self._now()
+        self._budgets.begin_rounds()
+
+    def _resume(self) -> None:
+        self.waits = False
+        self._take()
