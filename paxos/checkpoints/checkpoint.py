@@ -41,7 +41,7 @@ from paxos.errors import CheckpointFailed, DamagedCheckpoint, StorageError
 from paxos.log._files import File, Files
 from paxos.protocol._codec import checksum
 
-__all__ = ["CheckpointReceiver", "CheckpointStore", "CheckpointWriter", "Manifest", "StreamWriter"]
+__all__ = ["SUSPECT", "CheckpointReceiver", "CheckpointStore", "CheckpointWriter", "Manifest", "StreamWriter"]
 
 SUSPECT: Final = "suspect-"  # before the names of the files of a checkpoint that waits for its replacement
 CLOSES_KEPT: Final = 2  # with the older one, the code of the last run can replay that run

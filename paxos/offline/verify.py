@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from paxos.checkpoints.checkpoint import CheckpointStore
+from paxos.checkpoints.checkpoint import SUSPECT, CheckpointStore
 from paxos.checkpoints.files import DATA, MANIFEST, PieceFile, file_name, found, parse_name
 from paxos.checkpoints.manifest import Manifest
 from paxos.checkpoints.unapplied import FILE, reach, unapplied_in
@@ -45,6 +45,7 @@ class Finding:
     - ``damage``
     - ``torn``: the last write was not complete when the process ended
     - ``left over``: the file is not used
+    - ``set aside``: the file is not used, but may have the last copy of some data
     """
     what: str
     meaning: str
@@ -305,6 +306,7 @@ class _CheckpointsCheck:
         self.progress("reading checkpoints", done, total)
         self._report_damage()
         self._report_missing()
+        self._report_suspects(files)
         self._report_left_over(files, store, {manifest.instance for manifest in there})
 
     def _check_unapplied(self, files: Files) -> None:
@@ -398,6 +400,14 @@ class _CheckpointsCheck:
                         f"The node fetches a checkpoint from the others, {own}.",
                         "Start the node while a majority of the others runs.")  # fmt: skip
 
+    def _report_suspects(self, files: Files) -> None:
+        for name in sorted(files.names()):
+            if name.startswith(SUSPECT):
+                self.report.find(
+                    f"{self.place}{name}", None, "set aside", f"{self._size(files, name)} bytes of a damaged checkpoint",
+                    "The node removes it when a verified checkpoint replaces it.", "Keep it: it may be the last copy.",
+                )  # fmt: skip
+
     def _report_left_over(self, files: Files, store: CheckpointStore, good: set[int]) -> None:
         transfers = {manifest.instance for manifest in store.resumable()}
         for instance, names in sorted(found(files).items()):
@@ -442,6 +452,6 @@ def _check_other_files(node: StoppedNode, report: Report) -> None:
             why = note.read_text(encoding="utf-8", errors="replace").strip() if note.is_file() else "no note says why"
             size = sum(file.stat().st_size for file in place.rglob("*") if file.is_file())
             report.find(
-                f"{name}/{place.name}", None, "left over", f"a {what} that was set aside ({size} bytes): {why}",
+                f"{name}/{place.name}", None, "set aside", f"a {what} that was set aside ({size} bytes): {why}",
                 "The node ignores it.", f"Keep it until {keep}.",
             )  # fmt: skip

@@ -136,9 +136,17 @@ def test_torn_writes_and_leftovers_are_not_damage(directory: Path, capsys: pytes
     (report,) = lines(capsys, 0, "inspect", "verify", directory, "--json")
     levels = {finding["path"].split("/")[-1]: finding["level"] for finding in report["findings"]}
     assert levels == {segment(directory).name: "torn", "making-3.tmp": "left over", f"{99:016x}-0.data": "left over",
-                      "001": "left over"}  # fmt: skip
+                      "001": "set aside"}  # fmt: skip
     assert main(["inspect", "verify", str(directory)]) == 0
     assert "a bad sector" in capsys.readouterr().out
+
+
+def test_verify_tells_to_keep_a_suspect_checkpoint(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    name = f"checkpoints/suspect-{99:016x}-0.data"
+    (directory / name).write_bytes(b"perhaps the last copy")
+    (report,) = lines(capsys, 0, "inspect", "verify", directory, "--json")
+    assert [(finding["path"], finding["level"]) for finding in report["findings"]] == [(name, "set aside")]
+    assert "last copy" in report["findings"][0]["way_out"]
 
 
 def test_the_old_bytes_of_a_recycled_segment_are_no_torn_write(
