@@ -74,10 +74,13 @@ ADVICE: Final = {
     "checkpoint-failed": "Correct the cause. The alarm lasts until a checkpoint succeeds; `paxos admin checkpoint` makes one",
     "clock-wrong": "Correct the clocks. If the agreed time is ahead, then run `paxos admin reset-time`",
     "command-failed": "Check what the call has left half done, and deploy a correction; see docs/how-to/repair.md",
-    "data-damaged": "Check the disk. The node repairs itself, unless the alarm says otherwise; see docs/how-to/repair.md",
+    "data-damaged": (
+        "Check the disk, unless the node was started on an old data directory. "
+        "The node repairs itself, unless the alarm says otherwise; see docs/how-to/repair.md"
+    ),
     "disk-full": "Make room on the volume, but delete nothing in the data directory; see docs/how-to/repair.md",
     "diverged": "Follow the text of the alarm; see docs/how-to/repair.md",
-    "duplicate-node": "Stop one of the two processes, and keep its data directory. The alarm lasts until this node restarts",
+    "duplicate-node": "Stop the process with the older data directory, and keep that. If it is the other one, restart this one",
     "few-voters": "Add a node, or change the voters of the group with `paxos member voters`",
     "insecure": "Use TLS and passwords, and no auto_init; see docs/how-to/security.md",
     "log-lost": "Unless you have replaced the disk, look for the old data directory: a volume may not be mounted",

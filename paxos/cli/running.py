@@ -229,8 +229,9 @@ async def _watch(node: paxos.Node, settings: Settings) -> None:
                 logger.warning(text, ", ".join(down))
             elif status.formed:  # otherwise the node itself says what it waits for
                 logger.warning(
-                    "no leader, although this node reaches all others. If it has a new address, name this address in "
-                    "cluster= of all nodes, or move it: paxos member move %d HOST:PORT", settings.node_id,
+                    "no leader, although this node reaches all others. `paxos status` tells whether a majority can vote. "
+                    "If this node has a new address, name this address in cluster= of all nodes, or move it: "
+                    "paxos member move %d HOST:PORT", settings.node_id,
                 )  # fmt: skip
             # The time between two warnings doubles.
             patience = (loop.time() - since) * 2

@@ -9,7 +9,7 @@ from typing import Any, Final
 from paxos.alarm import Alarms
 from paxos.checkpoints.manager import CheckpointManager
 from paxos.engine._node_engine import GroupEngine
-from paxos.errors import DamagedState, NotAvailable, caught_damage, error_repr
+from paxos.errors import DamagedState, NotAvailable, caught_damage, error_text
 from paxos.group.applier import Applier
 from paxos.group.state import Change, State
 from paxos.machine.statemachine import StateMachine
@@ -70,7 +70,8 @@ class Repair:
             if failure is not None and (is_full_disk(failure) or not isinstance(error, DamagedState)):
                 applier.fail(failure)
             elif failure is not None:
-                self._give_up(error, f"The repair has raised {error_repr(failure)}. Remove the cause")
+                raised = f"{type(failure).__name__}: {error_text(failure)}"  # the repr of an OSError lacks its file
+                self._give_up(error, f"The repair has raised {raised}. Remove the cause")
             elif marked.has_memory and not has_checkpoint:
                 self._give_up(
                     error, "Other state machines of the group are in memory, and have no checkpoint to go back to"

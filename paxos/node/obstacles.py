@@ -41,7 +41,10 @@ _CAUSES: Final = {
     102: ("it refuses the certificate of {own}, or has only a secret", _CERTIFICATES),
     103: ("it uses no TLS", _TLS),
     104: ("it demands TLS, which is not set on {own}", _TLS),
-    105: ("another program, or a port for clients, answers at its address", _ADDRESS),
+    105: (
+        "another program, or a port for clients, answers at its address",
+        f"Free that port, if the address is right. Otherwise: {_ADDRESS}",
+    ),
     106: (
         "it takes connections, but says nothing",
         "Check whether its process is paused, its disk hangs, or a proxy is in the way",

@@ -19,7 +19,7 @@ from paxos.members.member_table import Member, node_names
 from paxos.members.wait_reasons import waits_for
 from paxos.node.obstacles import explain
 from paxos.node.runtime import NodeRuntime
-from paxos.node.survey import FAILED, HANGS, MAX_LAG, printable
+from paxos.node.survey import FAILED, HANGS, MAX_LAG, NO_VOTE, printable
 from paxos.signatures import age_of, id_of
 from paxos.status import GroupInfo
 from paxos.system.group_table import GroupRow
@@ -205,6 +205,7 @@ def _outages(
     """Yields the reason why the first group takes no writes, as far as this node can tell."""
     own, voters = runtime.engine.node_id, runtime.first.members.now.voters
     lost = [node for node in voters if node not in reached]
+    voteless = [node for node in voters if node in facts and facts[node].troubles.get(0) == NO_VOTE]
     if stuck:  # this node is as good as cut off, and its knowledge of the leader and of its connections is old
         yield Problem(
             f"the native thread of node {own} stands still", "Check its disk. Ask another node about the rest"
@@ -223,6 +224,13 @@ def _outages(
     elif full := _too_many_full(voters, facts):
         yield Problem(
             f"the cluster takes no writes, because the disk is full on {node_names(full)}", ADVICE["disk-full"]
+        )
+    elif leader is None and 2 * len(lost + voteless) >= len(voters):
+        yield Problem(
+            f"no majority can vote: {node_names(voteless)} lost data or must catch up",
+            (f"Bring back {node_names(lost)}. " if lost else "")
+            + "If this stays, look for the old data directories: a volume may not be mounted. If those of a majority are "
+            "lost for good, keep all others, and see docs/how-to/recover.md",
         )
     elif leader is None:
         yield Problem(
@@ -269,7 +277,8 @@ def _problems(
         elif told is None and not (native or python):
             yield Problem(
                 f"node {node} has a connection, but does not answer",
-                "Its event loop, apply() or disk hangs, or the network drops its packets. Ask it, or read its log",
+                f"It is paused, its event loop, apply() or disk hangs, or it cannot connect to node {own}. "
+                "Ask it, or read its log",
             )
         elif told is not None:
             yield from _problems_of(node, told, facts.keys() - {own}, slow_disk)

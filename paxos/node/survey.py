@@ -25,7 +25,7 @@ from paxos.node.obstacles import OTHER_CLUSTER
 from paxos.release import __version__
 from paxos.tasks.messages import MOST_FACTS, AlarmFact, AskFacts, Facts, LinkFact
 
-__all__ = ["FAILED", "HANGS", "MAX_LAG", "Survey", "printable"]
+__all__ = ["FAILED", "HANGS", "MAX_LAG", "NO_VOTE", "Survey", "printable"]
 
 #: A group counts as caught up while at most this number of chosen instances is not applied.
 MAX_LAG: Final = 1000
@@ -37,7 +37,7 @@ MINUTE: Final = 60 * 10**9
 #: An alarm about a single event is active for this many ns. An alarm that is not active is shown up to the second age.
 EVENT_LASTS, SHOWN = 10 * MINUTE, 60 * MINUTE
 
-FAILED, HANGS = "has failed", "hangs"
+FAILED, HANGS, NO_VOTE = "has failed", "hangs", "has no leader and no vote"
 #: These alarms are active until ``Alarms.end`` is called, or the node restarts. Only the overview can end ``clock-wrong``.
 _UNTIL_ENDED: Final = {
     "certificate", "clock-wrong", "insecure", "log-too-long", "many-keys", "newer-members", "old-copy", "state-warning",
@@ -156,7 +156,7 @@ class Survey:
             if state.error is not None or state.hangs:
                 troubles[id_] = HANGS if state.hangs else FAILED
             elif not leadership.settled:
-                troubles[id_] = "has no leader"
+                troubles[id_] = "has no leader" if id_ or group.engine.status().votes else NO_VOTE
             elif lag > MAX_LAG or state.needs_checkpoint:
                 troubles[id_] = "is catching up"
         worst = sorted(troubles, key=lambda id_: (troubles[id_] not in (FAILED, HANGS), id_))[:MOST_FACTS]

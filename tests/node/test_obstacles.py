@@ -172,7 +172,7 @@ def test_a_node_that_listens_elsewhere(site: Site) -> None:
 @pytest.mark.parametrize(
     ("answer", "cause", "advice"),
     [(frames.frame(frames.REFUSE, 2, reason=6), "its release", "same release"),
-     (b"HTTP/1.1 400 Bad Request\r\n" * 4, "another program", "cluster=")],
+     (b"HTTP/1.1 400 Bad Request\r\n" * 4, "another program", "Free that port")],
     ids=["release", "program"],
 )  # fmt: skip
 def test_something_else_answers(site: Site, answer: bytes, cause: str, advice: str) -> None:

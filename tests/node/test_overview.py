@@ -317,3 +317,46 @@ async def test_only_a_kind_with_groups_waits_for_an_upgrade(sim: SimCluster) -> 
     assert (await look(sim)).waiting == [
         "the new version of kind 'used' is not in force: it needs the new code on nodes 2, 3"
     ]
+
+
+@simulated
+async def test_a_majority_without_its_disks_is_named_also_after_a_restart(sim: SimCluster) -> None:
+    for loses_disks in (True, False):  # the second start forgets the alarms
+        for node in (1, 2):
+            await sim.crash(node)
+            if loses_disks:
+                sim.cluster.world.wipe(node - 1)
+        for node in (1, 2):
+            await sim.start(node)
+        await sim.sleep(10)
+        for node in (1, 3):
+            seen = await look(sim, node)
+            assert (seen.health, problems(seen)) == (
+                "down",
+                ["no majority can vote: nodes 1, 2 lost data or must catch up"],
+            )
+            assert "docs/how-to/recover.md" in seen.problems[0].advice
+
+
+@simulated
+async def test_a_node_without_its_disk_waits_for_the_voter_that_is_down(sim: SimCluster) -> None:
+    await sim.crash(1)
+    await sim.crash(2)
+    sim.cluster.world.wipe(0)
+    await sim.start(1)
+    await sim.sleep(10)
+    first = (await look(sim, 3)).problems[0]
+    assert first.text == "no majority can vote: node 1 lost data or must catch up"
+    assert first.advice.startswith("Bring back node 2")
+    await sim.start(2)
+    await sim.sleep(20)
+    assert (await look(sim, 3)).health == "healthy"
+
+
+@simulated
+async def test_the_advice_of_a_kind_fits_each_of_its_causes(sim: SimCluster) -> None:
+    for cause in ("replaced", "log-set-aside"):
+        runtime(sim, 3).first.alarms.sound(cause, "staged")
+    advice = {alarm.cause: alarm.advice for alarm in (await look(sim)).alarms}
+    assert "older data" in advice["replaced"], "the other process is the voter"
+    assert "old data directory" in advice["log-set-aside"], "its disk is sound"

@@ -991,3 +991,21 @@ def test_a_real_node_repairs_a_file_that_is_no_database(tmp_path: Path) -> None:
         assert node.read(None, timeout=DEADLINE) == [b"a", b"b"]
     assert (tmp_path / "set-aside/001/state/db").read_bytes() == b"garbage" * 1000
     assert "a stored state that was set aside" in str(verify(tmp_path))
+
+
+def test_a_failed_repair_names_the_file(monkeypatch: pytest.MonkeyPatch) -> None:
+    class Damaged(Table):
+        def apply(self, instance: int, value: bytes) -> Any:
+            raise paxos.DamagedState("always")
+
+    def refuse(*_: object) -> None:
+        raise PermissionError(13, "Permission denied", "data/set-aside")
+
+    async def story(sim: SimCluster) -> None:
+        sim.cluster.may_raise = (paxos.DamagedState,)
+        group = await sim.node(1).create_group("g", kind="damaged", timeout=WAIT)
+        monkeypatch.setattr("paxos.system.marks.MarkedMachines.empty_folders", refuse)
+        with pytest.raises(paxos.StateMachineFailed, match="data/set-aside"):
+            await group.execute(b"a", timeout=WAIT)
+
+    simulate(story, kinds={"damaged": Damaged}, nodes=1)
