@@ -78,7 +78,10 @@ ADVICE: Final = {
         "Check the disk, unless the node was started on an old data directory. "
         "The node repairs itself, unless the alarm says otherwise; see docs/how-to/repair.md"
     ),
-    "disk-full": "Make room on the volume, but delete nothing in the data directory; see docs/how-to/repair.md",
+    "disk-full": (
+        "Make room on the volume, but delete nothing in the data directory. "
+        "If an alarm names open files, raise their limit instead; see docs/how-to/repair.md"
+    ),
     "diverged": "Follow the text of the alarm; see docs/how-to/repair.md",
     "duplicate-node": "Stop the process with the older data directory, and keep that. If it is the other one, restart this one",
     "few-voters": "Add a node, or change the voters of the group with `paxos member voters`",

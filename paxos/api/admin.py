@@ -140,7 +140,7 @@ class Admin(_Admin):
     async def set_key_limit(self, keys: int, *, timeout: float = 5.0) -> None:
         """Sets how many keys of :meth:`Group.execute` this group keeps at most, on all nodes. The setting survives restarts.
 
-        The default is 2,500,000. A key takes 72 bytes on each node while it is kept. A full group refuses new keys, and
+        The default is 2,500,000. A key takes 76 bytes on each node while it is kept. A full group refuses new keys, and
         forgets none early. The errors are those of :meth:`Group.propose`.
         """
         done = self._waiter.expect(timeout)

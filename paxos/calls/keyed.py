@@ -48,7 +48,7 @@ _ERRORS: Final[dict[Verdict, tuple[type[PaxosError], str]]] = {
     ),
     Verdict.ABANDONED: (Fenced, "this key was abandoned, so no value with it is executed"),
     Verdict.EXPIRED: (NotAvailable, "the call has expired before its value was chosen"),
-    Verdict.FULL: (Overloaded, "the group keeps as many keys as its limit allows: wait, or call admin.set_key_limit()"),
+    Verdict.FULL: (Overloaded, "the group has no room for more keys of this user: wait, or call admin.set_key_limit()"),
     Verdict.FENCED: (Fenced, "no node could apply this value, and an operator has skipped it"),
     Verdict.NOT_KEPT: (
         ResultNotKept,
@@ -64,7 +64,13 @@ def _error(verdict: Verdict, key: str | bytes) -> PaxosError:
 
 
 def _chunk(
-    group: Group, machine: int, lifetime_start: int, expiry: int, requests: list[Request], values: list[bytes]
+    group: Group,
+    machine: int,
+    lifetime_start: int,
+    expiry: int,
+    user: int,
+    requests: list[Request],
+    values: list[bytes],
 ) -> list[bytes]:
     """Returns the record of a batch and its values, or a record that contains its only value."""
     # The record names one version, because the node knows the schema of no later one. So a command that gets its key always
@@ -76,8 +82,8 @@ def _chunk(
         values = [b"" if at in wrong else value for at, value in enumerate(values)]
     digests = fingerprints(machine, owner, requests)
     if len(values) == 1:
-        return [KeyedCalls(0, machine, 0, version, lifetime_start, expiry, digests + values[0]).encode()]
-    return [KeyedCalls(0, machine, len(values), version, lifetime_start, expiry, digests).encode(), *values]
+        return [KeyedCalls(0, machine, 0, version, lifetime_start, expiry, user, digests + values[0]).encode()]
+    return [KeyedCalls(0, machine, len(values), version, lifetime_start, expiry, user, digests).encode(), *values]
 
 
 class _KeyedBatch:
@@ -90,8 +96,9 @@ class _KeyedBatch:
         values: list[bytes],
         machine: int,
         callers: Sequence[Completion] = (),
+        user: int = 0,
     ) -> None:
-        self._call, self._machine = call, machine
+        self._call, self._machine, self._user = call, machine, user
         self._requests, self._values, self._callers = requests, values, callers
         self._outcomes: dict[int, object] = {}  # of the calls that need no more attempts, by their indexes
 
@@ -133,7 +140,8 @@ class _KeyedBatch:
         requests, values = self._requests, self._values
         if len(indexes) < len(values):
             requests, values = [requests[index] for index in indexes], [values[index] for index in indexes]
-        return self._call.propose(_chunk(self._call.group, self._machine, *expiry, requests, values), self._machine)
+        chunk = _chunk(self._call.group, self._machine, *expiry, self._user, requests, values)
+        return self._call.propose(chunk, self._machine)
 
     def _take(self, indexes: Sequence[int], outcomes: list[object]) -> None:
         """Notes the outcomes of an attempt. A call gets none if another version has come into force, and takes its command."""
@@ -164,7 +172,7 @@ class _KeyedSender(Sender):
         super().__init__(node, group, (size, count, largest - HEAD, KeyedCalls.EACH))
 
     def keyed_chunk(self, batch: Together, lifetime_start: int, expiry: int) -> list[bytes]:
-        return _chunk(self._group, batch.machine, lifetime_start, expiry, batch.requests, batch.values)
+        return _chunk(self._group, batch.machine, lifetime_start, expiry, 0, batch.requests, batch.values)
 
     async def _send(self, batch: Together, deadline: int) -> list[object]:
         call = Proposing(self._node, self._group, deadline)
@@ -199,14 +207,14 @@ def execute(
 
 
 async def send_keyed(
-    call: Proposing, keys: Sequence[bytes], values: Sequence[bytes], machine: int, expiry: Expiry
+    call: Proposing, keys: Sequence[bytes], values: Sequence[bytes], machine: int, expiry: Expiry, user: int
 ) -> list[object]:
     """Is ``send_batch`` for the calls of a client with keys. A value that is refused fails alone."""
     group, proposals = call.group, call.group.proposals
     if (refusal := group.state.refusal(machine)) is not None:
         raise refusal
     values = list(values)
-    batch = _KeyedBatch(call, list(zip(keys, values, strict=True)), values, machine)
+    batch = _KeyedBatch(call, list(zip(keys, values, strict=True)), values, machine, (), user)
     if proposals.validates(machine) or max(map(len, values)) > proposals.max_value - HEAD:
         for index, value in enumerate(values):
             try:
@@ -222,14 +230,14 @@ def abandon(node: NodeRuntime, group: Group, completion: Completion, key: bytes,
     call = Proposing(node, group, group.engine.now() + length)
 
     async def run() -> Outcome:
-        return await send_abandon(call, key, await call.choose_expiry(length))
+        return await send_abandon(call, key, await call.choose_expiry(length), 0)
 
     run_call(run(), completion)
 
 
-async def send_abandon(call: Proposing, key: bytes, expiry: Expiry) -> Outcome:
+async def send_abandon(call: Proposing, key: bytes, expiry: Expiry, user: int) -> Outcome:
     """Proposes to abandon a key until the outcome is known."""
-    record, answer = AbandonKey(*expiry, key_checksum(key)).encode(), None
+    record, answer = AbandonKey(*expiry, user, key_checksum(key)).encode(), None
     while answer is None:
         answer = await call.answer(call.propose([record]))
     if answer.verdict in (Verdict.EXPIRED, Verdict.FULL):

@@ -10,7 +10,7 @@ from paxos.engine._node_engine import GroupEngine
 from paxos.errors import ConfigError, Diverged, SchemaDiffers, UnknownVersion, WrongDirectory, error_repr
 from paxos.group.state import GroupState
 from paxos.system.failed_calls import OtherOutcome
-from paxos.system.folders import SET_ASIDE, is_full_disk
+from paxos.system.folders import SET_ASIDE, is_full_disk, lacks_descriptors
 from paxos.system.machines import Machines
 from paxos.system.marks import MarkedMachines
 from paxos.system.results import OtherResults, ways_on
@@ -118,10 +118,13 @@ class FailureHandler:
             # A checkpoint would need more room. And a replay uses another table of groups, which must not pass for the real one.
             if self._state.table_at is not None:
                 self._state.set_table_at(self._marked.table_reached(instance - 1))
-            text = f"the disk is full, so the state machine cannot store instance {instance}: {error_repr(error)}"
+            cause, way_out = "the disk is full", "Free some space"
+            if lacks_descriptors(error):
+                cause, way_out = "too many files are open", "Close some, or raise the limit with prlimit --nofile"
+            text = f"{cause}, so the state machine cannot store instance {instance}: {error_repr(error)}"
             self._alarms.sound(
-                "disk-full", "%s. This node applies no values, but still votes. Free some space: it then continues by itself",
-                text, instance=instance, error=error,
+                "disk-full", "%s. This node applies no values, but still votes. %s: it then continues by itself",
+                text, way_out, instance=instance, error=error,
             )  # fmt: skip
             self._state.fail(error, text)
             return

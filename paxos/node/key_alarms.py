@@ -35,8 +35,8 @@ class KeyAlarms:
                 self._raised = {id_, *filter(self._running.__contains__, self._raised)}
                 group.alarms.sound(
                     "many-keys",
-                    "the group keeps %d keys of execute(), and refuses new ones from %d on. Raise the limit with "
-                    "admin.set_key_limit(); a key takes 72 bytes on each node. A shorter admin.set_key_lifetime() helps "
-                    "only for new keys",
+                    "the group keeps %d keys of execute(), and refuses new ones from %d on, or earlier for one user. "
+                    "Raise the limit with admin.set_key_limit(); a key takes 76 bytes on each node. A shorter "
+                    "admin.set_key_lifetime() helps only for new keys",
                     len(keys), keys.limit, level=logging.WARNING,
                 )  # fmt: skip

@@ -24,7 +24,7 @@ def _with_unchecked(user: User, port: Port) -> User:
     """Returns the user with the fields ``unchecked``, ``reads_all`` and ``operator``, which follow from the rights."""
     rights = port.rights
     names = [name for name in user.commands if not rights[name].subcommands and (user.keys or not rights[name].keys)]
-    operator = any("admin" in rights[name].categories for name in user.commands)
+    operator = user.keys and any("admin" in rights[name].categories for name in user.commands)
     return replace(user, unchecked=frozenset(names), operator=operator, reads_all=user.keys and port.read in names)
 
 

@@ -6,6 +6,7 @@ Each reply is a list. It begins with the :class:`Limits` for the next writes. Th
 from __future__ import annotations
 
 import contextlib
+import zlib
 from collections.abc import Sequence
 from typing import Final
 
@@ -17,6 +18,7 @@ from paxos.group.group import Group
 from paxos.group.numbers import LONGEST, MOST_BYTES, MOST_VALUES
 from paxos.machine.replicated import misfits
 from paxos.rpc.replies import NAME, Limits, Outcomes
+from paxos.server.users import User
 from paxos.system.callers import client_name
 from paxos.system.records import KeyedCalls
 from paxos.tasks.completion import FOREVER
@@ -35,7 +37,7 @@ async def limits(call: Proposing) -> Outcomes:
 
 
 async def batch(
-    call: Proposing, user: bytes, operator: bool, expires: int, machine: int, name: bytes, values: Sequence[bytes]
+    call: Proposing, user: User, expires: int, machine: int, name: bytes, values: Sequence[bytes]
 ) -> Outcomes:
     """Executes values without keys. If one of them is bad, none is proposed, and the reply has the error of each."""
     if len(name) != NAME.size or not 0 < len(values) <= MOST_VALUES:
@@ -46,7 +48,7 @@ async def batch(
     if refusals:
         return _reply(call.group, latest, Outcomes(map(refusals.get, range(len(values)))), refused=True)
     secret, number, watermark = NAME.unpack(name)
-    caller = client_name(user, operator, secret)
+    caller = client_name(user.name, user.operator, secret)
     try:
         results = await send_batch(call, accepted, machine, lambda: (caller, number, watermark), expiry.expiry)
     except PartialOutcome as error:
@@ -54,24 +56,29 @@ async def batch(
     return _reply(call.group, latest, Outcomes.of_results(results))
 
 
-async def keyed(call: Proposing, expires: int, machine: int, words: Sequence[bytes]) -> Outcomes:
+async def keyed(call: Proposing, user: User, expires: int, machine: int, words: Sequence[bytes]) -> Outcomes:
     """Executes values with keys. ``words`` are all keys, and then all values."""
     count, odd = divmod(len(words), 2)
     if odd or not 0 < count <= MOST_VALUES:
         raise PaxosError(f"a batch needs 1 to {MOST_VALUES} keys, and as many values")
     latest = await call.choose_expiry(FOREVER)
     try:
-        results = await send_keyed(call, words[:count], words[count:], machine, _allowed(expires, latest))
+        results = await send_keyed(call, words[:count], words[count:], machine, _allowed(expires, latest), _share(user))
     except PartialOutcome as error:
         return _reply(call.group, latest, Outcomes.of_partial(error))
     return _reply(call.group, latest, Outcomes.of_results(results))
 
 
-async def abandon(call: Proposing, expires: int, key: bytes) -> Outcomes:
+async def abandon(call: Proposing, user: User, expires: int, key: bytes) -> Outcomes:
     """Settles a key. The reply has whether its value was applied."""
     latest = await call.choose_expiry(FOREVER)
-    outcome = await send_abandon(call, key, _allowed(expires, latest))
+    outcome = await send_abandon(call, key, _allowed(expires, latest), _share(user))
     return _reply(call.group, latest, Outcomes([outcome.applied]))
+
+
+def _share(user: User) -> int:
+    """Returns the field ``user`` of a record with keys."""
+    return 0 if user.operator else zlib.crc32(user.name) or 1
 
 
 def _allowed(expires: int, latest: Expiry) -> Expiry:

@@ -730,8 +730,7 @@ def _batch(
 ) -> None:
     into = _machine(group, machine, classes, values)
     call = _proposing(client, group, reply, timeout)
-    operator = not _FOR_OPERATORS.isdisjoint(client.user.commands)
-    run_call(answering.batch(call, client.user.name, operator, int(expiry), into, name, values), reply)
+    run_call(answering.batch(call, client.user, int(expiry), into, name, values), reply)
 
 
 def _keyed(
@@ -745,11 +744,11 @@ def _keyed(
     *words: bytes,
 ) -> None:
     into = _machine(group, machine, classes, words[len(words) // 2 :])  # the keys come first
-    run_call(answering.keyed(_proposing(client, group, reply, timeout), int(expiry), into, words), reply)
+    run_call(answering.keyed(_proposing(client, group, reply, timeout), client.user, int(expiry), into, words), reply)
 
 
 def _abandon(client: _Connection, group: Group, reply: Completion, timeout: float, expiry: bytes, key: bytes) -> None:
-    run_call(answering.abandon(_proposing(client, group, reply, timeout), int(expiry), key), reply)
+    run_call(answering.abandon(_proposing(client, group, reply, timeout), client.user, int(expiry), key), reply)
 
 
 def _read(
@@ -783,7 +782,7 @@ def _verb(verb: Verb) -> _Call:
     """Returns the call for a row of :mod:`paxos.rpc.verbs`."""
 
     def run(client: _Connection, group: Group, reply: Completion, timeout: float, arguments: bytes) -> None:
-        if verb.right == CREATE and not group.id and not (client.user.keys and b"PAXOS.MEMBER" in client.user.commands):
+        if verb.right == CREATE and not group.id and not client.user.operator:
             owner = client.user.name.decode()
             client.server.spawn(client.server.new_groups.create(reply, owner, timeout, **verb.parse(arguments)))
             return
@@ -847,4 +846,3 @@ _CALLS: Final[dict[bytes, _Call]] = {
     b"BACKUP": _Call(b"BACKUP", _backup),
     **{name.encode(): _verb(verb) for name, verb in VERBS.items()},
 }
-_FOR_OPERATORS: Final = frozenset(call.right for call in _CALLS.values()) - FOR_PROGRAMS

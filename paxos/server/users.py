@@ -67,7 +67,7 @@ class User:
     reads_all: bool = False
     """Whether the user may read all data of the port."""
     operator: bool = False
-    """Whether the user has a right of ``@admin``, and so may use the reserves of the budgets."""
+    """Whether the user has ``~*`` and a right of ``@admin``. Only such a user may use the reserves of nodes and groups."""
     unchecked: frozenset[bytes] = frozenset()
     """The commands that the user may run with any arguments. For these commands, the server needs only one look-up."""
 

@@ -5,7 +5,7 @@ from typing import final
 class KeyStore:
     """Maps keys of 16 bytes to a fingerprint of 16 bytes, a time, a state and a result. Only ``len`` is safe on other threads.
 
-    A key takes 72 bytes, including a result of at most 14 bytes. Longer results together take at most ``budget`` bytes. The
+    A key takes 76 bytes, including a result of at most 14 bytes. Longer results together take at most ``budget`` bytes. The
     oldest of them make room for new ones, and their keys get the state 0.
     """
 
@@ -16,12 +16,14 @@ class KeyStore:
         """The part of the budget that is used."""
     def get(self, key: bytes) -> tuple[bytes, int, int, bytes] | None:
         """Returns the fingerprint, the time, the state and the result of a key."""
-    def add(self, key: bytes, fingerprint: bytes, until: int, state: int) -> None:
+    def room(self, limit: int, user: int) -> int:
+        """Returns how many more keys a user may add (rule 39). Only the user 0 can count on the whole ``limit``."""
+    def add(self, key: bytes, fingerprint: bytes, until: int, state: int, user: int) -> None:
         """Adds a key with an empty result, or replaces it."""
-    def add_new(self, digests: bytes, start: int, until: int, limit: int) -> int:
+    def add_new(self, digests: bytes, start: int, until: int, limit: int, user: int) -> int:
         """Adds keys with the state 0, from index ``start`` on. ``digests`` has each key, followed by its fingerprint.
 
-        Stops at a key that the store has, or when it has ``limit`` keys. Returns the index of the first key that was not added.
+        Stops at a key that the store has, or at the end of :meth:`room`. Returns the index of the first key that was not added.
         """
     def extend(self, key: bytes, until: int) -> None:
         """Raises the time of a key to ``until``, unless it is later already. Raises KeyError."""

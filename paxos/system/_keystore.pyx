@@ -1,8 +1,8 @@
 # cython: language_level=3
 """The memory of the table of keys. See the stub _keystore.pyi. The rules are in keys.py.
 
-Three arrays have one item for each key: the entries, the buckets of a hash table, and a heap. They lie in small pages, and
-grow and shrink by one item at a time (linear hashing). So no step copies or rehashes the table.
+Four arrays have one item for each key: entries, their users, the buckets of a hash table, and a heap. They lie in small pages,
+and grow and shrink by one item at a time (linear hashing). So no step copies or rehashes the table.
 """
 cimport cython
 from cpython.bytes cimport PyBytes_FromStringAndSize
@@ -24,6 +24,9 @@ cdef enum:
     LONGEST = 4096          # bytes of a result
     OVERHEAD = 48           # bytes that such memory takes beside the result
     SAVED = 56              # bytes at the beginning of an entry that a checkpoint has
+    ROW = 60                # these bytes, and the user
+    PARTS = 16              # a user leaves one of this many parts of its room to the others
+    RESERVE = 64            # one of this many parts of the limit is only for the user 0
     PIECE = 4096            # entries that are written or read at once
     AHEAD = 4               # keys between two steps of loading memory in advance
     MOST = 0x7FFF0000       # keys
@@ -42,6 +45,7 @@ cdef struct Entry:
 
 cdef struct Page:
     Entry entries[PAGE]
+    uint32_t users[PAGE]    # in an entry, padding would double their size
     uint32_t buckets[PAGE]
     uint32_t heap[PAGE]
 
@@ -102,9 +106,11 @@ cdef class KeyStore:
     cdef Result *newest
     cdef size_t budget
     cdef readonly size_t result_bytes
+    cdef uint32_t user, own     # the selected user, and the number of its keys
+    cdef dict shares            # this number for each other user that has keys
 
     def __cinit__(self, size_t budget):
-        self.budget = budget
+        self.budget, self.shares = budget, {}
 
     def __dealloc__(self):
         cdef size_t index
@@ -126,6 +132,27 @@ cdef class KeyStore:
 
     cdef inline uint32_t *heap(self, uint32_t place) noexcept:
         return &self.pages[place // PAGE].heap[place % PAGE]
+
+    cdef inline uint32_t *user_of(self, uint32_t index) noexcept:
+        return &self.pages[index // PAGE].users[index % PAGE]
+
+    # -- the shares
+
+    cdef inline int select(self, uint32_t user) except -1:
+        """The keys of a batch come and go together, so most keys need no look-up of their user."""
+        if user != self.user:
+            if self.own:
+                self.shares[self.user] = self.own
+            self.user, self.own = user, self.shares.pop(user, 0)
+        return 0
+
+    cpdef size_t room(self, size_t limit, uint32_t user) except? 0:
+        self.select(user)
+        if user:
+            limit -= limit // RESERVE
+        cdef size_t free = limit - self.count if limit > self.count else 0
+        cdef size_t for_others = (free + self.own) // PARTS if user else 0
+        return free - min(free, for_others)
 
     # -- the hash table
 
@@ -200,13 +227,15 @@ cdef class KeyStore:
         return 0
 
     cdef int append(self, const Entry *new) except -1:
-        """Adds an entry whose key the table does not have."""
+        """Adds an entry whose key the table does not have, for the selected user."""
         cdef uint32_t index = self.count, chain
         if index == MOST:
             raise MemoryError()
         if index == self.page_count * PAGE:
             self.add_page()
         self.count += 1
+        self.own += 1
+        self.user_of(index)[0] = self.user
         if index > self.mask:
             self.mask = 2 * self.mask + 1
         self.bucket(index)[0] = NOBODY
@@ -219,15 +248,18 @@ cdef class KeyStore:
         self.settle(index, index)
         return 0
 
-    cdef void remove(self, uint32_t index) noexcept:
+    cdef int remove(self, uint32_t index) except -1:
         """Removes an entry. The last entry takes its place."""
         cdef Entry *entry = self.entry(index)
         cdef uint32_t last = self.count - 1, place = entry.place, chain
+        self.select(self.user_of(index)[0])
+        self.own -= 1
         self.drop_result(entry)
         self.link(entry.key)[0] = entry.next
         if index != last:
             self.link(self.entry(last).key)[0] = index
             entry[0] = self.entry(last)[0]
+            self.user_of(index)[0] = self.user_of(last)[0]
             self.heap(entry.place)[0] = index
             if entry.size == APART:
                 _apart(entry).entry = index
@@ -242,6 +274,7 @@ cdef class KeyStore:
             self.page_count -= 1
             if _begins_block(self.page_count):
                 PyMem_RawFree(self.pages[self.page_count])
+        return 0
 
     # -- the heap
 
@@ -332,7 +365,7 @@ cdef class KeyStore:
             data = PyBytes_FromStringAndSize(<char *>(result + 1), result.size)
         return PyBytes_FromStringAndSize(<char *>entry.fingerprint, DIGEST), entry.until, entry.state, data
 
-    def add(self, bytes key, bytes fingerprint, uint64_t until, uint8_t state):
+    def add(self, bytes key, bytes fingerprint, uint64_t until, uint8_t state, uint32_t user):
         cdef Entry new
         memset(&new, 0, sizeof(new))
         memcpy(new.key, _digest(key), DIGEST)
@@ -341,14 +374,16 @@ cdef class KeyStore:
         cdef uint32_t index = self.index_of(new.key)
         if index != NOBODY:
             self.remove(index)
+        self.select(user)
         self.append(&new)
 
-    def add_new(self, bytes digests not None, size_t start, uint64_t until, size_t limit):
+    def add_new(self, bytes digests not None, size_t start, uint64_t until, size_t limit, uint32_t user):
         cdef const uint8_t *pairs = <const uint8_t *><const char *>digests
         cdef size_t at = start, count = <size_t>len(digests) // PAIR
         cdef Entry new
         memset(&new, 0, sizeof(new))
         new.until = until
+        limit = self.count + self.room(limit, user)     # this selects the user
         while at < count and self.count < limit and self.index_of(pairs + PAIR * at) == NOBODY:
             self.look_ahead(pairs + PAIR * at, count - at)
             memcpy(new.key, pairs + PAIR * at, DIGEST)
@@ -410,13 +445,14 @@ cdef class KeyStore:
         write(PyBytes_FromStringAndSize(<char *>head, sizeof(head)))
         while start < self.count:
             count = min(self.count - start, <uint32_t>PIECE)
-            piece = PyBytes_FromStringAndSize(NULL, count * SAVED)
+            piece = PyBytes_FromStringAndSize(NULL, count * ROW)
             for index in range(count):
                 saved = self.entry(start + index)[0]
                 if saved.size == APART:
                     saved.size = 0
                     memset(saved.data, 0, INLINE)
-                memcpy(<char *>piece + index * SAVED, &saved, SAVED)
+                memcpy(<char *>piece + index * ROW, &saved, SAVED)
+                memcpy(<char *>piece + index * ROW + <int>SAVED, self.user_of(start + index), ROW - SAVED)
             write(piece)
             start += count
         result = self.oldest
@@ -429,16 +465,18 @@ cdef class KeyStore:
 
     def load(self, take, uint8_t states):
         cdef uint32_t head[2]
-        cdef uint32_t keys, results, index, count
+        cdef uint32_t keys, results, index, count, user
         cdef Entry new
         cdef bytes piece = _exactly(take, sizeof(head))
         memcpy(head, <const char *>piece, sizeof(head))
         keys, results = head[0], head[1]
         while keys:
             count = min(keys, <uint32_t>PIECE)
-            piece = _exactly(take, count * SAVED)
+            piece = _exactly(take, count * ROW)
             for index in range(count):
-                memcpy(&new, <const char *>piece + index * SAVED, SAVED)
+                memcpy(&new, <const char *>piece + index * ROW, SAVED)
+                memcpy(&user, <const char *>piece + index * ROW + <int>SAVED, ROW - SAVED)
+                self.select(user)
                 if new.size > INLINE or new.state >= states or self.index_of(new.key) != NOBODY:
                     raise ValueError("a key in the checkpoint is not valid, or is there twice")
                 self.append(&new)

@@ -20,7 +20,7 @@ from typing import Final
 from paxos.kernel import sync_all
 from paxos.log.freeing import remove_tree
 
-__all__ = ["DISCARDED", "SET_ASIDE", "STATE", "Folders", "is_full_disk"]
+__all__ = ["DISCARDED", "SET_ASIDE", "STATE", "Folders", "is_full_disk", "lacks_descriptors"]
 
 STATE: Final = "state"
 SET_ASIDE: Final = "set-aside"
@@ -29,11 +29,17 @@ DISCARDED: Final = "discarded"
 ROOM: Final = 8 << 20
 
 
+def lacks_descriptors(error: BaseException | None) -> bool:
+    """Returns whether an error, or its cause, says that too many files are open."""
+    errors = error, error and error.__cause__
+    return any([isinstance(each, OSError) and each.errno in (errno.EMFILE, errno.ENFILE) for each in errors])
+
+
 def is_full_disk(error: BaseException | None) -> bool:
     """Returns whether an error of a state machine, or its cause, says that the disk is full, or that descriptors lack."""
-    return any(
+    return lacks_descriptors(error) or any(
         [
-            (isinstance(each, OSError) and each.errno in (errno.ENOSPC, errno.EDQUOT, errno.EMFILE, errno.ENFILE))
+            (isinstance(each, OSError) and each.errno in (errno.ENOSPC, errno.EDQUOT))
             or getattr(each, "sqlite_errorname", None) in ("SQLITE_FULL", "SQLITE_IOERR_SHMSIZE")
             for each in (error, error and error.__cause__)
         ]

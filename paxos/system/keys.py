@@ -110,7 +110,7 @@ class KeyTable:
         usual = refusal is None and not record.skipped and (not record.version or all(values))
         others: dict[int, object] = {}  # the outcomes of the values that are not applied now, by their indexes
         at = 0
-        while (at := self._store.add_new(digests, at, until, self.limit) if usual else at) < count:
+        while (at := self._store.add_new(digests, at, until, self.limit, record.user) if usual else at) < count:
             key, fingerprint = _key_at(digests, at), digests[_EACH * at + 16 : _EACH * (at + 1)]
             entry = self._store.get(key)
             if entry is not None and time <= entry[1]:
@@ -121,13 +121,13 @@ class KeyTable:
                 others[at] = refusal
             elif record.version and not values[at] and values[at] is not LEFT_OUT:
                 others[at] = Verdict.OTHER_VERSION
-            elif entry is None and len(self._store) >= self.limit:
+            elif entry is None and not self._store.room(self.limit, record.user):
                 others[at] = Verdict.FULL
             elif values[at] is LEFT_OUT:
-                self._store.add(key, fingerprint, until, _SKIPPED)
+                self._store.add(key, fingerprint, until, _SKIPPED, record.user)
                 others[at] = Verdict.FENCED
             else:
-                self._store.add(key, fingerprint, until, _NO_RESULT)
+                self._store.add(key, fingerprint, until, _NO_RESULT, record.user)
             at += 1
         offsets: Sequence[int] = range(count)
         if others:
@@ -147,9 +147,9 @@ class KeyTable:
             return step.give_many(0, [], (), partial(self._keep, key, (), others, self._asked, True))
         if time > record.expiry:
             return EXPIRED
-        if entry is None and len(self._store) >= self.limit:
+        if entry is None and not self._store.room(self.limit, record.user):
             return FULL
-        self._store.add(key, NO_FINGERPRINT, until, _ABANDONED)
+        self._store.add(key, NO_FINGERPRINT, until, _ABANDONED, record.user)
         return answer_of([Verdict.ABANDONED])
 
     def _end(self, time: int, lifetime_start: int) -> int:

@@ -174,7 +174,7 @@ class KeyedCalls(_Fixed):
     """
 
     PREFIX = _prefix(18)
-    LAYOUT = struct.Struct("<4sIIIIQQ")
+    LAYOUT = struct.Struct("<4sIIIIQQI")
     #: The bytes in ``rest`` for each call.
     EACH: ClassVar[int] = 32
 
@@ -188,6 +188,8 @@ class KeyedCalls(_Fixed):
     """The time at which the lifetime of the keys begins."""
     expiry: int
     """After this time the record has no effect."""
+    user: int
+    """A checksum of the user in whose share new keys count. 0: a node or an operator."""
     rest: bytes
     """For each call: the checksum of the key, and the fingerprint of the request. If ``count`` is 0, the value follows."""
 
@@ -220,10 +222,11 @@ class AbandonKey(_Fixed):
     """Asks for the outcome of a key. If it has none, no value with this key is applied. See :class:`KeyedCalls`."""
 
     PREFIX = _prefix(24)
-    LAYOUT = struct.Struct("<4sQQ16s")
+    LAYOUT = struct.Struct("<4sQQI16s")
 
     lifetime_start: int
     expiry: int
+    user: int
     key: bytes
     rest: bytes = b""
     """Always empty."""

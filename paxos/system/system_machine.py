@@ -29,7 +29,7 @@ from paxos.system.skip_list import ValueId
 __all__ = ["SystemMachine"]
 
 #: The version of the snapshot.
-VERSION: Final = 7
+VERSION: Final = 8
 _VERSION: Final = struct.Struct("<I")
 _COUNT: Final = struct.Struct("<I")
 _SKIPPED: Final = struct.Struct("<QIIQ")  # instance, index, checksum, instance of the record

@@ -505,8 +505,8 @@ def test_late_attempts_and_abandoned_keys_are_marked() -> None:
     def call(number: int, watermark: int) -> bytes:
         return Calls(0, 0, 0, bytes(16), number, watermark, 0, b"v").encode()
 
-    values, keyed = _Values(), KeyedCalls(0, 0, 0, 0, 0, 0, bytes(32) + b"v").encode()
-    runs = [(SYSTEM, [call(0, 0), call(2, 2), call(1, 0), AbandonKey(0, 0, bytes(16)).encode(), keyed])]
+    values, keyed = _Values(), KeyedCalls(0, 0, 0, 0, 0, 0, 0, bytes(32) + b"v").encode()
+    runs = [(SYSTEM, [call(0, 0), call(2, 2), call(1, 0), AbandonKey(0, 0, 0, bytes(16)).encode(), keyed])]
     assert [each[4] for each in values.of(7, runs)] == [[], [], ["a late attempt"], ["its key was abandoned at 7.3"]]
     assert list(values._callers[bytes(11)].batches) == [2]
 

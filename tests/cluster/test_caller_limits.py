@@ -132,3 +132,22 @@ def test_the_login_decides_whose_place_a_client_takes(tmp_path: Path, monkeypatc
                 with pytest.raises(paxos.Overloaded):
                     client.execute(Bank.deposit(1), timeout=DEADLINE)
         assert node.execute(Bank.deposit(1), timeout=DEADLINE) == 10
+
+
+def test_the_login_decides_whose_keys_a_client_takes(tmp_path: Path) -> None:
+    acl, address = tmp_path / "acl", f"127.0.0.1:{free_port()}"
+    rights = {"a": "~* +@write", "b": "~* +@write", "tenant": "~shop +@all", "admin": "~* +@all"}
+    acl.write_text("".join(f"user {user} on >{user} {each}\n" for user, each in rights.items()))
+    options: dict[str, Any] = {"state_machine": Bank, "kinds": {"bank": Bank}, "access": paxos.Access(acl_file=acl)}
+    with paxos.SyncNode.open(tmp_path / "data", node_id=1, cluster=book(1), serve=address, **options) as node:
+        node.wait_ready(DEADLINE)
+        node.create_group("shop", kind="bank", timeout=DEADLINE).admin.set_key_limit(64, timeout=DEADLINE)
+        for user, places in {"a": 60, "b": 3, "tenant": 0, "admin": 1}.items():
+            with paxos.connect_sync(address, timeout=DEADLINE, user=user, password=user) as client:
+                shop = client.group("shop")
+                for number in range(places):
+                    shop.execute(Bank.deposit(1), key=f"{user} {number}", timeout=DEADLINE)
+                with pytest.raises(paxos.Overloaded, match="more keys"):
+                    shop.execute(Bank.deposit(1), key="new", timeout=DEADLINE)
+                with pytest.raises(paxos.Overloaded, match="more keys"):
+                    shop.abandon("new", timeout=DEADLINE)

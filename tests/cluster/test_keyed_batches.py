@@ -171,7 +171,7 @@ async def as_a_client(node: paxos.Node, values: list[bytes]) -> list[object]:
     keys = [b"%d" % number for number in range(len(values))]
 
     async def send() -> list[object]:
-        return await send_keyed(call, keys, values, 0, await call.choose_expiry(5 * 10**9))
+        return await send_keyed(call, keys, values, 0, await call.choose_expiry(5 * 10**9), 0)
 
     reply: asyncio.Future[list[object]] = asyncio.get_running_loop().create_future()
     run_call(send(), reply)
@@ -207,7 +207,7 @@ async def test_a_command_that_does_not_fit_leaves_its_key_unused(world: SimClust
 
 def test_a_skip_fences_only_its_key_of_a_batch() -> None:
     digests = b"".join(key * 32 for key in (b"a", b"b", b"a", b"c", b"b", b"d"))
-    run = [KeyedCalls(0, 0, 6, 0, 1, 9, digests).encode(), b"a", b"b", b"a", b"poison", b"b", b"d"]
+    run = [KeyedCalls(0, 0, 6, 0, 1, 9, 0, digests).encode(), b"a", b"b", b"a", b"poison", b"b", b"d"]
     failing = Machines({0: Journal()}, {0: -1}, SkipList())
     with pytest.raises(AssertionError):
         failing.apply(0, [(CALLS, run)])

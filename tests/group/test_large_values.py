@@ -256,10 +256,10 @@ def fence_instead(record: bytes) -> bytes:
 
 
 def test_a_skipped_large_value_fences_its_key() -> None:
-    record = KeyedCalls(0, 1, 0, 2, 3, 4, b"k" * 32 + LONG).encode()
+    record = KeyedCalls(0, 1, 0, 2, 3, 4, 0, b"k" * 32 + LONG).encode()
     assert (
         fence_instead(JoinParts(1, 5, 1, SYSTEM, memoryview(record)[:80]).encode())
-        == KeyedCalls(1, 1, 0, 2, 3, 4, b"k" * 32).encode()
+        == KeyedCalls(1, 1, 0, 2, 3, 4, 0, b"k" * 32).encode()
     )
     assert one(SystemMachine({}, {}), fence_instead(JoinParts(1, 5, 1, 0, memoryview(LONG)).encode())) == Answer(
         Verdict.MALFORMED

@@ -37,6 +37,7 @@ def test_the_store_follows_its_model(seed: int, names: int) -> None:
     known = [dice.randbytes(16) for _ in range(names)]
     store, never_restored = KeyStore(budget), KeyStore(budget)
     model: dict[bytes, tuple[bytes, int, int, bytes]] = {}
+    users: dict[bytes, int] = {}
     long: list[bytes] = []  # the keys with long results, the oldest first
     for turn in range(6000):
         key, time, chance = dice.choice(known), turn // 20 + dice.randrange(60), dice.random()
@@ -46,7 +47,8 @@ def test_the_store_follows_its_model(seed: int, names: int) -> None:
             for _, old in sorted((each[1], name) for name, each in model.items() if each[1] < time)[: call[2]]:
                 del model[old]
         elif chance < 0.3 or key not in model:
-            call = "add", key, dice.randbytes(16), time, dice.randrange(5)
+            call = "add", key, dice.randbytes(16), time, dice.randrange(5), dice.randrange(4)
+            users[key] = call[5]
             model[key] = (call[2], time, call[4], b"")
         elif chance < 0.6:
             call = "extend", key, time
@@ -66,6 +68,9 @@ def test_the_store_follows_its_model(seed: int, names: int) -> None:
             assert saved(store) == saved(never_restored)
             store = loaded(saved(store), budget)
             assert [store.get(each) for each in known] == [model.get(each) for each in known]
+            for user in (1, 2, 3):
+                own, free = [users[each] for each in model].count(user), 6300 - len(model)
+                assert store.room(6400, user) == never_restored.room(6400, user) == free - (free + own) // 16
 
 
 def test_a_batch_of_keys_is_stored_like_one_key_after_the_other() -> None:
@@ -77,11 +82,11 @@ def test_a_batch_of_keys_is_stored_like_one_key_after_the_other() -> None:
         new: list[bytes] = []
         for pair in batch:
             if single.get(pair[:16]) is None and len(single) < limit:
-                single.add(pair[:16], pair[16:], time, 0)
+                single.add(pair[:16], pair[16:], time, 0, 0)
                 new.append(pair)
         at = 0
         while at < len(batch):
-            at = together.add_new(b"".join(batch), at, time, limit) + 1
+            at = together.add_new(b"".join(batch), at, time, limit, 0) + 1
         results: list[object] = [dice.choice([None, b"", pair, pair[:14], bytes(4097)]) for pair in new]
         for pair, result in zip(new, results, strict=True):
             if isinstance(result, bytes) and len(result) <= 4096:
@@ -98,13 +103,13 @@ def test_a_batch_of_keys_is_stored_like_one_key_after_the_other() -> None:
 
 
 def test_a_key_takes_at_most_80_bytes_and_only_while_it_is_kept() -> None:
-    names = [key_checksum(b"%d" % number) for number in range(25_000)]
+    names = [key_checksum(b"%d" % number) for number in range(50_000)]
     tracemalloc.start()
     try:
         store = KeyStore(0)
         assert tracemalloc.get_traced_memory()[0] < 1000
         for name in names:
-            store.add(name, SAME, 1, 0)
+            store.add(name, SAME, 1, 0, 7)
             store.keep(name, 1, b"a small result")
         assert 64 * len(names) < tracemalloc.get_traced_memory()[1] <= 80 * len(names)
         assert loaded(saved(store)).get(names[-1]) == (SAME, 1, 1, b"a small result")
@@ -117,11 +122,11 @@ def test_a_key_takes_at_most_80_bytes_and_only_while_it_is_kept() -> None:
 def test_damaged_bytes_are_refused() -> None:
     store = KeyStore(1000)
     for name, result in ((b"a" * 16, b"short"), (b"b" * 16, bytes(20))):
-        store.add(name, SAME, 1, 0)
+        store.add(name, SAME, 1, 0, 7)
         store.keep(name, 1, result)
     data = saved(store)
     entries = (b"a" * 16, SAME, 1, 1, 5, b"short"), (b"b" * 16, SAME, 1, 1, 0, b"")
-    middle = b"".join(struct.pack("<16s16sQBB14s", *each) for each in entries)
+    middle = b"".join(struct.pack("<16s16sQBB14sI", *each, 7) for each in entries)
     assert data == struct.pack("<II", 2, 1) + middle + struct.pack("<II20x", 1, 20)
     changes = (
         (3, b"\x7f"),
@@ -129,9 +134,9 @@ def test_damaged_bytes_are_refused() -> None:
         (48, b"\x05"),
         (49, b"\x0f"),
         (49, b"\xff"),
-        (64, b"a" * 16),
-        (120, b"\x02"),
-        (127, b"\x7f"),
+        (68, b"a" * 16),
+        (128, b"\x02"),
+        (135, b"\x7f"),
     )
     for bad in [
         *(data[:at] + new + data[at + len(new) :] for at, new in changes),
@@ -148,6 +153,7 @@ class Batch(NamedTuple):
     expiry: int
     version: int = 0
     lifetime_start: int = 1
+    user: int = 0
 
 
 def taken(table: KeyTable, time: int, batch: Batch, step: Step) -> object:
@@ -156,7 +162,7 @@ def taken(table: KeyTable, time: int, batch: Batch, step: Step) -> object:
     alone = len(values) == 1
     skipped = any(value is LEFT_OUT for value in values)
     count, rest = (0, rest + values[0]) if alone else (len(values), rest)
-    record = KeyedCalls(skipped, 0, count, batch.version, batch.lifetime_start, batch.expiry, rest)
+    record = KeyedCalls(skipped, 0, count, batch.version, batch.lifetime_start, batch.expiry, batch.user, rest)
     return table.take(record, time, 1, step, lambda _: True, None if alone else values)
 
 
@@ -237,7 +243,7 @@ def test_the_table_follows_its_model(monkeypatch: pytest.MonkeyPatch, budget: in
                 records.append(batch)
                 wanted += [model.call(time, batch, *call) for call in batch.calls]
             else:
-                records.append(AbandonKey(1, batch.expiry, calls[0][0]))
+                records.append(AbandonKey(1, batch.expiry, 0, calls[0][0]))
                 wanted.append(model.call(time, batch._replace(version=0), calls[0][0], None, b""))
         outcomes, got = applied(table, time, records)
         assert (got, len(table)) == (model.values, len(model.keys))
@@ -256,7 +262,7 @@ def test_an_abandoned_key_outlasts_calls_under_an_earlier_lifetime() -> None:
     table.set_lifetime(10, 5)
     table.snapshot((out := io.BytesIO()).write)
     table = KeyTable.restored(io.BytesIO(out.getvalue()).read)
-    applied(table, 6, [AbandonKey(6, 16, key)])
+    applied(table, 6, [AbandonKey(6, 16, 0, key)])
     assert applied(table, late.expiry, [late]) == ([Verdict.ABANDONED], [])
     assert applied(table, late.expiry + 1, [late]) == ([Verdict.EXPIRED], [])
 
@@ -269,3 +275,24 @@ def test_an_instance_forgets_few_keys_and_an_old_key_counts_as_new(monkeypatch: 
     applied(table, 1, [Batch([(name, b"x", b"old") for name in names], 9)])
     assert applied(table, 10, [Batch([(names[-1], b"x", b"new")], 19, lifetime_start=10)])[1] == [b"new"]
     assert len(table) == 3
+
+
+@pytest.mark.parametrize("way", ["batch", "skipped", "abandoned"])
+def test_each_user_leaves_keys_to_the_others(way: str) -> None:
+    def fill(time: int, user: int, names: int) -> int:
+        wanted = [key_checksum(b"%d %d" % (names, number)) for number in range(700)]
+        calls = [(key, b"x", LEFT_OUT if way == "skipped" and key[0] % 2 else b"x") for key in wanted]
+        records: list[Batch | AbandonKey] = [Batch(calls, time, user=user)]
+        if way == "abandoned":
+            records = [AbandonKey(1, time, user, key) for key in wanted]
+        return len(wanted) - applied(table, time, records)[0].count(Verdict.FULL)
+
+    table = KeyTable()
+    table.lifetime, table.limit = 10, 640
+    for time in (1, 20):  # forgotten keys give their places back
+        assert fill(time, 1, 1) == 591
+        table.snapshot((out := io.BytesIO()).write)
+        table = KeyTable.restored(io.BytesIO(out.getvalue()).read)
+        assert [fill(time, user, 10 + user) for user in (1, 2, 3, 4, 0)] == [0, 37, 2, 0, 10]
+        assert fill(time, 2, 1) == 591, "each user gets the answer for a known key"
+    assert fill(40, 0, 0) == 640

@@ -955,6 +955,27 @@ def test_a_state_goes_on_when_a_full_disk_has_room(
     simulate(story, Full, kinds={"notes": machine}, nodes=nodes)
 
 
+@pytest.mark.parametrize(
+    ("code", "cause"), [(errno.ENOSPC, "the disk is full"), (errno.EMFILE, "too many files are open")]
+)
+def test_the_alarm_names_what_a_state_lacks(monkeypatch: pytest.MonkeyPatch, code: int, cause: str) -> None:
+    monkeypatch.setattr(Folders, "has_room", lambda *_: False)
+
+    class Lacking(Notes):
+        @paxos.command
+        def put(self) -> None:
+            raise OSError(code, "no room")
+
+    async def story(sim: SimCluster) -> None:
+        sim.cluster.may_raise = (OSError,)
+        with contextlib.suppress(paxos.StateMachineFailed):
+            await sim.node(1).execute(Lacking.put(), timeout=WAIT)
+        assert side(sim, 1).alarms.raised[-1].text.startswith(cause)
+        assert alarms(sim, 1) == {"disk-full": 1}
+
+    simulate(story, Lacking, nodes=1)
+
+
 def test_a_repair_goes_on_when_a_full_disk_has_room() -> None:
     class Full(Table):
         full = False

@@ -86,11 +86,11 @@ def copy(table: SystemMachine) -> SystemMachine:
 
 
 def keyed(key: int, value: bytes, machine: int = 0) -> bytes:
-    return KeyedCalls(0, machine, 0, 0, 1, FOREVER, b"%16d" % key + bytes(16) + value).encode()
+    return KeyedCalls(0, machine, 0, 0, 1, FOREVER, 0, b"%16d" % key + bytes(16) + value).encode()
 
 
 def abandon(key: int) -> bytes:
-    return AbandonKey(1, FOREVER, b"%16d" % key).encode()
+    return AbandonKey(1, FOREVER, 0, b"%16d" % key).encode()
 
 
 def call(number: int, watermark: int) -> bytes:
@@ -260,7 +260,7 @@ def test_a_truncated_snapshot_is_refused_and_changes_nothing() -> None:
 def test_a_snapshot_of_an_unknown_format_is_refused() -> None:
     data = bytearray(state(filled()))
     data[0] = 9
-    with pytest.raises(ValueError, match="has format 9; this release knows 7"):
+    with pytest.raises(ValueError, match="has format 9; this release knows 8"):
         system().restore(io.BytesIO(data))
 
 
