@@ -221,6 +221,15 @@ def test_unread_replies_put_off_the_reads_of_only_their_user(tmp_path: Path, mon
     monkeypatch.setattr(budgets, "PATIENCE", DEADLINE)
 
     async def body(ports: Ports) -> None:
+        await ports.bare("serve", "a")
+        (slow,) = ports.node._server.connections
+        slow.account.hold(0, 0, 2 << 20)
+        read = asyncio.ensure_future((await ports.client("a")).read(b"large", timeout=DEADLINE))
+        await until(lambda: read.done() or bool(slow.account.share.for_room))
+        assert Large.reads == 0
+        slow.account.hold(0, 0, 0)
+        assert await read == LARGE
+
         wires = [await ports.bare("serve", "a") for _ in range(8)]
         for _, writer in wires:
             writer.write(reads(100, "", "linearizable"))
