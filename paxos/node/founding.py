@@ -18,7 +18,7 @@ from paxos.config import Options, address_text, parse_cluster
 from paxos.errors import ChangeRefused, ConfigError, NotAvailable, OutcomeUnknown
 from paxos.network._join_request import ask
 from paxos.network.credentials import Sources
-from paxos.node.joining import ANSWER_WITHIN, CONNECT_WITHIN
+from paxos.node.joining import ANSWER_WITHIN, CONNECT_WITHIN, why_closed
 from paxos.signatures import new_signature
 from paxos.tasks.completion import nanoseconds
 
@@ -63,8 +63,8 @@ def init(
         try:
             with socket.create_connection(book[node], CONNECT_WITHIN) as sock:
                 return ask(sock, credentials, own, question, b"", ANSWER_WITHIN, lambda _, data: data)
-        except (EOFError, ConnectionResetError):
-            raise OSError("it closes the connection, so check secret= or tls=") from None
+        except (EOFError, ConnectionResetError) as error:
+            raise OSError(why_closed(error)) from None
         except ConfigError as error:
             raise ConfigError(f"init cannot ask node {node} at {address_text(*book[node])}: {error}") from None
 

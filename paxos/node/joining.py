@@ -30,7 +30,7 @@ from paxos.network._join_request import ask
 from paxos.network.credentials import Credentials, Sources
 from paxos.tasks.messages import JoinAnswer, decode
 
-__all__ = ["Sockets", "has_place", "joined_addresses", "refuse_half_moved"]
+__all__ = ["Sockets", "has_place", "joined_addresses", "refuse_half_moved", "why_closed"]
 
 #: Seconds for a connection, and then for the answer. A member closes the connection after 5 s.
 CONNECT_WITHIN: Final = 2.0
@@ -177,12 +177,12 @@ def _ask_all(
             try:
                 try:
                     answer = question(credentials)
-                except (EOFError, ConnectionResetError):
-                    if credentials is None or not options.insecure:
+                except EOFError as error:
+                    if credentials is None or not options.insecure or not error.args:  # silence may be a flood
                         raise
                     answer = question(None)
-            except (EOFError, ConnectionResetError):
-                silent.append(f"{place} closes the connection. Give this node the same secret= or tls= as the members")
+            except (EOFError, ConnectionResetError) as error:
+                silent.append(f"{place}: {why_closed(error)}")
             except OSError as error:
                 silent.append(f"{place}: {error}")
                 hopeful |= not isinstance(error, ConnectionRefusedError)
@@ -207,6 +207,13 @@ def _ask_all(
             "; ".join(silent),
         )
     return None
+
+
+def why_closed(error: EOFError | ConnectionResetError) -> str:
+    """Explains the end of a connection in ``ask``. If only one side uses TLS, the other node says so first."""
+    if isinstance(error, EOFError) and error.args:
+        return f"{error}. Use the same secret= or tls= as the other nodes"
+    return "the connection ends without an answer, as in a flood, or at a proxy whose node is down"
 
 
 def _ask(

@@ -51,7 +51,7 @@ def test_empty_nodes_wait_for_init(site: Site, caplog: pytest.LogCaptureFixture)
     with pytest.raises(paxos.NotAvailable, match="node 2 does not answer"):
         paxos.init(site.at, secret=SECRET, timeout=0)
     second = site.open(2)
-    with pytest.raises(paxos.NotAvailable, match="check secret="):
+    with pytest.raises(paxos.NotAvailable, match=r"it demands TLS.*same secret="):
         paxos.init(site.at, timeout=0)
     with pytest.raises(paxos.ConfigError, match="cannot ask node 1"):
         paxos.init(site.at, secret=b"x" * 32)

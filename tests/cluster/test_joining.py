@@ -6,8 +6,10 @@ import asyncio
 import io
 import re
 import socket
+import socketserver
 import subprocess
 import sys
+import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
 from pathlib import Path
@@ -338,3 +340,26 @@ def test_a_pod_waits_after_its_removal_and_returns_with_its_volume(site: Site) -
     first.admin.add(2, site.at[2], timeout=DEADLINE)
     wait_until(lambda: first.members().voters == (1, 2), "the pod votes again")
     assert site.files("2/removed/001")
+
+
+def test_a_silent_end_is_no_reason_to_doubt_or_give_up_tls(site: Site, caplog: pytest.LogCaptureFixture) -> None:
+    """A member closes connections like this in a flood."""
+    first_bytes = []
+
+    class Closing(socketserver.BaseRequestHandler):
+        def handle(self) -> None:
+            first_bytes.append(self.request.recv(4096)[:1])
+
+    with socketserver.TCPServer(("127.0.0.1", 0), Closing) as member:
+        site.at[1] = f"127.0.0.1:{member.server_address[1]}"
+        threading.Thread(target=member.serve_forever, args=(0.01,)).start()
+        try:
+            assert not site.asks(2, 1, insecure=True, **SECRET)
+            with pytest.raises(paxos.NotAvailable) as caught:
+                paxos.init({1: site.at[1]}, timeout=0, **SECRET)
+        finally:
+            member.shutdown()
+    assert first_bytes == [b"\x16"] * 2
+    for text in (caplog.text, str(caught.value)):
+        assert "as in a flood" in text
+        assert "secret=" not in text

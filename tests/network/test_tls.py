@@ -113,9 +113,10 @@ def test_a_node_tells_nothing_to_a_stranger_at_the_address_of_a_member(
     with socket.create_server(c.addresses[2]) as listening:
         listening.settimeout(PATIENCE)
         c.start(1, credentials=Credentials((OLD,)) if secret else certified(authority.issue(1, 1)))
-        for _ in range(3):  # a node without TLS would close the connection like this
+        for _ in range(3):
             with listening.accept()[0] as s:
-                assert s.recv(1) == b"\x16"
+                assert s.recv(4096)[:1] == b"\x16"
+                s.sendall(b"PXF1")  # the answer of a node without TLS
         with (
             pytest.raises((ssl.SSLError, ConnectionError)),
             context.wrap_socket(listening.accept()[0], server_side=True),
@@ -167,6 +168,16 @@ def test_credentials_change_without_a_restart_and_the_old_ones_stop_working(
     for node in (1, 2):
         c.running[node].renew(plan[node][3])
     c.until(lambda: not any(peers(c, 3).values()) and peers(c, 1) == {2: True, 3: False})
+
+
+def test_an_insecure_node_gives_up_tls_only_if_the_peer_says_that_it_has_none(c: Engines) -> None:
+    with socket.create_server(c.addresses[2]) as listening:
+        listening.settimeout(PATIENCE)
+        c.start(1, credentials=Credentials((OLD,)), insecure=True)
+        for first, said in ((b"\x16", b""), (b"\x16", b"PXF1"), (b"P", b""), (b"\x16", b"")):
+            with listening.accept()[0] as s:
+                assert s.recv(4096)[:1] == first
+                s.sendall(said)
 
 
 def test_a_running_cluster_changes_to_tls(c: Engines) -> None:

@@ -70,6 +70,14 @@ TLS: Final[tuple[Mutant, ...]] = (
         hunt=_ACCEPTS,
     ),
     Mutant(
+        "plain-after-silence",
+        "40: a flood makes a node with insecure=True give up TLS",
+        "network/_conn.pyx:drop",
+        "conn.tls.obstacle == OBSTACLE_LACKS_TLS",
+        "conn.tls.closed and not conn.tls.heard",
+        hunt="test network/test_tls.py::test_an_insecure_node_gives_up_tls_only_if_the_peer_says_that_it_has_none",
+    ),
+    Mutant(
         "plain-dialled",
         "40: a stranger can make a node give up TLS",
         "network/_conn.pyx:drop",
