@@ -46,6 +46,7 @@ class Share:
     def __init__(self, name: str = "without a login", operator: bool = False) -> None:
         self.name, self.operator = name, operator
         self.arriving = self.unread = 0  # bytes of requests that have not begun, and of replies
+        self.left_behind = 0  # bytes of calls that still wait, although their connections have ended
         self.tight = False
         self.clogged = False  # whether it is tight, and unread replies are a cause
         self.tight_since = 0.0
@@ -199,6 +200,7 @@ class Account:
         #: Whether the connection must not read until ``take`` is called.
         self.waits = False
         self._begun = 0.0
+        self._left: tuple[Share, int] | None = None
         budgets._accounts[self] = None
 
     def enter(self, user: User) -> Overloaded | None:
@@ -241,6 +243,20 @@ class Account:
             budgets._end_largest(budgets.bytes.held.most_common(1)[0][0])
         if share.tight:
             budgets._watch(share)
+
+    def leave_behind(self, size: int) -> None:
+        """Reports the bytes of the calls that outlast the connection. The first report must come before ``close``."""
+        share, before = self._left or (self.share, 0)
+        share.left_behind += size - before
+        self._left = share, size
+
+    def check_left_behind(self) -> None:
+        """Raises Overloaded if the user has left too much behind. The node cannot free that by ending a connection."""
+        if self.share.left_behind > self._budgets.bytes.total // 8:
+            raise Overloaded(
+                f"calls of the user {self.share.name} with {self.share.left_behind:,} bytes still wait at this node, "
+                "although their clients have gone. Try again later, or use another node"
+            )
 
     def add_reply(self, size: int) -> None:
         """Counts a reply before the next ``hold``. May be called on any thread."""

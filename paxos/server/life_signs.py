@@ -60,6 +60,10 @@ class LifeSigns:
         attempt.group = group
         return attempt.more
 
+    def close(self) -> None:
+        """Call this when the connection ends. From then on, a call that is asked for ``done`` no longer counts for its user."""
+        self._attempts = {}
+
     def _tick(self) -> None:
         now = self._loop.time()
         self._attempts = {reply: attempt for reply, attempt in self._attempts.items() if not reply.done()}

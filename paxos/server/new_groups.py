@@ -31,9 +31,13 @@ class NewGroups:
         loop, turn = asyncio.get_running_loop(), self._turns[owner]
         first, table, deadline = self._runtime.first, self._runtime.groups.table, loop.time() + timeout
         try:
-            await asyncio.wait_for(turn.acquire(), timeout * 0.9)
+            async with asyncio.timeout(timeout * 0.9):
+                await turn.acquire()
         except TimeoutError:
             complete_with(done, Overloaded(f"group {name!r}: the user {owner} is making other groups. Try again later"))
+            return
+        if done.done():  # the client has gone
+            turn.release()
             return
         began, new = loop.time(), table.find(name) is None
         try:
@@ -48,7 +52,11 @@ class NewGroups:
                     raise ChangeRefused(f"group {name!r}: {why}")
             left = max(deadline - loop.time(), 0.001)
             self._runtime.cluster.create_group(step := Future(), name, kind, voters, left, owner)
-            complete(done, b"%d" % (await asyncio.wrap_future(step)).id)
+            made = asyncio.wrap_future(step)
+            while not (made.done() or done.done()):  # it may wait for ever for a node that lacks the kind
+                await asyncio.wait([made], timeout=_LONGEST_PAUSE)
+            if not made.cancel():
+                complete(done, b"%d" % made.result().id)
         except Exception as error:
             complete_with(done, error)
         finally:

@@ -205,9 +205,11 @@ class _Connection(asyncio.BufferedProtocol):
         self.gone = True
         self.server.connections.discard(self)
         self.backup.close()
+        self.signs.close()
         self.channels.close()
         self._todo.clear()
         self._reader = RequestReader(LARGEST)  # its bytes must not wait for the garbage collector
+        self.account.leave_behind(self._asked)
         self.account.close()
         self.server.handshakes.discard(self)
         self._limit_stranger(0)
@@ -435,7 +437,7 @@ class _Connection(asyncio.BufferedProtocol):
             return
         cost = sum(map(len, words)) + 64 * len(words) + _EACH_CALL
         call = _CALLS[words[3]]
-        kind = _Ordinary if call.right in (WRITE, ANY_USER) else _Reply
+        kind = _Ordinary if call.right in (WRITE, ANY_USER, CREATE) else _Reply
         reply = _Read(self, words, cost) if words[3] == b"READ" else kind(self, words[1], cost)
         with self._lock:
             self._asked += cost
@@ -446,6 +448,8 @@ class _Connection(asyncio.BufferedProtocol):
                 and (full := self.account.enter(self.user))
             ):
                 raise full
+            if self._asked > _FEW_BYTES and self.account.share.left_behind:
+                self.account.check_left_behind()
             if not (self.user.keys and call.right in (READ, WRITE) and call.right in self.user.unchecked):
                 self._authorize(call.right, words)
             words[4], _, more = words[4].partition(b" ")
@@ -531,7 +535,8 @@ class _Connection(asyncio.BufferedProtocol):
 
     def put_off(self, words: list[bytes], cost: int) -> None:
         """Ends a read without a reply. It starts again when the client has taken its replies."""
-        self._todo.append(words)
+        if not self.gone:
+            self._todo.append(words)
         self.answer(b"", cost)
 
     def _flush(self) -> None:
@@ -539,6 +544,8 @@ class _Connection(asyncio.BufferedProtocol):
             self._sending = False
             out, self._out = self._out, []
         if self.transport.is_closing():
+            if self.gone:
+                self.account.leave_behind(self._asked)
             return
         data = b"".join(out)
         out.clear()
@@ -633,7 +640,11 @@ class _Ordinary(_Reply):
     __slots__ = ()
 
     def done(self) -> bool:
-        return self._ended or self._connection.gone
+        if self._connection.gone and not self._ended:  # the node lets go of the call now
+            self._ended = True
+            cost, self._cost = self._cost, 0
+            self._connection.answer(b"", cost)
+        return self._ended
 
 
 class _Read(_Reply):
