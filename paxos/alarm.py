@@ -39,7 +39,6 @@ Kind = Literal[
     "state-warning",
     "stuck",
     "upgrade-overdue",
-    "value-too-large",
     "values-differ",
     "wrong-code",
 ]
@@ -48,6 +47,7 @@ Kind = Literal[
 _KIND_OF: Final[dict[str, Kind]] = {
     "group-failed": "apply-failed",
     "state-damaged": "apply-failed",
+    "value-too-large": "bug",  # each log that a node makes has room for any value
     "log-too-long": "checkpoint-failed",
     "time-ahead": "clock-wrong",
     "checkpoint-damaged": "data-damaged",

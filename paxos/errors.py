@@ -107,11 +107,16 @@ class AccessDenied(Refused):
     """The node does not accept the user name and the password of this client, or the user lacks the right for the call."""
 
 
-#: The advice of a node that belongs to no cluster.
-NO_CLUSTER_ADVICE = (
-    "A new cluster waits for all its nodes, and then for `paxos init`, unless it has auto_init. If there was data, do not run "
-    "init: start the nodes that have it, or use `paxos backup restore`. The log of this node says more"
-)
+def no_cluster_advice(knows_cluster: bool) -> str:
+    """Returns the advice of a node that has not formed or joined a cluster."""
+    if knows_cluster:
+        return "Its cluster exists. Run each id only once. Start the nodes that have the data, or else restore a backup"
+    return (
+        "A new cluster waits for all its nodes, and then for `paxos init`, unless it has auto_init. If there was data, do not "
+        "run init: start the nodes that have it, or use `paxos backup restore`. The log of this node says more"
+    )
+
+
 #: These words are in the refusal for a removed id that asks to join.
 WAS_REMOVED = "was removed from the cluster"
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from paxos.errors import NO_CLUSTER_ADVICE, ConfigError, NotAvailable, OutcomeUnknown, Overloaded, PaxosError
+from paxos.errors import ConfigError, NotAvailable, OutcomeUnknown, Overloaded, PaxosError, no_cluster_advice
 from paxos.group.group import Group
 from paxos.group.numbers import MARGIN
 from paxos.node.runtime import NodeRuntime
@@ -135,9 +135,8 @@ def _set(
     node: NodeRuntime, group: Group, completion: Completion, record: Lifetime | KeyLimit | EventLimit, timeout: float
 ) -> None:
     if not node.cluster.versions.formed:
-        raise NotAvailable(
-            f"the cluster has not been formed yet: call this after wait_ready() has returned. {NO_CLUSTER_ADVICE}"
-        )
+        advice = no_cluster_advice(node.engine.knows_cluster())
+        raise NotAvailable(f"the cluster has not been formed yet: call this after wait_ready() has returned. {advice}")
     group.proposals.submit_record(completion, record.encode(), timeout)
 
 

@@ -273,7 +273,7 @@ class LocalGroup:
         engine, seconds = self._runtime.engine, math.inf if timeout is None else timeout
         nanoseconds(seconds)
         self._call(done, seconds, lambda group, done, _: group.ready(done))
-        self._end_after(done, seconds, lambda: no_leader(timeout, engine.formed(), engine.peers()))
+        self._end_after(done, seconds, lambda: no_leader(timeout, engine))
 
     def status(self, done: Completion, timeout: float) -> None:
         _tell(done, self._runtime.status(self.group), timeout)

@@ -17,7 +17,7 @@ from paxos.cli.config_option import config_options, setting
 from paxos.cli.files import exit_on_sigterm, refusing, showing_progress
 from paxos.cli.params import Commands, json_option, parse_cluster, parsed
 from paxos.cli.target import Target, at_option
-from paxos.offline import restore, save_backup
+from paxos.offline import id_of, restore, save_backup
 
 #: Without ``--json``, the commands name at most this number of missing groups.
 SHOWN: Final = 20
@@ -42,7 +42,7 @@ def print_backup(name: str, info: BackupInfo, as_json: bool, err: bool = False) 
         click.echo(
             f"{name}: a verified{', PARTIAL' if info.missing else ''} backup of {info.bytes:,} bytes{groups}\n"
             f"begun {datetime.fromtimestamp(info.time, UTC):%Y-%m-%d %H:%M:%S} UTC at node {info.node_id} of the cluster "
-            f"{info.signature}",
+            f"{id_of(info.signature)}",
             err=err,
         )
     for group, why in list(info.missing.items())[:SHOWN]:
@@ -144,7 +144,7 @@ def restore_(
     if as_json:
         click.echo(json.dumps(asdict(made)))
         return
-    click.echo(f"A new cluster was made, signature {made.signature}:")
+    click.echo(f"A new cluster was made, id {id_of(made.signature)}:")
     for node, path in made.directories.items():
         click.echo(f"  node {node} at {cluster[node]}: {path}")
     if made.lost_groups:

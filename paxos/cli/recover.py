@@ -13,7 +13,7 @@ import click
 
 from paxos.cli.files import refusing, showing_progress
 from paxos.cli.params import parse_nodes, parsed
-from paxos.offline import Found, NewCluster, Recovery, RecoveryReport, check_place, make_cluster
+from paxos.offline import Found, NewCluster, Recovery, RecoveryReport, check_place, id_of, make_cluster
 
 #: Without ``--json``, the command prints at most this number of instances from each list.
 SHOWN = 20
@@ -35,7 +35,7 @@ def _confirm(report: RecoveryReport, nodes: tuple[int, ...], to: Path, copies: b
 def _lines(report: RecoveryReport) -> Iterator[str]:
     voters = "" if len(report.voters) == len(report.members) else f", {len(report.voters)} of them voters"
     yield (
-        f"cluster       signature {report.signature}, {len(report.members)} members{voters}, a majority is "
+        f"cluster       id {id_of(report.signature)}, {len(report.members)} members{voters}, a majority is "
         f"{report.quorum}"
     )
     for member in report.members:
@@ -125,7 +125,7 @@ def _instances(found: list[Found]) -> Iterator[str]:
 
 def _made(made: NewCluster, nodes: tuple[int, ...]) -> Iterator[str]:
     yield (
-        f"\nA new cluster was made, signature {made.signature}, {made.chosen} instances, chain checksum "
+        f"\nA new cluster was made, id {id_of(made.signature)}, {made.chosen} instances, chain checksum "
         f"{made.chain:08x}:"
     )
     for node, path in made.directories.items():

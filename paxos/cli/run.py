@@ -97,7 +97,7 @@ async def _get_ready(node: paxos.Node, settings: Settings, missing: dict[str, st
         status = await node.status()
     state = "applies no values of its class (see its log), but listens" if status.state_machine_error else "is ready"
     if not status.formed and not settings.options.get("auto_init", all_loopback(settings.cluster, settings.bind)):
-        state = "waits for its cluster, for `paxos init` or for a restore, and listens"
+        state = "waits for its cluster (see its log), and listens"
     say(
         f"paxos: node {settings.node_id} {state} at {settings.serve}{redis}, "
         f"log writes: {status.log_mode}, data: {settings.path}"

@@ -18,13 +18,13 @@ from paxos.cluster.missing_voters import MissingVoters
 from paxos.cluster.versions import Versions
 from paxos.config import voter_ids
 from paxos.errors import (
-    NO_CLUSTER_ADVICE,
     ChangeRefused,
     ConfigError,
     NotAvailable,
     OutcomeUnknown,
     PaxosError,
     UnknownGroup,
+    no_cluster_advice,
 )
 from paxos.group.group import Group
 from paxos.members.change_requests import MembershipChanges
@@ -322,7 +322,8 @@ class Cluster:
     def _not_formed(self) -> NotAvailable:
         down = [node for node, connected in self._first.engine.node.peers().items() if not connected]
         who = f". There is no connection to the nodes {down}" if down else ""
-        return NotAvailable(f"this node has not formed or joined a cluster in time. {NO_CLUSTER_ADVICE}{who}")
+        advice = no_cluster_advice(self._first.engine.node.knows_cluster())
+        return NotAvailable(f"this node has not formed or joined a cluster in time. {advice}{who}")
 
     def _first_voters(self, name: str, voters: list[int] | None) -> list[tuple[int, str]]:
         """Returns the first members of a new group. Raises ConfigError if they cannot be members."""

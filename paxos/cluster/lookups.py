@@ -110,7 +110,7 @@ class Lookups(FastLookups):
             refusal = None if first.state.follows_cluster else first.state.refusal(None, "call")
             why = refusal or "no leader has answered in time. Try again, or try another node"
             if not refusal and not first.engine.node.formed():
-                why = f"there was {no_leader(round(seconds, 1), False, first.engine.node.peers())}"
+                why = f"there was {no_leader(round(seconds, 1), first.engine.node)}"
             raise NotAvailable(
                 f"this node must ask the first group which group has the name {call.reference.name!r}, but {why}"
             ) from refusal or error

@@ -139,6 +139,8 @@ class NodeEngine:
     @property
     def restart_count(self) -> int:
         """The number of starts with this log, including the present start."""
+    def knows_cluster(self) -> bool:
+        """Returns whether a node that is not formed knows that its cluster exists."""
     def formed(self) -> bool:
         """Returns whether the cluster is formed."""
     def signature(self) -> str:

@@ -498,6 +498,9 @@ cdef class NodeEngine:
         queues_status(&self.host.queues, 0, s)
         return 0
 
+    def knows_cluster(self):
+        return bool(self.host.formation.lost)       # constant since the start
+
     def formed(self):
         cdef Status s
         self.read_status(&s)

@@ -129,7 +129,7 @@ cdef bint _superseded(const Host *h, const Group *g, uint32_t node, uint64_t inc
 cdef void _alarm_log_lost(Host *h) noexcept nogil:
     cdef char text[256]
     snprintf(text, sizeof(text),
-             "this node has an empty data directory, but it had a log in this cluster before. "
+             "this node has started without a log, but it had one in this cluster before. "
              "It asks to join as a new incarnation of node %u, and does not vote until it has learned everything",
              h.options.node)
     queues_alarm(&h.queues, ALARM_LOG_LOST, 50, text)

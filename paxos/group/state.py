@@ -8,7 +8,6 @@ from typing import Final, NamedTuple, TypeVar
 
 from paxos.engine._node_engine import GroupEngine
 from paxos.errors import (
-    NO_CLUSTER_ADVICE,
     ConfigError,
     Diverged,
     NodeClosed,
@@ -18,6 +17,7 @@ from paxos.errors import (
     StateMachineFailed,
     UnknownGroup,
     error_repr,
+    no_cluster_advice,
 )
 from paxos.members.member_table import Table
 
@@ -284,9 +284,9 @@ class GroupState:
             type(error) is NotAvailable
             and self.serves
             and not self._engine.node.formed()
-            and NO_CLUSTER_ADVICE not in str(error)
+            and (advice := no_cluster_advice(self._engine.node.knows_cluster())) not in str(error)
         ):
-            error.args = (f"{error}. This node has no cluster yet. {NO_CLUSTER_ADVICE}",)
+            error.args = (f"{error}. This node has no cluster yet. {advice}",)
         return error
 
     def _silent(self) -> str:

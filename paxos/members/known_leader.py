@@ -7,13 +7,14 @@ this node.
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import Final
 
 from msgspec import Struct
 
 from paxos.alarm import Alarms
-from paxos.errors import NO_CLUSTER_ADVICE, NotAvailable, OutcomeUnknown, PaxosError
+from paxos.engine._node_engine import NodeEngine
+from paxos.errors import NotAvailable, OutcomeUnknown, PaxosError, no_cluster_advice
 from paxos.status import Leader
 from paxos.tasks.completion import Completion, complete, complete_with
 from paxos.tasks.subscriptions import Subscriptions
@@ -141,15 +142,12 @@ def lease_not_chosen(timeout: float) -> OutcomeUnknown:
     )
 
 
-def no_leader(timeout: float | None, formed: bool = True, peers: Mapping[int, bool] | None = None) -> NotAvailable:
-    """Returns the error that ``wait_ready()`` raises after its timeout.
-
-    ``formed`` says whether the node has formed or joined a cluster. ``peers`` says which other nodes are connected.
-    """
-    missing = sorted(node for node, up in (peers or {}).items() if not up)
-    if formed:
+def no_leader(timeout: float | None, engine: NodeEngine) -> NotAvailable:
+    """Returns the error that ``wait_ready()`` raises after its timeout."""
+    missing = sorted(node for node, up in engine.peers().items() if not up)
+    if engine.formed():
         advice = "Check that a majority of the nodes is running, and that they reach each other"
     else:
-        advice = f"This node has not formed or joined a cluster yet. {NO_CLUSTER_ADVICE}"
+        advice = f"This node has not formed or joined a cluster yet. {no_cluster_advice(engine.knows_cluster())}"
     who = f". This node has no connection to the nodes {missing}" if missing else ""
     return NotAvailable(f"no leader within {timeout} s. {advice}{who}")

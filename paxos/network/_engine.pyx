@@ -12,7 +12,7 @@ from libc.stdint cimport int64_t, uint32_t, uint64_t
 from libc.stdio cimport snprintf
 from libc.stdlib cimport free
 from paxos.network._conn cimport VISITOR, Net
-from paxos.network._obstacle cimport Obstacle
+from paxos.network._obstacle cimport OBSTACLE_OLD_COPY, Obstacle
 from paxos.engine._histogram cimport shared_get
 from paxos.engine._queues cimport ORDER_STEP_LOG, queues_free, queues_init, queues_log, queues_order, queues_stop
 from paxos.engine._node_engine cimport NodeEngine
@@ -157,6 +157,9 @@ cdef class Engine(NodeEngine):
         else:
             stream_renew(&self.native.net, context)
 
+    def knows_cluster(self):
+        return NodeEngine.knows_cluster(self) or shared_get(&self.native.knows_cluster) != 0
+
     def obstacles(self):
         cdef Obstacle *each
         cdef int i
@@ -164,7 +167,7 @@ cdef class Engine(NodeEngine):
         for i in range(VISITOR + 1):
             each = &self.native.net.obstacles[i]
             node, cause = shared_get(&each.node), shared_get(&each.cause)
-            if cause and shared_get(&each.at) > since and not connected.get(node, i != VISITOR):
+            if cause and shared_get(&each.at) > since and (cause == OBSTACLE_OLD_COPY or not connected.get(node, i != VISITOR)):
                 found.setdefault(node, cause)
         return found
 

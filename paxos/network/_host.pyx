@@ -16,6 +16,7 @@ from paxos.network._conn cimport (
 )
 from paxos.network._dial cimport dial_named, dial_proved
 from paxos.network._gate cimport gate_charge, gate_clock
+from paxos.engine._histogram cimport shared_set
 from paxos.engine._busy cimport busy_wake
 from paxos.protocol._election cimport election_start
 from paxos.protocol._replica cimport ROLE_PRE_CANDIDATE
@@ -31,7 +32,7 @@ from paxos.network._net cimport (
     net_read, net_refuse, net_refused, net_same, net_send, net_stranger, net_sweep, net_tick,
 )
 from paxos.protocol._membership cimport membership_alone, membership_index
-from paxos.network._obstacle cimport TO_NOBODY
+from paxos.network._obstacle cimport OBSTACLE_NONE, OBSTACLE_OLD_COPY, TO_NOBODY
 from paxos.network._outqueue cimport out_fill, out_open
 from paxos.engine._init_request cimport INIT_ANSWER, init_asked
 from paxos.engine._member_gossip cimport members_told
@@ -215,6 +216,13 @@ cdef void dial_back(Native *n, uint32_t index) noexcept nogil:
     net_send(&n.net, bit(index), hello, HELLO_FRAME, NULL)
 
 
+cdef void note_old_copy(Net *net, Conn *conn, uint32_t index, uint32_t cause) noexcept nogil:
+    """Sets or ends the obstacle, unless the sender is only a second process beside the member."""
+    cdef Peer *p = &net.peers[index]
+    if p.accepted == NULL and p.dialled != NULL and p.dialled.state == CONN_OPEN and net_same(p.dialled, conn):
+        note_obstacle(net, p.dialled, p.node, cause)
+
+
 cdef bint may_introduce(const Native *n, const Conn *conn) noexcept nogil:
     """Returns whether an unknown node may report newer members.
 
@@ -305,10 +313,12 @@ cdef void receive(Native *n, Conn *conn, const Frame *frame) noexcept nogil:
                 prove(n, conn, frame)
             refuse(n, conn, reason, frame)
             if reason == REFUSE_OLD_COPY and index >= 0:
+                note_old_copy(net, conn, <uint32_t>index, OBSTACLE_OLD_COPY)
                 dial_back(n, <uint32_t>index)
         elif conn.state == CONN_OPEN and conn.node != frame.sender:
             net_refuse(net, conn, REASON_SENDER, NULL, 0)
         elif conn.state == CONN_HANDSHAKE and answer(n, conn, frame):
+            note_old_copy(net, conn, <uint32_t>index, OBSTACLE_NONE)
             net_opened(net, conn, <uint32_t>index)
             dial_named(net, <uint32_t>index, (<const Hello *>(frame + 1)).address)
         return
@@ -513,7 +523,13 @@ cdef void tell_missing(Native *n) noexcept nogil:
     cdef char text[1024]
     cdef size_t size
     cdef uint32_t i
-    if f.state == STATE_FORMED or f.met_formed:
+    cdef bint counted = not f.empty & bit(f.self)
+    if f.state == STATE_FORMED:
+        return
+    for i in range(f.members.count):
+        counted |= net.obstacles[i].cause in (REFUSE_OTHER_INCARNATION, REFUSE_OLD_COPY)
+    shared_set(&n.knows_cluster, f.state != STATE_FORMING and (counted or f.met_formed != 0))
+    if f.met_formed:
         return
     if net.waits_since == 0:
         net.waits_since = net.now
@@ -521,9 +537,10 @@ cdef void tell_missing(Native *n) noexcept nogil:
             or (net.told_missing and net.now - net.told_missing < 60 * <int64_t>SECOND)):
         return
     net.told_missing = net.now
-    if f.state != STATE_FORMING and not f.lost and not f.empty & bit(f.self):
-        queues_log(&n.host.queues, 30, "this node is empty, but a cluster counts it as a member. It waits for a member that "
-                   "it knows: start that one, or restart this node with the address of a member in join=")
+    if f.state != STATE_FORMING and not f.lost and counted:
+        queues_log(&n.host.queues, 30, "this node is empty, but a cluster counts it as a member. If another process has its "
+                   "id, stop this one. Otherwise it waits for a member that it knows: "
+                   "start that one, or restart this node with the address of a member in join=")
         return
     if f.state != STATE_FORMING and not f.lost and not f.fresh_lo:
         queues_log(&n.host.queues, 30, "this node has an empty data directory, and waits for a cluster. For a new one, run "

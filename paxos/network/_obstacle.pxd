@@ -12,6 +12,7 @@ cdef enum:                          # the causes 1 to 7 are those of RefuseReaso
     OBSTACLE_NO_NODE = 105
     OBSTACLE_SILENT = 106
     OBSTACLE_ONE_WAY = 107
+    OBSTACLE_OLD_COPY = 108         # the peer takes the connection of this node, but this node refuses that of the peer
 
 cdef enum:
     TLS_ALERT = 21                  # the first byte of a refusal by TLS

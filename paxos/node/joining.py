@@ -201,10 +201,10 @@ def _ask_all(
         raise refusals[0]
     if tell:
         logger.warning(
-            "node %d cannot join yet, and keeps trying: %s. If no member is left, use `paxos backup restore`. "
-            "For a new cluster, start the nodes without join=, and run `paxos init`",
+            "node %d cannot join yet, and keeps trying: %s. If no member is left, use `paxos backup restore`%s",
             node,
             "; ".join(silent),
+            "" if signature else ". For a new cluster, start the nodes without join=, and run `paxos init`",
         )
     return None
 

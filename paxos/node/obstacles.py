@@ -53,6 +53,7 @@ _CAUSES: Final = {
         "it runs, but only its own connections get through",
         "Check its address, its bind= and the firewall. If it has moved: `paxos member move`",
     ),
+    108: ("it is refused, because it runs on an old copy of its data directory", "Ask it, and follow its alarm"),
 }
 
 

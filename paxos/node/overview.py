@@ -13,7 +13,7 @@ from msgspec import Struct
 
 from paxos.alarm import ADVICE, kind_of
 from paxos.cluster.groups import Groups
-from paxos.errors import NO_CLUSTER_ADVICE, NodeClosed
+from paxos.errors import NodeClosed, no_cluster_advice
 from paxos.group.slow import CAUSES
 from paxos.members.member_table import Member, node_names
 from paxos.members.wait_reasons import waits_for
@@ -132,9 +132,10 @@ def _take(runtime: NodeRuntime, wait: float, every_group: bool) -> Overview:
     native, python = engine.stuck()
     answers = runtime.survey.ask(0 if native or python else wait)
     status, members, now = runtime.first.engine.status(), runtime.first.members.now, engine.now()
-    reached = {own, *(node for node, up in status.peers.items() if up)}
+    mine = runtime.survey.own_facts(now)
+    reached = {own, *(node for node, up in status.peers.items() if up and node not in mine.obstacles)}
     facts = {node: told for node, told in answers.items() if node in reached and now - told.asked < FRESH}
-    facts = dict(sorted({**facts, own: runtime.survey.own_facts(now)}.items()))
+    facts = dict(sorted({**facts, own: mine}.items()))
     leader = status.leader_id if status.established and status.leader_id in reached else None
     configured = runtime.cluster.addresses
     views = [
@@ -211,7 +212,8 @@ def _outages(
             f"the native thread of node {own} stands still", "Check its disk. Ask another node about the rest"
         )
     elif not voters:
-        yield Problem(f"node {own} has not formed or joined a cluster yet", NO_CLUSTER_ADVICE)
+        advice = no_cluster_advice(runtime.engine.knows_cluster())
+        yield Problem(f"node {own} has not formed or joined a cluster yet", advice)
     elif runtime.first.state.outside is not None:
         yield Problem(f"node {own} is not a member of the cluster", "Ask a member")
     elif 2 * len(lost) >= len(voters):

@@ -14,6 +14,7 @@ from paxos.offline.replay import GroupSource, Replica, StoredGroup, machines_of,
 from paxos.offline.restore import restore, verify_backup
 from paxos.offline.stopped_node import Place, Segment, StoppedNode, System, Write
 from paxos.offline.verify import Checked, Finding, Report, newest_checkpoint, verify
+from paxos.signatures import id_of
 
 __all__ = [
     "DEEPEST",
@@ -45,6 +46,7 @@ __all__ = [
     "fetched_group",
     "group_in_backup",
     "history",
+    "id_of",
     "machines_of",
     "make_cluster",
     "new_file",

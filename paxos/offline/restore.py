@@ -32,6 +32,7 @@ from paxos.offline.log_records import membership_fields
 from paxos.offline.newcluster import NewCluster, Origin, Recovered, building, free_place, write_nodes
 from paxos.offline.stopped_node import Progress, silent
 from paxos.offline.survivors import Checkpoint
+from paxos.signatures import id_of
 from paxos.status import BackupInfo
 from paxos.system.group_names import checked_name
 from paxos.system.group_table import MAX_GROUPS, GroupRow, GroupTable
@@ -82,8 +83,8 @@ def restore(
         for reader in readers:
             if reader.head.signature != readers[0].head.signature:
                 raise RecoveryRefused(
-                    f"{readers[0].name} belongs to the cluster with signature {readers[0].head.signature}, but "
-                    f"{reader.name} to the one with {reader.head.signature}: name backups of one cluster only"
+                    f"{readers[0].name} belongs to the cluster {id_of(readers[0].head.signature)}, but "
+                    f"{reader.name} to the cluster {id_of(reader.head.signature)}: name backups of one cluster only"
                 )
         room = (
             f"The restore needs {len(nodes) + 1} times the size of the backup, and a segment of the log for each node"

@@ -82,6 +82,7 @@ def connect(address: str, group: str, *, reads: Reads = "linearizable", **argume
     of ``sqlite3.connect``. ``timeout`` is the time in seconds that a writer waits for the write lock.
 
     :raises Unavailable: no node answers at the address, or the group is unknown or no database.
+    :raises sqlite3.DatabaseError: with the code ``SQLITE_AUTH``: the login is wrong, or has no right to the database.
     :raises sqlite3.NotSupportedError: the SQLite of this Python cannot be reached.
     """
     name = uri(address, group, reads=reads, **{key: arguments.pop(key) for key in OPTIONS if key in arguments})

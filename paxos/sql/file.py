@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from typing import Any, ClassVar, Final, NamedTuple
 
-from paxos.errors import NotAvailable, PaxosError, UnknownGroup
+from paxos.errors import AccessDenied, NotAvailable, PaxosError, UnknownGroup
 from paxos.sql._vfs import Gate, Pages, describe, hold, release
 from paxos.sql.errors import MayBeCommitted, NotCommitted, Unavailable
 from paxos.sql.open_stores import with_open_names
@@ -66,10 +66,14 @@ def last_writer() -> File:
     return _writer.get()
 
 
-def _unavailable(what: str, error: Exception) -> Unavailable:
+def _sql_error(what: str, error: Exception) -> sqlite3.DatabaseError:
     """Adds the advice for a user of SQL to an error of the library."""
     message = f"{what}: {error}".replace("consistency='stale'", "reads='stale'")
     message = message.replace("make a new client", "call paxos.sql.disconnect() and connect again")
+    if isinstance(error, AccessDenied):  # as from SQLite's authorizer: programs retry after an OperationalError
+        denied = sqlite3.DatabaseError(message)
+        denied.sqlite_errorcode, denied.sqlite_errorname = sqlite3.SQLITE_AUTH, "SQLITE_AUTH"
+        return denied
     if isinstance(error, UnknownGroup):
         message += ". `paxos sql list` names the databases, and `paxos sql create` makes one"
     elif os.strerror(errno.EACCES) in message:
@@ -199,7 +203,7 @@ class File(Pages):
         try:
             self._session = Session(self._address, group, **options)
         except PaxosError as error:
-            raise _unavailable(f"cannot open the database {group!r} at {self._address}", error) from error
+            raise _sql_error(f"cannot open the database {group!r} at {self._address}", error) from error
 
     def admit_plain(self, db: sqlite3.Connection) -> None:
         def try_it() -> None:  # no attribute tells check_same_thread. With gevent, this runs in a greenlet.
@@ -281,7 +285,7 @@ class File(Pages):
                 raise Unavailable(f"the database {self._group!r} was dropped or restored. {_AGAIN}") from error
             except (PaxosError, OSError) as error:
                 if not isinstance(error, NotAvailable) or time.monotonic() >= now + _PATIENCE:
-                    raise _unavailable(f"cannot read the database {self._group!r}", error) from error
+                    raise _sql_error(f"cannot read the database {self._group!r}", error) from error
                 time.sleep(_PAUSE)  # the node is starting, or repairing itself
                 continue
             # A node that has lost its disk catches up from an older state.

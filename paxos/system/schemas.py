@@ -253,8 +253,8 @@ class Schemas(msgspec.Struct, frozen=True, omit_defaults=True):
         return SchemaDiffers(
             f"the state machines of {kind_title(kind)}{names} are not those of the cluster: "
             f"{listed(_places(stored, code.schema), '; ')}. No version can add or remove a state machine, or change it between "
-            f"bytes and typed commands. Restore the old code, and give the new state machine a new kind in kinds=. "
-            f"{_NEW_DIRECTORY}"
+            f"bytes and typed commands. Check the setting {'kinds' if kind else 'state_machine'}=. If the code has changed, "
+            f"restore the old code, and give the new state machine a new kind in kinds=. {_NEW_DIRECTORY}"
         )
 
     def check_upgrade(self, kind: str, code: Code, *, may_lag: bool = False) -> None:

@@ -217,4 +217,6 @@ def test_only_a_far_client_gets_larger_parts(monkeypatch: pytest.MonkeyPatch) ->
 def test_a_restore_reminds_of_secret_and_tls(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (file := tmp_path / "backup").write_bytes(framed(bodies()))
     assert main(["backup", "restore", str(file), "--cluster", "1=10.0.0.1:7101", "--to", str(tmp_path / "new")]) == 0
-    assert "the setting secret or tls" in capsys.readouterr().out
+    out = capsys.readouterr().out
+    assert "the setting secret or tls" in out
+    assert len(out.split("was made, id ")[1].split(":")[0]) == 16, "as in the status"

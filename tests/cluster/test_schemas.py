@@ -700,3 +700,11 @@ def test_a_mirror_replays_each_value_with_the_code_that_was_in_force(
     with opened(tmp_path, **code(FeeBank)) as node:
         bank = node.group("a") if kind else node
         assert bank.execute_many([FeeBank.collect(), FeeBank.deposit(1)], timeout=DEADLINE) == [1, 39]
+
+
+def test_a_forgotten_state_machine_names_the_setting(tmp_path: Path) -> None:
+    given: Any = {"node_id": 1, "cluster": book(1), "mirror": False}
+    with paxos.SyncNode.open(tmp_path, state_machine=Shop, **given) as node:
+        node.execute(Shop.add(1), timeout=DEADLINE)
+    with pytest.raises(paxos.SchemaDiffers, match="setting state_machine="):
+        paxos.SyncNode.open(tmp_path, kinds={"raw": Raw}, **given).close()

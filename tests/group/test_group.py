@@ -21,7 +21,7 @@ import paxos
 from engines import HOUR, Engines, MakeEngines
 from handles import submit
 from nodes import DEADLINE, Journal, book
-from paxos.alarm import Alarms
+from paxos.alarm import Alarms, kind_of
 from paxos.engine.engine_events import AppliedAhead, Chosen, ChunkFailed, LeaderChanged, LogLine
 from paxos.engine.engine_status import Recovered
 from paxos.errors import ValueTooLarge
@@ -418,6 +418,7 @@ def test_a_value_too_large_for_an_old_log_does_not_end_the_process(make_engines:
     assert [len(v) for v in c.values(1)] == [1 << 20]
     assert c.values(3) == []
     assert [event.alarm for event in c.events[3] if isinstance(event, LogLine) and event.alarm] == ["value-too-large"]
+    assert kind_of("value-too-large") == "bug", "no node makes such a log"
 
 
 # ---- the queue to a peer ----
@@ -505,6 +506,7 @@ def test_an_engine_that_gets_no_thread_can_be_stopped(
 FORKED = """
 import os, sys, threading, time
 import paxos
+from paxos.alarm import kind_of
 
 class Machine(paxos.StateMachine):
     def __init__(self):

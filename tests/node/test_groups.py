@@ -46,6 +46,9 @@ class Other(Script):
     def drop_group(self, id_: int) -> None:
         self.dropped.append(id_)
 
+    def knows_cluster(self) -> bool:
+        return False
+
     def formed(self) -> bool:
         return self.is_formed
 

@@ -218,3 +218,38 @@ def test_the_doctor_disturbs_no_node(site: Site) -> None:
     assert site.doctor(**SECRET).startswith("ok")
     site.nodes[1].propose(b"one", timeout=DEADLINE)
     assert site.nodes[2].status().frames_refused == before
+
+
+@proof
+def test_an_old_copy_is_named_by_the_others(site: Site, caplog: pytest.LogCaptureFixture) -> None:
+    site.cluster = book(3)
+    site.heals(1, 2, 3)
+    site.stop(3)
+    shutil.copytree("3", "copy")
+    for _ in range(2):
+        site.heals(3)
+        site.nodes[3].propose(b"one", timeout=DEADLINE)
+    site.stop(1, 2)  # so that the start cannot find out that it has an old copy
+    site.start(3, path="copy")
+    site.start(1, 2)
+    site.says(1, "old copy", "follow its alarm")
+    assert not site.look(1).members[2].connected
+    wait_until(lambda: any(alarm.cause == "old-copy" for alarm in site.look(3).alarms), "the mark")
+    site.stop(1, 2)
+    site.start(3, path="copy")
+    assert "paxos init" not in site.look(3).problems[0].advice
+    site.start(1, 2)
+    wait_until(lambda: site.nodes[3].status().votes and not site.look(1).problems, "the node is back")
+    assert "empty data directory, but" not in caplog.text
+
+
+@proof
+def test_a_second_process_is_not_told_to_init(site: Site, caplog: pytest.LogCaptureFixture) -> None:
+    site.heals(1, 2)
+    site.start(3, node_id=2, bind=book(1)[1], auto_init=False)
+    wait_until(lambda: "paxos init" in caplog.text or "a cluster counts it" in caplog.text, "the advice")
+    twin = site.nodes[3]
+    for call in (twin.propose, twin.read, lambda _, timeout: twin.wait_ready(timeout)):
+        with pytest.raises(paxos.NotAvailable, match="Its cluster exists"):
+            call(b"a", timeout=0.05)
+    assert "paxos init" not in caplog.text + site.look(3).problems[0].advice

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import json
+import re
 import shutil
 from pathlib import Path
 from typing import Any
@@ -655,7 +656,7 @@ def test_the_command_makes_a_new_cluster(tmp_path: Path, capsys: pytest.CaptureF
     assert told["made"]["directories"] == {"4": str(tmp_path / "new" / "4"), "5": str(tmp_path / "new" / "5")}
     assert main([*made[:-1], str(tmp_path / "other"), "--accept-loss", "--yes"]) == 0
     out = capsys.readouterr().out
-    assert "A new cluster was made, signature " in out
+    assert re.search("A new cluster was made, id [0-9a-f]{16},", out)
     assert sorted(path.name for path in (tmp_path / "other").iterdir()) == ["1", "2", "3", "4", "5", "recovered.json"]
 
 

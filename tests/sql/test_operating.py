@@ -175,8 +175,9 @@ def test_a_caller_logs_in_over_tls_and_the_metrics_count_its_commits(fleet: Flee
     )
     fleet.form(cluster, "shop")
     db = fleet.connect(1, "shop", address, tls_ca=authority, password="open sesame")
-    with pytest.raises(paxos.sql.Unavailable, match="password"):
+    with pytest.raises(sqlite3.DatabaseError, match="password") as denied:
         fleet.connect(1, "shop", address, tls_ca=authority, password="wrong")
+    assert (denied.type, denied.value.sqlite_errorname) == (sqlite3.DatabaseError, "SQLITE_AUTH")
     for number in range(5):
         add(db, str(number))
     assert notes(db) == list("01234")

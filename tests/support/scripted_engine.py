@@ -71,6 +71,9 @@ class Script(StubEngine):
     def recovered(self) -> Recovered:
         return Recovered(formed=False, signature="", first_instance=0, chosen=0)
 
+    def knows_cluster(self) -> bool:
+        return False
+
     def formed(self) -> bool:
         return False
 

@@ -29,6 +29,9 @@ class StubEngine:
     def histograms(self) -> tuple[tuple[list[tuple[float, int]], float], ...]:
         return (([(float("inf"), 0)], 0.0),) * 2
 
+    def knows_cluster(self) -> bool:
+        return False
+
     def formed(self) -> bool:
         return True
 
