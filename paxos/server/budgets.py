@@ -53,8 +53,20 @@ class Share:
         self.watched = False  # whether `Budgets._look` will be called
         self.finisher: Account | None = None
         self.spent = 0.0  # seconds in this round, with the debt of earlier rounds
+        self.wave: dict[bytes, Callable[[], bool]] = {}  # whether the last write to a group has ended; see `waves`
+        self.paused: dict[Callable[[], None], None] | None = None  # between two waves: what to call at the next one
         self.for_turn: OrderedDict[Account, None] = OrderedDict()  # the connections that wait
         self.for_room: OrderedDict[Account, None] = OrderedDict()
+
+    def pause(self) -> None:
+        """Makes new writes wait until :meth:`go_on`."""
+        self.paused = {}
+
+    def go_on(self, _: object) -> None:
+        """Ends the pause. The first connection comes last, because it has filled the last wave."""
+        waiting, self.paused = list(self.paused or ()), None
+        for take in waiting[1:] + waiting[:1]:
+            take()
 
 
 class Budget:
@@ -120,6 +132,14 @@ class Budgets:
     def full(self, starting: int) -> bool:
         """Whether a port must refuse a connection before it knows the user."""
         return len(self._accounts) + starting >= self.connections.total * 7 // 6
+
+    def has_rival(self, share: Share) -> bool:
+        """Whether another user is active or waits for a write, and does not pause itself."""
+        return any(
+            other in self._active or not all(ended() for ended in other.wave.values())
+            for other in self._shares.values()
+            if other is not share and other.paused is None
+        )
 
     def begin_rounds(self) -> None:
         """Makes all connections ask for their turn."""

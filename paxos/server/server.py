@@ -58,7 +58,7 @@ from paxos.rpc.verbs import VERBS, Scope, Verb
 from paxos.server import answering
 from paxos.server._requests import ProtocolError, RequestReader
 from paxos.server.backups import BackupSender
-from paxos.server.budgets import MANY, Account, budgets_of
+from paxos.server.budgets import MANY, Account, Share, budgets_of
 from paxos.server.endpoint import Endpoint
 from paxos.server.life_signs import LifeSigns
 from paxos.server.listener import Listener
@@ -69,6 +69,7 @@ from paxos.server.strangers import Stranger
 from paxos.server.tls_transport import Handshakes, Tunnel
 from paxos.server.users import DEFAULT, NOBODY, digest_of
 from paxos.server.verb_handlers import serve_verb
+from paxos.server.waves import FEW, WAVE, pause_after
 from paxos.tasks.completion import Completion, Then, nanoseconds
 from paxos.tasks.runner import run_call
 
@@ -117,11 +118,20 @@ class Server:
         self._renewing = self.gate.watch(self.runtime)
         self._listener = self._endpoint.listen(lambda: _Connection(self), self.budgets.full, self.warn)
 
-    def spawn(self, work: Coroutine[Any, Any, None]) -> None:
+    def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Runs a coroutine until the server closes."""
         task = self.loop.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
+        return task
+
+    def end_wave(self, share: Share) -> None:
+        """Begins the next wave of a user, after a pause if another user needs one."""
+        writes = [ended for ended in share.wave.values() if not ended()]
+        share.wave.clear()
+        if len(writes) > FEW and share.paused is None and self.budgets.has_rival(share):
+            share.pause()
+            self.spawn(pause_after(writes, self.runtime.tasks.background.soon)).add_done_callback(share.go_on)
 
     def warn(self, text: str) -> None:
         """Logs a warning about clients, at most one a minute."""
@@ -346,6 +356,9 @@ class _Connection(asyncio.BufferedProtocol):
     # -- calls and commands
 
     def _has_room(self) -> bool:
+        if (paused := self.account.share.paused) is not None and self._todo and _is_write(self._todo[0]):
+            paused[self._take_soon] = None
+            return False
         return self.held < _REPLY_BYTES and self._asked < _CALL_BYTES and not self._loading_users
 
     def _take(self) -> None:
@@ -455,6 +468,11 @@ class _Connection(asyncio.BufferedProtocol):
             words[4], _, more = words[4].partition(b" ")
             if more and call.right == WRITE:
                 self.signs.watch(reply, words[1], float(words[4]), float(more))
+            if call.right == WRITE:
+                share = self.account.share
+                share.wave[words[2][:300]] = reply.ended  # a huge name must not stay in memory
+                if len(share.wave) >= WAVE:
+                    self.server.end_wave(share)
             if words[2] and call.right != EVERYBODY:  # a stranger must not learn which groups exist
                 self._call_named(reply, words)
             else:
@@ -587,6 +605,8 @@ class _Reply:
     def done(self) -> bool:
         return self._ended
 
+    ended = done  # for onlookers: the `done` of a subclass may end the call
+
     def set_result(self, result: object, /) -> None:
         if type(result) is Outcomes:
             self._send(result.encode(_RESULT_BYTES - self._connection.held, self._connection.shown))
@@ -685,6 +705,10 @@ def _answer_limit(most: int) -> Callable[[Sequence[object]], None]:
             raise _large_answers(size)
 
     return count
+
+
+def _is_write(words: list[bytes]) -> bool:
+    return len(words) > 3 and words[3] in _CALLS and _CALLS[words[3]].right == WRITE
 
 
 def _identity(first: Group) -> Identity:

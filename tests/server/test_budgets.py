@@ -17,7 +17,7 @@ from kv_wire import until
 from nodes import DEADLINE, book
 from paxos.errors import ValueTooLarge
 from paxos.kv import KvServer
-from paxos.server import budgets, server
+from paxos.server import budgets, server, waves
 
 LARGE = bytes(100_000)
 
@@ -262,3 +262,60 @@ def test_a_flood_takes_turns_with_another_user(port: str, tmp_path: Path, monkey
         assert [await each.readexactly(7000) for each, _ in wires] == [b"+PONG\r\n" * 1000] * 8
 
     with_ports(tmp_path, body)
+
+
+def test_writes_to_many_groups_pause_only_for_another_user(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    begun: list[Any] = []
+    pauses = asyncio.Semaphore(0)
+    monkeypatch.setattr(server._Connection, "_call_named", lambda _, reply, words: begun.append(reply))
+    monkeypatch.setattr(server, "pause_after", lambda *_: pauses.acquire())
+    monkeypatch.setattr(budgets, "_MOMENT", 0)
+
+    def writes(groups: int) -> bytes:
+        return b"".join(b'CALL 1 g%d PROPOSE 60 0 "" x\r\n' % group for group in range(groups))
+
+    async def body(ports: Ports) -> None:
+        (_, first), (_, second) = [await ports.bare("serve", "a") for _ in range(2)]
+        first.write(writes(48))
+        await until(lambda: len(begun) == 48)
+        (await ports.bare("serve", "b"))[1].write(writes(1) * 20)
+        await until(lambda: len(begun) == 68)
+        for writer in (first, second):
+            writer.write(writes(32))
+        for count in (84, 100):
+            await until(lambda: any(len(share.paused or ()) == 2 for share in ports.budgets.connections.held))
+            assert (await (await ports.client("a")).status()).node_id == 1
+            assert len(begun) == count
+            pauses.release()
+            await until(lambda: len(begun) > count)  # noqa: B023
+        for reply in begun[48:68]:
+            reply.set_result(None)
+        pauses.release()
+        await until(lambda: len(begun) == 132)
+        assert all(share.paused is None for share in ports.budgets.connections.held)
+
+    with_ports(tmp_path, body)
+
+
+@pytest.mark.parametrize(("applying", "pause"), [(0, 0), (0.098, 0.3), (5, 1)])
+def test_a_wave_pays_for_work_but_not_for_waiting(
+    applying: float, pause: float, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    passed: list[float] = []
+    work = [applying]
+
+    async def sleep(seconds: float) -> None:
+        passed.append(seconds)
+
+    def soon(call: Any) -> None:
+        passed.append(work.pop() if work else 0)
+        if applying < 1:  # else the applying thread hangs
+            call()
+
+    async def main() -> None:
+        monkeypatch.setattr(asyncio.get_running_loop(), "time", lambda: sum(passed))
+        monkeypatch.setattr(asyncio, "sleep", sleep)
+        await waves.pause_after([lambda: False], soon)
+
+    asyncio.run(main())
+    assert passed[-1] == pytest.approx(pause)
