@@ -28,7 +28,7 @@ from paxos.kv.transactions import Transaction
 from paxos.kv.values import OP_SCAN
 from paxos.rpc.tls_contexts import reason_of
 from paxos.server._requests import ProtocolError, RequestReader
-from paxos.server.budgets import MANY, Account, Budgets
+from paxos.server.budgets import BYTE, MANY, SMALL, Account, Budgets
 from paxos.server.permits import error_without_data
 from paxos.server.strangers import Stranger
 from paxos.server.tls_transport import Certificates, Handshakes, Tunnel
@@ -116,7 +116,7 @@ class Connection(asyncio.Protocol):
         self._certificates = certificates
         self._reader = RequestReader(server.max_value)
         self._queue: deque[Entry] = deque()
-        self._unanswered = 0  # size of the commands in `_queue` and `_batch`
+        self._unanswered = 0  # size of the commands in `_queue` and `_batch`, and of the Local replies that wait
         self._batch: Sequence[Entry] = ()
         self._batch_size = 0
         self._transaction: Transaction | None = None  # the batch, if it was sent as a transaction
@@ -213,6 +213,8 @@ class Connection(asyncio.Protocol):
             if size > _FEW_BYTES:
                 self._send_and_start()
         else:
+            if len(data) > SMALL:
+                self.account.owe(len(data) * BYTE)
             self._reader.feed(data)
             self._take()
 
@@ -244,7 +246,7 @@ class Connection(asyncio.Protocol):
         max_value = self._server.max_value
         queue = self._queue
         account, stranger = self.account, self._stranger
-        paced = self._clients.budgets.alone is not account.share and stranger is None
+        paced = (self._clients.budgets.alone is not account.share or account.heavy) and stranger is None
         most = account.turn(_PAUSE_COMMANDS) if paced else stranger.commands_left if stranger else _PAUSE_COMMANDS
         try:
             commands = self._reader.commands(most) if most else []
@@ -263,11 +265,12 @@ class Connection(asyncio.Protocol):
                     self._unanswered += size
             elif type(entry) is Transaction:
                 self._unanswered += entry.size
-            elif type(entry) is Local and entry.close:
-                queue.append(entry)
-                self._closing = True
-                break
             queue.append(entry)
+            if type(entry) is Local:
+                if entry.close:
+                    self._closing = True
+                    break
+                self._unanswered += size_of(entry.reply)
         self._send_and_start()
         if paced:
             account.spend(len(commands))
@@ -424,6 +427,7 @@ class Connection(asyncio.Protocol):
 
     def _encode(self, reply: object, out: bytearray) -> None:
         if type(reply) is Local:
+            self._unanswered -= 0 if reply.close else size_of(reply.reply)
             self._protocol = reply.protocol or self._protocol
             reply = reply.reply
         size = len(out)

@@ -6,6 +6,8 @@ A user that holds half of its share of the bytes is *tight*. The node then reads
 only get slower. The other half is for what the node cannot put off, such as the results of writes.
 
 While several users are active, each gets the same time in a *round*, which is an iteration of the event loop.
+A *heavy* step, such as a large write or many new subscriptions, fits no turn, and most of its work comes later. So its user
+*rests* after it, while another user has light work.
 """
 
 from __future__ import annotations
@@ -36,6 +38,9 @@ PATIENCE: Final = 10.0
 MANY: Final = 32
 #: Seconds: the least that a command counts, the shortest turn of a user in a round, and the longest one.
 _COMMAND, _SHORTEST, _LONGEST = 10e-6, 40e-6, 0.01
+#: Seconds of work: for a byte of a large request or reply, for a new subscription, and the least for a heavy step.
+BYTE, SUBSCRIPTION, _HEAVY = 4e-9, 20e-6, 200e-6
+_REST: Final = 6  # times the work of the step
 #: Seconds for which a user counts as active, and between two looks at a tight user.
 _MOMENT: Final = 0.05
 
@@ -53,6 +58,7 @@ class Share:
         self.watched = False  # whether `Budgets._look` will be called
         self.finisher: Account | None = None
         self.spent = 0.0  # seconds in this round, with the debt of earlier rounds
+        self.rests = False  # whether `Budgets._wake` will be called
         self.wave: dict[bytes, Callable[[], bool]] = {}  # whether the last write to a group has ended; see `waves`
         self.paused: dict[Callable[[], None], None] | None = None  # between two waves: what to call at the next one
         self.for_turn: OrderedDict[Account, None] = OrderedDict()  # the connections that wait
@@ -134,11 +140,11 @@ class Budgets:
         return len(self._accounts) + starting >= self.connections.total * 7 // 6
 
     def has_rival(self, share: Share) -> bool:
-        """Whether another user is active or waits for a write, and does not pause itself."""
+        """Whether another user is active or waits for a write, and does not pause or rest itself."""
         return any(
             other in self._active or not all(ended() for ended in other.wave.values())
             for other in self._shares.values()
-            if other is not share and other.paused is None
+            if other is not share and other.paused is None and not other.rests
         )
 
     def begin_rounds(self) -> None:
@@ -159,12 +165,16 @@ class Budgets:
         self._turn = min(_SHORTEST + least, _LONGEST) if len(active) > 1 else _LONGEST
         for share in active:
             share.spent = max(share.spent - last, 0)
-            while share.for_turn and share.spent < self._turn:
+            while share.for_turn and share.spent < self._turn and not share.rests:
                 share.for_turn.popitem(last=False)[0]._resume()
-        if any(share.for_turn for share in active):
+        if any(share.for_turn and not share.rests for share in active):
             self.begin_rounds()
-        elif len(self._active) == 1 and not (self._in_round or active[0].tight):
+        elif len(self._active) == 1 and not (self._in_round or active[0].tight or active[0].rests):
             self.alone = active[0]
+
+    def _wake(self, share: Share) -> None:
+        share.rests = False
+        self.begin_rounds()
 
     def _judge(self, share: Share) -> None:
         held = self.bytes.held[share]
@@ -219,7 +229,9 @@ class Account:
         self.held = self._arriving = self._unread = self._events = 0
         #: Whether the connection must not read until ``take`` is called.
         self.waits = False
-        self._begun = 0.0
+        #: Whether the connection must end its step, and ask for its turn even if its user is alone.
+        self.heavy = False
+        self._begun = self._owed = 0.0
         self._left: tuple[Share, int] | None = None
         budgets._accounts[self] = None
 
@@ -282,6 +294,7 @@ class Account:
         """Counts a reply before the next ``hold``. May be called on any thread."""
         with self._budgets._lock:
             self._count(size, 0, size)
+        self.owe(size * BYTE)
 
     def _count(self, more: int, arriving: int, unread: int) -> None:
         if self not in self._budgets._accounts:
@@ -313,7 +326,7 @@ class Account:
         budgets.begin_rounds()
         if share.tight and self.held - self._events > SMALL and not self._may_finish():
             self.wait_for_room()
-        elif share.spent >= budgets._turn and not self.waits:
+        elif (share.spent >= budgets._turn or share.rests) and not self.waits:
             self._wait_for_turn()
         if self.waits:
             return 0
@@ -321,8 +334,23 @@ class Account:
         return 1 if share.tight else min(most, MANY // 2 + int((budgets._turn - share.spent) / _COMMAND))
 
     def spend(self, commands: int) -> None:
-        """Counts the time since ``turn``."""
-        self.share.spent += max(commands * _COMMAND, self._now() - self._begun)
+        """Counts the time since ``turn``, and what the connection owes."""
+        budgets, share, now = self._budgets, self.share, self._now()
+        share.spent += max(commands * _COMMAND, now - self._begun)
+        if self.waits:  # it pays when it goes on, so the waiting connections do not all receive in one round
+            return
+        if self.heavy and budgets.has_rival(share):
+            rest = _REST * min(self._owed + now - self._begun, _MOMENT)
+            share.rests = True
+            asyncio.get_running_loop().call_later(rest, budgets._wake, share)
+        else:
+            share.spent += min(self._owed, _MOMENT)
+        self._owed, self.heavy = 0.0, False
+
+    def owe(self, seconds: float) -> None:
+        """Counts work outside of the turn. Other threads may call this, because a lost update is harmless."""
+        self._owed += seconds
+        self.heavy = self._owed >= _HEAVY
 
     def wait_for_room(self) -> None:
         """Makes the connection wait until its user may have room again."""

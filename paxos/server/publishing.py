@@ -14,7 +14,7 @@ from paxos.group.group import Group
 from paxos.group.publisher import Arrival
 from paxos.machine.events import LONGEST_TOPIC, names_of
 from paxos.rpc.channels import HOLD, MOST_ADDED, Added, FeedNews, News, Request, read_request
-from paxos.server.budgets import Account, Budget
+from paxos.server.budgets import SUBSCRIPTION, Account, Budget
 from paxos.tasks.background import Background
 from paxos.tasks.completion import Completion, complete, complete_with
 from paxos.tasks.feeds import Entry, Feed
@@ -73,6 +73,7 @@ class Channels:
             raise ConfigError(f"the argument {data!r:.100} is not valid: {error}") from None
         if (refusal := group.state.refusal(None, "subscribe")) is not None:
             raise refusal
+        self.account.owe(len(request.added) * SUBSCRIPTION)
         self._on_applying_thread(partial(self._take, group, reply, request, group.publisher.arrival()))
 
     def _on_applying_thread(self, call: Callable[[], None]) -> None:

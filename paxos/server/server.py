@@ -58,7 +58,7 @@ from paxos.rpc.verbs import VERBS, Scope, Verb
 from paxos.server import answering
 from paxos.server._requests import ProtocolError, RequestReader
 from paxos.server.backups import BackupSender
-from paxos.server.budgets import MANY, Account, Share, budgets_of
+from paxos.server.budgets import BYTE, MANY, Account, Share, budgets_of
 from paxos.server.endpoint import Endpoint
 from paxos.server.life_signs import LifeSigns
 from paxos.server.listener import Listener
@@ -235,6 +235,8 @@ class _Connection(asyncio.BufferedProtocol):
     def buffer_updated(self, nbytes: int) -> None:
         if self._stranger is not None:
             self._stranger.count_bytes(nbytes)
+        elif nbytes > _FEW_BYTES:
+            self.account.owe(nbytes * BYTE)
         if (tunnel := self._tunnel) is None:
             self._reader.feed(self.server.buffer[:nbytes])
             self._take()
@@ -366,7 +368,7 @@ class _Connection(asyncio.BufferedProtocol):
         todo, closing, account = self._todo, self.transport.is_closing, self.account
         self._taking = True
         arrived: list[list[bytes]] = []
-        paced = self.server.budgets.alone is not account.share and self._stranger is None
+        paced = (self.server.budgets.alone is not account.share or account.heavy) and self._stranger is None
         most = account.turn(_AT_ONCE) if paced else _AT_ONCE
         partial = self._reader.held if todo or not most else 0
         try:
@@ -378,9 +380,11 @@ class _Connection(asyncio.BufferedProtocol):
                     self.signs.arriving()
         except ProtocolError as error:
             self._refuse(str(error))
-        count = len(todo)  # these calls have their bytes already, so they need no room of the user
+        # These calls have their bytes already, so they need a turn, but no room of the user.
+        count = len(todo) if most or account not in account.share.for_turn else 0
+        light = not account.heavy  # a long pipeline is heavy from the start, and stays whole
         for _ in range(count if count < _AT_ONCE else _AT_ONCE):
-            if closing() or not self._has_room():
+            if closing() or not self._has_room() or (light and account.heavy and most):
                 break
             self._run(todo.popleft())
         self._taking = False

@@ -45,7 +45,11 @@ class Group:
         choice = SimpleNamespace(of_subscriber=lambda machine, _: machine)
         self.publisher = Publisher(self, self, self, self.leadership, choice, self.time)
         self.channels = Channels(
-            self.time, here, Budget("subscriptions", 64), SimpleNamespace(share=Share()), lambda: None
+            self.time,
+            here,
+            Budget("subscriptions", 64),
+            SimpleNamespace(owe=lambda seconds: None, share=Share()),
+            lambda: None,
         )
 
     def now(self) -> int:

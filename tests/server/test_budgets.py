@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import hiredis
+import msgspec
 import pytest
 
 import paxos
@@ -17,7 +18,10 @@ from kv_wire import until
 from nodes import DEADLINE, book
 from paxos.errors import ValueTooLarge
 from paxos.kv import KvServer
+from paxos.kv.connection import Clients
+from paxos.rpc.channels import Added, Request
 from paxos.server import budgets, server, waves
+from paxos.tasks.retry import Retry
 
 LARGE = bytes(100_000)
 
@@ -319,3 +323,100 @@ def test_a_wave_pays_for_work_but_not_for_waiting(
 
     asyncio.run(main())
     assert passed[-1] == pytest.approx(pause)
+
+
+@pytest.mark.parametrize("step", ["request", "reply", "subscriptions"])
+def test_a_user_rests_after_a_heavy_step_only_for_another_user(
+    step: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(budgets, "_MOMENT", DEADLINE)
+    monkeypatch.setattr(budgets, "_REST", 1e9)
+    added = [Added(id_, b"", None, None, ()) for id_ in range(100)]
+    words: Any = {
+        "request": ("READ", DEADLINE, LARGE),  # it is malformed, so its reply is short
+        "reply": ("READ", DEADLINE, 0, "", "stale", "", 1, "large"),
+        "subscriptions": ("EVENTS", DEADLINE, msgspec.msgpack.encode(Request(1, True, added, []))),
+    }[step]
+    call = hiredis.pack_command(("CALL", 1, "", *words))
+
+    async def pong(reader: asyncio.StreamReader) -> None:
+        data = b""
+        while b"+PONG" not in data:
+            data += await reader.read(1 << 20)
+
+    async def body(ports: Ports) -> None:
+        reader, writer = await ports.bare("serve", "a")
+        (share,) = [one.account.share for one in ports.node._server.connections]
+        writer.write(2 * call + b"PING\r\n")
+        await pong(reader)
+        other = await ports.client("b")
+        assert await other.read(b"x") == b"x"
+        writer.write(call)
+        await until(lambda: share.rests)
+        writer.write(b"PING\r\n")
+        assert await other.read(b"x") == b"x"
+        await until(lambda: bool(share.for_turn))
+        monkeypatch.setattr(budgets, "_REST", 1)
+        ports.budgets._wake(share)
+        await pong(reader)
+
+    with_ports(tmp_path, body)
+
+
+def test_local_replies_count_while_they_wait(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def body(ports: Ports) -> None:
+        waiting: list[Any] = []
+        monkeypatch.setattr(Clients, "work", lambda _, connection, work: waiting.append(connection))
+        reader, writer = await ports.bare("redis", "o")
+        writer.write(b"ACL LOAD\r\n" + 5 * hiredis.pack_command(("ECHO", LARGE)))
+        await until(lambda: any(len(one._queue) == 5 for one in waiting))
+        assert ports.budgets.bytes.used >= 5 * len(LARGE)
+        waiting[0].complete([1])
+        await reader.readexactly(5 * len(LARGE))
+        await until(lambda: ports.budgets.bytes.used == 0)
+
+    with_ports(tmp_path, body)
+
+
+def test_a_refused_retry_has_an_unknown_outcome(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def body(ports: Ports) -> None:
+        def lose_reply(reply: Any, data: bytes) -> None:
+            if LARGE in data:  # so the value was applied
+                ports.budgets.connections.resize(2)
+                ports.budgets.connections.add(budgets.Share(), 2)
+                reply._connection.transport.abort()
+            refused.append(b"connections that this node allows" in data)
+            send(reply, data)
+
+        refused: list[bool] = []
+        send, client = server._Reply._send, await ports.client("a")
+        await client.execute(b"x", timeout=DEADLINE)
+        monkeypatch.setattr(server._Reply, "_send", lose_reply)
+        call = asyncio.ensure_future(client.execute(b"x", timeout=DEADLINE))
+        await until(lambda: sum(refused) > 1)
+        after = Retry.after  # the next refusal is the last one
+        monkeypatch.setattr(Retry, "after", lambda self, error, now, **more: after(self, error, now + 1e6, **more))
+        with pytest.raises(paxos.OutcomeUnknown):
+            await call
+
+    with_ports(tmp_path, body)
+
+
+def test_without_users_redis_clients_leave_room_at_the_socket(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(budgets, "CONNECTIONS", 48)
+
+    async def main() -> None:
+        at = f"unix:{tmp_path}/s"
+        async with asyncio.timeout(DEADLINE), AsyncExitStack() as stack:
+            node = await paxos.Node.open(tmp_path / "1", node_id=1, cluster=book(1), state_machine=Large, serve=at)
+            stack.push_async_callback(node.close)
+            redis = KvServer(node)
+            await redis.start()
+            stack.push_async_callback(redis.close)
+            for _ in range(100):
+                stack.callback((await asyncio.open_connection(*redis.address))[1].close)
+            await until(lambda: budgets.budgets_of(node).connections.used >= 42)
+            async with paxos.connect(at) as client:
+                assert (await client.status()).node_id == 1
+
+    asyncio.run(main())
