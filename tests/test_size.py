@@ -9,21 +9,21 @@ from __future__ import annotations
 from counts import counts
 
 LIMITS = {
-    "lines in the package": 107_556,
-    "lines in testing/": 8_012,
-    "lines in cli/": 5_624,
-    "tokens of code": 732_006,
-    "options": 26,
-    "options, with those for tuning": 39,
+    "lines in the package": 109_357,
+    "lines in testing/": 8_025,
+    "lines in cli/": 5_674,
+    "tokens of code": 745_393,
+    "options": 27,
+    "options, with those for tuning": 40,
     "public errors": 27,
-    "public names": 64,
+    "public names": 65,
     "methods of StateMachine": 16,
-    "top-level commands": 14,
+    "top-level commands": 15,
     "future-like classes": 9,
     "future-like classes, compiled": 3,
     "duplicate file names": 20,
-    "private words in identifiers": 174,
-    "words in docs": 138_289,
+    "private words in identifiers": 203,
+    "words in docs": 140_104,
     "pages in docs": 71,
 }
 #: The share by which a count may lie below its limit. More room would let the package grow back unnoticed.

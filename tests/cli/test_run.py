@@ -32,6 +32,7 @@ from paxos.cli.redis_port import _set_lease
 from paxos.cli.run import serve
 from paxos.kv import OK, KvServer, KvStateMachine
 from paxos.kv.values import OP_GET, encode_exec, encode_key, encode_set
+from paxos.server.users import NOBODY
 from support.failing import Bug, Sum
 
 pytestmark = pytest.mark.processes
@@ -117,11 +118,11 @@ def test_redis_clients_get_answers_before_the_group_of_the_keys_exists(tmp_path:
         async with paxos.Node.open(tmp_path, **options) as node:
             await node.wait_ready(DEADLINE)
             server = KvServer(node, group=lambda: node.group("redis"), timeout=DEADLINE)
-            assert "paxos_leader_id:0" in server.info(["paxos"])
+            assert "paxos_leader_id:0" in server.info(["paxos"], NOBODY)
             assert "UNAVAILABLE" in str(await server.log(encode_set(b"k", b"v", 0)))
             await (await node.create_group("redis", kind="redis", timeout=DEADLINE)).wait_ready(DEADLINE)
             assert await server.log(encode_set(b"k", b"v", 0)) == OK
-            assert "paxos_leader_id:1" in server.info(["paxos"])
+            assert "paxos_leader_id:1" in server.info(["paxos"], NOBODY)
 
     asyncio.run(body())
 

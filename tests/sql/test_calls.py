@@ -207,8 +207,9 @@ def test_a_reader_waits_five_seconds_for_its_node_or_its_store(stage: Stage) -> 
         ([], "not serving", 5000),
     ):
         stage.faults["locate"] = errors
-        with pytest.raises(Unavailable, match=text):
+        with pytest.raises(sqlite3.DatabaseError, match=text) as raised:
             count(db)
+        assert raised.type is (sqlite3.DatabaseError if "no right" in text else Unavailable)
         assert waited <= stage.elapsed() <= waited * 1.005
         assert "verify" not in stage.sent()
 
@@ -320,7 +321,7 @@ def test_only_an_attached_database_may_be_deserialized(stage: Stage) -> None:
 def test_a_call_does_not_get_the_error_of_a_connection_that_it_encloses(stage: Stage, factory: type) -> None:
     def fail() -> None:
         stage.faults["locate"] = [paxos.AccessDenied("no right")]
-        with contextlib.suppress(sqlite3.OperationalError):
+        with contextlib.suppress(sqlite3.DatabaseError):
             count(inner)
 
     db, before = table(stage), set(file._plain)
