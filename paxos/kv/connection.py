@@ -153,6 +153,7 @@ class Connection(asyncio.Protocol):
         self._ready.clear()
         self._reader = RequestReader(0)  # these bytes must not wait for the garbage collector
         self.session.end_transaction()
+        self.account.leave_behind(self._batch_size + _FEW_BYTES if self._batch else 0)
         self.account.close()
         self._clients.release(self)
         self._limit_stranger(0)
@@ -199,6 +200,7 @@ class Connection(asyncio.Protocol):
             self._idle
             and not self._batch
             and stranger is None
+            and not self.account.share.left_behind
             and (most := self.account.turn(BATCH_VALUES) if paced else BATCH_VALUES)
             and (fast_path := fast_path_commands(data, self.session.user.unchecked, most, self._batch_limit))
         ):
@@ -257,6 +259,8 @@ class Connection(asyncio.Protocol):
         for words in commands:
             self.commands += 1
             entry = dispatch(session, words) if session.user is account.user else self._enter(words)
+            if account.share.left_behind and type(entry) in (bytes, Transaction):
+                entry = Local(error_reply(full)) if (full := account.left_too_much(small=True)) else entry
             if type(entry) is bytes:
                 size = len(entry)
                 if size > max_value:
@@ -296,6 +300,7 @@ class Connection(asyncio.Protocol):
         transaction, self._transaction = self._transaction, None
         self._unanswered -= self._batch_size
         if self._transport is None:
+            self.account.leave_behind(0)
             return
         if transaction is not None:
             outcomes = transaction.replies(outcomes[0])

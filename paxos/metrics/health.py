@@ -123,7 +123,7 @@ def _why_not_ready(group: GroupSnapshot) -> str:
     if group.failed:
         return "this node has stopped applying values: see the alarm in its log"
     if status.disk_full:
-        return "the disk is full"
+        return "the log cannot grow: the disk is full, or too many files are open"
     if not status.formed:
         return "this node has not formed or joined a cluster yet"
     if group.outside:

@@ -225,7 +225,7 @@ def _outages(
         )
     elif full := _too_many_full(voters, facts):
         yield Problem(
-            f"the cluster takes no writes, because the disk is full on {node_names(full)}", ADVICE["disk-full"]
+            f"the cluster takes no writes, because the log cannot grow on {node_names(full)}", ADVICE["disk-full"]
         )
     elif leader is None and 2 * len(lost + voteless) >= len(voters):
         yield Problem(
@@ -328,7 +328,7 @@ def _shortages(group: GroupInfo, facts: dict[int, Facts], reached: Collection[in
     if 2 * len(lost := [node for node in group.voters if node not in reached]) >= len(group.voters):
         found.append(f"has no majority without {node_names(lost)}")
     if full := _too_many_full(group.voters, facts):
-        found.append(f"takes no writes, because the disk is full on {node_names(full)}")
+        found.append(f"takes no writes, because the log cannot grow on {node_names(full)}")
     if (missing := group.wanted - len(group.voters)) > len(group.joining):
         found.append(f"misses {missing} of {group.wanted} voters")
     return found

@@ -43,6 +43,8 @@ BYTE, SUBSCRIPTION, _HEAVY = 4e-9, 20e-6, 200e-6
 _REST: Final = 6  # times the work of the step
 #: Seconds for which a user counts as active, and between two looks at a tight user.
 _MOMENT: Final = 0.05
+#: Seconds for which others give way after a request. So a user with a few calls a second costs them little.
+_RECENT: Final = 0.005
 
 
 class Share:
@@ -68,7 +70,7 @@ class Share:
         """Makes new writes wait until :meth:`go_on`."""
         self.paused = {}
 
-    def go_on(self, _: object) -> None:
+    def go_on(self) -> None:
         """Ends the pause. The first connection comes last, because it has filled the last wave."""
         waiting, self.paused = list(self.paused or ()), None
         for take in waiting[1:] + waiting[:1]:
@@ -139,13 +141,29 @@ class Budgets:
         """Whether a port must refuse a connection before it knows the user."""
         return len(self._accounts) + starting >= self.connections.total * 7 // 6
 
-    def has_rival(self, share: Share) -> bool:
-        """Whether another user is active or waits for a write, and does not pause or rest itself."""
+    def has_rival(self, share: Share, work: float = 0.0) -> bool:
+        """Whether another user waits, or has asked just before so many seconds of work, and does not pause or rest itself."""
+        since = asyncio.get_running_loop().time() - work - _RECENT
         return any(
-            other in self._active or not all(ended() for ended in other.wave.values())
+            other.for_turn
+            or self._active.get(other, since) > since
+            or not all(ended() for ended in other.wave.values())
             for other in self._shares.values()
             if other is not share and other.paused is None and not other.rests
         )
+
+    def give_way(self, share: Share, seconds: float, then: Callable[[], None]) -> None:
+        """Calls ``then`` when a user has no rival any more, but at the latest after so many seconds."""
+        loop = asyncio.get_running_loop()
+        end = loop.time() + seconds
+
+        def look() -> None:
+            if (left := end - loop.time()) > 0 and self.has_rival(share):
+                loop.call_later(min(left, _RECENT / 2), look)
+            else:
+                then()
+
+        loop.call_later(0, look)  # the loop first receives the requests that have arrived
 
     def begin_rounds(self) -> None:
         """Makes all connections ask for their turn."""
@@ -282,13 +300,14 @@ class Account:
         share.left_behind += size - before
         self._left = share, size
 
-    def check_left_behind(self) -> None:
-        """Raises Overloaded if the user has left too much behind. The node cannot free that by ending a connection."""
-        if self.share.left_behind > self._budgets.bytes.total // 8:
-            raise Overloaded(
-                f"calls of the user {self.share.name} with {self.share.left_behind:,} bytes still wait at this node, "
-                "although their clients have gone. Try again later, or use another node"
-            )
+    def left_too_much(self, small: bool) -> Overloaded | None:
+        """Returns why a call must not begin. The node cannot free what was left behind by ending a connection."""
+        if self.share.left_behind <= self._budgets.bytes.total // (6 if small else 8):
+            return None
+        return Overloaded(
+            f"calls of the user {self.share.name} with {self.share.left_behind:,} bytes still wait at this node, "
+            "although their clients have gone. Try again later, or use another node"
+        )
 
     def add_reply(self, size: int) -> None:
         """Counts a reply before the next ``hold``. May be called on any thread."""
@@ -339,10 +358,9 @@ class Account:
         share.spent += max(commands * _COMMAND, now - self._begun)
         if self.waits:  # it pays when it goes on, so the waiting connections do not all receive in one round
             return
-        if self.heavy and budgets.has_rival(share):
-            rest = _REST * min(self._owed + now - self._begun, _MOMENT)
+        if self.heavy and budgets.has_rival(share, work := min(self._owed + now - self._begun, _MOMENT)):
             share.rests = True
-            asyncio.get_running_loop().call_later(rest, budgets._wake, share)
+            budgets.give_way(share, _REST * work, lambda: budgets._wake(share))
         else:
             share.spent += min(self._owed, _MOMENT)
         self._owed, self.heavy = 0.0, False

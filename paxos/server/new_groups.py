@@ -9,11 +9,12 @@ from typing import Any, Final
 
 from paxos.errors import ChangeRefused, Overloaded
 from paxos.node.runtime import NodeRuntime
+from paxos.server.budgets import Share, budgets_of
 from paxos.tasks.completion import Completion, complete, complete_with
 
 __all__ = ["NewGroups"]
 
-#: After a new group, its user pauses for so many times the duration of the call, but at most for so many seconds.
+#: After a new group, its user gives way for so many times the duration of the call, but at most for so many seconds.
 _PAUSE, _LONGEST_PAUSE = 3, 0.1
 
 
@@ -25,10 +26,10 @@ class NewGroups:
         self._turns: Final[defaultdict[str, asyncio.Lock]] = defaultdict(asyncio.Lock)
 
     async def create(
-        self, done: Completion, owner: str, timeout: float, name: str, kind: str, voters: list[int] | None
+        self, done: Completion, share: Share, timeout: float, name: str, kind: str, voters: list[int] | None
     ) -> None:
         """Gives ``done`` the id of the group, or the error."""
-        loop, turn = asyncio.get_running_loop(), self._turns[owner]
+        loop, owner, turn = asyncio.get_running_loop(), share.name, self._turns[share.name]
         first, table, deadline = self._runtime.first, self._runtime.groups.table, loop.time() + timeout
         try:
             async with asyncio.timeout(timeout * 0.9):
@@ -60,4 +61,5 @@ class NewGroups:
         except Exception as error:
             complete_with(done, error)
         finally:
-            loop.call_later(min(_PAUSE * (loop.time() - began), _LONGEST_PAUSE) if new else 0, turn.release)
+            pause = min(_PAUSE * (loop.time() - began), _LONGEST_PAUSE) if new else 0
+            budgets_of(self._runtime).give_way(share, pause, turn.release)

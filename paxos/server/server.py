@@ -131,7 +131,10 @@ class Server:
         share.wave.clear()
         if len(writes) > FEW and share.paused is None and self.budgets.has_rival(share):
             share.pause()
-            self.spawn(pause_after(writes, self.runtime.tasks.background.soon)).add_done_callback(share.go_on)
+            wave = self.spawn(pause_after(writes, self.runtime.tasks.background.soon))
+            wave.add_done_callback(
+                lambda _: self.budgets.give_way(share, 0 if wave.cancelled() else wave.result(), share.go_on)
+            )
 
     def warn(self, text: str) -> None:
         """Logs a warning about clients, at most one a minute."""
@@ -465,8 +468,11 @@ class _Connection(asyncio.BufferedProtocol):
                 and (full := self.account.enter(self.user))
             ):
                 raise full
-            if self._asked > _FEW_BYTES and self.account.share.left_behind:
-                self.account.check_left_behind()
+            if self.account.share.left_behind and (full := self.account.left_too_much(self._asked <= _FEW_BYTES)):
+                prompt = words[3] in (b"AUTH", b"HELLO", b"PING", b"STATUS") and not words[2]
+                repairs = self.user.operator and call.right not in (READ, WRITE)
+                if self._asked > _FEW_BYTES or not (repairs or prompt):
+                    raise full
             if not (self.user.keys and call.right in (READ, WRITE) and call.right in self.user.unchecked):
                 self._authorize(call.right, words)
             words[4], _, more = words[4].partition(b" ")
@@ -822,8 +828,8 @@ def _verb(verb: Verb) -> _Call:
 
     def run(client: _Connection, group: Group, reply: Completion, timeout: float, arguments: bytes) -> None:
         if verb.right == CREATE and not group.id and not client.user.operator:
-            owner = client.user.name.decode()
-            client.server.spawn(client.server.new_groups.create(reply, owner, timeout, **verb.parse(arguments)))
+            share = client.account.share
+            client.server.spawn(client.server.new_groups.create(reply, share, timeout, **verb.parse(arguments)))
             return
         serve_verb(verb, client.user, client.server.calls.of(group), reply, timeout, arguments)
 

@@ -21,8 +21,8 @@ _PAUSE: Final = 3  # times the duration of the wave
 _LOOK, _IDLE, _LONGEST = 0.002, 0.01, 1.0
 
 
-async def pause_after(writes: list[Callable[[], bool]], soon: Callable[[Callable[[], None]], None]) -> None:
-    """Waits for a wave, and then for its pause. ``soon`` runs a function on the applying thread.
+async def pause_after(writes: list[Callable[[], bool]], soon: Callable[[Callable[[], None]], None]) -> float:
+    """Waits for a wave, and returns the seconds of its pause. ``soon`` runs a function on the applying thread.
 
     A wave that only waits, as for a distant node or for a majority, takes nothing from others. It gets no pause.
     """
@@ -40,4 +40,4 @@ async def pause_after(writes: list[Callable[[], bool]], soon: Callable[[Callable
                     worked = now()
     except TimeoutError:
         worked = now()
-    await asyncio.sleep(min(_PAUSE * (worked - began), _LONGEST))
+    return min(_PAUSE * (worked - began), _LONGEST)

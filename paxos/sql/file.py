@@ -360,6 +360,8 @@ class File(Pages):
         self._asked = time.monotonic()
         try:
             taken = self._session.take_write_lock(self.base)
+        except AccessDenied as error:
+            raise _sql_error(f"cannot write to the database {self._group!r}", error) from error
         except PaxosError as error:
             raise NotCommitted(f"not committed: the write lock of {self._group!r} cannot be had: {error}") from error
         if taken:

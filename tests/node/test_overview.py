@@ -167,7 +167,7 @@ async def test_full_disks_of_a_majority_are_an_outage_although_there_is_a_leader
     await sim.sleep(5)
     with pytest.raises(paxos.DiskFull):
         await sim.node(leader).group("shop").propose(b"two")
-    seen, why = await look(sim, leader), f"takes no writes, because the disk is full on nodes {full[0]}, {full[1]}"
+    seen, why = await look(sim, leader), f"takes no writes, because the log cannot grow on nodes {full[0]}, {full[1]}"
     assert (seen.health, seen.leader, problems(seen)) == ("down", leader, [f"the cluster {why}"])
     assert [group.problems for group in seen.groups] == [[why]]
     for node in full:

@@ -271,8 +271,13 @@ def test_a_flood_takes_turns_with_another_user(port: str, tmp_path: Path, monkey
 def test_writes_to_many_groups_pause_only_for_another_user(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     begun: list[Any] = []
     pauses = asyncio.Semaphore(0)
+
+    async def pause_after(*_: object) -> float:
+        await pauses.acquire()
+        return 0
+
     monkeypatch.setattr(server._Connection, "_call_named", lambda _, reply, words: begun.append(reply))
-    monkeypatch.setattr(server, "pause_after", lambda *_: pauses.acquire())
+    monkeypatch.setattr(server, "pause_after", pause_after)
     monkeypatch.setattr(budgets, "_MOMENT", 0)
 
     def writes(groups: int) -> bytes:
@@ -319,10 +324,9 @@ def test_a_wave_pays_for_work_but_not_for_waiting(
     async def main() -> None:
         monkeypatch.setattr(asyncio.get_running_loop(), "time", lambda: sum(passed))
         monkeypatch.setattr(asyncio, "sleep", sleep)
-        await waves.pause_after([lambda: False], soon)
+        assert await waves.pause_after([lambda: False], soon) == pytest.approx(pause)
 
     asyncio.run(main())
-    assert passed[-1] == pytest.approx(pause)
 
 
 @pytest.mark.parametrize("step", ["request", "reply", "subscriptions"])
@@ -351,14 +355,36 @@ def test_a_user_rests_after_a_heavy_step_only_for_another_user(
         await pong(reader)
         other = await ports.client("b")
         assert await other.read(b"x") == b"x"
+        (rival,) = {one.account.share for one in ports.node._server.connections} - {share}
+        rival.wave[b""] = lambda: False
         writer.write(call)
         await until(lambda: share.rests)
         writer.write(b"PING\r\n")
         assert await other.read(b"x") == b"x"
         await until(lambda: bool(share.for_turn))
-        monkeypatch.setattr(budgets, "_REST", 1)
-        ports.budgets._wake(share)
+        rival.wave.clear()  # the rest ends, because the other user wants nothing more
         await pong(reader)
+
+    with_ports(tmp_path, body)
+
+
+def test_redis_commands_count_after_their_connection(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    waiting: list[Any] = []
+    monkeypatch.setattr("paxos.kv.batcher._Calls.submit", lambda _, caller, *batch: waiting.append(caller))
+
+    async def body(ports: Ports) -> None:
+        ports.budgets.bytes.resize(20_000)
+        (_, first), (reader, second) = [await ports.bare("redis", "a") for _ in range(2)]
+        get = hiredis.pack_command(("GET", "k"))
+        first.write(get)
+        await until(lambda: bool(waiting))
+        waiting[0].drop("reset")
+        second.write(get)
+        assert b"-UNAVAILABLE calls of the user a" in await reader.readline()
+        waiting.pop().complete([None])
+        second.write(get)
+        await until(lambda: bool(waiting))
+        waiting.pop().complete([None])
 
     with_ports(tmp_path, body)
 

@@ -66,6 +66,9 @@ def test_calls_count_until_the_node_lets_go_of_them(site: Site, monkeypatch: pyt
         assert b"Overloaded" not in site.leave("a", (*call, LARGE))
     assert b"Overloaded" in site.leave("a", (*read, LARGE))
     assert b"Overloaded" not in site.leave("a", (*read, b"small")) + site.leave("b", (*read, LARGE))
+    assert any(b"Overloaded" in site.leave("a", (*read, bytes(14_000))) for _ in range(20))
+    with paxos.connect_sync(site.at, user="a", password="a") as client:
+        assert client.status().node_id == 1
     site.open(2)
     wait_until(lambda: not any(each.left_behind for each in site.budgets._shares.values()), "all calls have ended")
     assert b"Overloaded" not in site.leave("a", (*read, LARGE))

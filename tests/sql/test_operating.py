@@ -162,6 +162,19 @@ def test_a_new_member_gets_the_database_over_tls(fleet: Fleet) -> None:
     assert new.serialize() == fleet.connect(2, "shop").serialize()
 
 
+def test_a_user_that_may_only_read_is_not_told_to_write_again(fleet: Fleet) -> None:
+    address, cluster = f"127.0.0.1:{free_port()}", book(1)
+    (acl := fleet.folder / "acl").write_text("user r on >p ~* +@read")
+    fleet.open(1, cluster, serve=address, access=paxos.Access(acl_file=acl))
+    fleet.form(cluster, "shop")
+    db = fleet.connect(1, "shop", address, user="r", password="p")
+    for _ in range(2):
+        with pytest.raises(sqlite3.DatabaseError, match="lacks the right") as denied:
+            db.execute("create table mine(x)")
+        assert (denied.type, denied.value.sqlite_errorname) == (sqlite3.DatabaseError, "SQLITE_AUTH")
+        assert db.execute("select * from sqlite_master where name = 'mine'").fetchall() == []
+
+
 def test_a_caller_logs_in_over_tls_and_the_metrics_count_its_commits(fleet: Fleet) -> None:
     address, metrics, cluster = f"127.0.0.1:{free_port()}", f"127.0.0.1:{free_port()}", book(1)
     authority, _ = certificate(fleet.folder / "tls")
