@@ -118,7 +118,7 @@ class Server:
         self._renewing = self.gate.watch(self.runtime)
         self._listener = self._endpoint.listen(lambda: _Connection(self), self.budgets.full, self.warn)
 
-    def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+    def spawn(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
         """Runs a coroutine until the server closes."""
         task = self.loop.create_task(work)
         self._tasks.add(task)
