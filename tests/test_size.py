@@ -9,10 +9,10 @@ from __future__ import annotations
 from counts import counts
 
 LIMITS = {
-    "lines in the package": 109_357,
+    "lines in the package": 109_396,
     "lines in testing/": 8_025,
     "lines in cli/": 5_674,
-    "tokens of code": 745_393,
+    "tokens of code": 745_793,
     "options": 27,
     "options, with those for tuning": 40,
     "public errors": 27,
@@ -22,8 +22,8 @@ LIMITS = {
     "future-like classes": 9,
     "future-like classes, compiled": 3,
     "duplicate file names": 20,
-    "private words in identifiers": 203,
-    "words in docs": 140_104,
+    "private words in identifiers": 204,
+    "words in docs": 140_144,
     "pages in docs": 71,
 }
 #: The share by which a count may lie below its limit. More room would let the package grow back unnoticed.

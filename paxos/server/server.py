@@ -29,7 +29,9 @@ import asyncio
 import threading
 from collections import deque
 from collections.abc import Callable, Coroutine, Sequence
+from functools import partial
 from typing import Any, Final, NamedTuple, cast
+from weakref import ref
 
 import msgspec
 
@@ -480,7 +482,8 @@ class _Connection(asyncio.BufferedProtocol):
                 self.signs.watch(reply, words[1], float(words[4]), float(more))
             if call.right == WRITE:
                 share = self.account.share
-                share.wave[words[2][:300]] = reply.ended  # a huge name must not stay in memory
+                # A share outlasts its connections. It must keep neither a huge name, nor a reply and thereby the node.
+                share.wave[words[2][:300]] = partial(_has_ended, ref(reply))
                 if len(share.wave) >= WAVE:
                     self.server.end_wave(share)
             if words[2] and call.right != EVERYBODY:  # a stranger must not learn which groups exist
@@ -595,10 +598,15 @@ class _Connection(asyncio.BufferedProtocol):
         self.transport.close()
 
 
+def _has_ended(reply: ref[_Reply]) -> bool:
+    """Is ``done`` for onlookers. The ``done`` of a subclass may end the call."""
+    return (alive := reply()) is None or alive._ended
+
+
 class _Reply:
     """Stands for the future of a call. It sends the result to the client."""
 
-    __slots__ = ("_connection", "_cost", "_ended", "_number", "_reference")
+    __slots__ = ("__weakref__", "_connection", "_cost", "_ended", "_number", "_reference")
 
     def __init__(self, connection: _Connection, number: bytes, cost: int) -> None:
         self._connection = connection
@@ -614,8 +622,6 @@ class _Reply:
 
     def done(self) -> bool:
         return self._ended
-
-    ended = done  # for onlookers: the `done` of a subclass may end the call
 
     def set_result(self, result: object, /) -> None:
         if type(result) is Outcomes:
