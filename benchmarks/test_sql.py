@@ -39,7 +39,7 @@ class Databases:
 
     def __init__(self, nodes: Nodes, addresses: Mapping[int, str], tiny: bool) -> None:
         self.nodes, self.addresses = nodes, addresses
-        self.turns, self.seconds = (1, 0.05) if tiny else (9, 1.0)
+        self.turns, self.seconds = (1, 0.05) if tiny else (5, 1.0)
         self.name = ""
 
     def make(self) -> None:
@@ -140,7 +140,8 @@ def databases(running: Databases) -> Databases:
 def test_one_writer(report: Report, databases: Databases, tmp_path: Path, rows: int) -> None:
     """Inserts rows of 100 bytes. The reported time is that of one transaction at the leader.
 
-    The client of dqlite talks to the leader, and sends all rows in one prepared statement. Both systems answer after
+    The client of dqlite talks to the leader, and sends all rows in one prepared statement. The load "autocommit"
+    does the same. The other loads use BEGIN, a statement for each row, and COMMIT. Both systems answer after
     a majority has written the transaction with O_DIRECT and O_DSYNC.
     """
 
@@ -156,6 +157,11 @@ def test_one_writer(report: Report, databases: Databases, tmp_path: Path, rows: 
             insert(db)
             return databases.window(partial(insert, db))
 
+    def autocommit() -> Figures:
+        with databases.connect("leader", isolation_level=None) as db:
+            db.execute(statement, texts(rows))
+            return databases.window(lambda: db.execute(statement, texts(rows)))
+
     def theirs() -> Figures:
         used = processor_time(client.pids)
         figures = repeat(insert_at_dqlite, databases.seconds)
@@ -165,16 +171,18 @@ def test_one_writer(report: Report, databases: Databases, tmp_path: Path, rows: 
         db.execute(TABLE)
     loads = {place: partial(ours, place) for place in ("leader", "follower")}
     loads["leader, stale reads"] = partial(ours, "leader", "stale")
-    places = list(loads)
+    loads["leader, autocommit"] = autocommit
+    places, statement = list(loads), INSERT + ", (?)" * (rows - 1)
     with contextlib.ExitStack() as stack:
         if not dqlite.missing():
             client = stack.enter_context(dqlite.running(tmp_path, free_ports(NODES)))
             client.execute(TABLE)
-            statement, loads["dqlite"] = INSERT + ", (?)" * (rows - 1), theirs
+            loads["dqlite"] = theirs
         found = databases.in_turns(loads)
     figures: dict[str, object] = {**medians(found)}
     for place in places:
         figures[f"{place} / dqlite"] = ratio(found, place, "dqlite") if "dqlite" in found else "needs libdqlite0"
+    figures["goal at the leader / dqlite"] = 1.3
     report.times("sql", times(found["leader"]), figures)
     # A lone writer keeps its turn. So a transaction needs one round trip for its read, and one for its commit.
     for place in places:
