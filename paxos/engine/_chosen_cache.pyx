@@ -110,7 +110,9 @@ cdef void cache_chosen(Host *h, Group *g, uint64_t instance, Value *value) noexc
     if instance == g.cursor and queues_room(&h.queues):
         queues_chosen(&h.queues, g.id, instance, index_chain(&g.index, instance), value)
         h.queues.fresh[h.queues.fresh_count - 1].b = 1      # it has not waited for room in the queue; see stamp_events
-        h.queues.unawaited += not awaited(g, instance)
+        if not awaited(g, instance):
+            h.queues.unawaited += 1
+            h.queues.patient += g.patient and g.replica.leader != h.options.node
         g.cursor += 1
         return
     if g.tail == NULL:

@@ -202,6 +202,9 @@ class GroupEngine:
         """Delivers the chosen values after instance ``applied``, also those that were delivered before."""
     def pause_delivery(self) -> None:
         """Ends the delivery of the chosen values of this group, until ``deliver_after`` is called."""
+    def set_patient(self, patient: bool) -> None:
+        """Lets a follower collect values that no call waits for during 20 ms, in place of 2 ms."""
+
     def set_timestamps(self, version: int, wait: bool) -> None:
         """Says what the timestamps of new batches name while this node leads this group (rule 38).
 

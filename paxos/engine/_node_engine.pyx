@@ -14,11 +14,11 @@ from paxos.engine._ids cimport Ids
 from paxos.engine._meter cimport Meter, histogram_read
 from paxos.engine._queues cimport (
     GroupQueue, GroupStatus, ORDER_ALLOW_LEADING, ORDER_CHAIN, ORDER_CHANGE, ORDER_CHECKPOINT, ORDER_DAMAGED_SEGMENT,
-    ORDER_DELIVER, ORDER_GROUP_DROP, ORDER_GROUP_MAKE, ORDER_INSTALL, ORDER_LEASE, ORDER_MEMBERS,
-    ORDER_PEER_MESSAGE, ORDER_PROMOTE_ONLY, ORDER_READ, ORDER_TIMESTAMPS, ORDER_STOP_VOTING, ORDER_TRANSFER, ORDER_TRIM_LOG,
-    ORDER_ABSTAIN, ORDER_WALL,
-    REASONS, Status, clock_now, queues_add, queues_alive, queues_disk_full, queues_forget, queues_gather, queues_group,
-    queues_leased, queues_members, queues_membership, queues_order, queues_poke, queues_remove, queues_status,
+    ORDER_DELIVER, ORDER_GROUP_DROP, ORDER_GROUP_MAKE, ORDER_INSTALL, ORDER_LEASE, ORDER_MEMBERS, ORDER_PATIENT,
+    ORDER_PEER_MESSAGE, ORDER_PROMOTE_ONLY, ORDER_READ, ORDER_TIMESTAMPS, ORDER_STOP_VOTING, ORDER_TRANSFER,
+    ORDER_TRIM_LOG, ORDER_ABSTAIN, ORDER_WALL, REASONS, Status, clock_now, queues_add, queues_alive, queues_disk_full,
+    queues_forget, queues_gather, queues_group, queues_leased, queues_members, queues_membership, queues_order,
+    queues_poke, queues_remove, queues_status,
 )
 from paxos.protocol._formation cimport STATE_EMPTY, STATE_FORMED, formation_init
 from paxos.log._log cimport SEGMENT_FOR_ANY, SEGMENT_MAX, SEGMENT_MIN, RecordRef
@@ -621,6 +621,10 @@ cdef class GroupEngine:
     def deliver_after(self, int64_t applied):
         if not self.node.stopped:
             self.order(ORDER_DELIVER, 0, <uint64_t>(applied + 1), 0, NULL)
+
+    def set_patient(self, bint patient):
+        if not self.node.stopped:
+            self.order(ORDER_PATIENT, patient, 0, 0, NULL)
 
     def set_timestamps(self, uint32_t version, bint wait):
         if not self.node.stopped:

@@ -12,10 +12,9 @@ from paxos.engine._member_gossip cimport members_change
 from paxos.engine._prune cimport prune_base, prune_install
 from paxos.engine._queues cimport (
     EVENT_CHAIN, Event, ORDER_ALLOW_LEADING, ORDER_CHAIN, ORDER_CHANGE, ORDER_CHECKPOINT, ORDER_DAMAGED_SEGMENT,
-    ORDER_DELIVER, ORDER_GROUP_DROP, ORDER_GROUP_MAKE, ORDER_INSTALL, ORDER_LEASE, ORDER_MEMBERS,
-    ORDER_PEER_MESSAGE, ORDER_PROMOTE_ONLY, ORDER_READ, ORDER_TIMESTAMPS, ORDER_STEP_LOG, ORDER_STOP_VOTING, ORDER_TRANSFER,
-    ORDER_ABSTAIN, ORDER_WALL,
-    ORDER_TRIM_LOG, Order, queues_event, queues_orders,
+    ORDER_DELIVER, ORDER_GROUP_DROP, ORDER_GROUP_MAKE, ORDER_INSTALL, ORDER_LEASE, ORDER_MEMBERS, ORDER_PATIENT,
+    ORDER_PEER_MESSAGE, ORDER_PROMOTE_ONLY, ORDER_READ, ORDER_TIMESTAMPS, ORDER_STEP_LOG, ORDER_STOP_VOTING,
+    ORDER_TRANSFER, ORDER_ABSTAIN, ORDER_WALL, ORDER_TRIM_LOG, Order, queues_event, queues_orders,
 )
 from paxos.engine._state cimport PEER_BACKLOG, Group, group_of
 from paxos.engine._step_log cimport step_log_switch
@@ -107,6 +106,8 @@ cdef void _for_group(Host *h, Group *g, const Order *o) noexcept nogil:
         group_stand(h, g)
     elif o.type == ORDER_ABSTAIN:
         g.abstains = True
+    elif o.type == ORDER_PATIENT:
+        g.patient = o.node != 0
     elif o.type == ORDER_TIMESTAMPS:
         g.timestamps_wait = o.node != 0
         g.version = o.chain

@@ -94,6 +94,7 @@ cdef enum OrderType:
     ORDER_WALL = 19                 # instance: Host.wall_offset
     ORDER_PROMOTE_ONLY = 20         # node: Replica.admitted
     ORDER_ABSTAIN = 21              # take no more values of this group into the log, until the process ends
+    ORDER_PATIENT = 22              # node: Group.patient
 
 cdef struct Order:
     int type
@@ -229,6 +230,7 @@ cdef struct Queues:
     int64_t seen_due                # `inbox_due` if queues_take() has left submissions in the inbox, else 0
     size_t unawaited                # number of fresh events that no call at this node waits for
     int64_t wake_every              # such events wake Python at most once in this many ns
+    size_t patient                  # number of such events that may wait longer; see Group.patient
     int64_t wake_due                # time at which the engine must wake Python for such events; 0: there are none
     uint64_t seen_bytes             # copy of `bytes` for use without the mutex; `bytes` itself may be lower by now
     bint seen_orders                # true if orders were waiting. The engine must then call queues_orders()

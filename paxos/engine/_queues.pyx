@@ -11,6 +11,9 @@ after the queue has become empty.
 
 To wake Python costs more than to apply a hundred small values. So values that no call at this node waits for wake Python
 at most once in `wake_every` ns. The first value after a pause is not delayed.
+
+An instance of a state on disk runs much code, which is several times as fast while it is in the caches of the processor.
+So the values of a *patient* group wait PATIENCE times as long.
 """
 from libc.errno cimport errno
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
@@ -34,6 +37,7 @@ cdef enum:
     MAX_CONTROL = 65536             # if more events than this are queued, new log lines are dropped and counted
     ORDER_BYTES = 16777216          # maximum bytes of queued orders. A full queue drops messages to other nodes
     GATHER_BYTES = 131072           # this many bytes are worth a log write of their own
+    PATIENCE = 10
     COALESCE = 4096                 # if more events than this are queued, a new EVENT_LEADER replaces the previous one
 
 
@@ -275,9 +279,12 @@ cdef void queues_publish(Queues *d, const Status *status, bint blocked) noexcept
     for i in range(d.fresh_count):
         push(d, &d.fresh[i])
     wake = d.head != d.tail and not d.signalled
+    cdef int64_t due = d.signalled_at + d.wake_every * (PATIENCE if d.patient == d.fresh_count else 1)
+    if d.wake_due:
+        due = min(due, d.wake_due)  # earlier events may be less patient
     d.wake_due = 0
-    if wake and d.unawaited == d.fresh_count and clock_now(&d.clock) < d.signalled_at + d.wake_every:
-        d.wake_due = d.signalled_at + d.wake_every
+    if wake and d.unawaited == d.fresh_count and clock_now(&d.clock) < due:
+        d.wake_due = due
         wake = False
     if wake:
         d.signalled = True
@@ -290,7 +297,7 @@ cdef void queues_publish(Queues *d, const Status *status, bint blocked) noexcept
     unlock(d)
     d.fresh_count = 0
     d.fresh_bytes = 0
-    d.unawaited = 0
+    d.unawaited = d.patient = 0
     if wake:
         signal(&d.wake_python)
 

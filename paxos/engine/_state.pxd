@@ -64,6 +64,7 @@ cdef struct Group:
     Replica *replica                # NULL until the cluster is formed
     bint begun                      # true after the replica was started
     bint delivers                   # true while Python takes the chosen values
+    bint patient                    # true if a follower may collect more values before it wakes Python; see _queues
     bint may_lead                   # true if Python allows this replica to lead
     bint abstains                   # true if this replica neither votes nor learns, as if the log had no room
     bint leased                     # true if Python was told that this node holds the lease

@@ -170,6 +170,7 @@ class Group:
         applier.started(self.engine.start(first - 1))
         if applier.marked is not None:
             applier.marked.ask_log(log.first_instance)
+            self.publisher.tell_patience()
         if replays:
             applier.suspend()
         if (replays or self.error is not None) and first < log.first_instance:
@@ -220,6 +221,19 @@ class Group:
         except BaseException:
             self.engine.poke()  # so that a later call handles the remaining events
             raise
+
+    def answer_reads(self, event: ReadAnswer) -> None:
+        """Is ``handle`` for a lone read index while the fast path is open. No other work of the group is due then."""
+        try:
+            self._handle_event(event)
+            self.checks.follow_objections()
+            self.reads.answer()
+        except MemoryError as error:
+            self.out_of_memory(error)
+        finally:
+            if self.reads.ready():  # they wait for an instance, and the fast path answers no reads
+                self.applier.close_fast_path()
+                self.engine.poke()
 
     def _take_values(self, new: Sequence[Event]) -> Sequence[Event]:
         """Does what cannot wait for a slow method of the state machines. Returns the events that need more work."""

@@ -268,6 +268,8 @@ class Publisher:
             self.number, self._stalled_since = self._log.end, None
             self._log.listen(lambda: self._background.soon(self._publish))
         self.feeds[feed] = machine
+        if len(self.feeds) == 1:
+            self.tell_patience()
         if feed.prefix not in self._by_prefix:
             self._by_prefix[feed.prefix] = {}
             self._lengths[len(feed.prefix)] = self._lengths.get(len(feed.prefix), 0) + 1
@@ -284,7 +286,13 @@ class Publisher:
                 del self._lengths[len(prefix)]
         if not self.feeds:
             self._log.listen(None)
+            self.tell_patience()
         feed.detach(error)
+
+    def tell_patience(self) -> None:
+        """A follower applies the instances of a state on disk in longer runs, unless a subscriber would wait for that."""
+        if self._applier.marked is not None:
+            self._engine.set_patient(not self.feeds)
 
     # -- new events
 

@@ -76,7 +76,7 @@ class Choice:
         if (there := self._machines.get(machine)) is not None:  # otherwise the group refuses the call
             owner = there.commands_of
             for name in names:
-                if owner is None or name not in _taken_by(owner):
+                if owner is None or (name != type_name(owner) and name not in _taken_by(owner)):
                     raise wrong_machine(f"this call of {name}", there)
         return machine
 

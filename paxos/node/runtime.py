@@ -19,7 +19,7 @@ from paxos.cluster.balancing import Balancer
 from paxos.cluster.cluster import Cluster
 from paxos.cluster.groups import SLICE, Groups
 from paxos.cluster.lookups import Lookups
-from paxos.engine.engine_events import Event
+from paxos.engine.engine_events import Event, ReadAnswer
 from paxos.errors import NodeClosed, error_repr
 from paxos.group.applier import LEFT_BEHIND
 from paxos.group.group import Group
@@ -166,8 +166,7 @@ class NodeRuntime:
                 raise
             finally:
                 self._written |= applied
-                if events or engine.poked or self.cluster.versions.starting:
-                    self._queue(events)
+                poked = (events or engine.poked or self.cluster.versions.starting) and self._queue(events)
             if applied and (watched := self._shutdown_checksums.watched):
                 for id_ in applied:
                     if id_ in watched:
@@ -176,6 +175,8 @@ class NodeRuntime:
                 for id_ in applied:  # the fast path brings no event, but it may have set a timer
                     if (timed := with_timers.get(id_)) is not None:
                         timed.guard(self.cluster.versions.notice, timed)
+            if len(self._unhandled) == 1 and not poked:
+                self._answer_lone_read()
         if self._unhandled:
             self._handle_events()
         if (now := engine.now()) >= self._check_at and not self.first.closed:
@@ -183,14 +184,27 @@ class NodeRuntime:
             self.first.guard(self._scheduler.start_if_due)
         return len(applied)
 
-    def _queue(self, events: dict[int, list[Event]]) -> None:
-        poked = self.engine.poked
+    def _queue(self, events: dict[int, list[Event]]) -> bool:
+        """Returns whether other work is due besides these events."""
+        poked, due = self.engine.poked, self.cluster.versions.starting
         while poked:
             events.setdefault(poked.pop(), [])
+            due = True
         # The first group comes first, because it may make the other groups. A starting node waits for a certain instance.
         if 0 in events or self.cluster.versions.starting:
             self._unhandled.append((0, events.pop(0, [])))
         self._unhandled += events.items()
+        return due
+
+    def _answer_lone_read(self) -> None:
+        """Takes a short way if the only queued event is a read index that its group has reached."""
+        id_, events = self._unhandled[0]
+        if events and len(events) == 1 and type(event := events[0]) is ReadAnswer and not self._ended:
+            group = self.groups.running.get(id_)
+            if group is not None and group.applier.fast_path and event.index <= group.applier.applied + 1:
+                self._unhandled.clear()
+                self._active[id_] = None
+                group.answer_reads(event)
 
     def _handle_events(self) -> None:
         """Hands the queued events to their groups. Then runs the callbacks and tasks that are due."""

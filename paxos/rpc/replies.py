@@ -146,8 +146,10 @@ class Outcomes(list[object]):
 
         ``shown`` returns what the client may see of an error.
         """
-        if _only_bytes(self) and size_of(self) <= room:
-            return encode(self)
+        words: Any = tuple(self)
+        if _only_bytes(words) and sum(map(len, words)) + 8 * len(words) <= room:
+            data: bytes = hiredis.pack_command(words)
+            return data
         parts = [b"*%d\r\n" % len(self)]
         for outcome in self:
             try:

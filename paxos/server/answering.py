@@ -5,15 +5,14 @@ Each reply is a list. It begins with the :class:`Limits` for the next writes. Th
 
 from __future__ import annotations
 
-import contextlib
 import zlib
 from collections.abc import Sequence
 from typing import Final
 
-from paxos.calls.execute import checked, send_batch
+from paxos.calls.execute import HEAD, checked, send_batch
 from paxos.calls.expiry import Expiry, Proposing
 from paxos.calls.keyed import send_abandon, send_keyed
-from paxos.errors import InvalidValue, NotAvailable, PartialOutcome, PaxosError, ValueTooLarge, VersionRefused
+from paxos.errors import InvalidValue, NotAvailable, PartialOutcome, PaxosError, VersionRefused
 from paxos.group.group import Group
 from paxos.group.numbers import LONGEST, MOST_BYTES, MOST_VALUES
 from paxos.machine.replicated import misfits
@@ -95,11 +94,10 @@ def _checked(group: Group, values: list[bytes], machine: int) -> tuple[list[byte
     if (refusal := group.state.refusal(machine)) is not None:
         raise refusal
     # Most batches have no bad value, and need no loop in Python.
-    if not proposals.validates(machine):
+    if not proposals.validates(machine) and max(map(len, values)) <= proposals.max_value - HEAD:
         owner = group.agreed.typed.taking.classes.get(machine)
         if owner is None or not misfits(owner, values):
-            with contextlib.suppress(ValueTooLarge):  # the loop finds the value
-                return checked(group, values, machine), {}
+            return values, {}
     accepted: list[bytes] = []
     refusals: dict[int, PaxosError] = {}
     for index, value in enumerate(values):

@@ -26,7 +26,7 @@ _NO_PAUSE: Final = 0.0, 0.0
 
 def _wake_at(machine: StateMachine, recipe: Any) -> float:
     at = machine.wake_at() if recipe is None else recipe.wake_at(machine)
-    if not isinstance(at, int | float | None):
+    if at is not None and not isinstance(at, int | float):
         raise TypeError(
             f"{type(machine).__name__}.wake_at() must return a steady time in seconds, or None, but not {at!r:.80}"
         )

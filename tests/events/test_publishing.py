@@ -41,6 +41,7 @@ class Group:
         self.node = SimpleNamespace(formed=lambda: True, signature=lambda: "cluster")
         self.by_id = {id_: SimpleNamespace(commands_of=owner) for id_, owner in {1: Board, 2: Board, 3: None}.items()}
         self.reads: list[tuple[Any, ...]] = []
+        self.marked = None
         self.failed_calls = SimpleNamespace(doubt=None)
         choice = SimpleNamespace(of_subscriber=lambda machine, _: machine)
         self.publisher = Publisher(self, self, self, self.leadership, choice, self.time)
@@ -125,6 +126,17 @@ def group() -> Group:
 
 
 # -- the publisher
+
+
+def test_a_state_on_disk_is_patient_only_without_subscribers(group: Group) -> None:
+    told: list[bool] = []
+    group.marked, group.set_patient = Mock(), told.append
+    group.feed(), group.feed()
+    group.confirm()
+    assert told == [False]
+    group.stop()
+    group.publisher.end()
+    assert told == [False, True]
 
 
 @pytest.mark.parametrize("longer", [0, 9])

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+from concurrent.futures import Future
 from typing import Any
 from unittest.mock import Mock
 
 import pytest
 
-from paxos.engine.engine_events import LeaderChanged
+from paxos.engine.engine_events import LeaderChanged, ReadAnswer
 from paxos.node.runtime import CHECK_EVERY
 from scripted_engine import Script, chosen, node
 
@@ -56,6 +57,18 @@ def test_other_events_are_handled() -> None:
     f.events.append([chosen(1, b"a")])
     assert f.goes_on()
     assert f.first.applied == 1
+
+
+@pytest.mark.parametrize(("index", "poked"), [(1, False), (1, True), (2, False)])
+def test_a_read_needs_no_other_work_if_its_index_is_reached(index: int, poked: bool) -> None:
+    f, read = First(), Future[object]()
+    f.ask_read = f.first.reads._background = asked = Mock()
+    f.first.reads.submit(read, [b""], True, 0, "linearizable", None, 1.0)
+    f.events.append([ReadAnswer(0, index=index, token=asked.call_args.args[0])])
+    if poked:
+        f.poke()
+    assert f.goes_on() == (poked or index == 2)
+    assert read.done() == f.first.applier.fast_path == (index == 1)
 
 
 def test_a_poke_that_shares_its_signal_with_a_value_counts_once() -> None:

@@ -97,6 +97,18 @@ def test_other_values_wake_python_a_little_later(make_engines: MakeEngines) -> N
     c.until(lambda: all(wakes_for_a_value(c, leader, leader % 3 + 1, 0.22) for _ in range(4)))
 
 
+def test_a_patient_follower_wakes_later_but_not_for_its_own_values(make_engines: MakeEngines) -> None:
+    c, leader = started(make_engines, 3, wake_every_ns=50_000_000)
+    other = leader % 3 + 1
+    for engine in c.running.values():
+        engine.group(0).set_patient(True)
+    c.until(lambda: not wakes_for_a_value(c, leader, other, 0.2))
+    for at, node in (other, other), (other, leader):
+        c.until(lambda at=at, node=node: all(wakes_for_a_value(c, at, node) for _ in range(4)))
+    c.running[other].group(0).set_patient(False)
+    c.until(lambda: all(wakes_for_a_value(c, leader, other) for _ in range(4)))
+
+
 def test_the_proposals_of_a_burst_share_an_instance(make_engines: MakeEngines) -> None:
     c, _ = started(make_engines, 1, gather_ns=HOUR)
     engine = c.running[1]
