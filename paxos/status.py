@@ -177,6 +177,13 @@ class NodeStatus:
     """The bytes of events that the group keeps."""
     event_limit: int = 0
     """The most bytes of events that the group keeps; see :meth:`Admin.set_event_limit`."""
+    quota: int = 0
+    """The most bytes of the database of the group, or 0; see :meth:`Admin.set_quota`."""
+    room_to_grow: int = 0
+    """The bytes that the state can add before the disks of a majority run short, with the log and all checkpoints. It is an
+    estimate, and all groups share this room. 0 for a group without :meth:`StateMachine.stored_bytes`."""
+    room_to_change: int = 0
+    """Like ``room_to_grow``, for the bytes that one transaction can write anew."""
     subscribers: int = 0
     """The subscriptions that wait for the next event of the group at this node, with those of its clients. A closed one may
     count for a few more seconds."""

@@ -168,6 +168,15 @@ class Admin(_Admin):
         self._group.set_event_limit(done, size, timeout)
         await done
 
+    async def set_quota(self, size: int, *, timeout: float = 5.0) -> None:
+        """Sets the bytes up to which the database of this group may grow, on all nodes. 0 removes the quota.
+
+        Other state machines only find the number in :attr:`Context.quota`. The errors are those of :meth:`Group.propose`.
+        """
+        done = self._waiter.expect(timeout)
+        self._group.set_quota(done, size, timeout)
+        await done
+
     async def reset_time(self, *, timeout: float = 5.0) -> None:
         """Sets the agreed time of this group back to the wall clocks of a majority, after the alarm ``clock-wrong``.
 
@@ -365,6 +374,7 @@ class SyncAdmin(_Admin):
     resign = blocking(Admin.resign)
     set_lease = blocking(Admin.set_lease)
     set_event_limit = blocking(Admin.set_event_limit)
+    set_quota = blocking(Admin.set_quota)
     set_key_limit = blocking(Admin.set_key_limit)
     set_key_lifetime = blocking(Admin.set_key_lifetime)
     reset_time = blocking(Admin.reset_time)

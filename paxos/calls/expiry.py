@@ -9,12 +9,12 @@ from paxos.group.group import Group
 from paxos.group.numbers import MARGIN
 from paxos.node.runtime import NodeRuntime
 from paxos.system.answers import Answer
-from paxos.system.records import EMPTY, EVENT_LIMITS, EventLimit, KeyLimit, Lifetime, ResetTime
+from paxos.system.records import EMPTY, EVENT_LIMITS, EventLimit, KeyLimit, Lifetime, Quota, ResetTime
 from paxos.tasks.completion import Completion
 from paxos.tasks.retry import Retry
 from paxos.tasks.runner import Future
 
-__all__ = ["Expiry", "Proposing", "reset_time", "set_event_limit", "set_key_lifetime", "set_key_limit"]
+__all__ = ["Expiry", "Proposing", "reset_time", "set_event_limit", "set_key_lifetime", "set_key_limit", "set_quota"]
 
 YEAR: Final = 365 * 86400
 MOST_KEYS: Final = 10**9
@@ -131,8 +131,19 @@ def set_event_limit(node: NodeRuntime, group: Group, completion: Completion, siz
     _set(node, group, completion, EventLimit(size), timeout)
 
 
+def set_quota(node: NodeRuntime, group: Group, completion: Completion, size: int, timeout: float) -> None:
+    """See :meth:`paxos.Admin.set_quota`."""
+    if type(size) is not int or not 0 <= size < 1 << 63:
+        raise ConfigError(f"a quota must be a whole number of bytes, or 0 for none, not {size!r}")
+    _set(node, group, completion, Quota(size), timeout)
+
+
 def _set(
-    node: NodeRuntime, group: Group, completion: Completion, record: Lifetime | KeyLimit | EventLimit, timeout: float
+    node: NodeRuntime,
+    group: Group,
+    completion: Completion,
+    record: Lifetime | KeyLimit | EventLimit | Quota,
+    timeout: float,
 ) -> None:
     if not node.cluster.versions.formed:
         advice = no_cluster_advice(node.engine.knows_cluster())

@@ -11,7 +11,7 @@ from typing import Any, ClassVar, Final, NoReturn, cast
 
 from paxos.calls import execute, keyed
 from paxos.calls.backup_stream import BackupStream
-from paxos.calls.expiry import reset_time, set_event_limit, set_key_lifetime, set_key_limit
+from paxos.calls.expiry import reset_time, set_event_limit, set_key_lifetime, set_key_limit, set_quota
 from paxos.cluster.lookups import Absent, Reference
 from paxos.engine._receiver import raw_size
 from paxos.errors import NodeClosed, PaxosError, UnknownGroup
@@ -330,6 +330,9 @@ class LocalGroup:
 
     def set_event_limit(self, done: Completion, size: int, timeout: float) -> None:
         self._call(done, timeout, lambda group, done, left: set_event_limit(self._runtime, group, done, size, left))
+
+    def set_quota(self, done: Completion, size: int, timeout: float) -> None:
+        self._call(done, timeout, lambda group, done, left: set_quota(self._runtime, group, done, size, left))
 
     def set_key_limit(self, done: Completion, keys: int, timeout: float) -> None:
         self._call(done, timeout, lambda group, done, left: set_key_limit(self._runtime, group, done, keys, left))

@@ -106,6 +106,11 @@ class Server:
         self._withdrawn = True
 
     @property
+    def stored(self) -> int:
+        """The bytes of all offered checkpoints. Any thread may read this."""
+        return sum([manifest.stored for manifest in self._manifests.copy().values()])
+
+    @property
     def newest(self) -> int:
         """The instance of the newest checkpoint that this node offers, or 0 if it offers none."""
         return max(self._manifests, default=0)

@@ -53,6 +53,16 @@ def create(database: str, at: Target) -> None:
     click.echo(f"the database {database!r} is ready")
 
 
+@command.command(epilog="\b\nExample:\n  paxos sql quota shop 500 -c node.toml")
+@click.argument("database")
+@click.argument("mib", type=click.IntRange(0))
+@at_option
+def quota(database: str, mib: int, at: Target) -> None:
+    """Let a database grow only up to so many MiB. 0 removes the quota."""
+    at.run(lambda client: client.group(database).admin.set_quota(mib << 20), late=". You may repeat the command")
+    click.echo(f"the database {database!r} has " + (f"a quota of {mib} MiB" if mib else "no quota"))
+
+
 @command.command("list", epilog="\b\nExample:\n  paxos sql list -c node.toml")
 @at_option
 @json_option

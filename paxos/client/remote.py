@@ -247,6 +247,9 @@ class RemoteGroup:
     def set_event_limit(self, done: Completion, size: int, timeout: float) -> None:
         self._ask(done, "SETEVENTLIMIT", timeout, size=size)
 
+    def set_quota(self, done: Completion, size: int, timeout: float) -> None:
+        self._ask(done, "SETQUOTA", timeout, size=size)
+
     def set_key_limit(self, done: Completion, keys: int, timeout: float) -> None:
         self._ask(done, "SETKEYLIMIT", timeout, keys=keys)
 

@@ -76,7 +76,7 @@ class SnapshotReader(Protocol):
 #: Methods of state machines, with arguments that they must take.
 _CALLS: Final[dict[str, tuple[object, ...]]] = {
     "apply": (0, b""), "apply_batch": (0, ()), "validate": (b"",), "last_applied": (), "read": (None,),
-    "read_batch": ((),), "snapshot": (None,), "restore": (None,), "local_status": (),
+    "read_batch": ((),), "snapshot": (None,), "restore": (None,), "local_status": (), "stored_bytes": (),
     "wake_at": (), "wake": (), "open_files": (None,), "close_files": (), "commit_instance": (0, b"", 0), "marks": (),
 }  # fmt: skip
 #: A state machine has all of these methods, or none.
@@ -269,6 +269,13 @@ class StateMachine:
         10 s. So it must be quick.
         """
         return {}, None
+
+    def stored_bytes(self) -> int:
+        """Returns the size of a state on disk, for :attr:`NodeStatus.room_to_grow`. This is optional.
+
+        Any thread may call this method at any time, so only return a number that you have at hand.
+        """
+        return 0
 
     def _paxos_refuse(self, value: bytes) -> None:
         """Raises InvalidValue or VersionRefused if the class takes only commands, and ``value`` is none of them."""

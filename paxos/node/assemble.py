@@ -94,6 +94,7 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
         platform.wall_clock,
         free_space,
         platform.obstacles,
+        platform.policy,
     )
     scrub = Scrub(
         first.engine, first.tasks, first.checkpoints, options.tuning.scrub_rate, alarms,

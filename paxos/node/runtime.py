@@ -261,6 +261,7 @@ class NodeRuntime:
             self._scheduler.trials.check(self._active | self._written)
             self.survey.note_log_writes()
             self.survey.check_other_clusters()
+            self.first.guard(self.survey.room.report)
             self._scheduler.start_timed()
             self.first.guard(self._scheduler.start_if_due)  # the log may be long although no values arrive
             self.first.guard(self._log_budget.check)
@@ -283,6 +284,7 @@ class NodeRuntime:
         """Returns the present state and the counters of a group and of this node."""
         try:
             s = group.engine.status()
+            grow, change = self.survey.room.of(group)
         except NodeClosed:
             raise group.state.gone() from None  # the group was dropped
         members, checkpoints, agreed = group.members.now, group.checkpoints, group.agreed
@@ -309,8 +311,8 @@ class NodeRuntime:
             held_back_by=tuple(self.cluster.versions.held_back([group.kind] if group.kind else self.cluster.versions.known)),
             time=agreed.times.time / 1e9, steady_time=agreed.times.steady / 1e9,
             keys=len(agreed.keys), key_lifetime=agreed.keys.lifetime / 1e9, key_limit=agreed.keys.limit,
-            event_bytes=events.size, event_limit=events.limit,
-            subscribers=len(group.publisher.feeds),
+            event_bytes=events.size, event_limit=events.limit, quota=agreed.context.quota,
+            room_to_grow=grow, room_to_change=change, subscribers=len(group.publisher.feeds),
             epoch=agreed.epoch, hangs=group.state.hangs,
             certificate_expires=0 if group.id else self.survey.certificates.expires,
         )  # fmt: skip

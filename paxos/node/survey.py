@@ -12,6 +12,7 @@ from contextlib import suppress
 from typing import Final
 
 from paxos.alarm import Raised, text_of_peer
+from paxos.checkpoints.policy import CheckpointPolicy
 from paxos.cluster.groups import Groups
 from paxos.cluster.missing_voters import MissingVoters
 from paxos.cluster.timestamps import FAR_AHEAD
@@ -22,6 +23,7 @@ from paxos.machine.schema import CODE
 from paxos.members.member_table import node_names
 from paxos.node.certificates import CertificateAlarms
 from paxos.node.obstacles import OTHER_CLUSTER
+from paxos.node.room import Room
 from paxos.release import __version__
 from paxos.tasks.messages import MOST_FACTS, AlarmFact, AskFacts, Facts, LinkFact
 
@@ -65,9 +67,11 @@ class Survey:
         wall: Callable[[], int],
         free_space: Callable[[], int],
         obstacles: Callable[[], dict[int, int]],
+        policy: CheckpointPolicy,
     ) -> None:
         self._engine = groups.first.engine.node
         self._free_space = free_space
+        self.room = Room(groups.running, policy, self.disk_free)
         self._obstacles = obstacles
         self._foreign: set[int] = set()  # the members of other clusters that the alarm has named
         self._wall = wall

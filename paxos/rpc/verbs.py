@@ -117,6 +117,7 @@ VERBS: Final[dict[str, Verb]] = {
     ),
     "UPGRADE": Verb("upgrade", b"PAXOS.UPGRADE", _NODE, Effect.CLUSTER, {"kind": str | None}, int),
     "SETEVENTLIMIT": Verb("set_event_limit", b"PAXOS.EVENTLIMIT", _GROUP, Effect.CLUSTER, {"size": int}),
+    "SETQUOTA": Verb("set_quota", b"PAXOS.QUOTA", _GROUP, Effect.CLUSTER, {"size": int}),
     "SETKEYLIMIT": Verb("set_key_limit", b"PAXOS.KEYS", _GROUP, Effect.CLUSTER, {"keys": int}),
     "SETKEYLIFETIME": Verb("set_key_lifetime", b"PAXOS.KEYS", _GROUP, Effect.CLUSTER, {"seconds": float}),
     "RESETTIME": Verb("reset_time", b"PAXOS.RESETTIME", _GROUP, Effect.CLUSTER),

@@ -7,6 +7,7 @@ cdef enum:
     NOMEM = 7
     IOERR = 10
     CORRUPT = 11
+    FULL = 13
     NOTFOUND = 12
     CANTOPEN = 14
     MISMATCH = 20

@@ -31,6 +31,8 @@ class Pages:
     @property
     def old_size(self) -> int: ...
     @property
+    def changed(self) -> int: ...
+    @property
     def level(self) -> int:
         """The lock that SQLite holds. 0 is none."""
     @property

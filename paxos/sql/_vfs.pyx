@@ -31,7 +31,7 @@ from paxos._kernel cimport hide_from_forks, lock_range
 from paxos.protocol._codec cimport crc32c
 from paxos.sql._sqlite cimport (
     BUSY, CANTOPEN, CORRUPT, DONE, FCNTL_COMMIT_PHASETWO, FCNTL_PDB, FCNTL_PRAGMA, FCNTL_SYNC,
-    IOCAP_POWERSAFE_OVERWRITE, IOERR, IOERR_SHORT_READ, LOCK_NONE, LOCK_RESERVED, LOCK_SHARED, MUTEX_STATIC_MAIN,
+    IOCAP_POWERSAFE_OVERWRITE, FULL, IOERR, IOERR_SHORT_READ, LOCK_NONE, LOCK_RESERVED, LOCK_SHARED, MUTEX_STATIC_MAIN,
     MUTEX_STATIC_VFS1, MISMATCH, NOMEM, NOTADB, NOTFOUND, OK, OPEN_CREATE, OPEN_DELETEONCLOSE,
     OPEN_EXCLUSIVE, OPEN_MAIN_DB, OPEN_MAIN_JOURNAL, OPEN_NOMUTEX, OPEN_PRIVATECACHE, OPEN_READONLY, OPEN_READWRITE,
     OPEN_SUPER_JOURNAL, OPEN_TEMP_JOURNAL, OPEN_WAL, ROW, SHM_SHARED, SHM_UNLOCK, Api, Methods, Vfs,
@@ -435,7 +435,7 @@ cdef class Pages:
     cdef Spool spool
     cdef Entry **blocks
     cdef int64_t block_count
-    cdef bint changed
+    cdef readonly int64_t changed   # the number of pages that the open transaction has written
     cdef int early          # the code of a commit in phase one, or NOTFOUND
     # Python runs during a commit. If it resets a statement of this connection, SQLite commits once more (rule 60).
     cdef bint committing, repeated, broken
@@ -560,8 +560,8 @@ cdef class Pages:
         cdef int64_t place = entry.written if entry.written else self.spool.size // PAGE + 1
         cdef int code = spool_write(&self.spool, data, PAGE, (place - 1) * PAGE)
         if code == OK:
+            self.changed, self.size = self.changed + (not entry.changed), max(self.size, number + 1)
             entry.written, entry.changed = <uint32_t>place, True
-            self.changed, self.size = True, max(self.size, number + 1)
         return code
 
     cdef void settle(self, bint committed) noexcept nogil:
@@ -574,7 +574,7 @@ cdef class Pages:
                 if entry.changed and committed:
                     entry.committed, entry.written = entry.written, entry.committed
                 entry.changed = False
-        self.changed = False
+        self.changed = 0
         self.size = self.old_size = self.size if committed else self.old_size
 
     def next_change(self, int64_t number):
@@ -895,6 +895,8 @@ cdef int call(object target, const char *method, tuple arguments) noexcept:
     except BaseException as error:
         failures += 1
         try:
+            if strcmp(method, b"commit") == 0 and getattr(error, "sqlite_errorcode", 0) == FULL:
+                code = FULL     # SQLite drops its cache after this code, too
             if hooks.failed(target, error, failures):
                 interruption, interrupted_thread = error, PyThread_get_thread_ident()
         except Exception:   # such as RecursionError. If it left this function, SQLite would get 0, which means success.

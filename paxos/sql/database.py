@@ -273,6 +273,11 @@ class Database(paxos.Replicated):
         # Parts need a holder, because they go away when its time is over.
         if state.line[0].owner != owner if state.line else size is None:
             return Outcome.NO_WRITE_LOCK
+        # A part tells no size, so the parts before it count.
+        wanted = size if size is not None else upload.end if upload is not None else 0
+        if wanted > state.size and 0 < self.paxos.quota < wanted * PAGE:
+            self._abandon()
+            return Outcome.OVER_QUOTA
         if self._spent >= _BUDGET:
             return Outcome.AGAIN
         if upload is None and size is None:
@@ -369,6 +374,9 @@ class Database(paxos.Replicated):
             if 0 <= number < self._state.size:
                 reader.page(number, self._state.merging)
         self._seat.rest()
+
+    def stored_bytes(self) -> int:
+        return max(self._state.end(), 1) * PAGE
 
     def local_status(self) -> tuple[dict[str, float], str | None]:
         self._seat.age()

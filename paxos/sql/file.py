@@ -390,7 +390,7 @@ class File(Pages):
         if not self._commits:
             raise NotCommitted("not committed: a function of `run` must not end the transaction, which others share")
         try:
-            self.committed(self._session.commit(self.base, self.size, self._changes()))
+            self.committed(self._session.commit(self.base, self.size, self._changes(), min(self.changed, self.size)))
             self.trusted_until = 0  # the node renews its WAL at a read, when no writer holds an old state
         except BaseException as error:
             self._behind, self.trusted_until = True, 0

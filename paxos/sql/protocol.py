@@ -68,6 +68,7 @@ class Outcome(enum.IntEnum):
     OUTDATED = 2
     NO_WRITE_LOCK = 3
     MISFIT = 4
+    OVER_QUOTA = 5
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,6 +13,7 @@ import math
 import os
 import queue
 import secrets
+import sqlite3
 import sys
 import threading
 from collections.abc import Iterable, Iterator
@@ -46,6 +47,8 @@ from paxos.sql.protocol import (
 __all__ = ["Location", "Session", "disconnect"]
 
 _SLICE: Final = 10  # a busy process keeps the write lock for the time of so many hand-overs while others wait
+#: A commit asks for room if it has more pages, or if the database grows past a multiple of this number.
+_UNASKED: Final = 64
 # All times are seconds. None of them matters for safety.
 _ROUND: Final = 0.25  # for the slices of all processes in the queue together
 #: A process is busy if it begins its next transaction sooner than a hand-over would take. That time is within these bounds.
@@ -63,10 +66,17 @@ _REFUSALS: Final = {
     Outcome.NO_WRITE_LOCK: "another process has the write lock. This one was silent for too long; see lock_timeout",
     Outcome.MISFIT: "its changes do not fit the stored pages",
 }
+_OVER_QUOTA: Final = "the database would exceed its quota. Delete rows, or ask an operator for `paxos sql quota`"
 _LOCATE: Final = Database.locate()
 _located: Final = msgspec.msgpack.Decoder(tuple[bytes, WriteLock]).decode
 
 logger = logging.getLogger("paxos.sql")
+
+
+def _full(why: str) -> NotCommitted:
+    error = NotCommitted(f"database or disk is full: {why}")
+    error.sqlite_errorcode, error.sqlite_errorname = sqlite3.SQLITE_FULL, "SQLITE_FULL"
+    return error
 
 
 class Location(NamedTuple):
@@ -138,6 +148,18 @@ class _Shared:
             location = Location(path, write_lock.position)
             self._last = answer, location
         return location
+
+    def check_room(self, size: int, added: int, written: int) -> None:
+        """Refuses a commit that does not fit. ``added`` and ``written`` count the pages that it has yet to send."""
+        status = self.group.status()
+        if added > 0 and 0 < status.quota < size * PAGE:
+            raise _full(_OVER_QUOTA)
+        for verb, pages, room in ("add", added, status.room_to_grow), ("write", written, status.room_to_change):
+            if pages * PAGE > room:
+                raise _full(
+                    f"the transaction must {verb} {pages * PAGE:,} more bytes, but the nodes have room for {room:,}, because "
+                    "they also need it for checkpoints. Delete rows in small transactions, or enlarge the volumes"
+                )
 
     def _can_read(self, path: str) -> bool:
         """Returns False if the node has just replaced the file. Never opens it, because that would cost SQLite its locks."""
@@ -585,9 +607,10 @@ class Session:
         if not self._shared.closed:
             self._shared.write_locks.end(self)
 
-    def commit(self, base: bytes, size: int, changes: Iterable[Change]) -> bytes:
+    def commit(self, base: bytes, size: int, changes: Iterable[Change], written: int = 0) -> bytes:
         """Commits changed pages, which come in ascending order. Returns the new base, after the node's store has it.
 
+        :param written: about the number of the changes.
         :raises NotCommitted, MayBeCommitted: with the reason.
         """
         shared, sent = self._shared, False
@@ -602,6 +625,8 @@ class Session:
             pages = _filled(changes, write_lock.size, size)
             waiting: list[Change] = []
             onto = base
+            # An upload asks before each part, because other databases take room meanwhile.
+            asks = written > _UNASKED or size // _UNASKED > write_lock.size // _UNASKED
             while True:
                 waiting += islice(pages, max(shared.most_pages + 1 - len(waiting), 0))
                 if not waiting and size == write_lock.size:
@@ -611,6 +636,9 @@ class Session:
                         raise NotCommitted(f"not committed: {_REFUSALS[Outcome.OUTDATED]}")
                     return base
                 part = waiting[: shared.most_pages]
+                if asks and part:
+                    added = size - max(write_lock.size, part[0][0])
+                    shared.check_room(size, added, written)
                 packed, new_size = pack(part), size if len(part) == len(waiting) else None
                 command = Database.write(write_locks.owner, onto, packed, new_size, write_locks.keeps(commits=True))
                 sent = new_size is not None
@@ -623,9 +651,12 @@ class Session:
                     continue
                 write_locks.learn(after)
                 if outcome == Outcome.DONE:
+                    written -= len(part)
                     onto, waiting = following(onto, packed, new_size), waiting[len(part) :]
                     if sent:
                         return onto
+                elif outcome == Outcome.OVER_QUOTA:
+                    raise _full(_OVER_QUOTA)
                 elif outcome != Outcome.AGAIN:
                     raise NotCommitted(f"not committed: {_REFUSALS[Outcome(outcome)]}")
                 sent = False

@@ -30,6 +30,7 @@ from paxos.system.records import (
     KeyLimit,
     Knows,
     Lifetime,
+    Quota,
     Raise,
     ResetTime,
     Stamp,
@@ -61,6 +62,7 @@ class _Saved(msgspec.Struct, omit_defaults=True):
     begun: bool = True
     due: int | None = None
     pauses: Pauses = {}
+    quota: int = 0
 
 
 def is_stamp(record: bytes) -> bool:
@@ -255,7 +257,7 @@ class Agreed:
         """Gives the values of a batch to their state machine, except for those whose keys have an outcome already."""
         return self.keys.take(record, self.times.steady, self.in_force, step, self.applies, values)
 
-    def change(self, change: Knows | Raise | Lifetime | KeyLimit | ResetTime) -> None:
+    def change(self, change: Knows | Raise | Lifetime | KeyLimit | Quota | ResetTime) -> None:
         """Applies a record. Raises UnknownVersion if the record names a format that this build does not know."""
         self.news = True
         if isinstance(change, Knows):
@@ -268,6 +270,8 @@ class Agreed:
                     self._next = max(self._next, number)
         elif isinstance(change, ResetTime):
             self._resets_time = True  # all values of an instance have the same time
+        elif isinstance(change, Quota):
+            self._context.quota = change.size
         elif isinstance(change, KeyLimit):
             self.keys.set_limit(change.keys)
         else:
@@ -377,6 +381,7 @@ class Agreed:
             self.typed.begun,
             self.due if self.code.name else None,
             self._timers.pauses,
+            self._context.quota,
         )
         text = msgspec.json.encode(saved)
         write(_SIZE.pack(len(text)) + text + self.times.save())
@@ -402,6 +407,7 @@ class Agreed:
         self._check_schemas(used=not saved.unbound)
         self.times.restore(take(SAVED_BYTES))
         self._context.epoch = saved.epoch
+        self._context.quota = saved.quota
         self.ancestors = saved.ancestors
         self._timers = Timers(self._context, self.check_values, saved.pauses)
         self._context.instance = saved.instance

@@ -51,6 +51,7 @@ __all__ = [
     "NewEpoch",
     "NodeJoining",
     "NodeLeaving",
+    "Quota",
     "Raise",
     "Record",
     "ReportVoters",
@@ -328,6 +329,12 @@ class EventLimit(_Tagged, frozen=True):
     size: Annotated[int, msgspec.Meta(ge=EVENT_LIMITS[0], le=EVENT_LIMITS[1])]
 
 
+class Quota(_Tagged, frozen=True):
+    """Sets ``Context.quota``."""
+
+    size: Annotated[int, msgspec.Meta(ge=0)]
+
+
 class NewEpoch(_Tagged, frozen=True, omit_defaults=True):
     """Raises the epoch of a group that was restored or recovered, at least to this number (rule 43)."""
 
@@ -483,7 +490,7 @@ class ReportVoters(TableRecord, frozen=True):
 _Rare = (
     Knows | Raise | Lifetime | ResetTime | Skip | Tombstone | BeginDrop | NewEpoch
     | CreateGroup | DropGroup | KnownKinds | NodeLeaving | SetHosts | SetVoters | NodeJoining | ReportVoters | Check
-    | Bind | KeyLimit | EventLimit | NodeRemoved | Verdict
+    | Bind | KeyLimit | EventLimit | Quota | NodeRemoved | Verdict
 )  # fmt: skip
 Record = Stamp | KeyedCalls | Calls | ValuePart | JoinParts | AbandonKey | _Rare
 

@@ -140,7 +140,7 @@ class SystemMachine(StateMachine):
                 return TAKEN if self.parts.add(instance, record) else LOST
             case r.JoinParts():
                 return self._join(instance, record, step)
-            case r.Knows() | r.Raise() | r.Lifetime() | r.KeyLimit() | r.ResetTime():
+            case r.Knows() | r.Raise() | r.Lifetime() | r.KeyLimit() | r.Quota() | r.ResetTime():
                 self.agreed.change(record)
                 return DONE
             case r.EventLimit():

@@ -326,10 +326,18 @@ class Facts(Message, frozen=True):
     obstacles: Annotated[dict[U32, U32], Meta(max_length=1 << 8)]  # by node; see paxos.node.obstacles
 
 
+class RoomLeft(Message, frozen=True):
+    """The bytes that the states on the disk of the sender can add, and change at once; see node/room.py."""
+
+    grow: U64
+    change: U64
+
+
 ALL: Final = (
     AskOffer, Offer, AskManifestPart, ManifestPart, AskPiece, Piece, AskChain, Chain, ResultChecksums, AskSkip, SkipReply,
     RequestChange, ChangeDone, ChangeDenied, AskMembers, MemberTable, AskReport, Report, SpareMe, AskCopy, CopyPart,
     AskResults, Objection, AskToJoin, JoinAnswer, AskFacts, Facts, AskFailures, Failures, Closes, Appointed, AskDelays, Delays,
+    RoomLeft,
 )  # fmt: skip
 #: The messages that need no state machine. A group handles them also while a method of its state machines hangs.
 WITHOUT_STATE: Final = (

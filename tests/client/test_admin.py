@@ -37,6 +37,7 @@ CHANGES: list[Callable[[paxos.Client], Any]] = [
     lambda client: client.admin.set_voters("a", [1]),
     lambda client: client.admin.upgrade(),
     lambda client: client.admin.set_event_limit(1 << 20),
+    lambda client: client.admin.set_quota(1 << 20),
     lambda client: client.admin.set_key_limit(5),
     lambda client: client.admin.set_key_lifetime(5),
     lambda client: client.admin.reset_time(),

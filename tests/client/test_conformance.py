@@ -79,6 +79,7 @@ USUAL: dict[str, dict[str, Any]] = {
     "admin.transfer_all": {"node_id": 9},
     "admin.set_lease": {"seconds": 0},
     "admin.set_event_limit": {"size": 1 << 20},
+    "admin.set_quota": {"size": 1 << 20},
     "admin.set_key_limit": {"keys": 1000},
     "admin.set_key_lifetime": {"seconds": 60},
     "admin.add": {"node_id": 2, "address": "127.0.0.1:1"},
@@ -203,6 +204,7 @@ async def use_group(script: Script, group: Any, peer: paxos.Group) -> None:
         await expect(paxos.PartialOutcome, group, f"{write}_many", [Bank.pay(0), Bank.pay(-100)])
 
     await expect(None, group, "admin.set_event_limit", 1 << 21)
+    await expect(None, group, "admin.set_quota", 1 << 21)
     await expect(None, group, "admin.set_key_limit", 77)
     await expect(None, group, "admin.set_key_lifetime", 88)
     await expect(None, group, "admin.set_lease", 0.25)

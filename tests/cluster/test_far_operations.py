@@ -79,6 +79,7 @@ async def settings(sites: Sites) -> None:
     await admin.set_key_limit(5000)
     await admin.set_key_lifetime(500)
     await admin.set_event_limit(1 << 20)
+    await admin.set_quota(1 << 20)
     await admin.reset_time()
     await admin.checkpoint()
     await sites.node(1).admin.set_lease(2)

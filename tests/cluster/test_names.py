@@ -392,6 +392,7 @@ CALLS: dict[str, Callable[[paxos.Group], object]] = {
     "stale read": lambda group: group.read(Account.get(), consistency="stale"),
     "set_key_lifetime": lambda group: group.admin.set_key_lifetime(100),
     "set_event_limit": lambda group: group.admin.set_event_limit(1 << 20),
+    "set_quota": lambda group: group.admin.set_quota(1 << 20),
     "set_key_limit": lambda group: group.admin.set_key_limit(1000),
     "abandon": lambda group: group.abandon("key"),
     "reset_time": lambda group: group.admin.reset_time(),

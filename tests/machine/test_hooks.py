@@ -17,7 +17,7 @@ from typed_commands import Bank
 
 HOOKS = [
     "validate", "snapshot", "restore", "digest", "emit", "last_applied", "local_status", "after_restore", "wake", "wake_at",
-    "open_files", "close_files", "commit_instance", "marks",
+    "open_files", "close_files", "commit_instance", "marks", "stored_bytes",
 ]  # fmt: skip
 
 

@@ -241,6 +241,10 @@ class Stage:
     def group(self, name: str) -> Stage:
         return self
 
+    def status(self) -> object:
+        self._note("status")
+        return SimpleNamespace(quota=0, room_to_grow=1 << 40, room_to_change=1 << 40)
+
     def read(self, query: tuple[Any, ...], consistency: str = "linearizable") -> Any:
         self._note(f"stale {query[0]}" if consistency == "stale" else query[0])
         return getattr(self.bare.machine, query[0])(*query[1:])

@@ -65,6 +65,7 @@ WRITTEN: list[tuple[r.Record, bytes]] = [
     (r.Calls(1, 2, 3, b"c" * 16, 4, 5, 6, b"v"), fixed(
         "01130000", "01000000", "02000000", "03000000", "63" * 16, "0400000000000000", "0500000000000000", "0600000000000000",
         "76")),
+    (r.Quota(4096), tagged('{"type":"Quota","size":4096}')),
     (r.EventLimit(1 << 20), tagged('{"type":"EventLimit","size":1048576}')),
     (r.KeyLimit(7), tagged('{"type":"KeyLimit","keys":7}')),
 ]  # fmt: skip

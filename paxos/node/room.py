@@ -1,0 +1,75 @@
+"""Estimates how much the states on disk may still grow. Only the status tells it, so no state machine can depend on it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from paxos.checkpoints.policy import CheckpointPolicy
+from paxos.group.group import Group
+from paxos.tasks.messages import RoomLeft
+
+__all__ = ["Room"]
+
+#: Bytes for new segments of the log, and for the small writes that ask nobody.
+RESERVE: Final = 32 << 20
+#: A sum over all groups is used for this many ns for each group. So thousands of groups take a small share of the time.
+_SUM_LASTS: Final = 500_000
+
+
+def _size(group: Group) -> int:
+    return sum([getattr(each, "__wrapped__", each).stored_bytes() for each in group.proposals.machines.values()])
+
+
+class Room:
+    """The room of this node, and the last report of each other one. Any thread may call :meth:`of`."""
+
+    def __init__(self, running: Mapping[int, Group], policy: CheckpointPolicy, free: Callable[[], int]) -> None:
+        self._running, self._policy, self._free = running, policy, free
+        self._engine, self._peers = running[0].engine.node, running[0].peers
+        self._sums, self._summed_until = (0, 0), 0
+        self._heard: dict[int, tuple[RoomLeft, int]] = {}  # each with the size of the own states at its arrival
+        self._peers.on(RoomLeft, self._note)
+
+    def _stored(self) -> tuple[int, int]:
+        """Returns the bytes of all states on disk, and those of their checkpoints."""
+        if (now := self._engine.now()) >= self._summed_until:
+            groups = [group for group in list(self._running.values()) if group.applier.marked is not None]
+            found = [(_size(group), group.checkpoints.retention.server.stored) for group in groups]
+            # A state that has shrunk may have its large checkpoints for a long time. They count like foreign files.
+            saved = sum([min(stored, self._policy.kept * size) for size, stored in found])
+            self._sums = sum([size for size, _ in found]), saved
+            self._summed_until = now + _SUM_LASTS * (len(self._running) - 2)
+        return self._sums
+
+    def _own(self) -> RoomLeft:
+        size, saved = self._stored()
+        free = self._free() + self._engine.log_used()  # the log gives way on a small volume
+        # Besides the old checkpoints: the next one, the state, and its second copy during a large change or a long read.
+        copies = self._policy.kept + 3
+        shared = free + size + saved - RESERVE
+        most = max(shared // (copies + 1), (shared - self._policy.budget) // copies)  # the log: one more, or its budget
+        # A change takes room in the state and in the log. It may be a deletion, so it can use all reserves.
+        return RoomLeft(max(most - size, 0), free // 2)
+
+    def _note(self, node: int, room: RoomLeft) -> None:
+        self._heard[node] = room, self._stored()[0]
+
+    def report(self) -> None:
+        """Tells the other nodes. Call this once in a second."""
+        if self._stored()[0]:
+            own = self._own()
+            for node in [node for node, up in self._engine.peers().items() if up]:
+                self._peers.send(node, own)
+
+    def of(self, group: Group) -> tuple[int, int]:
+        """Returns the bytes that a group can add and change: at a majority of its voters, and without filling this node."""
+        if not _size(group):
+            return 0, 0
+        own, size, up, voters = self._own(), self._stored()[0], self._engine.peers(), group.members.now.voters
+        heard = [self._heard.get(node, (own, size)) for node in voters if up.get(node, True)] or [(own, size)]
+        last = min(len(voters) // 2, len(heard) - 1)
+        # What has been added here since a report has probably been added there, too.
+        grow = sorted([room.grow - max(size - then, 0) for room, then in heard], reverse=True)[last]
+        change = min(sorted([room.change for room, _ in heard], reverse=True)[last], own.change)
+        return max(min(grow, change), 0), change
