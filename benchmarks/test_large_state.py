@@ -69,13 +69,12 @@ class Run:
         self.longest: list[float] = []
         #: The output of each node that has raised an unexpected alarm.
         self.alarms: dict[int, str] = {}
-        self.memory = self.disk = self.wal = 0
+        self.memory = self.disk = 0
         self._free = shutil.disk_usage(nodes.folder).free
 
     def watch(self) -> None:
         """Notes the memory of the nodes, and the room on the disk."""
         self.disk = max(self.disk, self._free - shutil.disk_usage(self.nodes.folder).free)
-        self.wal = max(self.wal, self.size("1/group-*/state/*/*.db-wal"))
         for process in list(self.nodes.running.values()):
             with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # the node was killed
                 for line in Path(f"/proc/{process.pid}/status").read_text().splitlines():
@@ -162,7 +161,7 @@ def test_large_database(report: Report, tmp_path: Path, tiny: bool, pytestconfig
                 try:
                     measure(run, nodes, 0 if tiny else budget)
                 finally:  # a run takes long, so a failure must not take its figures along
-                    run.figures |= {"memory_MB": run.memory / MB, "disk_MB": run.disk / MB, "wal_MB": run.wal / MB}
+                    run.figures |= {"memory_MB": run.memory / MB, "disk_MB": run.disk / MB}
                     print({name: round(value, 2) for name, value in run.figures.items()})
     finally:
         for node in (1, 2, 3):

@@ -11,7 +11,7 @@ from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdio cimport fprintf, stderr
 from libc.stdlib cimport abort
 from libc.string cimport memset
-from posix.fcntl cimport FD_CLOEXEC, F_SETFD, F_SETFL, O_NONBLOCK, fcntl, flock
+from posix.fcntl cimport FD_CLOEXEC, F_SETFD, F_SETFL, F_UNLCK, F_WRLCK, O_NONBLOCK, fcntl, flock
 from posix.stat cimport fstat, struct_stat
 from posix.time cimport CLOCK_MONOTONIC, clock_gettime, timespec
 from posix.unistd cimport _exit, close, getppid, pipe, read, usleep, write
@@ -69,6 +69,7 @@ cdef extern from * nogil:
     #define px_cond_wait(cond, mutex, until, left) ((void)(until), pthread_cond_timedwait_relative_np(cond, mutex, left))
     #ifndef F_OFD_SETLK
     #define F_OFD_SETLK 90                      /* the kernel has had it for longer than the headers */
+    #define F_OFD_GETLK 92
     #endif
     /* The compiler never sees the argument. The two types only let the code around it compile. */
     #define LINUX_ONLY(call) (errno = ENOSYS, -1)
@@ -95,7 +96,7 @@ cdef extern from * nogil:
     #define px_huge_pages(memory, size) LINUX_ONLY(madvise(memory, size, MADV_HUGEPAGE))
     #define px_kill_with_parent() LINUX_ONLY(prctl(PR_SET_PDEATHSIG, SIGKILL, 0, 0, 0))
     """
-    int F_DUPFD_CLOEXEC, F_OFD_SETLK, SOCK_STREAM, SOL_SOCKET, SO_KEEPALIVE
+    int F_DUPFD_CLOEXEC, F_OFD_GETLK, F_OFD_SETLK, SOCK_STREAM, SOL_SOCKET, SO_KEEPALIVE
     int IPPROTO_TCP, TCP_KEEPCNT, TCP_KEEPINTVL, TCP_NODELAY, TCP_NOTSENT_LOWAT
     struct pollfd:
         int fd
@@ -435,6 +436,15 @@ cdef int lock_range(int fd, short kind, int64_t first, int64_t count) noexcept n
     memset(&lock, 0, sizeof(lock))
     lock.l_type, lock.l_start, lock.l_len = kind, first, count
     return fcntl(fd, F_OFD_SETLK, &lock)
+
+
+def find_lock(int fd, int64_t first, int64_t count):
+    cdef flock lock
+    memset(&lock, 0, sizeof(lock))
+    lock.l_type, lock.l_start, lock.l_len = F_WRLCK, first, count
+    if fcntl(fd, F_OFD_GETLK, &lock) != 0:
+        raise OSError(errno, os.strerror(errno))
+    return None if lock.l_type == F_UNLCK else (lock.l_start, lock.l_len)
 
 
 cdef void prefer_huge_pages(void *memory, size_t size) noexcept nogil:

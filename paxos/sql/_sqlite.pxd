@@ -11,12 +11,8 @@ cdef enum:
     NOTFOUND = 12
     CANTOPEN = 14
     MISMATCH = 20
-    NOTADB = 26
-    ROW = 100
-    DONE = 101
     IOERR_SHORT_READ = 522
 
-    OPEN_READONLY = 0x1
     OPEN_READWRITE = 0x2
     OPEN_CREATE = 0x4
     OPEN_DELETEONCLOSE = 0x8
@@ -25,15 +21,11 @@ cdef enum:
     OPEN_MAIN_JOURNAL = 0x800
     OPEN_TEMP_JOURNAL = 0x1000
     OPEN_SUPER_JOURNAL = 0x4000
-    OPEN_NOMUTEX = 0x8000
-    OPEN_PRIVATECACHE = 0x40000
     OPEN_WAL = 0x80000
 
     LOCK_NONE = 0
     LOCK_SHARED = 1
     LOCK_RESERVED = 2
-    SHM_UNLOCK = 1
-    SHM_SHARED = 4
 
     FCNTL_PRAGMA = 14
     FCNTL_SYNC = 21
@@ -80,21 +72,10 @@ cdef struct Vfs:        # sqlite3_vfs, version 2
     void *time_and_errors[3]
 
 cdef struct Api:        # from sqlite3_api_routines; ROUTINES in _vfs.pyx has their places
-    int (*bind_int64)(void *statement, int index, int64_t value) noexcept nogil
-    int (*close)(void *db) noexcept nogil
-    const char *(*column_blob)(void *statement, int column) noexcept nogil
-    int (*column_bytes)(void *statement, int column) noexcept nogil
-    int64_t (*column_int64)(void *statement, int column) noexcept nogil
-    int (*exec)(void *db, const char *sql, void *callback, void *argument, char **error) noexcept nogil
-    int (*finalize)(void *statement) noexcept nogil
     char *(*mprintf)(const char *format, ...) noexcept nogil
-    int (*reset)(void *statement) noexcept nogil
-    int (*step)(void *statement) noexcept nogil
-    int (*prepare_v2)(void *db, const char *sql, int size, void **statement, const char **rest) noexcept nogil
     void *(*mutex_alloc)(int kind) noexcept nogil
     void (*mutex_leave)(void *mutex) noexcept nogil
     int (*mutex_try)(void *mutex) noexcept nogil
-    int (*open_v2)(const char *name, void **db, int flags, const char *vfs) noexcept nogil
     Vfs *(*vfs_find)(const char *name) noexcept nogil
     int (*vfs_register)(Vfs *vfs, int default) noexcept nogil
     const char *(*db_filename)(void *db, const char *schema) noexcept nogil

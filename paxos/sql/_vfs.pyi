@@ -4,6 +4,8 @@ from typing import Any, TypeVar
 
 from typing_extensions import disjoint_base
 
+from paxos.sql._tree import Trees
+
 _F = TypeVar("_F", bound=Callable[..., Any])
 
 ROUTINES: dict[str, int]
@@ -38,30 +40,16 @@ class Pages:
     @property
     def owner(self) -> int:
         """The same number for all files of one connection."""
-    def attach(self, store: int, wal: int, index: int) -> int:
-        """Opens the store with these descriptors, and returns a code. Call ``detach`` after a failure, too."""
+    def attach(self, store: Trees) -> None: ...
     def detach(self) -> None: ...
     def begin(self, position: int) -> int:
         """Begins to read. Returns SQLITE_BUSY if the store is not serving, or has not reached the position.
 
         Returns SQLITE_MISMATCH if it has another epoch than the last state that this object has seen.
         """
-    def next_change(self, number: int) -> int | None:
-        """The first page from this number on that the open transaction has written."""
-    def read(self, number: int, changed: bool) -> bytes | int:
-        """A verified page, with or without the changes of the open transaction; or a code."""
+    def changes(self, number: int) -> tuple[list[tuple[int, bytes, bytes]], int, int]:
+        """Returns some changed pages from this number on, the number at which it has stopped, and the code of that page."""
     def committed(self, base: bytes) -> None: ...
-
-def xor(old: bytes, other: bytes) -> bytes:
-    """Returns the difference of two pages, or the new page for a difference."""
-
-def crc(data: bytes, before: int = 0) -> int:
-    """Returns the crc32c of ``data``, continued from ``before``."""
-
-def hold(descriptor: int, index: bool) -> bool:
-    """Takes the lock by which a reader keeps the WAL of a store, or the index of the WAL, in place."""
-
-def release(descriptor: int) -> None: ...
 
 @disjoint_base
 class Gate:
@@ -85,4 +73,4 @@ def guarded(method: _F, gate_of: Callable[[Any], Gate]) -> _F:
 
 def describe(code: int) -> str: ...
 def register(file_class: type[Pages]) -> bool:
-    """Makes the layers known to the SQLite of the module sqlite3. Returns False if that SQLite cannot be reached."""
+    """Makes the layer known to the SQLite of the module sqlite3. Returns False if that SQLite cannot be reached."""

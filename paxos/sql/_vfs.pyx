@@ -1,41 +1,32 @@
 """The file system layer (VFS) below SQLite: all that runs without the GIL. ``file.py`` has what talks to the node.
 
-A connection sees one state of the node's store, and its own changes above it. Two layers are registered. ``paxos`` is
-below the connections of the program. ``paxos-store`` is below the connections with which the first one reads stores.
+A connection sees one state of the node's store, and its own changes above it.
 """
 
 import sqlite3
 import threading
 
-from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_GetBuffer
-from cpython.bytes cimport PyBytes_FromStringAndSize
 from cpython.exc cimport PyErr_Fetch, PyErr_Restore
 from cpython.object cimport PyObject, PyTypeObject
 from cpython.pylifecycle cimport Py_IsInitialized
 from cpython.pythread cimport PyThread_get_thread_ident
 from cpython.ref cimport Py_DECREF, Py_INCREF
-from libc.errno cimport EACCES, EAGAIN, errno
 from libc.stdint cimport int64_t, uint32_t, uintptr_t
-from libc.stdio cimport snprintf, sscanf
+from libc.stdio cimport snprintf
 from libc.stdlib cimport calloc, free, realloc
 from libc.string cimport memcmp, memcpy, memset, strcmp, strlen, strncmp
 from posix.dlfcn cimport RTLD_LAZY, dlopen, dlsym
-from posix.fcntl cimport F_RDLCK, F_UNLCK, F_WRLCK
-from posix.mman cimport MAP_FAILED, MAP_SHARED, PROT_READ, PROT_WRITE, mmap, munmap
-from posix.stat cimport fstat, struct_stat
 from posix.strings cimport strcasecmp
 from posix.time cimport CLOCK_MONOTONIC, clock_gettime, timespec
-from posix.unistd cimport pread, usleep
+from posix.unistd cimport usleep
 
-from paxos._kernel cimport hide_from_forks, lock_range
-from paxos.protocol._codec cimport crc32c
 from paxos.sql._sqlite cimport (
-    BUSY, CANTOPEN, CORRUPT, DONE, FCNTL_COMMIT_PHASETWO, FCNTL_PDB, FCNTL_PRAGMA, FCNTL_SYNC,
-    IOCAP_POWERSAFE_OVERWRITE, FULL, IOERR, IOERR_SHORT_READ, LOCK_NONE, LOCK_RESERVED, LOCK_SHARED, MUTEX_STATIC_MAIN,
-    MUTEX_STATIC_VFS1, MISMATCH, NOMEM, NOTADB, NOTFOUND, OK, OPEN_CREATE, OPEN_DELETEONCLOSE,
-    OPEN_EXCLUSIVE, OPEN_MAIN_DB, OPEN_MAIN_JOURNAL, OPEN_NOMUTEX, OPEN_PRIVATECACHE, OPEN_READONLY, OPEN_READWRITE,
-    OPEN_SUPER_JOURNAL, OPEN_TEMP_JOURNAL, OPEN_WAL, ROW, SHM_SHARED, SHM_UNLOCK, Api, Methods, Vfs,
+    BUSY, CANTOPEN, CORRUPT, FCNTL_COMMIT_PHASETWO, FCNTL_PDB, FCNTL_PRAGMA, FCNTL_SYNC, FULL, IOCAP_POWERSAFE_OVERWRITE,
+    IOERR, IOERR_SHORT_READ, LOCK_NONE, LOCK_RESERVED, LOCK_SHARED, MUTEX_STATIC_MAIN, MUTEX_STATIC_VFS1, MISMATCH,
+    NOMEM, NOTFOUND, OK, OPEN_CREATE, OPEN_DELETEONCLOSE, OPEN_EXCLUSIVE, OPEN_MAIN_DB, OPEN_MAIN_JOURNAL,
+    OPEN_READWRITE, OPEN_SUPER_JOURNAL, OPEN_TEMP_JOURNAL, OPEN_WAL, Api, Methods, Vfs,
 )
+from paxos.sql._tree cimport BASE, DAMAGED, PAGE, Head, Root, Trees
 
 cdef extern from *:
     """
@@ -55,7 +46,6 @@ cdef extern from *:
     int sqlite3_extension_init(void *db, char **error, void **routines)
     int pthread_atfork(void (*before)() noexcept nogil, void (*parent)() noexcept nogil, void (*child)() noexcept nogil)
     int Py_AddPendingCall(int (*function)(void *) except -1, void *argument)
-    void __sync_synchronize() nogil
 
 cdef extern from "<dlfcn.h>":
     enum: RTLD_NOLOAD
@@ -64,27 +54,18 @@ cdef extern from "<dlfcn.h>":
     int dladdr(const void *address, Dl_info *found)
 
 cdef enum:
-    PAGE = 4096
-    BASE = 24
     EPOCH = 8               # the first bytes of a base
     IN_MEMORY = 4194304     # bytes of changes, and bytes of the journal, that need no temporary file
     BLOCK = 256             # entries in a block of the table of changed pages
-    MAPPED = 65536          # the index of a WAL is mapped in such pieces: no system has larger pages
-    # The locks of a database in WAL mode, as in https://sqlite.org/walformat.html
-    SHARED_FIRST = 0x40000002
-    SHARED_SIZE = 510
-    INDEX_LOCKS = 120
-    INDEX_IN_USE = 128
 
 #: The places of the members of ``Api`` in ``sqlite3_api_routines``.
 ROUTINES = {
-    "bind_int64": 5, "close": 16, "column_blob": 19, "column_bytes": 20, "column_int64": 29, "exec": 55, "finalize": 57,
-    "mprintf": 69, "reset": 77, "step": 94, "prepare_v2": 116, "mutex_alloc": 130, "mutex_leave": 133, "mutex_try": 134,
-    "open_v2": 135, "vfs_find": 141, "vfs_register": 142, "db_filename": 180, "errstr": 183, "uri_parameter": 189,
+    "mprintf": 69, "mutex_alloc": 130, "mutex_leave": 133, "mutex_try": 134, "vfs_find": 141, "vfs_register": 142,
+    "db_filename": 180, "errstr": 183, "uri_parameter": 189,
 }
 
 cdef Api api
-cdef Vfs layer, store_layer
+cdef Vfs layer
 cdef Vfs *usual = NULL
 cdef int forks = 0          # rises in each forked child
 cdef object hooks = None    # see `register`
@@ -92,14 +73,6 @@ cdef object hooks = None    # see `register`
 # attached file, SQLite makes a real "super-journal" of a similar name, which a recovery of that file must find.
 cdef const char *FOLDER = b"/var/tmp/"
 cdef const char *SCHEME = b"paxos:"
-
-
-def crc(data, uint32_t before=0):
-    cdef Py_buffer view
-    PyObject_GetBuffer(data, &view, PyBUF_SIMPLE)
-    before = crc32c(before, view.buf, <size_t>view.len)
-    PyBuffer_Release(&view)
-    return before
 
 
 # -- methods with nothing to do
@@ -235,144 +208,6 @@ spool_methods.read, spool_methods.write, spool_methods.truncate = spool_read, sp
 spool_methods.size, spool_methods.close = spool_size, spool_close
 
 
-# -- The layer "paxos-store" only reads.
-#
-# SQLite's own layer keeps a table of the locks of its process. A forked child inherits the table, but not the locks. So
-# the child would read without a lock, and the node could overwrite its pages meanwhile. The locks of this layer belong
-# to descriptors, and need no table. They and the locks of SQLite's own layer exclude each other, also in one process.
-
-cdef struct StoreFile:
-    const Methods *methods
-    int descriptor, index
-    void **maps
-    int mapped
-
-
-cdef int lock_bytes(int descriptor, short kind, int64_t first, int64_t count) noexcept nogil:
-    if lock_range(descriptor, kind, first, count) == 0:
-        return OK
-    return BUSY if errno == EAGAIN or errno == EACCES else IOERR
-
-
-def hold(int descriptor, bint index):
-    return lock_bytes(descriptor, F_RDLCK, INDEX_IN_USE if index else SHARED_FIRST, 1 if index else SHARED_SIZE) == OK
-
-
-def release(int descriptor):
-    lock_bytes(descriptor, F_UNLCK, 0, 0)
-
-
-cdef int store_read(void *file, char *into, int amount, int64_t offset) noexcept nogil:
-    cdef int64_t got = pread((<StoreFile *>file).descriptor, into, amount, offset)
-    return IOERR if got < 0 else short_read(into, got, amount)
-
-
-cdef int store_write(void *file, const char *data, int amount, int64_t offset) noexcept nogil:
-    return IOERR
-
-
-cdef int store_truncate(void *file, int64_t size) noexcept nogil:
-    return IOERR
-
-
-cdef int size_of(int descriptor, int64_t *size) noexcept nogil:
-    cdef struct_stat status
-    if fstat(descriptor, &status) != 0:
-        return IOERR
-    size[0] = status.st_size
-    return OK
-
-
-cdef int store_size(void *file, int64_t *size) noexcept nogil:
-    return size_of((<StoreFile *>file).descriptor, size)
-
-
-cdef int store_lock(void *file, int level) noexcept nogil:
-    return OK if level == LOCK_SHARED else BUSY     # `hold` has taken the shared lock
-
-
-cdef int store_map(void *file, int region, int size, int extend, void **address) noexcept nogil:
-    cdef StoreFile *store = <StoreFile *>file
-    cdef int64_t start = <int64_t>region * size, there = 0
-    cdef void **maps
-    cdef void *piece
-    address[0] = NULL
-    if size_of(store.index, &there) != OK:
-        return IOERR
-    if there < start + size:
-        return BUSY if extend else OK   # only the node makes the index longer
-    while store.mapped <= start // MAPPED:
-        maps = <void **>realloc(store.maps, (store.mapped + 1) * sizeof(void *))
-        if maps == NULL:
-            return NOMEM
-        store.maps = maps
-        piece = mmap(NULL, MAPPED, PROT_READ | PROT_WRITE, MAP_SHARED, store.index, <int64_t>store.mapped * MAPPED)
-        if piece == MAP_FAILED:
-            return IOERR
-        hide_from_forks(piece, MAPPED)      # a map in a child would keep the locks of a dead parent
-        maps[store.mapped] = piece
-        store.mapped += 1
-    address[0] = <char *>store.maps[start // MAPPED] + start % MAPPED
-    return OK
-
-
-cdef int store_lock_index(void *file, int first, int count, int flags) noexcept nogil:
-    cdef short kind = F_UNLCK if flags & SHM_UNLOCK else F_RDLCK if flags & SHM_SHARED else F_WRLCK
-    return lock_bytes((<StoreFile *>file).index, kind, INDEX_LOCKS + first, count)
-
-
-cdef void store_barrier(void *file) noexcept nogil:
-    __sync_synchronize()
-
-
-cdef int store_close(void *file) noexcept nogil:
-    cdef StoreFile *store = <StoreFile *>file
-    cdef int number
-    for number in range(store.mapped):
-        munmap(store.maps[number], MAPPED)
-    free(store.maps)
-    return OK
-
-
-cdef Methods store_methods = idle_methods()
-store_methods.version = 2
-store_methods.read, store_methods.write, store_methods.truncate = store_read, store_write, store_truncate
-store_methods.size, store_methods.lock, store_methods.close = store_size, store_lock, store_close
-store_methods.map, store_methods.lock_index = store_map, store_lock_index
-store_methods.barrier, store_methods.unmap = store_barrier, ignore
-
-
-cdef int store_open(Vfs *vfs, const char *name, void *file, int flags, int *opened) noexcept nogil:
-    """The name has three descriptors: of the store, its WAL, and the index of the WAL."""
-    cdef StoreFile *store = <StoreFile *>file
-    cdef int main = -1, wal = -1
-    memset(store, 0, sizeof(StoreFile))
-    if name == NULL or not flags & (OPEN_MAIN_DB | OPEN_WAL) or sscanf(name, b"%d,%d,%d", &main, &wal, &store.index) != 3:
-        return CANTOPEN
-    store.methods, store.descriptor = &store_methods, wal if flags & OPEN_WAL else main
-    if opened != NULL:
-        opened[0] = OPEN_READONLY
-    return OK
-
-
-cdef bint ends_with(const char *name, const char *end) noexcept nogil:
-    return strlen(name) >= strlen(end) and strcmp(name + strlen(name) - strlen(end), end) == 0
-
-
-cdef int store_access(Vfs *vfs, const char *name, int flags, int *answer) noexcept nogil:
-    answer[0] = ends_with(name, b"-wal")
-    return OK
-
-
-cdef int store_delete(Vfs *vfs, const char *name, int sync) noexcept nogil:
-    return OK
-
-
-cdef int store_path(Vfs *vfs, const char *name, int size, char *path) noexcept nogil:
-    snprintf(path, size, b"%s", name)
-    return OK
-
-
 # -- a replicated database, as one connection sees it
 
 cdef struct Entry:
@@ -387,42 +222,15 @@ cdef uint32_t number_at(const char *at) noexcept nogil:
     return <uint32_t>digits[0] << 24 | digits[1] << 16 | digits[2] << 8 | digits[3]
 
 
-def xor(bytes old not None, bytes other not None):
-    if len(old) != PAGE or len(other) != PAGE:
-        raise ValueError(f"a page has {PAGE} bytes, but these have {len(old)} and {len(other)}")
-    cdef bytes page = PyBytes_FromStringAndSize(NULL, PAGE)
-    cdef char *into = page
-    cdef const char *first = old
-    cdef const char *second = other
-    cdef int at
-    for at in range(PAGE):
-        into[at] = first[at] ^ second[at]
-    return page
-
-
-cdef int fetch(void *statement, uint32_t number, char *into) noexcept nogil:
-    """Reads a page from the store, and verifies it (rule 59). Returns DONE if it has no row."""
-    api.bind_int64(statement, 1, number)
-    cdef int code = api.step(statement)
-    cdef const char *data
-    if code == ROW:
-        data, code = api.column_blob(statement, 1), CORRUPT
-        if data != NULL and api.column_bytes(statement, 1) == PAGE:
-            if crc32c(crc32c(0, &number, 4), data, PAGE) == api.column_int64(statement, 0):
-                memcpy(into, data, PAGE)
-                code = OK
-    api.reset(statement)
-    return code
+cdef int code_of(int result) noexcept nogil:
+    return OK if not result else CORRUPT if result == DAMAGED else IOERR
 
 
 cdef class Pages:
     """See the stub. SQLite lets only one thread at a time use a connection, so nothing here needs a lock."""
 
-    cdef void *store
-    cdef void *head         # this statement stays on its row, which keeps the read transaction open
-    cdef void *page
-    cdef void *part         # the node is still moving the pages of a large commit from `parts` to `pages`
-    cdef bint merging
+    cdef Trees store
+    cdef Root root          # of the pinned state
     cdef int forks
     cdef readonly int level
     cdef void **connection
@@ -461,80 +269,53 @@ cdef class Pages:
 
     # -- the store
 
-    def attach(self, int store, int wal, int index):
-        cdef bytes name = b"%d,%d,%d" % (store, wal, index)
-        cdef const char *text = name
-        cdef int code
+    def attach(self, Trees store not None):
+        self.store = store
         self.forks = self.spool.forks = forks
-        with nogil:
-            code = api.open_v2(text, &self.store, OPEN_READONLY | OPEN_NOMUTEX | OPEN_PRIVATECACHE, store_layer.name)
-            if code == OK:  # the connection above has the cache that counts
-                code = api.exec(self.store, b"PRAGMA cache_size=128; PRAGMA mmap_size=0", NULL, NULL, NULL)
-            if code == OK:
-                text = b"SELECT serving, position, size, base, checksum FROM head"
-                code = api.prepare_v2(self.store, text, -1, &self.head, NULL)
-            if code == OK:
-                code = api.prepare_v2(self.store, b"SELECT checksum, data FROM pages WHERE number=?", -1, &self.page, NULL)
-            if code == OK:
-                code = api.prepare_v2(self.store, b"SELECT checksum, data FROM parts WHERE number=?", -1, &self.part, NULL)
-        return code
 
     def detach(self):
-        if self.store != NULL and self.forks == forks:     # another thread of the parent may have been using it
-            api.finalize(self.head)
-            api.finalize(self.page)
-            api.finalize(self.part)
-            api.close(self.store)
-        self.store = self.head = self.page = self.part = NULL
-        self.trusted_until = 0
+        self.unpin()
+        self.store, self.trusted_until = None, 0
+
+    cdef void unpin(self) noexcept nogil:
+        if self.store is not None and self.forks == forks:  # the pin of an inherited descriptor belongs to the parent
+            self.store.unpin()
 
     def begin(self, int64_t position):
         return self.look(position)
 
     cdef int look(self, int64_t least) noexcept nogil:
-        api.reset(self.head)
-        cdef int code = api.step(self.head)
-        cdef int64_t numbers[2]
-        cdef const char *base
-        if code == ROW:
-            numbers[0], numbers[1] = api.column_int64(self.head, 1), api.column_int64(self.head, 2)
-            base = api.column_blob(self.head, 3)
-            if api.column_bytes(self.head, 3) != BASE:
-                code = CORRUPT
-            elif crc32c(crc32c(0, numbers, 16), base, BASE) != api.column_int64(self.head, 4):
-                code = CORRUPT
-            elif not api.column_int64(self.head, 0):
-                code = BUSY
-            elif self.position and memcmp(base, self.state, EPOCH) != 0:
-                code = MISMATCH     # SQLite would keep its parsed schema if the new history has the same "schema cookie"
-            elif numbers[0] < least:
-                code = BUSY
-            else:
-                if memcmp(base, self.state, BASE) != 0:
-                    self.cache_is_old = True
-                    memcpy(self.state, base, BASE)
-                self.position, self.size, self.old_size = numbers[0], numbers[1], numbers[1]
-                self.merging = api.column_int64(self.head, 0) == 2
-                return OK
-        api.reset(self.head)
-        return CORRUPT if code == DONE or code == NOTADB else code
+        cdef Head head
+        cdef int code = IOERR if self.store is None else code_of(self.store.pin_head(&head))
+        if code != OK:
+            return code
+        if not head.serving:
+            code = BUSY
+        elif self.position and memcmp(head.base, self.state, EPOCH) != 0:
+            code = MISMATCH     # SQLite would keep its parsed schema if the new history has the same "schema cookie"
+        elif head.position < least:
+            code = BUSY
+        else:
+            if memcmp(head.base, self.state, BASE) != 0:
+                self.cache_is_old = True
+                memcpy(self.state, head.base, BASE)
+            self.position, self.root, self.size, self.old_size = head.position, head.root, head.root.size, head.root.size
+            return OK
+        self.unpin()
+        return code
 
     cdef int load(self, uint32_t number, char *into, bint changed) noexcept nogil:
         """Reads a page. Without `changed`, it is the page as it was before the open transaction."""
         cdef Entry *entry = self.entry(number)
         cdef uint32_t place = 0 if entry == NULL else entry.written if changed and entry.changed else entry.committed
-        cdef int code
-        if self.forks != forks:
+        if self.forks != forks or self.store is None:
             return IOERR
         if number >= self.old_size and (entry == NULL or not (changed and entry.changed)):
             memset(into, 0, PAGE)
             return OK
         if place:
             return spool_read(&self.spool, into, PAGE, <int64_t>(place - 1) * PAGE)
-        code = fetch(self.part, number, into) if self.merging else DONE
-        if code == DONE:
-            code = fetch(self.page, number, into)
-        return CORRUPT if code == DONE else code
+        return code_of(self.store.page(self.root, number, into))
 
     # -- the changes
 
@@ -577,22 +358,23 @@ cdef class Pages:
         self.changed = 0
         self.size = self.old_size = self.size if committed else self.old_size
 
-    def next_change(self, int64_t number):
+    def changes(self, int64_t number):
+        cdef char old[PAGE]
+        cdef char new[PAGE]
         cdef Entry *entry
-        while number < self.size:
+        cdef int code
+        found = []
+        while number < self.size and len(found) < BLOCK:
             entry = self.entry(number)
             if entry != NULL and entry.changed:
-                return number
+                with nogil:
+                    code = self.load(<uint32_t>number, old, False) or self.load(<uint32_t>number, new, True)
+                if code != OK:
+                    return found, number, code
+                if number >= self.old_size or memcmp(old, new, PAGE) != 0:
+                    found.append((number, old[:PAGE], new[:PAGE]))
             number = number + 1 if entry != NULL else (number // BLOCK + 1) * BLOCK
-        return None
-
-    def read(self, uint32_t number, bint changed):
-        cdef bytes page = PyBytes_FromStringAndSize(NULL, PAGE)
-        cdef char *into = page
-        cdef int code
-        with nogil:
-            code = self.load(number, into, changed)
-        return page if code == OK else code
+        return found, number, OK
 
     def committed(self, bytes base):
         if len(base) != BASE:
@@ -693,8 +475,7 @@ cdef class Pages:
             free(self.blocks)
             self.blocks, self.block_count = NULL, 0
             spool_close(&self.spool)
-            if self.forks == forks:
-                api.reset(self.head)
+            self.unpin()
         self.level = min(self.level, level)
         return OK
 
@@ -812,6 +593,10 @@ cdef bint is_replicated(const char *name) noexcept nogil:
     if name == NULL or strncmp(name, FOLDER, strlen(FOLDER)) != 0:
         return False
     return strncmp(name + strlen(FOLDER), SCHEME, strlen(SCHEME)) == 0
+
+
+cdef bint ends_with(const char *name, const char *end) noexcept nogil:
+    return strlen(name) >= strlen(end) and strcmp(name + strlen(name) - strlen(end), end) == 0
 
 
 cdef bint is_journal(const char *name) noexcept nogil:
@@ -1076,7 +861,7 @@ cdef void find_as_extension():
 
 
 def register(file_class):
-    global hooks, layer, store_layer, usual
+    global hooks, layer, usual
     cdef int place
     if hooks is not None:
         return True
@@ -1090,12 +875,8 @@ def register(file_class):
     hooks, usual = file_class, api.vfs_find(NULL)
     layer = usual[0]
     layer.version, layer.file_size = 2, max(usual.file_size, <int>sizeof(Spool))
-    store_layer = layer
     layer.name, layer.open, layer.delete, layer.access = b"paxos", layer_open, layer_delete, layer_access
     layer.full_path, layer.sleep = layer_path, layer_sleep
-    store_layer.name, store_layer.open, store_layer.delete = b"paxos-store", store_open, store_delete
-    store_layer.access, store_layer.full_path = store_access, store_path
     pthread_atfork(before_fork, in_parent, in_child)
-    api.vfs_register(&store_layer, 0)
     api.vfs_register(&layer, 0)
     return True

@@ -7,7 +7,7 @@ import math
 import os
 import struct
 from collections.abc import Callable, Iterable, Iterator
-from itertools import pairwise
+from itertools import compress
 from pathlib import Path
 from typing import Final
 
@@ -17,31 +17,26 @@ import paxos
 from paxos.errors import DamagedState, StorageError
 from paxos.kernel import boot_name
 from paxos.sql.open_stores import Seat
-from paxos.sql.page_store import Head, Reader, Row, Store, copied_state, create
+from paxos.sql.page_store import AT_ONCE, Opener, Store, create
 from paxos.sql.protocol import (
     LEASES,
     MOST_PAGES,
     MOST_WAITERS,
     PAGE,
     PART_TIME,
-    ZEROS,
     Outcome,
     WriteLock,
-    checksum,
     following,
     topic,
     unpack,
-    xor,
 )
+from paxos.sql.store_file import StoreFile
 
 __all__ = ["Database"]
 
 _FORMAT: Final = 1  # of the store and of snapshots
 _LENGTH: Final = struct.Struct("<I")
-_ROW: Final = struct.Struct(f"<II{PAGE}s")
 _LONGEST_STATE: Final = 1 << 16  # bytes
-_LONG_WAL: Final = 256 << 20  # bytes
-_HELD: Final = 10  # readers are the cause of a long WAL if they have foiled so many attempts to begin it anew
 #: The pages that one instance may touch. A small value can stand for many pages, and an instance has thousands of values.
 _BUDGET: Final = 4 * MOST_PAGES
 
@@ -64,9 +59,9 @@ class _Upload(msgspec.Struct, array_like=True):
     last: int
     """The highest number of a page so far."""
     end: int
-    """The size that the database would have with the added pages. They are in their place already."""
-    apart: int
-    """The number of changed pages. They are in the table ``parts``."""
+    """The size that the database would have with the added pages."""
+    root: int
+    """The hash of the tree that the database would have."""
 
 
 class _State(msgspec.Struct, array_like=True):
@@ -80,16 +75,11 @@ class _State(msgspec.Struct, array_like=True):
     """The holder of the write lock, and then those who wait."""
     busy: bool = False
     upload: _Upload | None = None
-    chores: int = 0
-    """The calls of :meth:`Store.tidy` that are still due. A restored node has less to tidy, but counts like the others."""
-    chore_at: float = 0.0
-    merging: bool = False
+    root: int = 0
+    """The hash of the tree of all pages."""
 
     def encoded(self) -> bytes:
         return bytes([_FORMAT]) + msgspec.msgpack.encode(self)
-
-    def head(self) -> Head:
-        return Head(self.position, self.size, self.base, self.merging, self.encoded())
 
     def end(self) -> int:
         return self.size if self.upload is None else self.upload.end
@@ -108,14 +98,6 @@ def _read(reader: paxos.SnapshotReader, size: int) -> bytes:
     return data
 
 
-def _rows(reader: paxos.SnapshotReader, count: int) -> Iterator[Row]:
-    for _ in range(count):
-        number, stored, data = _ROW.unpack(_read(reader, _ROW.size))
-        if checksum(number, data) != stored:
-            raise ValueError(f"page {number} in the checkpoint has a wrong checksum")
-        yield number, stored, data
-
-
 class Database(paxos.Replicated):
     """A replicated SQLite database. Give the class to a node, as in ``kinds={"sql": paxos.sql.Database}``.
 
@@ -131,16 +113,15 @@ class Database(paxos.Replicated):
     _seat: Seat
 
     def __init__(self) -> None:
+        self._opener: Opener = StoreFile  # the simulator has its own
+        self._closed_at = Path(), 0  # the last store, and its durable generation
         self._forget()
 
     def _forget(self) -> None:
         self._state = _State()
         self._located = b""  # the answer of `locate`, until the next instance
         self._spent = 0  # of the budget of this instance
-        self._unread = 0  # instances since the last call of `locate`
         self._restored = False
-        self._expected_wal = 0  # bytes that the largest transaction accounts for; they sound no alarm
-        self._pinned = False  # whether a checkpoint reads the store
 
     def _opened(self) -> Store:
         """Returns the store, which keeps its descriptors until its seat rests."""
@@ -235,14 +216,12 @@ class Database(paxos.Replicated):
             self._remove(lambda _: True)
 
     def wake_at(self) -> float | None:
-        state = self._state
-        due = min([state.chore_at if state.chores else math.inf, *[lease.until for lease in state.line]])
+        due = min([lease.until for lease in self._state.line], default=math.inf)
         return None if due == math.inf else due
 
     def wake(self) -> None:
         with self._changing():
             self._remove(lambda lease: lease.until <= self.paxos.steady)
-            self._do_chore()
 
     # -- writes
 
@@ -280,84 +259,36 @@ class Database(paxos.Replicated):
             return Outcome.OVER_QUOTA
         if self._spent >= _BUDGET:
             return Outcome.AGAIN
-        if upload is None and size is None:
-            self._abandon()
-            self._do_chore()
-            if state.chores:
-                return Outcome.AGAIN
         self._spent += MOST_PAGES
-        before = upload or _Upload(onto, -1, state.size, 0)
-        if (rows := self._new_pages(before, packed, size)) is None:
+        store, last = self._opened(), None if upload is None else upload.last
+        if (changes := unpack(packed)) is None or not store.patch(*changes, last, size):
             return Outcome.MISFIT
-
-        apart = upload is not None or size is None
-        if not apart:
-            self._abandon()
-        self._opened().put(rows, state.size, apart=apart, merging=state.merging)
-        added = sum([number >= state.size for number, _, _ in rows])
-        name, last = following(onto, packed, size), rows[-1][0] if rows else before.last
-        after = _Upload(name, last, before.end + added, before.apart + len(rows) - added if apart else 0)
+        name = following(onto, packed, size)
         if size is None:
-            state.upload = after
-            # Its writer reads the store until the commit, so the WAL gets all parts. Changed pages are written twice.
-            self._expected_wal = max(self._expected_wal, 3 * PAGE * (after.end - state.size + after.apart))
-            return Outcome.DONE
-        # The pages that were apart count from now on. Later instances move them, so this one is short at any size.
-        state.merging = state.merging or after.apart > 0
-        state.chores += math.ceil(max(after.apart, state.size - size) / MOST_PAGES)
-        state.position, state.size, state.base, state.upload = state.position + 1, int(size), name, None
-        self._do_chore()
+            last = int.from_bytes(changes[0][-8:-4], "little") if changes[0] else last
+            state.upload = _Upload(name, -1 if last is None else last, store.upload[2], store.upload[0])
+        else:
+            state.position, state.base, state.upload = state.position + 1, name, None
+            state.root, _, state.size = store.pages
         return Outcome.DONE
 
-    def _new_pages(self, before: _Upload, packed: bytes, size: int | None) -> list[Row] | None:
-        """Returns the pages that a write would store, or None if it does not fit. Raises DamagedState (rule 55)."""
-        state = self._state
-        if (changes := unpack(packed)) is None:
-            return None
-        numbers = [before.last, *[number for number, _, _ in changes]]
-        added = [number for number in numbers[1:] if number >= state.size]
-        end = before.end + len(added)
-        if any(a >= b for a, b in pairwise(numbers)) or added != list(range(before.end, end)):
-            return None
-        if size is not None and not numbers[-1] < size <= end:
-            return None
-        rows = []
-        for number, expected, difference in changes:
-            new = xor(self._opened().page(number, state.merging)[2] if number < state.size else ZEROS, difference)
-            if checksum(number, new) != expected:
-                return None
-            rows.append((number, expected, new))
-        return rows
-
     def _abandon(self) -> None:
-        state = self._state
-        if (upload := state.upload) is not None:
-            state.chores += math.ceil(max(upload.apart, upload.end - state.size) / MOST_PAGES)
-            state.upload = None
-
-    def _do_chore(self) -> None:
-        state = self._state
-        if state.chores:
-            self._opened().tidy(state.size, state.merging)
-            self._spent += MOST_PAGES
-            state.chores, state.chore_at = state.chores - 1, self.paxos.steady + 0.001
-            state.merging = state.merging and state.chores > 0
+        if self._state.upload is not None:
+            self._opened().abandon()
+            self._state.upload = None
 
     # -- queries
 
     @paxos.query
     def locate(self) -> bytes:
         """Returns the path of this node's store, and the :class:`WriteLock`. Each transaction asks this, so it is cached."""
-        self._opened()  # the caller needs the WAL and its index
         if not self._located:
             if not self._state.serial:  # a new group has its epoch before its first instance
                 self._follow_epoch()
             # After a start, readers may come only now, because the node answers only from a state that it trusts.
-            if not self._unread:  # else an instance has committed the head
-                self._store.commit(self._state.head())
-            self._store.keep_wal_short(quiet=True)
-            self._located, self._unread = msgspec.msgpack.encode((os.fsencode(self._store.path), self._write_lock())), 0
-        self._seat.rest()
+            self._opened().serve(self._state.position, self._state.base)
+            self._located = msgspec.msgpack.encode((os.fsencode(self._store.path), self._write_lock()))
+            self._seat.rest()
         return self._located
 
     @paxos.query
@@ -368,29 +299,21 @@ class Database(paxos.Replicated):
     @paxos.query
     def verify(self, number: int) -> None:
         """Makes the node repair itself if a page is damaged. -1 stands for the head of the store."""
-        # The connection of the node may still have the sound page in its cache.
-        with contextlib.closing(Reader(self._opened().path)) as reader:
-            reader.state()
-            if 0 <= number < self._state.size:
-                reader.page(number, self._state.merging)
+        self._opened().verify_heads()
+        if 0 <= number < self._state.size:
+            with contextlib.closing(self._store.reader()) as reader:  # the cache of the store would hide an inner block
+                reader.read(reader.pages, number, 1)
         self._seat.rest()
 
     def stored_bytes(self) -> int:
         return max(self._state.end(), 1) * PAGE
 
     def local_status(self) -> tuple[dict[str, float], str | None]:
+        with contextlib.suppress(OSError, DamagedState):  # the next instance meets the same error
+            self._store.tend(self._opened)
+        self._seat.rest()
         self._seat.age()
-        size = self._store.wal_size()
-        figures: dict[str, float] = {"database_bytes": self._state.size * PAGE, "wal_bytes": size}
-        if self._state.upload is None and not self._state.chores:
-            self._expected_wal = min(self._expected_wal, size)
-        if size <= _LONG_WAL + self._expected_wal or self._pinned or self._store.held < _HELD:
-            return figures, None
-        return figures, (
-            f"the WAL of the store {self._store.path} has {size >> 20} MiB. It grows while a reader on this machine keeps its "
-            "transaction or its cursor open. An export is such a reader, too. End other long readers. The WAL then shrinks "
-            "by itself"
-        )
+        return {"database_bytes": self._state.size * PAGE, "store_bytes": self._store.size()}, None
 
     # -- the files
 
@@ -398,24 +321,18 @@ class Database(paxos.Replicated):
         for unfinished in directory.glob("*.new*"):
             unfinished.unlink()
         if not any(directory.iterdir()):
-            create(directory, _State().head())
+            create(directory, self._opener)
         if len(paths := list(directory.absolute().glob("*.db"))) != 1:
             raise DamagedState(f"the folder {directory} must have one store, but has {len(paths)}")
         self._forget()
-        self._seat = Seat(paths[0].stem, lambda: not self._pinned and self._store.release())
+        self._seat = Seat(lambda: self._store.release())
         self._seat.use()
-        copied, store = copied_state(paths[0]), Store(paths[0])
-        try:
-            self._state = _decoded(store.state(), f"the store {store.path}")
-            # SQLite drops a WAL from its first wrong byte on. The file may then have later pages, with right checksums.
-            if copied is not None and _decoded(copied, f"the store {store.path}").serial > self._state.serial:
-                raise store.damaged("its WAL ends before commits that are in the file already")
-            store.prepare()
-        except BaseException:
-            Reader.close(store)
-            self._seat.leave()
-            raise
-        self._store = store
+        self._store = store = Store(paths[0], self._opener)
+        # After a restore, the node opens the files again, and reads no marks.
+        if store.path == self._closed_at[0] and store.durable[0] < self._closed_at[1]:
+            raise store.damaged("it has lost commits while it was closed")
+        if store.state:
+            self._state = _decoded(store.state, f"the store {store.path}")
         self._seat.rest()
 
     def close_files(self) -> None:
@@ -423,57 +340,43 @@ class Database(paxos.Replicated):
             seat.use()
             if (store := vars(self).pop("_store", None)) is not None:
                 store.close()
+                self._closed_at = store.path, store.durable[0]
             seat.leave()
         self._forget()
 
     def marks(self) -> Iterable[tuple[int, bytes]]:
         marks = self._opened().marks()
         self._seat.rest()
-        if not marks and self._state.serial:
-            raise self._store.damaged("it has a state, but no marks")
         return marks
 
     def commit_instance(self, instance: int, mark: bytes, oldest: int) -> None:
         self._follow_epoch()
-        self._opened().mark(instance, mark, oldest)
-        self._store.commit(self._state.head())
+        state = self._state
+        self._opened().commit(state.position, state.base, state.encoded(), (instance, mark), oldest)
         if self._restored:
             self._store.sync()
-        self._located, self._spent, self._unread, self._restored = b"", 0, self._unread + 1, False
-        self._store.keep_wal_short(quiet=self._unread > 3)
+        self._located, self._spent, self._restored = b"", 0, False
         self._seat.rest()
 
     def digest(self) -> str:
-        """Returns the name of the state, with the write lock. The name covers all pages."""
+        """Returns the state without its pages. It has the hash of their tree."""
         return self._state.encoded().hex()
 
     def snapshot(self, writer: paxos.SnapshotWriter) -> Callable[[], None]:
-        state = self._state
-        encoded, end, merging = state.encoded(), state.end(), state.merging
-        apart = 0 if state.upload is None else state.upload.apart
-        reader = Reader(self._opened().path)
-        try:
-            reader.run("begin")
-            reader.state()  # the first read pins the state
-        except BaseException:
-            reader.close()
-            raise
-        self._pinned = True
+        encoded, reader = self._state.encoded(), self._opened().reader()
+        self._store.sync_soon()  # the node may then delete the log that a start would need
         self._seat.rest()
 
-        def release() -> None:
-            reader.close()
-            self._store.excuse_readers()
-            self._pinned = False
-
         def write() -> None:
-            with contextlib.ExitStack() as stack:
-                stack.callback(release)
+            with contextlib.closing(reader):
                 writer.write(_LENGTH.pack(len(encoded)) + encoded)
-                for rows in reader.pages(end, merging):
-                    writer.write(b"".join([_ROW.pack(*row) for row in rows]))
-                for row in reader.parts(apart):
-                    writer.write(_ROW.pack(*row))
+                for first in range(0, reader.pages[2], AT_ONCE):
+                    writer.write(reader.read(reader.pages, first, AT_ONCE))
+                for first in range(0, reader.upload[2], AT_ONCE):
+                    old, new = reader.read(reader.pages, first, AT_ONCE), reader.read(reader.upload, first, AT_ONCE)
+                    pages = [slice(at, at + PAGE) for at in range(0, len(new), PAGE)]
+                    changed = bytes([old[page] != new[page] for page in pages])
+                    writer.write(changed + b"".join([new[page] for page in compress(pages, changed)]))
 
         return write
 
@@ -484,9 +387,16 @@ class Database(paxos.Replicated):
         state = _decoded(_read(reader, length), "the database in the checkpoint")
         old = self._store.path
         self.close_files()
-        for path in sorted(old.parent.glob(f"{old.name}*"), reverse=True):
-            path.unlink(missing_ok=True)
-        apart = 0 if state.upload is None else state.upload.apart
-        create(old.parent, state.head(), _rows(reader, state.end()), _rows(reader, apart))
+        old.unlink()
+        create(old.parent, self._opener)
         self.open_files(old.parent)
-        self._restored = True
+        store, upload = self._opened(), state.upload or _Upload(b"", -1, 0, 0)
+        for first in range(0, state.size, AT_ONCE):
+            numbers = [*range(first, min(first + AT_ONCE, state.size))]
+            store.put(numbers, _read(reader, len(numbers) * PAGE), upload=False)
+        for first in range(0, upload.end, AT_ONCE):
+            numbers = [*compress(range(first, upload.end), _read(reader, min(AT_ONCE, upload.end - first)))]
+            store.put(numbers, _read(reader, len(numbers) * PAGE), upload=True)
+        if (store.pages[0], store.upload[0]) != (state.root, upload.root):
+            raise ValueError("the pages in the checkpoint do not fit the hash of its state")
+        self._state, self._restored = state, True

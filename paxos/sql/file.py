@@ -14,13 +14,15 @@ import time
 from asyncio import _get_running_loop  # asyncio exports it; it returns None outside a loop
 from collections.abc import Callable, Iterator
 from contextvars import ContextVar
+from pathlib import Path
 from typing import Any, ClassVar, Final, NamedTuple
 
 from paxos.errors import AccessDenied, NotAvailable, PaxosError, UnknownGroup
-from paxos.sql._vfs import Gate, Pages, describe, hold, release
+from paxos.sql._tree import Trees
+from paxos.sql._vfs import Gate, Pages, describe
 from paxos.sql.errors import MayBeCommitted, NotCommitted, Unavailable
-from paxos.sql.open_stores import with_open_names
 from paxos.sql.session import Session
+from paxos.sql.store_file import StoreFile
 
 __all__ = ["OPTIONS", "File", "last_error", "last_writer", "opening"]
 
@@ -91,70 +93,18 @@ def _identity(file: int | str) -> tuple[int, int] | None:
     return status.st_dev, status.st_ino
 
 
-class _Descriptors:
-    """The descriptors of the files of stores. One is closed when its file is gone, or when no node of this process has it open.
-
-    Closing any descriptor of a file would take all locks of such a node on that file away. So until then it is used again.
-    """
-
-    def __init__(self) -> None:
-        self.process = os.getpid()
-        self._files: dict[int, tuple[str, object]] = {}  # the path and the identity
-        self._spare: dict[int, bool] = {}  # `pop` gives each to only one thread. A lock could meet a finalizer.
-
-    def _take_spare(self, wanted: Callable[[str, object], bool]) -> Iterator[int]:
-        for descriptor in self._spare.copy():
-            if self._spare.pop(descriptor, False):
-                if wanted(*self._files[descriptor]):
-                    yield descriptor
-                else:
-                    self._spare[descriptor] = True
-
-    def take(self, path: str) -> int:
-        there = _identity(path)
-        for descriptor in self._take_spare(lambda *file: file == (path, there)):
-            return descriptor
-        descriptor = os.open(path, os.O_RDWR if path.endswith("-shm") else os.O_RDONLY)
-        self._files[descriptor] = path, _identity(descriptor)
-        return descriptor
-
-    def give_back(self, descriptors: list[int]) -> None:
-        while descriptors:
-            release(descriptor := descriptors.pop())
-            self._spare[descriptor] = True
-        with_open_names(lambda names: self._close(lambda path, _: os.path.basename(path).split(".")[0] not in names))
-        there = {path: _identity(path) for path in {path for path, _ in self._files.copy().values()}}
-        # The second look is for a file that has come meanwhile.
-        self._close(lambda path, file: there.get(path) != file and _identity(path) != file)
-
-    def _close(self, wanted: Callable[[str, object], bool]) -> None:
-        for descriptor in self._take_spare(wanted):
-            del self._files[descriptor]
-            os.close(descriptor)
-
-    def is_gone(self, descriptor: int) -> bool:
-        path, identity = self._files[descriptor]
-        return _identity(path) != identity
-
-    def close_inherited(self) -> None:
-        """The locks stay with the parent, and a new child has none of its own."""
-        while self._files:
-            os.close(self._files.popitem()[0])
+#: The stores that connections have open, each with the process that has opened it.
+_stores: Final[dict[StoreFile, int]] = {}
 
 
-_pool = _Descriptors()
+def _close_inherited() -> None:
+    """The descriptors of a child would keep the pins of a dead parent."""
+    for store, process in _stores.copy().items():
+        if process != os.getpid() and _stores.pop(store, 0):
+            store.close()
 
 
-def _descriptors() -> _Descriptors:
-    """Those of this process. A server that is written in C may fork without telling Python."""
-    global _pool
-    if _pool.process != os.getpid():
-        inherited, _pool = _pool, _Descriptors()
-        inherited.close_inherited()
-    return _pool
-
-
-os.register_at_fork(after_in_child=_descriptors)
+os.register_at_fork(after_in_child=_close_inherited)
 
 #: By plain connection: its main file.
 _plain: Final[dict[int, File]] = {}
@@ -195,8 +145,8 @@ class File(Pages):
         self._commits = True
         self._checked = self._asked = self._due = 0.0
         self._progress: Callable[[int, int], None] | None = None
-        self._pool, self._path = _descriptors(), ""
-        self._held: list[int] = []
+        self._process, self._path = os.getpid(), ""
+        self._store: StoreFile | None = None
         options: dict[str, Any] = {name: parameters[name] for name in OPTIONS if name in parameters}
         if "lock_timeout" in options:
             options["lock_timeout"] = float(options["lock_timeout"])
@@ -224,7 +174,7 @@ class File(Pages):
 
     @property
     def _inherited(self) -> bool:
-        return self._pool is not _descriptors()
+        return self._process != os.getpid()  # a server that is written in C may fork without telling Python
 
     @staticmethod
     def refuse_inherited() -> None:
@@ -245,9 +195,9 @@ class File(Pages):
 
     def _let_go(self) -> None:
         self.detach()
-        self._path = ""
-        if self._held and not self._inherited:
-            self._pool.give_back(self._held)
+        store, self._store, self._path = self._store, None, ""
+        if store is not None and _stores.pop(store, 0):
+            store.close()
 
     def close(self) -> None:
         if _plain.get(self.owner) is self:
@@ -265,7 +215,8 @@ class File(Pages):
             raise interruption
         if self._inherited:
             self._let_go()
-            self._pool, self._held = _descriptors(), []
+            _close_inherited()
+            self._process = os.getpid()
         now = time.monotonic()
         # The busy handler tries about ten times in 0.2 s. The reads of many waiting writers would slow the holder down.
         if waited and now < self._asked + _TRUSTED and self._session.is_refused():
@@ -277,7 +228,7 @@ class File(Pages):
                 path, position = self._session.locate(stale)
                 if now >= self._checked + _TRUSTED:
                     self._checked = now
-                    if any(map(self._pool.is_gone, self._held)):
+                    if self._store is not None and _identity(self._path) != _identity(self._store.descriptor):
                         self._let_go()
                 code = sqlite3.SQLITE_OK if path == self._path else self._use(path)
             except UnknownGroup as error:
@@ -303,19 +254,17 @@ class File(Pages):
     def _use(self, path: str) -> int:
         self._let_go()
         try:
-            for suffix in ("", "-wal", "-shm"):
-                self._held.append(self._pool.take(path + suffix))
-                if suffix != "-wal" and not hold(self._held[-1], suffix == "-shm"):
-                    return sqlite3.SQLITE_BUSY
+            self._store = StoreFile(Path(path), os.O_RDONLY)
         except FileNotFoundError:
             return sqlite3.SQLITE_CANTOPEN
-        if (code := self.attach(*self._held)) == sqlite3.SQLITE_OK:
-            self._path = path
-        return code
+        _stores[self._store] = self._process
+        self.attach(Trees(self._store))
+        self._path = path
+        return sqlite3.SQLITE_OK
 
     def _wait_for_store(self, code: int, path: str, deadline: float) -> None:
         self._let_go()
-        if code in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR):
+        if code in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_BUSY):  # the disk may have lost the write of a later head
             self._report(-1)
         if time.monotonic() >= deadline:
             reason = {
@@ -391,7 +340,6 @@ class File(Pages):
             raise NotCommitted("not committed: a function of `run` must not end the transaction, which others share")
         try:
             self.committed(self._session.commit(self.base, self.size, self._changes(), min(self.changed, self.size)))
-            self.trusted_until = 0  # the node renews its WAL at a read, when no writer holds an old state
         except BaseException as error:
             self._behind, self.trusted_until = True, 0
             if isinstance(error, sqlite3.Error):  # sqlite3 drops the error if a cursor commits in its finalizer
@@ -399,18 +347,14 @@ class File(Pages):
             raise
 
     def _changes(self) -> Iterator[tuple[int, bytes, bytes]]:
-        number: int | None = -1
-        while number is not None and (number := self.next_change(number + 1)) is not None:
-            if self._progress is not None and not number % 256:
+        number = 0
+        while number < self.size:
+            if self._progress is not None:
                 self._progress(number, self.size)
-            old, new = self._page(number, False), self._page(number, True)
-            if old != new or number >= self.old_size:
-                yield number, old, new
-
-    def _page(self, number: int, changed: bool) -> bytes:
-        if isinstance(page := self.read(number, changed), int):
-            raise NotCommitted(f"not committed: {self._unreadable(number, page)}")
-        return page
+            found, number, code = self.changes(number)
+            if code != sqlite3.SQLITE_OK:
+                raise NotCommitted(f"not committed: {self._unreadable(number, code)}")
+            yield from found
 
     def refuse_page_size(self) -> None:
         raise NotCommitted(

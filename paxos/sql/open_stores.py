@@ -12,9 +12,9 @@ import threading
 from collections.abc import Callable
 from typing import Final
 
-__all__ = ["Seat", "with_open_names"]
+__all__ = ["Seat"]
 
-#: One store may be open for so many descriptors of the process. It takes up to 4, and readers in the process leave 3 more.
+#: One store may be open for so many descriptors of the process. It takes one, and so does each of its readers.
 _SHARE: Final = 32
 _MOST: Final = 2048  # each open store also has a cache
 _IDLE: Final = 3  # calls of `Seat.age` without a use
@@ -29,13 +29,13 @@ def _most() -> int:
 
 
 class Seat:
-    """The place of one store among the open ones. ``name`` is the stem of its files.
+    """The place of one store among the open ones.
 
     ``release`` closes the files, or returns False if they are still needed. Any thread may call it, but only during a rest.
     """
 
-    def __init__(self, name: str, release: Callable[[], bool]) -> None:
-        self.name, self._release = name, release
+    def __init__(self, release: Callable[[], bool]) -> None:
+        self._release = release
         self._in_use, self._age = False, 0
 
     def use(self) -> None:
@@ -73,16 +73,6 @@ class Seat:
         """Says that the store is closed for good."""
         with _lock:
             _open.pop(self, None)
-
-
-def with_open_names(work: Callable[[set[str]], None]) -> None:
-    """Calls ``work`` with the names of the open stores. None opens meanwhile. A finalizer may call this, so it rather does
-    nothing than wait."""
-    if _lock.acquire(blocking=False):
-        try:
-            work({seat.name for seat in _open})
-        finally:
-            _lock.release()
 
 
 def _after_fork() -> None:

@@ -12,7 +12,7 @@ from typing import Final
 
 import zstandard
 
-from paxos.sql._vfs import crc, xor
+from paxos.sql._tree import differences
 
 __all__ = [
     "LEASES",
@@ -24,12 +24,10 @@ __all__ = [
     "Change",
     "Outcome",
     "WriteLock",
-    "checksum",
     "following",
     "pack",
     "topic",
     "unpack",
-    "xor",
 ]
 
 PAGE: Final = 4096
@@ -98,20 +96,14 @@ def topic(owner: int) -> str:
     return f"write_lock/{owner}/"
 
 
-def checksum(number: int, data: bytes) -> int:
-    """Returns the checksum of a page. It covers the number, so a page in a wrong place is damaged, too."""
-    return crc(data, crc(_COUNT.pack(number)))
-
-
 def pack(changes: Sequence[Change]) -> bytes:
     """Returns changed pages as they travel."""
-    entries = [_ENTRY.pack(number, checksum(number, new)) for number, _, new in changes]
-    differences = _zstd.compressor.compress(b"".join([xor(old, new) for _, old, new in changes]))
-    return b"".join([_COUNT.pack(len(changes)), *entries, differences])
+    entries, pages = differences(changes)
+    return entries + _zstd.compressor.compress(pages)
 
 
-def unpack(packed: bytes) -> list[tuple[int, int, bytes]] | None:
-    """Returns the number, the new checksum and the difference of each page, or None if the bytes are malformed."""
+def unpack(packed: bytes) -> tuple[bytes, bytes] | None:
+    """Returns the entries and the differences of the pages, or None if the bytes are malformed."""
     count = int.from_bytes(packed[: _COUNT.size], "little")
     start = _COUNT.size + count * _ENTRY.size
     if count > MOST_PAGES or not start < len(packed) <= start + 2 * (count + 1) * PAGE:
@@ -126,10 +118,7 @@ def unpack(packed: bytes) -> list[tuple[int, int, bytes]] | None:
         if "Allocation" in str(error):  # other nodes have the memory, so this must not become a result
             raise MemoryError(str(error)) from error
         return None
-    if len(data) != count * PAGE:
-        return None
-    entries = _ENTRY.iter_unpack(packed[_COUNT.size : start])
-    return [(number, new, data[at * PAGE : (at + 1) * PAGE]) for at, (number, new) in enumerate(entries)]
+    return (packed[_COUNT.size : start], data) if len(data) == count * PAGE else None
 
 
 def following(onto: bytes, packed: bytes, size: int | None) -> bytes:

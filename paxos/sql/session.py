@@ -162,7 +162,7 @@ class _Shared:
                 )
 
     def _can_read(self, path: str) -> bool:
-        """Returns False if the node has just replaced the file. Never opens it, because that would cost SQLite its locks."""
+        """Returns False if the node has just replaced the file."""
         try:
             with contextlib.suppress(PermissionError):
                 os.stat(path)

@@ -10,7 +10,6 @@ import asyncio
 import itertools
 import os
 import random
-import sqlite3
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import closing, suppress
 from functools import partial
@@ -121,8 +120,10 @@ class History:
 def damage_store(folder: Path, dice: random.Random) -> None:
     """Changes a page in the store in a folder, but not its checksum."""
     for path in folder.glob("*.db"):
-        with closing(sqlite3.connect(path, isolation_level=None)) as db:
-            db.execute("update pages set data = ? where number = ?", (b"?" * PAGE, dice.randrange(6)))
+        with suppress(DamagedState), closing(Reader(path)) as store, path.open("r+b") as file:
+            if (number := dice.randrange(6)) < (root := store.look()[3])[2]:
+                file.seek(store.path(root, number)[-1] * PAGE)
+                file.write(b"?" * PAGE)
 
 
 class SqlCluster(CallersCluster):
@@ -233,11 +234,11 @@ class SqlWriters:
         pages: list[bytes] = []
         try:
             with closing(Reader(Path(os.fsdecode(path)))) as store:
-                ((serving, position, size, base),) = store.run("select serving, position, size, base from head")
+                serving, position, base, root = store.look()
                 if not serving or position < write_lock.position:
                     raise NotAvailable("the store does not serve")
-                for number in range(size):
-                    pages.append(store.page(number, serving == 2)[2])
+                for number in range(root[2]):
+                    pages.append(store.read(root, number, 1))
         except DamagedState as error:
             self.hits["damage reported"] += 1
             await handle.read(Database.verify(len(pages)), consistency="stale")

@@ -80,11 +80,4 @@ DISK: Final[tuple[Mutant, ...]] = (
         "state.line.append(",
         "state.line.insert(1, ",
     ),
-    _sql(
-        "sql-snapshot-is-not-pinned",
-        "55: a checkpoint has pages of later commits",
-        "sql/database.py:snapshot",
-        'reader.run("begin")',
-        "pass",
-    ),
 )

@@ -21,6 +21,7 @@ from paxos.sql import MayBeCommitted, NotCommitted, Unavailable, file, session
 from paxos.sql.protocol import ZEROS, Outcome
 from paxos.sql.session import Session
 from sql_site import in_child
+from stored_pages import damage_page
 
 INSERT = "insert into t values (1)"
 
@@ -177,7 +178,7 @@ def test_a_stale_reader_asks_the_cluster_once_after_a_failed_write(
         return stage.sent()
 
     db = table(stage, reads="stale", timeout=0)
-    assert (reads(), db._paxos_gate.main.trusted_until) == ("stale locate", stage.now + 1)
+    assert (reads(), db._paxos_gate.main.trusted_until) == ("", stage.now + 1)
     for error in (paxos.OutcomeUnknown("cut off"), KeyboardInterrupt()):
         stage.faults["write"] = [error]
         with pytest.raises((MayBeCommitted, KeyboardInterrupt)):
@@ -190,7 +191,7 @@ def test_a_stale_reader_asks_the_cluster_once_after_a_failed_write(
     assert reads() == "locate"
     other.close()
     db.execute("create table u (v)")
-    assert reads() == "stale locate"
+    assert reads() == ""
     db = stage.connect(reads="stale")
     assert reads() == "stale locate"
 
@@ -199,7 +200,9 @@ def test_a_reader_waits_five_seconds_for_its_node_or_its_store(stage: Stage) -> 
     db = table(stage)
     stage.faults["locate"] = [paxos.NotAvailable("starting")] * 2
     assert (count(db), stage.sent()) == (0, "locate, locate 20, locate 40")
-    stage.bare.sql("update head set serving = 0")
+    store = stage.bare.machine._store
+    store._shown = False, *store._shown[1:]
+    store._publish([])
     for errors, text, waited in (
         ([paxos.AccessDenied("no right")], "no right$", 0),
         ([paxos.UnknownGroup("gone")], "dropped or restored", 0),
@@ -211,7 +214,7 @@ def test_a_reader_waits_five_seconds_for_its_node_or_its_store(stage: Stage) -> 
             count(db)
         assert raised.type is (sqlite3.DatabaseError if "no right" in text else Unavailable)
         assert waited <= stage.elapsed() <= waited * 1.005
-        assert "verify" not in stage.sent()
+        assert ("verify" in stage.sent()) == (text == "not serving")
 
 
 def test_a_reader_goes_on_in_a_store_that_is_replaced_while_it_looks(stage: Stage) -> None:
@@ -229,13 +232,13 @@ def test_a_reader_goes_on_in_a_store_that_is_replaced_while_it_looks(stage: Stag
     assert count(stage.connect()) == 1
 
 
-def test_descriptors_are_used_again_until_their_store_is_gone(stage: Stage) -> None:
+def test_a_connection_closes_the_descriptor_of_a_store_that_is_gone(stage: Stage) -> None:
     def descriptors() -> list[int]:
-        return [each for each, (path, _) in file._pool._files.items() if Path(path).parent == stage.bare.folder]
+        return [each.descriptor for each in file._stores if each.path.parent == stage.bare.folder]
 
-    table(stage).close()
-    first, db = descriptors(), stage.connect()
-    assert (count(db), len(first), descriptors()) == (0, 3, first)
+    db = table(stage)
+    first = descriptors()
+    assert len(first) == 1
     stage.bare.restore(stage.bare.snapshot())
     stage.faults["locate"] = [paxos.UnknownGroup("gone")]
     with pytest.raises(Unavailable):
@@ -248,7 +251,8 @@ def test_descriptors_are_used_again_until_their_store_is_gone(stage: Stage) -> N
 
 def test_a_reader_notices_within_a_second_that_a_file_of_its_store_is_gone(stage: Stage) -> None:
     db = table(stage)
-    os.unlink(f"{stage.bare.machine._store.path}-shm")
+    assert count(db) == 0
+    stage.bare.path.unlink()
     stage.sleep(0.5)
     assert count(db) == 0
     stage.sleep(0.5)
@@ -269,7 +273,7 @@ def test_only_the_cluster_can_tell_a_reader_of_another_epoch(stage: Stage, reads
 def test_after_a_damaged_page_a_stale_reader_asks_its_node(stage: Stage, caplog: pytest.LogCaptureFixture) -> None:
     table(stage)
     db = stage.connect(reads="stale")
-    stage.bare.sql("update pages set checksum = 1 where number = 1")
+    damage_page(stage.bare.path, 1)
     for _ in range(2):
         stage.faults["stale verify"] = [paxos.NotAvailable("it repairs itself")]
         with pytest.raises(Unavailable, match=r"page 1 .* is damaged"):

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import contextvars
-import fcntl
 import gc
 import itertools
 import os
@@ -13,7 +12,6 @@ import resource
 import shutil
 import signal
 import sqlite3
-import struct
 import subprocess
 import sys
 import threading
@@ -33,9 +31,11 @@ from marks import proofs
 from nodes import DEADLINE, book
 from paxos.offline import restore
 from paxos.sql import Database, MayBeCommitted, NotCommitted, Unavailable, file, session
+from paxos.sql.page_store import Reader
 from paxos.sql.session import Session
 from process_cluster import wait_until
 from sql_site import LONG, Site, in_child
+from stored_pages import damage_page, read_slot, slots_of, write_slot
 
 
 def table(site: Site, *values: object, **options: Any) -> paxos.sql.Connection:
@@ -56,11 +56,6 @@ def values(db: sqlite3.Connection) -> list[object]:
 
 def store(site: Site) -> str:
     return site.session().locate(False).path
-
-
-def change_store(site: Site, statement: str) -> None:
-    with contextlib.closing(sqlite3.connect(store(site), timeout=DEADLINE)) as db, db:
-        db.execute(statement)
 
 
 def no_answer(*_: object) -> None:
@@ -292,13 +287,11 @@ def test_a_reader_waits_until_the_store_has_the_position(site: Site) -> None:
 def test_a_stale_reader_never_goes_back_in_time(site: Site, tmp_path: Path) -> None:
     """The store of a node that catches up after a lost disk is older than what a reader has seen."""
     db = table(site, 1, reads="stale")
-    with contextlib.closing(sqlite3.connect(store(site))) as source:
-        source.backup(old := site.closing(sqlite3.connect(tmp_path / "old")))
-    old.execute("select * from head").fetchall()
+    old = shutil.copy(store(site), tmp_path)
     db.execute(INSERT)
-    change_store(site, "update head set serving = 0")
+    db._paxos_gate.main.trusted_until = 0
     site.patch.setattr(file, "_PATIENCE", 0)
-    site.patch.setattr(Session, "locate", lambda _, stale: session.Location(str(tmp_path / "old"), 1 if stale else 2))
+    site.patch.setattr(Session, "locate", lambda _, stale: session.Location(old, 1 if stale else 2))
     with pytest.raises(Unavailable, match="is behind"):
         values(db)
 
@@ -318,11 +311,9 @@ def test_a_writer_with_an_open_cursor_cannot_commit_equal_bytes_to_an_old_state(
 
 def test_a_stale_writer_at_a_slow_node_cannot_commit_equal_bytes(site: Site, tmp_path: Path) -> None:
     other = table(site, 1)
-    with contextlib.closing(sqlite3.connect(store(site))) as source:
-        source.backup(old := site.closing(sqlite3.connect(tmp_path / "old")))
-    old.execute("select * from head").fetchall()
+    old = shutil.copy(store(site), tmp_path)
     other.execute("update t set v = 2")
-    site.patch.setattr(Session, "locate", lambda *_: session.Location(str(tmp_path / "old"), 1))
+    site.patch.setattr(Session, "locate", lambda *_: session.Location(old, 1))
     site.patch.setattr(Session, "take_write_lock", lambda *_: True)  # it has not heard that the write lock is over
     with pytest.raises(NotCommitted, match="has changed"):
         site.connect(reads="stale").execute("update t set v = 1")
@@ -392,21 +383,12 @@ def test_a_connection_does_not_follow_a_restore(site: Site, tmp_path: Path) -> N
     assert values(other) == ["kept"]
 
 
-@pytest.mark.parametrize(
-    "damage",
-    [
-        "update pages set data = cast(substr(data, 1, 4095) || 'b' as blob) where number = 1",
-        *proofs(
-            "delete from pages where number = 1",
-            "update pages set data = null where number = 1",
-            "update pages set (checksum, data) = (select checksum, data from pages where number = 0) where number = 1",
-        ),
-    ],
-)
-def test_a_damaged_page_is_an_error_until_it_is_repaired(site: Site, damage: str) -> None:
-    db = table(site, "a")
-    reader, path = site.connect(reads="stale"), store(site)
-    change_store(site, damage)
+def test_a_damaged_page_is_an_error_until_it_is_repaired(site: Site) -> None:
+    db, path = table(site, "old"), store(site)
+    old = read_slot(path, slots_of(path, 1)[-1])
+    db.execute("update t set v = 'a'")
+    reader = site.connect(reads="stale")
+    write_slot(path, slots_of(path, 1)[-1], old)
     with pytest.raises(Unavailable, match=r"page 1 .* is damaged"):
         reader.serialize()  # SQLite itself would give zeros
 
@@ -425,7 +407,7 @@ def test_a_damaged_page_does_not_reach_the_log(site: Site) -> None:
     db = table(site, "a")
     site.patch.setattr(Session, "report_damage", lambda _, number: reported.append(number))
     reported: list[int] = []
-    change_store(site, "update pages set checksum = 1 where number = 1")
+    damage_page(store(site), 1)
     with pytest.raises(NotCommitted, match=r"page 1 .* is damaged"):
         db.execute(INSERT)  # the page comes from the cache of SQLite
     assert (reported, site.position()) == ([1], 1)
@@ -436,10 +418,20 @@ def test_a_damaged_head_is_reported(site: Site) -> None:
     site.patch.setattr(file, "_PATIENCE", 0)
     site.patch.setattr(Session, "report_damage", lambda _, number: reported.append(number))
     reported: list[int] = []
-    change_store(site, "update head set size = 1")
+    write_slot(store(site), 0)
     with pytest.raises(Unavailable, match="malformed"):
         values(db)
     assert reported == [-1]
+
+
+def test_a_head_that_has_gone_back_is_repaired(site: Site) -> None:
+    db, path = table(site, 1), store(site)
+    old = read_slot(path, 0)
+    db.execute(INSERT)
+    write_slot(store(site), 0, old)
+    site.patch.setattr(file, "_PATIENCE", DEADLINE)
+    assert values(site.connect()) == [1, 2]
+    assert store(site) != path
 
 
 # -- waits
@@ -646,13 +638,9 @@ def test_a_blocked_event_loop_is_named(site: Site) -> None:
 
 
 def read_locks(path: str) -> bool:
-    """Whether a reader keeps the node from overwriting its state. The descriptor stays open, for the node's locks."""
-    descriptor = file._descriptors().take(f"{path}-shm")
-    try:
-        found = fcntl.fcntl(descriptor, fcntl.F_OFD_GETLK, struct.pack("hhqqi", fcntl.F_WRLCK, 0, 123, 5, 0))
-        return bool(struct.unpack("hhqqi", found)[0] != fcntl.F_UNLCK)
-    finally:
-        file._descriptors().give_back([descriptor])
+    """Whether a reader keeps the node from overwriting its state."""
+    with contextlib.closing(Reader(Path(path))) as reader:
+        return bool(reader.pins())
 
 
 def test_a_child_has_its_own_locks_and_leaves_those_of_its_parent(site: Site) -> None:
@@ -683,14 +671,6 @@ def test_a_child_has_its_own_locks_and_leaves_those_of_its_parent(site: Site) ->
 
     pipe = os.pipe()
     in_child(reading_child, meanwhile=lambda: (cursor.close(), os.write(pipe[1], b"."), *map(os.close, pipe)))
-
-
-def test_a_closed_connection_leaves_the_locks_of_a_node_in_its_process(site: Site) -> None:
-    table(site).close()
-    descriptor = file._descriptors().take(f"{store(site)}-shm")
-    found = fcntl.fcntl(descriptor, fcntl.F_OFD_GETLK, struct.pack("hhqqi", fcntl.F_WRLCK, 0, 128, 1, 0))
-    file._descriptors().give_back([descriptor])
-    assert struct.unpack("hhqqi", found)[4] == os.getpid()
 
 
 def test_a_fork_that_python_does_not_see_gets_its_own_client(site: Site) -> None:

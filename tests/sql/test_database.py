@@ -6,14 +6,11 @@ import asyncio
 import contextlib
 import io
 import math
+import os
 import random
-import shutil
-import sqlite3
-import struct
 import tempfile
 import tracemalloc
 from collections.abc import Callable
-from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -25,22 +22,20 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule, run_stat
 
 import paxos
 from bare_database import Bare, page
-from nodes import flip
-from paxos.sql import Database, database, page_store
+from paxos.sql import Database, page_store
 from paxos.sql.protocol import (
     MOST_PAGES,
     MOST_WAITERS,
     PAGE,
     ZEROS,
     Outcome,
-    checksum,
     following,
     pack,
     topic,
 )
 from paxos.sql.session import _located
 from paxos.testing import SimCluster
-from process_cluster import wait_until
+from stored_pages import read_slot, seen_in, slots_of, write_slot
 
 
 class Model(RuleBasedStateMachine):
@@ -119,25 +114,17 @@ class Model(RuleBasedStateMachine):
         one, other = self.copies
         assert one.pages() == other.pages() == self.pages
         assert one.snapshot() == other.snapshot()
-        if one.machine._state.upload is None and not one.machine._state.chores:
-            assert one.sql("select count(*) from parts") == other.sql("select count(*) from parts") == [(0,)]
 
 
 @pytest.mark.parametrize("examples", [2, pytest.param(15, marks=pytest.mark.proof)])
-def test_the_database_is_like_a_list_of_pages(examples: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in (database, page_store):
-        monkeypatch.setattr(module, "MOST_PAGES", 2)  # so that tidying takes several instances
+def test_the_database_is_like_a_list_of_pages(examples: int) -> None:
     run_state_machine_as_test(Model, settings=settings(max_examples=examples, stateful_step_count=30, derandomize=True))  # type: ignore[no-untyped-call]
 
 
 @pytest.mark.parametrize("size", [1, 9], ids=["shrinks", "grows"])
 @pytest.mark.parametrize("end", ["commits", "leaves", "dies", "begins again"])
-def test_a_large_transaction_ends_in_each_way_with_a_recovery_at_each_step(
-    size: int, end: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Random steps seldom bring parts, their end, and the next large transaction during the tidying in a row."""
-    for module in (database, page_store):
-        monkeypatch.setattr(module, "MOST_PAGES", 2)
+def test_a_large_transaction_ends_in_each_way_with_a_recovery_at_each_step(size: int, end: str) -> None:
+    """Random steps seldom bring parts, their end, and the next large transaction in a row."""
     model = Model()
     ends: dict[str, Callable[[], None]] = {
         "commits": lambda: model.send(1, 20, False),
@@ -150,7 +137,6 @@ def test_a_large_transaction_ends_in_each_way_with_a_recovery_at_each_step(
         ends[end],
         lambda: (model.begin(1, size, 3, 2), model.send(1, 1, False)),
         lambda: model.send(1, 20, False),
-        lambda: [model.advance(0.01) for _ in range(10)],
     ]
     try:
         for number, step in enumerate(steps):
@@ -159,7 +145,7 @@ def test_a_large_transaction_ends_in_each_way_with_a_recovery_at_each_step(
             model.agree()
         assert len(model.pages) == size
         for each in model.copies:
-            assert (each.sql("select count(*) from pages"), each.machine.wake_at()) == ([(size,)], None)
+            assert (each.machine._store.upload, each.machine.wake_at()) == (page_store.EMPTY, None)
     finally:
         model.teardown()
 
@@ -188,14 +174,10 @@ def test_a_base_names_the_history_and_the_epoch(bare: Bare) -> None:
     bare.machine.paxos.epoch = 5
     assert bare.run("write", 1, before.base, pack([]), 2, False)[0] == Outcome.OUTDATED
     assert bare.write_lock.holder == 0
-    assert bare.sql("select base from head") == [(bare.write_lock.base,)]
+    assert seen_in(bare.path).base == bare.write_lock.base
 
 
-def test_a_large_transaction_counts_at_once_and_later_commits_go_on_top(
-    bare: Bare, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    for module in (database, page_store):
-        monkeypatch.setattr(module, "MOST_PAGES", 1)
+def test_a_large_transaction_counts_at_once_and_later_commits_go_on_top(bare: Bare) -> None:
     old, new = [page(n) for n in range(5)], [page(n) for n in range(10, 15)]
     bare.write(dict(enumerate(old)), 5)
     onto = bare.run("take", 1, 2.0).base
@@ -204,21 +186,16 @@ def test_a_large_transaction_counts_at_once_and_later_commits_go_on_top(
         packed = pack([(number, old[number], new[number])])
         assert bare.run("write", 1, onto, packed, size, False)[0] == Outcome.DONE
         onto = following(onto, packed, size)
-    assert (bare.pages(), bare.sql("select count(*) from parts")) == (new, [(4,)])
+    assert bare.pages() == new
     assert bare.write({4: page(20)}, 5) is Outcome.DONE
-    for _ in range(4):
-        assert bare.pages() == [*new[:4], page(20)]
-        bare.advance(0.01)
-    assert (bare.sql("select serving from head"), bare.machine.wake_at()) == ([(1,)], None)
+    assert (bare.pages(), bare.machine.wake_at()) == ([*new[:4], page(20)], None)
 
 
 # -- hostile writers (rule 55)
 
 
 def framed(numbers: list[int], frame: bytes) -> bytes:
-    return (
-        struct.pack("<I", len(numbers)) + b"".join(struct.pack("<II", n, checksum(n, ZEROS)) for n in numbers) + frame
-    )
+    return pack([(number, ZEROS, ZEROS) for number in numbers])[: 4 + 8 * len(numbers)] + frame
 
 
 def zeros(count: int, **options: Any) -> bytes:
@@ -360,7 +337,7 @@ def test_the_parts_of_a_dead_writer_go_away(bare: Bare, alone: bool) -> None:
     if not alone:
         bare.run("take", 2, 2.0)
     bare.advance(10 if alone else 2)
-    assert bare.sql("select number from pages union all select number from parts") == [(0,), (1,)]
+    assert bare.machine._store.upload == page_store.EMPTY
     assert bare.machine.wake_at() is None
     bare.run("take", 1, 2.0)
     assert bare.run("write", 1, following(base, packed, None), pack([]), 3, False)[0] == Outcome.OUTDATED
@@ -369,18 +346,15 @@ def test_the_parts_of_a_dead_writer_go_away(bare: Bare, alone: bool) -> None:
 # -- the store
 
 
-@pytest.mark.parametrize(
-    "damage",
-    [
-        "update pages set data = zeroblob(4096) where number = 1",
-        "update pages set data = 7 where number = 1",
-        "update pages set (checksum, data) = (select checksum, data from pages where number = 0) where number = 1",
-        "delete from pages where number = 1",
-        "drop table pages",
-    ],
-)
+@pytest.mark.parametrize("damage", ["stale", "misplaced", "torn", "cut off"])
 def test_a_damaged_page_never_becomes_a_result_or_a_checkpoint(bare: Bare, damage: str) -> None:
-    bare.sql(damage)
+    for seed in (7, 1):
+        bare.write({1: page(seed)}, 2)
+    slot = slots_of(bare.path, 1)[-1]
+    if damage == "cut off":
+        os.truncate(bare.path, slot * PAGE + 512)
+    else:
+        write_slot(bare.path, slot, {"stale": page(7), "misplaced": page(0), "torn": bytes(512)}[damage])
     uses: list[Callable[[], object]] = [
         lambda: bare.machine.write(1, bare.write_lock.base, pack([(1, page(1), page(2))]), 2, False),
         lambda: bare.machine.verify(1),
@@ -391,79 +365,39 @@ def test_a_damaged_page_never_becomes_a_result_or_a_checkpoint(bare: Bare, damag
             use()
 
 
-@pytest.mark.parametrize(
-    "damage",
-    [
-        "update head set size = 1",
-        "update head set state = 'x'",
-        "delete from head",
-        "delete from marks",
-        "update marks set instance = instance - 1",  # the newest one is lost, so a replay would apply its instance twice
-        "file",
-        "gone",
-    ],
-)
+@pytest.mark.parametrize("damage", ["tree", "marks", "file", "name", "gone"])
 def test_a_damaged_store_is_found_at_the_start(bare: Bare, damage: str) -> None:
+    store, path = bare.machine._store, bare.path
     bare.machine.close_files()
-    (path,) = bare.folder.iterdir()
     if damage == "file":
         path.write_bytes(b"no database" * 1000)
-    elif damage == "gone":
-        path.rename(f"{path}-wal")
+    elif damage in ("name", "gone"):
+        path.rename(path.with_name("other.db" if damage == "name" else "other"))
     else:
-        bare.sql(damage)
-    with pytest.raises(paxos.DamagedState):  # noqa: PT012
+        write_slot(path, (store.pages if damage == "tree" else store._notes)[1] % 2**32)
+    with pytest.raises(paxos.DamagedState):
         bare.machine.open_files(bare.folder)
-        bare.machine.marks()
-
-
-@pytest.mark.parametrize("copied", [False, True])
-def test_a_damaged_wal_leaves_no_mixture_of_two_states(bare: Bare, tmp_path: Path, copied: bool) -> None:
-    """SQLite drops a WAL from its first wrong byte on. But the file may have later pages already, with right checksums."""
-    bare.write({number: page(number) for number in range(2, 40)}, 40)
-    bare.sql("pragma wal_checkpoint(truncate)")
-    bare.write({40: page(100)}, 41)
-    sound, end = bare.pages(), bare.machine._store.wal_size()
-    bare.write({20: page(101)}, 41)
-    if copied:
-        bare.sql("pragma wal_checkpoint(passive)")
-    (crashed := tmp_path / "crashed").mkdir()
-    for path in tmp_path.glob("*.db*"):
-        shutil.copy(path, crashed)
-    flip(next(crashed.glob("*-wal")), end + 100)
-    if copied:
-        with pytest.raises(paxos.DamagedState, match="its WAL ends before"):
-            Bare(crashed)
-    else:
-        (again := Bare(crashed)).machine.locate()
-        assert again.pages() == sound
-        again.machine.close_files()
-
-
-def test_a_full_disk_is_neither_a_result_nor_damage(bare: Bare) -> None:
-    bare.machine._store.run("pragma max_page_count = 1")
-    with pytest.raises(sqlite3.OperationalError, match="full"):
-        bare.write({number: page(number) for number in range(2, 20)}, 20)
-    bare.reopen()
-    assert bare.pages() == [page(0), page(1)]
 
 
 def test_readers_are_served_only_while_the_node_trusts_the_store(bare: Bare) -> None:
-    assert bare.sql("select serving from head") == [(1,)]
+    head = read_slot(bare.path, 0)
+    assert seen_in(bare.path).serving
     bare.machine.close_files()
-    assert bare.sql("select serving from head") == [(0,)]
-    bare.sql("update head set serving = 1")  # as after a kill
+    assert not seen_in(bare.path).serving
+    write_slot(bare.path, 0, head)  # as after a kill
     bare.machine.open_files(bare.folder)
-    assert bare.sql("select serving from head") == [(0,)]
+    assert not seen_in(bare.path).serving
     bare.machine.locate()
-    assert bare.sql("select serving from head") == [(1,)]
-    assert bare.machine._store.run("pragma synchronous") == [(1,)]
+    assert seen_in(bare.path).serving
 
 
 def test_a_snapshot_keeps_its_state_while_writes_go_on(bare: Bare) -> None:
     before, (path,) = bare.snapshot(), bare.folder.glob("*.db")
     write = bare.machine.snapshot(written := io.BytesIO())
-    bare.write({0: page(7)}, 1)
+    for seed in range(100):
+        bare.write({0: page(seed)}, 1)
+        if seed in (10, 20):
+            bare.machine._store.sync()
     write()
     assert written.getvalue() == before
     bare.restore(before)
@@ -478,85 +412,6 @@ def test_a_restore_that_is_broken_off_leaves_no_state(bare: Bare) -> None:
             bare.restore(bad)
         bare.reopen()
         assert (bare.pages(), bare.machine.marks()) == ([], [])
-
-
-def lower_limits(bare: Bare, monkeypatch: pytest.MonkeyPatch, *, cut: int, rests: tuple[float, float]) -> None:
-    for name, value in {"_DUE": 20, "_NEAR": 20, "_PAUSE": 5, "_CUT": cut * PAGE, "_RESTS": rests}.items():
-        monkeypatch.setattr(page_store, name, value)
-    monkeypatch.setattr(database, "_LONG_WAL", (cut + 100) * PAGE)
-    bare.reopen()
-
-
-@pytest.mark.parametrize("holder", ["reader", "checkpoint", "killed node"])
-def test_the_wal_of_an_idle_store_is_cut_in_steps(
-    bare: Bare, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, holder: str
-) -> None:
-    lower_limits(bare, monkeypatch, cut=100, rests=(0.001, 0.001))
-    sizes, cut = [], page_store.Store._cut
-    monkeypatch.setattr(page_store.Store, "_cut", lambda own, other: sizes.append(own.wal_size()) or cut(own, other))
-    with contextlib.ExitStack() as pin:
-        if holder == "checkpoint":
-            pin.callback(bare.machine.snapshot(io.BytesIO()))
-        else:
-            pin.enter_context(bare.connection()).executescript("begin; select * from head")
-        for seed in range(4):
-            bare.write({number: page(seed) for number in range(100)}, 100)
-        wait_until(lambda: bare.machine._store.held >= database._HELD, "the store finds its WAL in use")
-        assert (bare.machine.local_status()[1] is None) == (holder == "checkpoint")
-        digest, longest = bare.machine.digest(), bare.machine._store.wal_size()
-        if holder == "killed node":
-            bare.folder = shutil.copytree(tmp_path, tmp_path.with_name(f"{tmp_path.name}-killed"))
-            bare.reopen()
-    assert holder == "reader" or bare.machine.local_status()[1] is None
-    wait_until(lambda: bare.machine.local_status()[0]["wal_bytes"] <= 100 * PAGE, "the WAL is short")
-    assert bare.machine.local_status()[1] is None
-    assert max(a - b for a, b in pairwise([longest, *sizes, 100 * PAGE])) <= 100 * PAGE
-    bare.reopen()
-    assert (bare.machine.digest(), bare.pages()) == (digest, [page(3)] * 100)
-
-
-def test_the_wal_is_short_again_after_a_long_reader(bare: Bare, monkeypatch: pytest.MonkeyPatch) -> None:
-    lower_limits(bare, monkeypatch, cut=200, rests=(3600, 3600))  # the writes alone must cut it
-    own = bare.machine._store
-
-    def transactions(count: int) -> None:
-        for _ in range(count):
-            bare.machine.locate()
-            with bare.connection() as db:  # a writer reads until its commit has returned
-                db.execute("begin")
-                (old,) = db.execute("select data from pages where number = 0").fetchone()
-                bare.run("write", 1, bare.write_lock.base, pack([(0, old, page(bare.instance))]), 2, False)
-            if own._copier is not None:
-                own._copier.join()
-
-    with bare.connection() as reader:
-        reader.execute("begin")
-        reader.execute("select * from head").fetchall()
-        transactions(100)
-        assert "reader" in str(bare.machine.local_status()[1])
-        assert bare.machine.local_status()[0]["wal_bytes"] > 300 * PAGE
-    transactions(60)
-    assert bare.machine.local_status()[0]["wal_bytes"] <= 200 * PAGE
-    assert bare.machine.local_status()[1] is None
-
-
-def test_a_large_transaction_is_no_long_reader(bare: Bare, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(database, "_LONG_WAL", 100 * PAGE)
-    monkeypatch.setattr(database, "_HELD", 0)
-    bare.reopen()
-    bare.run("take", 1, 60.0)
-    onto = bare.write_lock.base
-    with bare.connection() as reader:
-        reader.execute("begin")
-        reader.execute("select * from head").fetchall()
-        for first, size in ((2, None), (102, None), (202, 302)):
-            packed = pack([(number, ZEROS, page(1)) for number in range(first, first + 100)])
-            assert bare.run("write", 1, onto, packed, size, True)[0] == Outcome.DONE
-            onto = following(onto, packed, size)
-            assert bare.machine.local_status()[1] is None
-        assert bare.machine.local_status()[0]["wal_bytes"] > 300 * PAGE
-        bare.write({number: page(2) for number in range(150)}, 302)  # but this reader stays
-        assert "reader" in str(bare.machine.local_status()[1])
 
 
 # -- in the simulator
@@ -604,4 +459,4 @@ def test_writers_without_a_turn_lose_no_update_under_faults(seed: int) -> None:
         assert len(set(acknowledged)) == len(acknowledged) > 1
         for node in (1, 2, 3):
             own = cluster.machine(node, group="shop")._store
-            assert own.run("select data from pages") == [(counter(max(acknowledged)),)] * 3
+            assert seen_in(own.path).pages == [counter(max(acknowledged))] * 3

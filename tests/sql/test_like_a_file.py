@@ -126,7 +126,7 @@ def test_changes_and_journal_beyond_the_memory_go_to_files(site: Site) -> None:
     db.rollback()
     assert letters(db) == [("a", 1500)]
     fill(db, 1500, "d")
-    assert letters(other := site.connect()) == [("d", 1500)]  # the node may still be merging the parts
+    assert letters(other := site.connect()) == [("d", 1500)]
     db.executescript("delete from t where id % 5 = 0; vacuum")
     assert letters(other) == [("d", 1200)]
     assert other.execute("pragma integrity_check").fetchall() == [("ok",)]
@@ -206,8 +206,6 @@ def test_only_a_replicated_database_attaches_one(site: Site) -> None:
     db.execute("pragma locking_mode = exclusive")
     with pytest.raises(sqlite3.NotSupportedError, match="attach the plain file"):
         db.execute("attach ? as shop", (site.uri(),))
-    with pytest.raises(sqlite3.OperationalError, match="unable to open"):
-        db.execute("attach 'file:12?vfs=paxos-store' as inner_layer")
 
 
 def test_one_transaction_covers_an_attached_file(site: Site, tmp_path: Path) -> None:

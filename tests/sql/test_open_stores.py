@@ -16,6 +16,7 @@ from bare_database import Bare, Stage, page
 from paxos.sql import open_stores
 from paxos.sql.protocol import ZEROS, pack
 from paxos.system.folders import is_full_disk
+from stored_pages import seen_in
 
 
 def is_open(bare: Bare) -> bool:
@@ -46,9 +47,9 @@ def test_the_store_that_was_used_longest_ago_makes_room(three: list[Bare]) -> No
         three[at].write({0: page(at)}, 1)
     assert list(map(is_open, three)) == [True, True, False]
     assert [each.pages() for each in three] == [[page(at)] for at in range(3)]
-    assert three[2].sql("select serving from head") == [(1,)]
+    assert seen_in(three[2].path).serving
     three[2].machine.close_files()
-    assert three[2].sql("select serving from head") == [(0,)]
+    assert not seen_in(three[2].path).serving
 
 
 def test_a_store_in_use_stays_open_and_none_is_refused(three: list[Bare]) -> None:
@@ -57,7 +58,7 @@ def test_a_store_in_use_stays_open_and_none_is_refused(three: list[Bare]) -> Non
     writing.machine.write(1, writing.write_lock.base, pack([(0, ZEROS, page(7))]), 1, False)
     write = copying.machine.snapshot(io.BytesIO())
     third.machine.locate()
-    assert not any(each.machine._store._released for each in three)
+    assert all(map(is_open, three))
     write()
     writing.commit()
     assert writing.pages() == [page(7)]

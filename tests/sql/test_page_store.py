@@ -1,17 +1,15 @@
-"""The side of a store that no reader sees: its bytes, its syncs, the size of each step, and the upkeep of its WAL."""
+"""The side of a store that no reader sees: its bytes, its syncs, and the use of its slots."""
 
 from __future__ import annotations
 
 import contextlib
+import errno
 import hashlib
-import io
 import os
-import sqlite3
+import random
 import struct
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
-from types import SimpleNamespace
-from typing import Any
 from unittest.mock import Mock
 
 import google_crc32c
@@ -21,12 +19,14 @@ import zstandard
 
 import paxos
 from bare_database import Bare, page
-from paxos.sql import database, page_store, protocol
+from paxos.sql import page_store, protocol
+from paxos.sql._tree import hash64
 from paxos.sql.page_store import Reader, Store
 from paxos.sql.protocol import PAGE, ZEROS, Outcome, following, pack, unpack
 from paxos.sql.session import _located
-
-MIB = 1 << 20
+from paxos.sql.store_file import StoreFile
+from paxos.system.folders import is_full_disk
+from stored_pages import damage_page, read_slot, seen_in, slots_of, write_slot
 
 
 def upload(bare: Bare, numbers: range, size: int | None = None) -> None:
@@ -42,21 +42,28 @@ def upload(bare: Bare, numbers: range, size: int | None = None) -> None:
 
 
 def test_the_bytes_are_those_of_the_reference(tmp_path: Path) -> None:
-    def head(serving: int, mark: int, *fields: Any) -> list[object]:
-        state = struct.pack("<qB", mark, 1) + msgspec.msgpack.encode(fields)
-        seen = google_crc32c.value(struct.pack("<QQ24s", *fields[:3]))
-        return [(serving, *fields[:3], seen, struct.pack("<I", google_crc32c.value(state)) + state)]
-
+    assert [hash64(b"", 0), hash64(b"xxhash", 20141025), hash64(b"Nobody inspects the spammish repetition", 0)] == [
+        0xEF46DB3751D8E999, 0xB559B98D844E0635, 0xFBCEA83C8A378BF1,
+    ]  # fmt: skip
     bare = Bare(tmp_path)
-    assert bare.sql("select * from head") == head(0, -1, 0, 0, bytes(24), 0, [], False, None, 0, 0.0, False)
-    assert len(bare.machine._store.path.stem) == 16
-    bare.machine.paxos.epoch, bare.machine.paxos.steady = 5, 10.0
-    base, packed = struct.pack("<Q16x", 5), pack([(0, ZEROS, page(1))])
+    bare.machine.paxos.epoch = 5
+    base, packed = struct.pack("<Q16x", 5), pack([(0, ZEROS, page(0)), (1, ZEROS, page(1))])
+    assert packed[:12] == struct.pack("<III", 2, 0, google_crc32c.value(bytes(4) + page(0)))
     assert _located(bare.machine.locate())[1].base == base
-    upload(bare, range(1))
-    name = base[:8] + hashlib.sha256(base + struct.pack("<q", -1) + packed).digest()[:16]
-    line = [(1, 2.0, 40.0, False)]
-    assert bare.sql("select * from head") == head(1, 2, 0, 0, base, 2, line, False, (name, 0, 1, 0), 0, 0.0, False)
+    bare.run("write", 1, base, packed, 2, False)
+    name = base[:8] + hashlib.sha256(base + struct.pack("<q", 2) + packed).digest()[:16]
+    hashes, places = struct.pack("<QQ2032x", hash64(page(0), 0), hash64(page(1), 8)), struct.pack("<QQ2032x", 3, 4)
+    root = hash64(hashes, 1), hash64(places, 0) >> 32 << 32 | 5, 2
+    assert [read_slot(bare.path, slot) for slot in (3, 4, 5)] == [page(0), page(1), hashes + places]
+    head, seed = struct.pack("<3Q24s3Q", 3, 1, 1, name, *root), hash64(bare.path.name[:16].encode(), 0)
+    assert read_slot(bare.path, 0).startswith(head + struct.pack("<Q", hash64(head, seed)))
+    state = bytes.fromhex(bare.machine.digest())
+    assert root[0] in msgspec.msgpack.decode(state[1:])
+    bare.machine._store.sync()
+    assert read_slot(bare.path, 1).startswith(struct.pack("<5Q24x", 1, 4, *root))
+    assert read_slot(bare.path, 6).startswith(struct.pack("<qQ4s", 1, 4, b"mark") + state)
+    assert bare.snapshot() == struct.pack("<I", len(state)) + state + page(0) + page(1)
+    bare.commit()
     bare.run("leave", 1)
     assert bare.machine.marks() == [(2, b"mark"), (3, b"mark")]
     assert [*Outcome] == [0, 1, 2, 3, 4]
@@ -68,9 +75,9 @@ def test_the_limits_are_those_of_the_reference(bare: Bare) -> None:
         bare.run("take", owner, seconds)
     assert (bare.write_lock.holder, bare.write_lock.queue, protocol.MOST_WAITERS) == ((1 << 63) - 1, (3,), 256)
     changes = [(number, ZEROS, ZEROS) for number in range(241)]
-    assert (len(unpack(pack(changes[:240]))), unpack(pack(changes))) == (240, None)
+    assert (len(unpack(pack(changes[:240]))[1]) // PAGE, unpack(pack(changes))) == (240, None)
     longest = pack(changes[:1]).ljust(12 + 4 * PAGE)
-    assert (len(unpack(longest)), unpack(longest + b" ")) == (1, None)
+    assert (len(unpack(longest)[1]) // PAGE, unpack(longest + b" ")) == (1, None)
     for length, text in ((65_536, "ends early"), (65_537, "has a head of")):
         with pytest.raises(ValueError, match=text):
             bare.restore(struct.pack("<I", length))
@@ -103,290 +110,191 @@ def test_parts_need_a_holder_and_go_on_in_ascending_order(bare: Bare) -> None:
     assert bare.pages() == [ZEROS, ZEROS]
 
 
-def test_tidying_takes_one_step_in_each_millisecond(bare: Bare, monkeypatch: pytest.MonkeyPatch) -> None:
-    def steps() -> int:
-        count = 0
-        while (due := bare.machine.wake_at()) is not None:
-            assert due <= bare.machine.paxos.steady + 0.001
-            assert not count or due > bare.machine.paxos.steady
-            bare.advance(0.001)
-            count += 1
-        return count
-
-    for module in (database, page_store):
-        monkeypatch.setattr(module, "MOST_PAGES", 2)
-    upload(bare, range(2, 9), 9)
-    assert steps() == 0
-    bare.write(dict.fromkeys(range(9), ZEROS), 9)
-    assert (bare.sql("select serving from head"), steps()) == ([(1,)], 0)
-    upload(bare, range(4, 11), 11)
-    assert steps() == 2  # the commit takes the first step
-    for numbers, count in ((range(5), 3), (range(10, 18), 4)):
-        upload(bare, numbers)
-        bare.run("leave", 1)
-        assert steps() == count
-    bare.write({}, 4)
-    assert steps() == 3
-
-
-def test_tidying_counts_for_the_work_of_an_instance(bare: Bare) -> None:
-    outcomes = [bare.machine.write(1, bare.write_lock.base, pack([]), size, False)[0] for size in (1, 0, 0)]
-    assert outcomes == [Outcome.DONE, Outcome.DONE, Outcome.AGAIN]
+@pytest.mark.parametrize("full", [256, pytest.param(65_536, marks=pytest.mark.proof)])
+def test_the_hash_of_a_tree_depends_only_on_its_pages(bare: Bare, full: int) -> None:
+    slots, root, found = bare.machine._store._slots, page_store.EMPTY, {}
+    for size in (0, 1, full, full + 1, full + 300, full + 600, full + 300, full + 1, full, full + 1, 1, 0):
+        while root[2] != size:
+            numbers = range(root[2], end := min(size, root[2] + 256))
+            old, root = root, slots.put(root, numbers, b"".join([n.to_bytes(4) * 1024 for n in numbers]), end)
+            bare.machine._store._publish([old])
+        assert found.setdefault(size, (root[0], slots.used)) == (root[0], slots.used)
+        assert not size or slots.read(root, size - 1, 9) == (size - 1).to_bytes(4) * 1024
 
 
 # -- damage and durability
 
 
-@pytest.mark.parametrize("damage", ["delete from parts where number = 1", "update parts set data = zeroblob(4096)"])
-def test_a_damaged_part_does_not_reach_a_checkpoint(bare: Bare, damage: str) -> None:
+class Watched(StoreFile):
+    """Remembers the writes since the last sync. The test makes the steps."""
+
+    direct = False
+
+    def __init__(self, path: Path, flags: int) -> None:
+        super().__init__(path, flags)
+        self.synced, self.writes = path.read_bytes(), []
+
+    def write(self, offset: int, data: bytes) -> None:
+        self.writes.append((offset, data))
+        super().write(offset, data)
+
+    def sync(self) -> None:
+        self.synced, self.writes = self.path.read_bytes(), []
+
+    def in_background(self, step: Callable[[], bool]) -> Callable[[], None]:
+        return lambda: None
+
+
+@pytest.fixture
+def store(bare: Bare) -> Store:
+    bare.machine._opener = Watched
+    bare.reopen()
+    return bare.machine._store
+
+
+def test_a_loss_of_power_at_any_step_leaves_a_whole_state(bare: Bare, store: Store, tmp_path: Path) -> None:
+    dice, states, file, reached = random.Random(1), {1: bare.pages()}, store._file, set()
+    (after := tmp_path / "after").mkdir()
+    for count in range(150):
+        old, size = bare.write_lock.size, dice.randrange(1, 30)
+        bare.write({n: page(count) for n in range(size) if n >= old or dice.random() < 0.5}, size)
+        states[bare.instance] = bare.pages()
+        dice.choice([store.sync_soon, lambda: store.tend(Mock()), store.step, store.step])()
+        (copy := after / store.path.name).write_bytes(file.synced[: dice.choice([None, file.size()])])
+        for offset, data in dice.sample(file.writes, len(file.writes) // 2):
+            write_slot(copy, offset // PAGE, data[: dice.choice([512, PAGE, PAGE])])
+        with contextlib.closing(Store(copy, Watched)) as again:
+            reached.add(instance := again.marks()[-1][0])
+            assert seen_in(copy).pages == states[instance]
+    assert len(reached) > 10
+
+
+def test_a_small_commit_writes_three_slots_and_soon_uses_them_again(bare: Bare, store: Store) -> None:
+    store._file.writes.clear()
+    for seed in range(200):
+        bare.write({0: page(seed)}, 2)
+    assert (len(store._file.writes), store.step()) == (600, False)
+    assert store.size() < 50 * PAGE
+    for _ in range(page_store._DUE - 400):
+        bare.commit()
+    assert store.step()
+
+
+def test_marks_of_any_size_outlast_syncs_and_restarts(bare: Bare) -> None:
+    marks = [(at, os.urandom(size)) for at, size in enumerate([PAGE - 16, 1, 300 * PAGE, 0, 5000, 7], 2)]
+    for instance, mark in marks:
+        bare.machine.commit_instance(instance, mark, oldest := 2 if instance < 6 else 5)
+        bare.machine._store.sync() if instance < 5 else bare.reopen()
+        assert bare.machine.marks() == marks[oldest - 2 : instance - 1]
+
+
+def test_a_damaged_part_does_not_reach_a_checkpoint(bare: Bare, store: Store) -> None:
     upload(bare, range(2))
-    bare.sql(damage)
+    write_slot(bare.path, store._slots.path(store.upload, 1)[-1])
     with pytest.raises(paxos.DamagedState):
         bare.snapshot()
 
 
 def test_verify_looks_at_the_head_and_at_one_page_that_exists(bare: Bare) -> None:
-    bare.sql(f"update pages set data = x'00', checksum = {protocol.checksum(0, bytes(1))} where number = 0")
+    damage_page(bare.path, 0)
     for number in (-1, 1, 2):
         bare.machine.verify(number)
     with pytest.raises(paxos.DamagedState, match="page 0"):
         bare.machine.verify(0)
-    bare.sql("update head set size = -1")
-    for use in (lambda: bare.machine.verify(-1), lambda: bare.machine.snapshot(io.BytesIO())):
-        with pytest.raises(paxos.DamagedState, match="its head"):
-            use()
+    inner = slots_of(bare.path, 1)[0]
+    write_slot(bare.path, inner, read_slot(bare.path, inner)[:-1] + b"?")  # a place, which the hash does not cover
+    with pytest.raises(paxos.DamagedState, match="its hash"):
+        bare.machine.verify(1)
+    write_slot(bare.path, 0)
+    with pytest.raises(paxos.DamagedState, match="its head"):
+        bare.machine.verify(-1)
 
 
-@pytest.mark.parametrize(
-    ("damage", "text"),
-    [
-        ("pragma journal_mode = delete", "no WAL"),
-        ("update marks set mark = 1", "no blob"),
-        ("pragma writable_schema = on; update sqlite_master set sql = 'create ' || x'ff'", "garbled"),
-    ],
-)
-def test_damage_beside_the_pages_is_named(bare: Bare, damage: str, text: str) -> None:
-    bare.machine.close_files()
-    with bare.connection() as db:
-        db.executescript(damage)
-    with pytest.raises(paxos.DamagedState, match=text):
-        (bare.reopen(), bare.machine.marks())
-    bare.machine.close_files()
-    assert len([*bare.folder.iterdir()]) == 1  # an open connection would keep its WAL
+def test_a_restore_whose_head_is_lost_is_no_empty_database(bare: Bare) -> None:
+    bare.restore(bare.snapshot())
+    write_slot(bare.path, 1, read_slot(bare.path, 2))
+    with pytest.raises(paxos.DamagedState, match="lost commits"):
+        bare.reopen()
 
 
-def test_a_restore_is_synced_in_steps_and_counts_only_with_its_mark(
-    bare: Bare, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def connect(*arguments: Any, real: Any = sqlite3.connect, **options: Any) -> sqlite3.Connection:
-        (db := real(*arguments, **options)).set_trace_callback(done.append)
-        return db
-
-    bare.write({2: page(2)}, 3)
-    snapshot, done, folders = bare.snapshot(), [], []
-    monkeypatch.setattr(page_store, "_DUE", 2)
-    monkeypatch.setattr(Store, "keep_wal_short", Mock())  # its thread would add statements
-    monkeypatch.setattr(page_store, "sync_all", lambda each: folders.append([name[-3:] for name in os.listdir(each)]))
-    monkeypatch.setattr(sqlite3, "connect", connect)
-    bare.machine.restore(io.BytesIO(snapshot))
-    assert " ".join(each[:6] for each in done if each[:6] in ("insert", "commit")) == " ".join(
-        ["insert insert commit"] * 2
-    )
-    assert (folders, done.count("pragma fullfsync = on")) == ([[".db"]], 3)
-    with pytest.raises(paxos.DamagedState, match="no marks"):
-        bare.machine.marks()
-    for step, syncs in ((bare.commit, 1), (bare.commit, 0), (bare.reopen, 0), (bare.commit, 0)):
-        done.clear()
-        step()
-        assert done.count("pragma wal_checkpoint(full)") == syncs
-    assert not [each for each in done if "pages" in each]
-    done.clear()
-    bare.machine.commit_instance(bare.instance + 1, b"mark", bare.instance - 1)
-    bare.machine.locate()
-    bare.machine._store.commit(bare.machine._state.head())
-    assert [each.split()[0] for each in done] == ["begin", "replace", "update", "commit"]
-    done.clear()
-    bare.snapshot()
-    assert sum("from pages" in each or "from parts" in each for each in done) == 1
+def test_a_full_disk_is_neither_a_result_nor_damage(bare: Bare, store: Store, caplog: pytest.LogCaptureFixture) -> None:
+    store._file.write = Mock(side_effect=OSError(errno.ENOSPC, "full"))
+    with pytest.raises(OSError, match="full") as caught:
+        bare.write({0: page(5)}, 2)
+    bare.reopen()
+    assert (is_full_disk(caught.value), bare.pages()) == (True, [page(0), page(1)])
+    assert "not closed in order" in caplog.text
 
 
-def test_a_close_discards_a_part_of_an_instance(bare: Bare, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_failed_sync_fails_the_next_instance_and_is_not_repeated(bare: Bare, store: Store) -> None:
+    store._file.sync = Mock(side_effect=[OSError(errno.EIO, "broken"), None, None])
+    bare.write({0: page(5)}, 2)
+    assert store.release()
+    with pytest.raises(OSError, match="broken"):
+        bare.commit()
+    bare.reopen()
+    assert bare.pages() == [page(0), page(1)]
+
+
+def test_a_close_discards_a_part_of_an_instance(bare: Bare) -> None:
     bare.machine.write(1, bare.write_lock.base, pack([(0, page(0), ZEROS)]), 2, False)
-    store = bare.machine._store
-    bare.machine.close_files()
-    assert (store.wal_size(), bare.write_lock.size) == (0, 0)
-    assert (bare.sql("select serving from head"), bare.pages()) == ([(0,)], [page(0), page(1)])
     bare.reopen()
-    bare.machine._store.run("pragma query_only = on")
-    with pytest.raises(sqlite3.OperationalError, match="in the store"):
-        bare.commit()
-    bare.machine.close_files()
-    assert "stale readers cannot be told" in caplog.text
+    assert (bare.write_lock.position, bare.pages()) == (1, [page(0), page(1)])
 
 
-# -- the WAL
+# -- the size of the file
 
 
-class Wal:
-    """Plays SQLite and the threads for a store. The work of a thread happens when somebody joins it."""
-
-    def __init__(self, store: Store, patch: pytest.MonkeyPatch) -> None:
-        self.store, self.size = store, 0
-        #: What SQLite says after a copy: whether it was busy, the pages in the WAL, and the copied ones.
-        self.answer: tuple[int, int, int] | Exception = 0, 0, 0
-        self.done: list[str] = []
-        self.threads: list[Callable[[], None]] = []
-        patch.setattr(Reader, "run", self._run)
-        patch.setattr(store, "wal_size", lambda: self.size)
-        patch.setattr(page_store, "sync_data", lambda _: self.done.append("sync"))
-        patch.setattr(page_store, "threading", SimpleNamespace(Thread=self._thread))
-
-    def _run(self, statement: str, *arguments: object) -> list[object]:
-        if statement.startswith("pragma"):
-            self.done.append(statement.removeprefix("pragma "))
-        if "checkpoint" in statement and isinstance(self.answer, Exception):
-            raise self.answer
-        return [self.answer]
-
-    def _thread(self, target: Callable[[], None], name: str, daemon: bool) -> object:
-        assert daemon
-        return SimpleNamespace(
-            start=lambda: self.threads.append(target), is_alive=lambda: target in self.threads, join=self.join
-        )
-
-    def join(self) -> None:
-        while self.threads:
-            self.threads.pop()()
-
-    def write(self, pages: int) -> None:
-        self.store.put([(0, 0, b"")] * pages, 1, apart=False, merging=False)
-
-    def after(self, pages: int, *, quiet: bool = True) -> list[str]:
-        """Returns what the store does after it has written so many more pages."""
-        self.done = []
-        self.write(pages)
-        self.store.keep_wal_short(quiet=quiet)
-        self.join()
-        return self.done
+def test_each_long_reader_costs_one_copy_and_outlasts_a_restart(bare: Bare) -> None:
+    with contextlib.ExitStack() as stack:
+        readers = []
+        for seed in range(90):
+            bare.write(dict.fromkeys(range(20), page(seed)), 20)
+            if seed % 30 == 0:
+                reader = stack.enter_context(contextlib.closing(Reader(bare.path)))
+                readers.append((reader, reader.look()[3], page(seed) * 20))
+            if seed == 70:
+                assert bare.path.stat().st_size < (4 * 21 + 60) * PAGE
+                bare.reopen()
+        assert all(reader.read(root, 0, 20) == pages for reader, root, pages in readers)
 
 
-COPY = ["synchronous = normal", "sync", "wal_checkpoint(passive)", "sync"]
-REST = ["busy_timeout = 10", "wal_checkpoint(restart)", "busy_timeout = 10000"]
+def test_a_reader_pins_only_a_state_that_is_still_published(bare: Bare) -> None:
+    class Slow(Watched):
+        def read(self, offset: int, size: int) -> bytes:
+            data = super().read(offset, size)
+            while bare.instance < 50:
+                bare.write({0: page(bare.instance)}, 1)
+            return data
+
+    with contextlib.closing(Reader(bare.path, Slow)) as reader:
+        assert reader.read(reader.look()[3], 0, 1) == page(49)
 
 
-@pytest.fixture
-def wal(bare: Bare) -> Iterator[Wal]:
+@pytest.mark.parametrize("busy", [False, True])
+def test_the_file_shrinks_with_the_database(bare: Bare, store: Store, busy: bool) -> None:
+    for first in range(0, 800, 200):
+        bare.write({n: page(n) for n in range(first, first + 200)}, first + 200)
+    with contextlib.closing(store.reader()):
+        upload(bare, range(100, 300), 300)
+        bare.machine.local_status()
+        store.sync()
+        bare.machine.local_status()
+        bare.machine.local_status()
+        assert not store.step()  # it would be in vain
+    bare.write({299: page(1)}, 300)
+    bare.write({}, 299)
+    pages = bare.pages()
+    for _ in range(3):
+        bare.machine.local_status()
+        while store.step():
+            if busy:
+                old, pages[7] = pages[7], page(bare.instance)
+                bare.machine.write(1, bare.write_lock.base, pack([(7, old, pages[7])]), 299, True)
+                store.step()
+                bare.commit()
+        if busy:
+            bare.commit()
+    assert bare.machine.local_status()[0]["store_bytes"] == bare.path.stat().st_size <= 1.3 * 299 * PAGE
     bare.reopen()
-    assert bare.machine._store.run("pragma busy_timeout") == [(10_000,)]
-    with pytest.MonkeyPatch.context() as patch:
-        yield Wal(bare.machine._store, patch)
-
-
-def test_a_thread_copies_most_of_the_wal_and_the_writer_the_rest_at_a_quiet_moment(wal: Wal, bare: Bare) -> None:
-    descriptors = set()
-    for _ in range(2):
-        wal.store.tidy(2, False)  # 240 pages
-        wal.store.mark(9, bytes(2 * PAGE), 0)  # 5 pages
-        assert [wal.after(1754), wal.after(1), wal.after(1000, quiet=False)] == [[], COPY, []]
-        with wal.store._copying:
-            assert wal.after(0) == []
-        assert wal.after(0) == REST
-        descriptors.add(wal.store._descriptor)
-    wal.write(2000)
-    for _ in range(2):
-        wal.store.keep_wal_short(quiet=True)
-    assert len(wal.threads) == len(descriptors) == 1
-    bare.machine.close_files()
-    assert not wal.threads
-    with pytest.raises(OSError, match="Bad file descriptor"):
-        os.fstat(*descriptors)
-
-
-def test_the_writer_copies_more_if_the_thread_does_not_catch_up(wal: Wal) -> None:
-    for _ in range(2):
-        assert [wal.after(pages) for pages in (2000, 1001, 1001, 1001, 1001, 2001, 2000)] == [COPY] * 6 + [REST]
-
-
-def test_readers_that_hold_the_wal_are_counted_and_cause_pauses(wal: Wal) -> None:
-    for held, wal.answer in enumerate([(1, 0, 0), (0, 1501, 500)], 1):
-        assert [wal.after(1999), wal.after(1), wal.store.held] == [[], COPY, held]
-    wal.answer = 0, 1500, 500
-    assert wal.after(2000) == COPY
-    wal.answer = 1, 0, 0
-    assert [wal.after(0), wal.after(249), wal.store.held] == [REST, [], 3]
-    wal.answer = 0, 0, 0
-    assert [wal.after(1), wal.after(0), wal.store.held] == [COPY, REST, 0]
-
-
-@pytest.mark.parametrize("on_the_thread", [False, True])
-def test_a_failed_copy_fails_the_next_instance(wal: Wal, bare: Bare, on_the_thread: bool) -> None:
-    wal.write(2000) if on_the_thread else wal.after(2000)
-    wal.answer = sqlite3.OperationalError("disk I/O error")
-    wal.after(0)
-    with pytest.raises(sqlite3.OperationalError, match="disk I/O error"):
-        bare.commit()
-
-
-def test_a_moment_is_quiet_before_a_read_or_after_four_instances_without_one(bare: Bare) -> None:
-    moments = []
-    bare.machine._store.keep_wal_short = lambda quiet: moments.append(quiet)
-    for step in [bare.machine.locate] * 2 + [bare.commit] * 4:
-        step()
-    assert moments == [True, False, False, False, True]
-
-
-def test_a_long_wal_is_cut_only_while_the_writes_are_few(wal: Wal) -> None:
-    def limit(mebibytes: int) -> str:
-        return f"journal_size_limit = {mebibytes * MIB}"
-
-    def rests() -> Iterator[bool]:
-        """Each step is a rest of the thread."""
-        copy, cut = COPY[1:], "user_version = 0"
-        for size, pages, inside, busy, expected in (
-            (100, 250, False, 0, []),
-            (100, 249, False, 0, [*copy, *REST, limit(68), cut]),
-            (68, 0, True, 0, copy),
-            (68, 0, False, 1, copy),
-            (36, 0, False, 0, [*copy, *REST, limit(32), cut]),
-        ):
-            wal.size, wal.answer, wal.done = size * MIB, (busy, 0, 0), []
-            wal.store._db.execute("begin") if inside else wal.store._db.rollback()
-            wal.write(pages)
-            yield False
-            assert wal.done == expected
-        wal.size = 32 * MIB
-        yield False
-
-    wal.size = 32 * MIB
-    assert wal.after(2000) == COPY
-    wal.size, wal.store._closing = 100 * MIB, Mock(wait=Mock(side_effect=rests()))
-    for _ in range(2):
-        wal.store.keep_wal_short(quiet=False)
-    assert (wal.done[-1], len(wal.threads)) == (limit(68), 1)
-    wal.join()
-    assert wal.store._failure is None
-    assert [call.args[0] for call in wal.store._closing.wait.mock_calls] == [0.1, 1, 0.1, 1, 1, 0.1]
-    wal.size, wal.store._closing = 100 * MIB, Mock()
-    wal.store.keep_wal_short(quiet=False)
-    assert len(wal.threads) == 1
-    wal.join()
-
-
-def test_only_a_long_wal_that_nothing_but_readers_explains_gives_a_warning(bare: Bare) -> None:
-    def warns(size: int, held: int = 10) -> bool:
-        store.wal_size, store.held = lambda: size, held
-        with contextlib.ExitStack() as stack:
-            stack.callback(delattr, store, "wal_size")
-            return bare.machine.local_status()[1] is not None
-
-    store, long = bare.machine._store, 256 * MIB
-    assert bare.machine.local_status()[0]["database_bytes"] == 2 * PAGE
-    assert [warns(long), warns(long + 1, 9), warns(long + 1)] == [False, False, True]
-    bare.snapshot()
-    assert store.held == 0
-    upload(bare, range(1, 4))
-    for _ in range(2):
-        assert [warns(0), warns(long + 9 * PAGE), warns(long + 9 * PAGE + 1)] == [False, False, True]
-        bare.run("leave", 1)
-    bare.advance(1)
-    assert [warns(long + 1), warns(0), warns(long + 1)] == [False, False, True]
+    assert bare.pages() == pages

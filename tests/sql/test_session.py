@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import math
 import os
-import sqlite3
 import subprocess
 import sys
 import threading
@@ -24,6 +23,7 @@ from paxos.sql.session import Session
 from process_cluster import wait_until
 from scraping import figure
 from sql_site import LONG, Site, in_child
+from stored_pages import damage_page, seen_in
 
 
 @pytest.fixture(autouse=True)
@@ -34,14 +34,10 @@ def patient(monkeypatch: pytest.MonkeyPatch) -> None:
 def view(each: Session) -> tuple[bytes, list[bytes]]:
     """Returns the base and the pages, as a reader finds them."""
     location = each.locate(False)
-    with contextlib.closing(sqlite3.connect(f"file:{location.path}?mode=ro", uri=True)) as db:
-        db.execute("begin")
-        serving, position, size, base = db.execute("select serving, position, size, base from head").fetchone()
-        assert serving
-        assert position >= location.position
-        pages = dict(db.execute("select number, data from pages"))
-        pages |= dict(db.execute("select number, data from parts")) if serving == 2 else {}
-    return base, [pages[number] for number in range(size)]
+    seen = seen_in(location.path)
+    assert seen.serving
+    assert seen.position >= location.position
+    return seen.base, seen.pages
 
 
 def begin(each: Session) -> tuple[bytes, list[bytes]]:
@@ -154,17 +150,14 @@ def test_a_transaction_may_be_larger_than_a_value_and_have_holes(site: Site) -> 
     assert view(each) == (base, pages)
     base = each.commit(base, len(pages), [(n, *pair) for n, pair in enumerate(zip(pages, pages[::-1], strict=True))])
     assert view(each) == (base, pages[::-1])
-    with contextlib.closing(sqlite3.connect(each.locate(False).path)) as db:
-        wait_until(lambda: db.execute("select serving from head").fetchall() == [(1,)], "the end of the tidying")
-    assert view(each) == (base, pages[::-1])
 
 
 @pytest.mark.proof
-def test_the_size_of_the_wal_is_a_metric(site: Site) -> None:
+def test_the_size_of_the_store_is_a_metric(site: Site) -> None:
     collector = Collector(site.node)
     increase(site.session())
     wait_until(lambda: any(each.name == "paxos_state_figure" for each in collector.collect()), "the figures")
-    assert figure(collector, "state_figure", group="shop", figure="wal_bytes") >= 0
+    assert figure(collector, "state_figure", group="shop", figure="store_bytes") > 0
 
 
 def test_a_failed_commit_says_what_is_known(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -372,8 +365,7 @@ def test_a_node_repairs_the_damage_that_a_reader_reports(site: Site) -> None:
     path = each.locate(False).path
     each.report_damage(0)
     assert not site.alarms
-    with contextlib.closing(sqlite3.connect(path)) as db, db:
-        db.execute("update pages set data = zeroblob(4096)")
+    damage_page(path, 0)
     each.report_damage(0)
 
     def repaired() -> bool:

@@ -7,7 +7,6 @@ import io
 import math
 import os
 import random
-import sqlite3
 import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -18,7 +17,8 @@ import pytest
 
 import paxos
 from paxos.sql import Database, file, session
-from paxos.sql.protocol import PAGE, ZEROS, Outcome, WriteLock, checksum, pack
+from paxos.sql.protocol import PAGE, ZEROS, Outcome, WriteLock, pack
+from stored_pages import seen_in
 
 START = float(1 << 30)  # later than the real clock, by which the compiled code ends the trust of a stale reader
 
@@ -58,24 +58,14 @@ class Bare:
         packed = pack([(number, old.get(number, ZEROS), new) for number, new in pages.items()])
         return Outcome(self.run("write", owner, self.write_lock.base, packed, size, False)[0])
 
-    @contextlib.contextmanager
-    def connection(self) -> Iterator[sqlite3.Connection]:
+    @property
+    def path(self) -> Path:
         (path,) = self.folder.glob("*.db")
-        with contextlib.closing(sqlite3.connect(path, isolation_level=None)) as db:
-            yield db
-
-    def sql(self, statement: str) -> list[Any]:
-        with self.connection() as db:
-            return db.execute(statement).fetchall()
+        return path
 
     def pages(self) -> list[bytes]:
         """Returns what a reader sees."""
-        with self.connection() as db:
-            serving, size = db.execute("select serving, size from head").fetchone()
-            tables = ("pages", "parts") if serving == 2 else ("pages",)
-            rows = {row[0]: row for table in tables for row in db.execute(f"select * from {table}")}
-        assert all(checksum(number, rows[number][2]) == rows[number][1] for number in range(size))
-        return [rows[number][2] for number in range(size)]
+        return seen_in(self.path).pages
 
     def snapshot(self) -> bytes:
         self.machine.snapshot(written := io.BytesIO())()

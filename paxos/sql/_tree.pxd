@@ -1,0 +1,52 @@
+# cython: language_level=3
+from libc.stdint cimport int64_t, uint32_t, uint64_t
+
+cdef enum:
+    PAGE = 4096
+    BASE = 24
+    FAN = 256               # entries in an inner block
+    # The results besides 0.
+    DAMAGED = 1
+    FAILED = 2              # errno has the reason
+
+cdef struct Link:
+    uint64_t hash           # the same on all nodes
+    uint64_t place          # the slot; for an inner block, the upper half is a hash of its places. 0: there is nothing
+
+cdef struct Root:
+    Link link
+    int64_t size
+
+cdef struct Block:
+    uint64_t hashes[FAN]
+    uint64_t places[FAN]
+
+cdef struct Cached:
+    Link link
+    Block block
+
+cdef struct Head:
+    int64_t generation, serving, position
+    char base[BASE]
+    Root root
+    uint64_t hash
+
+
+cdef class Trees:
+    cdef object file, error
+    cdef int descriptor
+    cdef bint direct
+    cdef uint64_t name
+    cdef Cached *cache
+    cdef int64_t wrong      # the first page below the last damage, or -1 for the head
+
+    cdef int check(self, int code) except -1
+    cdef int through_file(self, bint writes, uint32_t slot, char *data, int size) noexcept with gil
+    cdef int transfer(self, bint writes, uint32_t slot, void *data, int size) noexcept nogil
+    cdef int verified(self, Link link, int level, int64_t first, void *into) noexcept nogil
+    cdef int block(self, Link link, int level, int64_t first, Block **found) noexcept nogil
+    cdef int find(self, Root root, int64_t number, int level, Link *link) noexcept nogil
+    cdef int page(self, Root root, int64_t number, char *into) noexcept nogil
+    cdef int read_head(self, Head *head) noexcept nogil
+    cdef int pin_head(self, Head *head) noexcept nogil
+    cdef void unpin(self) noexcept nogil

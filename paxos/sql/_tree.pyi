@@ -1,0 +1,66 @@
+from collections.abc import Sequence
+from typing import TypeAlias
+
+from typing_extensions import disjoint_base
+
+from paxos.sql.store_file import StoreFile
+
+#: A tree: its hash, its place in the file, and the number of its pages. Only the place differs between nodes.
+_Root: TypeAlias = tuple[int, int, int]
+
+@disjoint_base
+class Trees:
+    """Reads the trees of a file, and verifies all against their roots. One thread at a time may use it.
+
+    Its methods raise ``DamagedState``, or the ``OSError`` of the file.
+    """
+
+    def __init__(self, file: StoreFile) -> None: ...
+    def use(self, file: StoreFile | None) -> None:
+        """Goes on with another descriptor, or with none. Empties the cache."""
+    def read(self, root: _Root, first: int, count: int) -> bytes:
+        """Returns so many pages, or those up to the end."""
+    def path(self, root: _Root, number: int) -> list[int]:
+        """Returns the slots from the root down to a page."""
+    def beyond(self, root: _Root, first: int, limit: int) -> list[int]:
+        """Returns the pages that must be written again, so that the 256 from ``first`` on use no slot from ``limit`` on."""
+    def pin(self, generation: int) -> None:
+        """Keeps the node from reusing the slots of a generation. 0 ends that."""
+    def pins(self) -> list[int]:
+        """Returns the generations that other descriptors have pinned."""
+    def look(self) -> tuple[bool, int, bytes, _Root]:
+        """Pins the published state. Returns whether it is served, its position, its base and its root."""
+
+@disjoint_base
+class Slots(Trees):
+    """Also writes trees, and knows which slots are free. A new tree is held, and shares slots with the old one."""
+
+    #: That of the published head.
+    generation: int
+    @property
+    def used(self) -> int:
+        """The slots of the heads and of the held trees."""
+    @property
+    def end(self) -> int:
+        """The slots of the file."""
+    def adopt(self, end: int, roots: Sequence[_Root]) -> None:
+        """Holds the trees that a start has found. Readers of earlier generations may still need all other slots."""
+    def put(self, root: _Root, numbers: Sequence[int], pages: bytes, size: int) -> _Root:
+        """Returns a tree with up to 256 other pages. Raises ValueError unless they ascend and leave no hole."""
+    def patch(self, root: _Root, entries: bytes, differences: bytes, last: int, size: int | None) -> _Root | None:
+        """Is ``put`` for the changes of a writer, which must come after page ``last``. None: they do not fit."""
+    def publish(
+        self, serving: bool, position: int, base: bytes, root: _Root, dropped: list[_Root], durable: list[int]
+    ) -> bytes:
+        """Writes and returns the head of the next generation, which lacks the ``dropped`` trees. Empties that list."""
+    def collect(self, durable: list[int]) -> None:
+        """Frees the dropped slots that are in no ``durable`` or pinned generation. ``publish`` does so now and then."""
+    def first_free(self) -> int: ...
+    def cut(self, most: int) -> int:
+        """Forgets free slots at the end, and returns their number."""
+
+def hash64(data: bytes, seed: int) -> int:
+    """Returns the XXH64."""
+
+def differences(changes: Sequence[tuple[int, bytes, bytes]]) -> tuple[bytes, bytes]:
+    """Returns the count and the entries of a write, and the XOR of the old and the new pages."""

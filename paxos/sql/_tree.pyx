@@ -1,0 +1,547 @@
+"""Trees of hashes in a file of slots. The stub describes the calls, and docs/reference/sql-format.md the bytes.
+
+Level 0 has the pages. A change copies the path to the root, so no slot of an earlier state is overwritten.
+"""
+
+import os
+
+from paxos._kernel import find_lock
+
+from cpython.bytes cimport PyBytes_FromStringAndSize
+from libc.errno cimport EINTR, ENOMEM, errno
+from libc.stdint cimport INT64_MAX, UINT32_MAX, int64_t, uint32_t, uint64_t
+from libc.stdlib cimport calloc, free, realloc
+from libc.string cimport memchr, memcpy, memset
+from posix.fcntl cimport F_RDLCK, F_UNLCK
+from posix.unistd cimport pread, pwrite
+
+from paxos._kernel cimport lock_range
+from paxos.protocol._codec cimport crc32c
+
+cdef extern from *:
+    """
+    /* XXH64, as in https://github.com/Cyan4973/xxHash/blob/dev/doc/xxhash_spec.md. C, because it must overflow. */
+    static const uint64_t P1 = 0x9E3779B185EBCA87, P2 = 0xC2B2AE3D27D4EB4F, P3 = 0x165667B19E3779F9,
+                          P4 = 0x85EBCA77C2B2AE63, P5 = 0x27D4EB2F165667C5;
+    static inline uint64_t xx_left(uint64_t x, int by) { return x << by | x >> (64 - by); }
+    static inline uint64_t xx_word(const uint8_t *at, int size) { uint64_t x = 0; memcpy(&x, at, size); return x; }
+    static inline uint64_t xx_round(uint64_t sum, uint64_t x) { return xx_left(sum + x * P2, 31) * P1; }
+    static inline uint64_t xx_merge(uint64_t sum, uint64_t x) { return (sum ^ xx_round(0, x)) * P1 + P4; }
+    static uint64_t xxh64(const void *data, size_t size, uint64_t seed) {
+        const uint8_t *at = data, *end = at + size;
+        uint64_t a = seed + P1 + P2, b = seed + P2, c = seed, d = seed - P1, sum = seed + P5;
+        for (; end - at >= 32; at += 32) {
+            a = xx_round(a, xx_word(at, 8)), b = xx_round(b, xx_word(at + 8, 8));
+            c = xx_round(c, xx_word(at + 16, 8)), d = xx_round(d, xx_word(at + 24, 8));
+        }
+        if (size >= 32) {
+            sum = xx_left(a, 1) + xx_left(b, 7) + xx_left(c, 12) + xx_left(d, 18);
+            sum = xx_merge(xx_merge(xx_merge(xx_merge(sum, a), b), c), d);
+        }
+        for (sum += size; end - at >= 8; at += 8) sum = xx_left(sum ^ xx_round(0, xx_word(at, 8)), 27) * P1 + P4;
+        for (; end - at >= 4; at += 4) sum = xx_left(sum ^ xx_word(at, 4) * P1, 23) * P2 + P3;
+        for (; at < end; at++) sum = xx_left(sum ^ *at * P5, 11) * P1;
+        sum = (sum ^ sum >> 33) * P2;
+        sum = (sum ^ sum >> 29) * P3;
+        return sum ^ sum >> 32;
+    }
+
+    static void xor_page(char *restrict into, const char *restrict other) {
+        for (int at = 0; at < 4096; at++) into[at] ^= other[at];
+    }
+    """
+    uint64_t xxh64(const void *data, size_t size, uint64_t seed) nogil
+    void xor_page(char *into, const char *other) nogil
+
+cdef enum:
+    HEADS = 3               # the first slots
+    CACHED = 61             # inner blocks
+    FEW = 32                # dropped slots that are not worth asking for the pins
+    MISFIT = 3
+
+cdef struct Entry:          # of a write, as it travels
+    uint32_t number, checksum
+
+cdef struct Batch:
+    Entry entries[FAN]
+    const char *pages
+    int count, done
+    int64_t size            # of the new tree
+
+cdef struct Life:
+    int64_t born            # the first generation that may have the slot
+    uint32_t holders        # the roots and the blocks that link to it
+
+cdef struct Dropped:
+    int64_t slot, died      # the first generation without it
+
+
+def hash64(bytes data not None, uint64_t seed):
+    return xxh64(<const char *>data, len(data), seed)
+
+
+cdef uint32_t checksum(uint32_t number, const char *page) noexcept nogil:
+    return crc32c(crc32c(0, &number, 4), page, PAGE)
+
+
+def differences(changes):
+    cdef uint32_t count = len(changes)
+    cdef bytes old, new, entries = PyBytes_FromStringAndSize(NULL, 4 + count * sizeof(Entry))
+    cdef bytes pages = PyBytes_FromStringAndSize(NULL, <int64_t>count * PAGE)
+    cdef Entry entry
+    cdef int64_t at
+    memcpy(<char *>entries, &count, 4)
+    for at in range(count):
+        entry.number, old, new = changes[at]
+        if len(old) != PAGE or len(new) != PAGE:
+            raise ValueError(f"a page has {PAGE} bytes, but these have {len(old)} and {len(new)}")
+        entry.checksum = checksum(entry.number, new)
+        memcpy(<char *>entries + 4 + at * sizeof(Entry), &entry, sizeof(Entry))
+        memcpy(<char *>pages + at * PAGE, <const char *>old, PAGE)
+        xor_page(<char *>pages + at * PAGE, new)
+    return entries, pages
+
+
+cdef inline int64_t span(int level) noexcept nogil:
+    """The pages below a full block."""
+    return <int64_t>1 << 8 * level
+
+
+cdef int height(int64_t size) noexcept nogil:
+    return 1 + (size > span(1)) + (size > span(2)) + (size > span(3))
+
+
+cdef inline Link child(const Block *block, int64_t at) noexcept nogil:
+    cdef Link link
+    link.hash, link.place = block.hashes[at], block.places[at]
+    return link
+
+
+cdef Link link_to(const void *data, int level, int64_t first, uint32_t slot) noexcept nogil:
+    cdef Link link
+    link.hash, link.place = xxh64(data, PAGE // 2 if level else PAGE, 8 * first + level), slot
+    if level:
+        link.place |= xxh64((<const Block *>data).places, PAGE // 2, 0) & ~<uint64_t>UINT32_MAX
+    return link
+
+
+cdef Root root_of(tuple fields) except *:
+    cdef Root root
+    root.link.hash, root.link.place, root.size = fields
+    return root
+
+
+cdef tuple fields_of(Root root):
+    return root.link.hash, root.link.place, root.size
+
+
+cdef int64_t end_after(const Batch *batch, int64_t end, int64_t last) noexcept nogil:
+    """Returns the size of a tree with the added pages, or -1 unless all ascend from `last` and leave no hole."""
+    cdef int at
+    for at in range(batch.count):
+        if not last < batch.entries[at].number <= end:
+            return -1
+        last = batch.entries[at].number
+        end = max(end, last + 1)
+    return end
+
+
+cdef bint resize(void *pointer, size_t size) noexcept nogil:
+    cdef void *memory = realloc((<void **>pointer)[0], size)
+    if memory != NULL:
+        (<void **>pointer)[0] = memory
+    return memory != NULL
+
+
+cdef class Trees:
+    def __init__(self, file):
+        self.use(file)
+
+    def __dealloc__(self):
+        free(self.cache)
+
+    def use(self, file):
+        free(self.cache)
+        self.cache, self.descriptor, self.direct = NULL, -1, True
+        if file is not None:
+            self.file, self.descriptor, self.direct = file, file.descriptor, file.direct
+            self.name = hash64(os.fsencode(file.path.stem), 0)
+
+    cdef int check(self, int code) except -1:
+        cdef int number = errno
+        if code == DAMAGED:
+            raise self.file.damaged(f"page {self.wrong} does not fit its hash" if self.wrong >= 0 else "its head is wrong")
+        if code == FAILED:
+            error, self.error = self.error, None
+            raise error or OSError(number, os.strerror(number), str(self.file.path))
+        return 0
+
+    cdef int through_file(self, bint writes, uint32_t slot, char *data, int size) noexcept with gil:
+        try:
+            if writes:
+                self.file.write(<int64_t>slot * PAGE, data[:size])
+                return 0
+            found = self.file.read(<int64_t>slot * PAGE, size)
+            if len(found) != size:
+                return DAMAGED
+            memcpy(data, <const char *>found, size)
+            return 0
+        except BaseException as error:
+            self.error = error
+            return FAILED
+
+    cdef int transfer(self, bint writes, uint32_t slot, void *data, int size) noexcept nogil:
+        cdef int64_t done = 0, more
+        if not self.direct:
+            return self.through_file(writes, slot, <char *>data, size)
+        while done < size:
+            if writes:
+                more = pwrite(self.descriptor, <char *>data + done, size - done, <int64_t>slot * PAGE + done)
+            else:
+                more = pread(self.descriptor, <char *>data + done, size - done, <int64_t>slot * PAGE + done)
+            if more == 0 or (more < 0 and errno != EINTR):
+                return FAILED if more else DAMAGED
+            done += max(more, 0)
+        return 0
+
+    cdef int verified(self, Link link, int level, int64_t first, void *into) noexcept nogil:
+        """Each page and each inner block comes through here (rules 55 and 59)."""
+        cdef int code = self.transfer(False, <uint32_t>link.place, into, PAGE)
+        self.wrong = first
+        if code:
+            return code
+        cdef Link found = link_to(into, level, first, <uint32_t>link.place)
+        return DAMAGED if found.hash != link.hash or found.place != link.place else 0
+
+    cdef int block(self, Link link, int level, int64_t first, Block **found) noexcept nogil:
+        """The next call may overwrite the block."""
+        cdef int code = 0
+        if self.cache == NULL:
+            self.cache = <Cached *>calloc(CACHED, sizeof(Cached))
+            if self.cache == NULL:
+                return FAILED
+        cdef Cached *cached = self.cache + <uint32_t>link.place % CACHED
+        if cached.link.hash != link.hash or cached.link.place != link.place:
+            code = self.verified(link, level, first, &cached.block)
+            cached.link.hash, cached.link.place = link.hash, 0 if code else link.place
+        found[0] = &cached.block
+        return code
+
+    cdef int find(self, Root root, int64_t number, int level, Link *link) noexcept nogil:
+        cdef Block *block
+        cdef int above, code
+        link[0] = root.link
+        for above in range(height(root.size), level, -1):
+            code = self.block(link[0], above, number - number % span(above), &block)
+            if code:
+                return code
+            link[0] = child(block, number // span(above - 1) % FAN)
+        return 0
+
+    cdef int page(self, Root root, int64_t number, char *into) noexcept nogil:
+        cdef Link link
+        return self.find(root, number, 0, &link) or self.verified(link, 0, number, into)
+
+    def read(self, root, uint32_t first, int64_t count):
+        cdef Root tree = root_of(root)
+        count = max(0, min(count, tree.size - first))
+        cdef bytes pages = PyBytes_FromStringAndSize(NULL, count * PAGE)
+        cdef char *into = pages
+        cdef int64_t at
+        cdef int code = 0
+        with nogil:
+            for at in range(count):
+                code = code or self.page(tree, first + at, into + at * PAGE)
+        self.check(code)
+        return pages
+
+    def path(self, root, uint32_t number):
+        cdef Link link
+        slots = []
+        for level in range(height(root[2]), -1, -1):
+            self.check(self.find(root_of(root), number, level, &link))
+            slots.append(<uint32_t>link.place)
+        return slots
+
+    def beyond(self, root, first, limit):
+        return [number for number in range(first, min(first + FAN, root[2]))
+                if max(self.path(root, number)[0 if number == first else height(root[2]):]) >= limit]
+
+    # -- A pin is a shared lock on the byte whose offset is the generation. The node only asks for such locks.
+
+    cdef int read_head(self, Head *head) noexcept nogil:
+        cdef int code
+        self.wrong = -1
+        for _ in range(3):  # the node may be writing it
+            code = self.transfer(False, 0, head, sizeof(Head))
+            if code or head.hash == xxh64(head, sizeof(Head) - 8, self.name):
+                return code
+        return DAMAGED
+
+    cdef int pin_head(self, Head *head) noexcept nogil:
+        cdef int64_t generation
+        cdef int code = self.read_head(head)
+        while not code:
+            generation = head.generation
+            if lock_range(self.descriptor, F_RDLCK, generation, 1) != 0:
+                return FAILED
+            # The node frees slots only after it has published a later head. So if there is none, it will see the pin.
+            code = self.read_head(head)
+            if not code and head.generation == generation:
+                return 0
+            self.unpin()
+        return code
+
+    cdef void unpin(self) noexcept nogil:
+        lock_range(self.descriptor, F_UNLCK, 0, 0)
+
+    def pin(self, int64_t generation):
+        self.unpin()
+        if generation and lock_range(self.descriptor, F_RDLCK, generation, 1) != 0:
+            self.check(FAILED)
+
+    def look(self):
+        cdef Head head
+        self.unpin()
+        self.check(self.pin_head(&head))
+        return head.serving != 0, head.position, head.base[:BASE], fields_of(head.root)
+
+    def pins(self):
+        found, ranges = [], [(0, INT64_MAX)]
+        while ranges:   # the kernel names any one lock of a range
+            first, end = ranges.pop()
+            if first < end and (lock := find_lock(self.descriptor, first, end - first)) is not None:
+                start, count = lock
+                found.append(start)
+                ranges += [(first, start), (start + count if count else end, end)]
+        return found
+
+
+cdef class Slots(Trees):
+    cdef public int64_t generation
+    cdef readonly int64_t used, end
+    # These three have `room` entries.
+    cdef char *taken        # by slot: whether it is held or dropped
+    cdef Life *lives
+    cdef Dropped *dropped
+    cdef int64_t room, dropped_count, collect_at
+    cdef int64_t lowest     # no slot below it is free
+
+    def __dealloc__(self):
+        free(self.taken)
+        free(self.lives)
+        free(self.dropped)
+
+    cdef int extend(self, int64_t end) noexcept nogil:
+        global errno
+        cdef int64_t room = end + end // 4
+        if end > self.room:
+            if room > UINT32_MAX or not (resize(&self.taken, room) and resize(&self.lives, room * sizeof(Life))
+                                         and resize(&self.dropped, room * sizeof(Dropped))):
+                errno = ENOMEM
+                return FAILED
+            self.room = room
+        memset(self.taken + self.end, True, end - self.end)
+        memset(self.lives + self.end, 0, (end - self.end) * sizeof(Life))
+        self.end = end
+        return 0
+
+    def adopt(self, int64_t end, roots):
+        cdef Head head
+        cdef int64_t slot
+        cdef int code = self.read_head(&head)
+        if code != DAMAGED:     # a loss of power may have torn it, and has left no reader
+            self.check(code)
+            self.generation = max(self.generation, head.generation)
+        self.check(self.extend(max(end, HEADS)))
+        self.used = HEADS
+        for root in roots:
+            self.count_tree(root_of(root), 1)
+        for slot in range(HEADS, self.end):
+            if not self.lives[slot].holders:
+                self.lives[slot].born = -1  # see `collect`
+                self.drop(slot)
+
+    cdef void drop(self, int64_t slot) noexcept nogil:
+        self.dropped[self.dropped_count].slot, self.dropped[self.dropped_count].died = slot, self.generation + 1
+        self.dropped_count += 1
+
+    cdef int count(self, Link link, int level, int64_t first, int step) noexcept nogil:
+        """Adds or removes a holder. A block holds its children as long as it has a holder itself."""
+        cdef uint32_t slot = <uint32_t>link.place
+        if not slot:
+            return 0
+        if slot >= self.end:
+            self.wrong = first
+            return DAMAGED
+        self.lives[slot].holders = <uint32_t>(<int64_t>self.lives[slot].holders + step)
+        if self.lives[slot].holders != (step > 0):
+            return 0
+        self.used += step
+        if step < 0:
+            self.drop(slot)
+        return self.count_children(link, level, first, step) if level else 0
+
+    cdef int count_children(self, Link link, int level, int64_t first, int step) noexcept nogil:
+        cdef Block *cached
+        cdef int at, code = self.block(link, level, first, &cached)
+        if code:
+            return code
+        cdef Block block = cached[0]
+        for at in range(FAN):
+            if code or not block.places[at]:
+                break
+            code = self.count(child(&block, at), level - 1, first + at * span(level - 1), step)
+        return code
+
+    cdef int count_tree(self, Root root, int step) except -1:
+        cdef int code
+        if height(root.size) <= 2:  # to get the GIL back may take longer than this
+            return self.check(self.count(root.link, height(root.size), 0, step))
+        with nogil:
+            code = self.count(root.link, height(root.size), 0, step)
+        return self.check(code)
+
+    cdef int64_t next_free(self) noexcept nogil:
+        cdef char *found = <char *>memchr(self.taken + self.lowest, False, self.end - self.lowest)
+        self.lowest = self.end if found == NULL else found - self.taken
+        return self.lowest
+
+    def first_free(self):
+        return self.next_free()
+
+    cdef int store(self, const void *data, int level, int64_t first, Link *link) noexcept nogil:
+        cdef int64_t slot = self.next_free()
+        if slot == self.end and self.extend(slot + 1):
+            return FAILED
+        self.taken[slot], self.lives[slot].born = True, self.generation + 1
+        link[0] = link_to(data, level, first, <uint32_t>slot)
+        if level and self.cache != NULL:
+            self.cache[slot % CACHED].link, self.cache[slot % CACHED].block = link[0], (<const Block *>data)[0]
+        return self.transfer(True, <uint32_t>slot, <void *>data, PAGE)
+
+    cdef int rewrite(self, Root old, Batch *batch, int level, int64_t first, Link *link) noexcept nogil:
+        """Replaces `link` by one to a copy of its block, with the pages and the size of the batch."""
+        cdef Block block
+        cdef Block *cached
+        cdef Link below
+        cdef int64_t start, end
+        cdef int at, code
+        if not level:
+            batch.done += 1
+            return self.store(batch.pages + (batch.done - 1) * PAGE, 0, first, link)
+        memset(&block, 0, sizeof(block))
+        if level > height(old.size):    # a batch is too small to add two levels
+            block.hashes[0], block.places[0] = link.hash, link.place
+        elif link.place:
+            code = self.block(link[0], level, first, &cached)
+            if code:
+                return code
+            block = cached[0]
+        for at in range(FAN):
+            start = first + at * span(level - 1)
+            end = start + span(level - 1)
+            if start >= batch.size:
+                block.hashes[at] = block.places[at] = 0
+            elif (batch.done < batch.count and batch.entries[batch.done].number < end) or batch.size < min(end, old.size):
+                below = child(&block, at)
+                code = self.rewrite(old, batch, level - 1, start, &below)
+                if code:
+                    return code
+                block.hashes[at], block.places[at] = below.hash, below.place
+        return self.store(&block, level, first, link)
+
+    cdef int build(self, Root old, Batch *batch, Root *new) noexcept nogil:
+        cdef int level = height(batch.size)
+        new.link.hash, new.link.place, new.size, batch.done = 0, 0, batch.size, 0
+        if not batch.size:
+            return 0
+        return (self.find(old, 0, level, &new.link) or self.rewrite(old, batch, level, 0, &new.link)
+                or self.count(new.link, level, 0, 1))
+
+    def put(self, root, numbers, bytes pages not None, int64_t size):
+        cdef Root new, old = root_of(root)
+        cdef Batch batch
+        cdef int at, code
+        batch.count, batch.pages, batch.size = min(len(numbers), FAN), pages, size
+        for at in range(batch.count):
+            batch.entries[at].number = numbers[at]
+        if len(pages) != batch.count * PAGE or not max(numbers, default=-1) < size <= end_after(&batch, old.size, -1):
+            raise ValueError(f"the pages {numbers} do not lead from {old.size} pages to {size}")
+        with nogil:
+            code = self.build(old, &batch, &new)
+        self.check(code)
+        return fields_of(new)
+
+    cdef int add_old_pages(self, Root old, const Batch *batch, char *page) noexcept nogil:
+        """Makes new pages of differences. Only a verified page can show that the writer is at fault (rule 55)."""
+        cdef char before[PAGE]
+        cdef int at, code
+        for at in range(batch.count):
+            if batch.entries[at].number < old.size:
+                code = self.page(old, batch.entries[at].number, before)
+                if code:
+                    return code
+                xor_page(page, before)
+            if checksum(batch.entries[at].number, page) != batch.entries[at].checksum:
+                return MISFIT
+            page += PAGE
+        return 0
+
+    def patch(self, root, bytes entries not None, bytes differences not None, int64_t last, size):
+        cdef Root new, old = root_of(root)
+        cdef Batch batch
+        cdef int code
+        batch.count = min(len(entries) // sizeof(Entry), FAN)
+        memcpy(batch.entries, <const char *>entries, batch.count * sizeof(Entry))
+        cdef int64_t end = end_after(&batch, old.size, last)
+        if batch.count:
+            last = batch.entries[batch.count - 1].number
+        if end < 0 or len(differences) != batch.count * PAGE or not (size is None or last < size <= end):
+            return None
+        cdef bytearray pages = bytearray(differences)
+        batch.pages, batch.size = pages, end if size is None else size
+        with nogil:
+            code = self.add_old_pages(old, &batch, <char *>batch.pages) or self.build(old, &batch, &new)
+        self.check(code)
+        return None if code == MISFIT else fields_of(new)
+
+    def publish(self, bint serving, int64_t position, bytes base not None, root, list dropped not None, durable):
+        cdef Head head
+        cdef int code
+        if len(base) != BASE:
+            raise ValueError(f"a base has {BASE} bytes, not {len(base)}")
+        while dropped:
+            self.count_tree(root_of(dropped.pop()), -1)
+        head.generation, head.serving, head.position, head.root = self.generation + 1, serving, position, root_of(root)
+        memcpy(head.base, <const char *>base, BASE)
+        head.hash = xxh64(&head, sizeof(Head) - 8, self.name)
+        with nogil:
+            code = self.transfer(True, 0, &head, sizeof(Head))
+        self.check(code)
+        self.generation += 1
+        if self.dropped_count >= self.collect_at:
+            self.collect(durable)
+        return (<char *>&head)[:sizeof(Head)]
+
+    def collect(self, list durable not None):
+        cdef int64_t at, generation, born, left = 0
+        cdef Dropped each
+        cdef list pinned = [self.generation, *self.pins()], needed = pinned + durable
+        for at in range(self.dropped_count):
+            each = self.dropped[at]
+            born = self.lives[each.slot].born
+            for generation in pinned if born < 0 else needed:   # -1: the start has not found it below the durable head
+                if born <= generation < each.died:
+                    self.dropped[left] = each
+                    left += 1
+                    break
+            else:
+                self.taken[each.slot], self.lowest = False, min(self.lowest, each.slot)
+        self.dropped_count, self.collect_at = left, left + left // 16 + FEW
+
+    def cut(self, int64_t most):
+        cdef int64_t before = self.end
+        while before - self.end < most and not self.taken[self.end - 1]:
+            self.end -= 1
+        return before - self.end

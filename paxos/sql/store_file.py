@@ -1,0 +1,71 @@
+"""All that a store asks of the operating system. The simulator has a subclass with faults, and without threads."""
+
+from __future__ import annotations
+
+import os
+import threading
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+
+from paxos.errors import DamagedState
+from paxos.kernel import sync_all, sync_data
+
+__all__ = ["StoreFile"]
+
+_PAUSE: Final = 0.001  # seconds between two steps, in which the applying thread can get the store
+
+
+class StoreFile:
+    """An open file. ``flags`` are those of ``os.open``."""
+
+    #: Whether compiled code may use the descriptor in place of :meth:`read` and :meth:`write`. Pins always use it.
+    direct = True
+
+    def __init__(self, path: Path, flags: int) -> None:
+        self.path, self.descriptor = path, os.open(path, flags, 0o644)
+
+    def read(self, offset: int, size: int) -> bytes:
+        return os.pread(self.descriptor, size, offset)
+
+    def write(self, offset: int, data: bytes) -> None:
+        while data:
+            done = os.pwrite(self.descriptor, data, offset)
+            offset, data = offset + done, data[done:]
+
+    def size(self) -> int:
+        return os.fstat(self.descriptor).st_size
+
+    def truncate(self, size: int) -> None:
+        os.ftruncate(self.descriptor, size)
+
+    def sync(self) -> None:
+        sync_data(self.descriptor)
+
+    def rename(self, path: Path) -> None:
+        """Gives the file another name, durably."""
+        self.path = self.path.rename(path)
+        folder = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY)
+        try:
+            sync_all(folder)
+        finally:
+            os.close(folder)
+
+    def close(self) -> None:
+        descriptor, self.descriptor = self.descriptor, -1
+        if descriptor >= 0:
+            os.close(descriptor)
+
+    def in_background(self, step: Callable[[], bool]) -> Callable[[], None]:
+        """Has ``step`` called until it returns False. Returns a function that waits until no call is under way or to come."""
+
+        def run() -> None:
+            while step():
+                time.sleep(_PAUSE)
+
+        (thread := threading.Thread(target=run, name="paxos-sql-store", daemon=True)).start()
+        return thread.join
+
+    def damaged(self, what: str) -> DamagedState:
+        return DamagedState(f"the store {self.path} is damaged: {what}")
