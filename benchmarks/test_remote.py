@@ -7,6 +7,7 @@ other work on the machine affects each of them.
 from __future__ import annotations
 
 import asyncio
+import math
 import statistics
 import time
 from collections.abc import Awaitable, Callable
@@ -80,3 +81,28 @@ def test_one_call_of_a_client(report: Report, tmp_path: Path, tiny: bool) -> Non
     found = {f"{name}_us": 1e6 * statistics.median(each) for name, each in times.items()}
     added = found["propose_by_client_us"] - found["propose_here_us"]
     report.times("other processes", times["propose_by_client"], found | {"added_over_echo": added / found["echo_us"]})
+
+
+def test_one_call_of_a_thread(report: Report, tmp_path: Path, tiny: bool) -> None:
+    """The reported time is that of one ``execute`` of a ``SyncClient``. A second client may use only its link."""
+    serve = f"unix:{tmp_path}/node.sock"
+    times: dict[str, list[float]] = {}
+
+    def call() -> None:
+        with paxos.connect_sync(serve) as direct, paxos.connect_sync(serve) as linked:
+            thread: Any = linked._thread._made
+            thread.direct._dial_at = math.inf
+            for _ in range(20 if tiny else 3000):
+                for name, client in ("direct", direct), ("by_link", linked):
+                    for method in "execute", "read":
+                        began = time.perf_counter()
+                        getattr(client, method)(VALUE)
+                        times.setdefault(f"{method}_{name}", []).append(time.perf_counter() - began)
+
+    async def main() -> None:
+        async with paxos.Node.open(tmp_path / "data", node_id=1, cluster=book(1), state_machine=Same, serve=serve):
+            await asyncio.to_thread(call)
+
+    asyncio.run(main())
+    found = {f"{name}_us": 1e6 * statistics.median(each) for name, each in times.items()}
+    report.times("other processes", times["execute_direct"], found)

@@ -1,6 +1,7 @@
 """The protocols of the backends. The public classes use them for a node in this process, and for one in another process.
 
-:mod:`paxos.calls.local` and :mod:`paxos.client.remote` implement these protocols. Each method begins a call, and never waits.
+:mod:`paxos.calls.local` and :mod:`paxos.client.remote` implement these protocols. Each method begins a call, and never waits,
+unless ``done`` is that of a thread which would wait next.
 ``done`` later gets the result or the error. A method may also raise an error that is certain at once. The meaning of a
 method is that of the public method with its name. Timeouts are in seconds.
 """

@@ -9,11 +9,12 @@ import weakref
 from asyncio import _get_running_loop  # asyncio exports it; it returns None outside a loop
 from collections.abc import Callable, Sequence
 from types import TracebackType
-from typing import Self
+from typing import Any, Self
 
 from paxos.api.group import FirstGroup, SyncFirstGroup
 from paxos.api.opening import Opening
-from paxos.api.waiting import LoopWaiter
+from paxos.api.waiting import LoopWaiter, ThreadAnswer
+from paxos.client import writes
 from paxos.client.link import Call, Link
 from paxos.client.link_thread import LinkThread
 from paxos.client.remote import RemoteNode
@@ -179,13 +180,21 @@ class _ClientThread:
         made, self._made = self._made, None
         if made is not None:
             _inherited.append(made)
-            give_up(made.link.sockets())
+            give_up(made.link.sockets() + made.direct.sockets())
 
     def begin(self, call: Call) -> None:
-        (self._made or self._make()).begin(call)
+        made = self._made or self._make()
+        if not (type(call.completion) is ThreadAnswer and call.name == "READ" and made.direct.begin(call)):
+            made.begin(call)
 
-    def post(self, begin: Callable[..., None], done: Completion, /, *arguments: object) -> None:
-        (self._made or self._make()).post(begin, done, *arguments)
+    def post(self, begin: Callable[..., None], done: Completion, /, *arguments: Any) -> None:
+        made = self._made or self._make()
+        if type(done) is ThreadAnswer:  # this thread would wait next, so it may as well make the call
+            if begin is writes.execute and made.direct.execute(done, *arguments):
+                return
+            if begin is writes.read and made.direct.read(done, *arguments):
+                return
+        made.post(begin, done, *arguments)
 
     def post_from_threads(self) -> Callable[..., None]:
         return (self._made or self._make()).post  # it takes no lock, so a finalizer may call it

@@ -28,6 +28,7 @@ from paxos.tasks.subscriptions import ENDED, NextChange
 
 __all__ = [
     "LoopWaiter",
+    "ThreadAnswer",
     "ThreadWaiter",
     "Waiter",
     "blocking",
@@ -102,7 +103,7 @@ class LoopWaiter:
         return await save_apart(open_(), to)
 
 
-class _Answer:
+class ThreadAnswer:
     """The completion of a call whose thread waits. It needs no condition variable, so it is much cheaper than a future."""
 
     __slots__ = ("_done", "_late", "_outcomes", "_result", "_timeout", "unchecked")
@@ -145,14 +146,14 @@ class _Answer:
             finally:
                 del error  # otherwise the error and this frame would keep each other alive
 
-    def __await__(self) -> Generator[_Answer, None, object]:
+    def __await__(self) -> Generator[ThreadAnswer, None, object]:
         yield self  # to `_finish`, which calls `wait`
         return self._result
 
     __iter__ = __await__
 
 
-class _Pause(_Answer):
+class _Pause(ThreadAnswer):
     """An answer whose wait ends without an error when the time is over."""
 
     __slots__ = ()
@@ -171,18 +172,18 @@ class ThreadWaiter:
     def __init__(self, refuse_own_thread: Callable[[], None]) -> None:
         self._refuse_own_thread = refuse_own_thread
 
-    def expect(self, timeout: float, late: type[PaxosError] = OutcomeUnknown, /) -> _Answer:
+    def expect(self, timeout: float, late: type[PaxosError] = OutcomeUnknown, /) -> ThreadAnswer:
         self._refuse_own_thread()
         if type(timeout) is not float:
             nanoseconds(timeout)  # a wrong timeout must fail before the call begins
-        return _Answer(timeout, late)
+        return ThreadAnswer(timeout, late)
 
-    def expect_fact(self, timeout: float, /) -> _Answer:
-        answer = _Answer(timeout, NotAvailable)
+    def expect_fact(self, timeout: float, /) -> ThreadAnswer:
+        answer = ThreadAnswer(timeout, NotAvailable)
         answer.unchecked = self._refuse_own_thread
         return answer
 
-    def expect_within(self, seconds: float, /) -> _Answer:
+    def expect_within(self, seconds: float, /) -> ThreadAnswer:
         self._refuse_own_thread()
         return _Pause(seconds, NotAvailable)
 

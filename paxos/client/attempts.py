@@ -9,14 +9,16 @@ such a refusal, the client asks for the time.
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Container, Sequence
+from dataclasses import replace
 from typing import Any, Final
 
-from paxos.client.link import Call, Heard, Link, Target, Word
+from paxos.client.link import Call, Heard, Link, Sent, Target, Word
 from paxos.errors import NotAvailable, OutcomeUnknown, PaxosError, ValueTooLarge, error_repr
 from paxos.group.numbers import LONGEST, MARGIN, Ticket
 from paxos.rpc.replies import NAME, Limits
-from paxos.tasks.completion import BatchRefused
+from paxos.tasks.completion import BatchRefused, Completion
 from paxos.tasks.retry import Retry
 from paxos.tasks.runner import Future
 
@@ -30,7 +32,7 @@ _BAD_REPLY: Final = "the client cannot use the reply of the node"
 
 
 class Attempts:
-    """The shared state of a write's attempts. Use it in the event loop of the link. ``until`` is a time of that loop.
+    """The shared state of a write's attempts. ``until`` is a time of the link's loop, in which the coroutines run.
 
     A ``keyed`` write must expire within the lifetime of keys. With ``moves``, the write goes only to the cluster in which the
     client was after that many moves. The coroutines raise the error for the caller if the write has failed.
@@ -45,6 +47,7 @@ class Attempts:
         self._renewed = False  # whether the write has given up an expiry
         self._length = FIRST
         self._begun = 0.0
+        self._made: tuple[Call, Sent] | None = None
 
     def for_part(self) -> Attempts:
         """Returns the attempts for a part of a write that has just got its expiry."""
@@ -68,6 +71,16 @@ class Attempts:
                 await self.failed(error)
             else:
                 heard = self._hear(reply)
+        return self._set_expiry(heard)
+
+    def choose_expiry_now(self) -> bool:
+        """Sets the first ``expiry``, or returns False if that needs a node."""
+        if (heard := self.group.heard) is None or not self._is_current(heard):
+            return False
+        self._set_expiry(heard)
+        return True
+
+    def _set_expiry(self, heard: Heard) -> Limits:
         limits, now = heard.limits, self.link.loop.time()
         lasts = min(int(max(self.retry.until - now, 0) * 1e9) + MARGIN, LONGEST)
         expiry = limits.now + int((now - heard.at) * 1e9) + lasts
@@ -106,16 +119,39 @@ class Attempts:
 
     def _request(self, name: str, words: tuple[Word, ...], changes: bool) -> Future[list[Any]]:
         reply: Future[list[Any]] = Future()
+        if self._made is None:
+            self.link.begin(self.call(reply, name, words, changes))
+        else:
+            (call, sent), self._made = self._made, None
+            self.link.resume(replace(call, completion=reply), sent)
+        return reply
+
+    def call(self, reply: Completion, name: str, words: tuple[Word, ...], changes: bool) -> Call:
+        """Returns the call of an attempt that begins now."""
         self._begun = self.link.loop.time()
         left = max(self.retry.until - self._begun, 0)
         timeout = min(left, self._length)
-        self.link.begin(Call(reply, self.group, name, timeout, words, changes, moves=self.moves, more=left - timeout))
-        return reply
+        return Call(reply, self.group, name, timeout, words, changes, moves=self.moves, more=left - timeout)
+
+    def ends_with(self, reply: Any) -> bool:
+        """Closes the write of one value, and returns True, if the reply has its result."""
+        try:
+            ends = type(reply) is list and len(reply) == 2 and not isinstance(reply[1], Exception)
+            if not ends or self._hear(reply).limits.refused:
+                return False
+        except OutcomeUnknown:
+            return False  # `send` raises it again
+        self.close()
+        return True
+
+    def go_on_after(self, call: Call, sent: Sent) -> None:
+        """Lets the next ``send`` take the outcome of this attempt, and make none."""
+        self._made = call, sent
 
     def _hear(self, reply: list[Any]) -> Heard:
         try:
             limits = Limits.of(reply[0])
-        except Exception as error:
+        except (struct.error, TypeError, LookupError) as error:
             raise OutcomeUnknown(f"{_BAD_REPLY}: {error_repr(error)}") from None
         heard = Heard(limits, self._begun, self.link.cluster_identity.moves if self.moves is None else self.moves)
         self.group.hear(heard)

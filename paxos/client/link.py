@@ -43,7 +43,7 @@ from paxos.tasks._pending import is_foreign
 from paxos.tasks.completion import Completion, complete, complete_raised, complete_with
 from paxos.tasks.runner import Future
 
-__all__ = ["GRACE", "Call", "Heard", "Link", "Target", "Word"]
+__all__ = ["GRACE", "KEEPALIVE", "Call", "Heard", "Link", "Sent", "Target", "Wire", "Word"]
 
 #: A call waits this number of seconds longer than its time limit, because the node knows best how the call has ended.
 GRACE: Final = 0.5
@@ -52,7 +52,7 @@ _CHECK_PERIOD: Final = 0.05  # seconds between two checks for late calls
 _DIAL: Final = 1.0  # seconds for each step of a connection to one node
 _PAUSE: Final = 0.02, 0.5  # shortest and longest time between two attempts to reach any node
 #: A call may have no time limit, so TCP must notice a machine that has died. This takes 10 + 3 * 5 seconds.
-_KEEPALIVE: Final = 10, 5, 3
+KEEPALIVE: Final = 10, 5, 3
 _MOST_KNOWN: Final = 10_000  # names whose groups a link remembers
 _THIN: Final = "has not answered in time, but data was still on its way. A slow network needs a longer timeout="
 _SILENT: Final = "no answer"
@@ -68,6 +68,16 @@ class Heard(NamedTuple):
     limits: Limits
     at: float
     moves: int
+
+
+class Sent(NamedTuple):
+    """A call that has taken so many ``seconds`` on the line beside ``wire``; see :mod:`paxos.client.direct`."""
+
+    wire: Wire
+    moves: int
+    seconds: float
+    outcome: object
+    """The answer of the node, or ConnectionError, or TimeoutError with whether data was still on its way."""
 
 
 @dataclass(slots=True, eq=False)
@@ -138,7 +148,9 @@ class KnownGroups:
         name = handle.word.partition("\0")[0]
         if name not in self._targets or not self._targets[name].fits([handle]):
             self._targets[name] = handle
-        return self.of_name(name)
+        target = self.of_name(name)
+        handle.heard = target.heard  # for its calls on the line
+        return target
 
     def forget(self, name: str, target: Target) -> None:
         """Call this if the group of a target is unknown."""
@@ -165,7 +177,14 @@ class Call:
     watches: bool = False  # whether the call waits for a change; such a call does not keep a dropped client alive
     refused: bool = False  # whether the last node has answered that it cannot serve the call
     follows: Call | None = None  # an earlier call; this one makes sense only on the connection that has answered it
-    wire: _Wire | None = None  # the last connection on which a call that watches was sent
+    wire: Wire | None = None  # the last connection on which a call that watches was sent
+
+    def packed(self, number: int, timeout: float) -> bytes:
+        """Returns the request. Raises TypeError."""
+        limit = b"%.3f %.3f" % (timeout, self.more) if self.more else timeout
+        words: Any = "CALL", number, self.group.word, self.name, limit, *self.words
+        data: bytes = hiredis.pack_command(words)
+        return data
 
     def end(self, outcome: object) -> None:
         if not isinstance(outcome, Exception):
@@ -194,7 +213,7 @@ class Link:
     def __init__(
         self, addresses: str | Sequence[str], cluster_identity: ClusterIdentity, login: Login, patience: float = 0.0
     ) -> None:
-        self._login, self._patience = login, patience
+        self.login, self._patience = login, patience
         self.cluster_identity = cluster_identity
         if isinstance(addresses, str) or not isinstance(addresses, Sequence):
             addresses = [addresses]
@@ -219,8 +238,8 @@ class Link:
         self._aparts: list[Link] = []
         self._later: dict[Callable[[], object], asyncio.TimerHandle] = {}
         self._pausing = 0  # the number of calls in `pause`
-        self._wire: _Wire | None = None  # the connection for new calls
-        self._wires: dict[_Wire, None] = {}  # in order, so that a simulation can be repeated
+        self.wire: Wire | None = None  # the connection for new calls
+        self._wires: dict[Wire, None] = {}  # in order, so that a simulation can be repeated
         self._waiting: dict[Call, None] = {}  # calls that were not sent, in order
         self._reasons: dict[str, str] = {}  # why there is no connection, by address
         self._refusals: dict[str, str] = {}  # the last foreign cluster that was logged, by address
@@ -244,16 +263,31 @@ class Link:
             call.end(TypeError(f"timeout={call.timeout!r} must be a number of seconds"))
             return
         if not self._checking:
-            self._checking = True
-            self.loop.call_later(_CHECK_PERIOD, self._end_late_calls)
+            self._check_soon()
         if call.follows is not None:
             self._send_after(call, call.follows.wire)
-        elif self._wire is not None:
-            self._wire.send(call, call.timeout)
+        elif self.wire is not None:
+            self.wire.send(call, call.timeout)
         else:
             self._wait(call)
 
-    def _send_after(self, call: Call, wire: _Wire | None) -> None:
+    def _check_soon(self) -> None:
+        self._checking = True
+        self.loop.call_later(_CHECK_PERIOD, self._end_late_calls)
+
+    def resume(self, call: Call, sent: Sent) -> None:
+        """Goes on with a call as if this link had sent it."""
+        call.until, call.moves = self.loop.time() + call.timeout - sent.seconds, sent.moves
+        if not self._checking:
+            self._check_soon()
+        if isinstance(sent.outcome, TimeoutError):
+            self._end_late(sent.wire, call, *sent.outcome.args)
+        elif isinstance(sent.outcome, ConnectionError):
+            self._broken(sent.wire, [call], str(sent.outcome))
+        else:
+            self.answered(sent.wire, call, sent.outcome)
+
+    def _send_after(self, call: Call, wire: Wire | None) -> None:
         if wire is not None and wire.open:
             wire.send(call, call.timeout)
         else:
@@ -315,7 +349,7 @@ class Link:
         link = Link(
             self.addresses[self._next :] + self.addresses[: self._next],
             replace(self.cluster_identity),
-            self._login,
+            self.login,
             self._patience,
         )
         self._aparts = [*(each for each in self._aparts if not each.closed), link]
@@ -324,7 +358,7 @@ class Link:
     @property
     def connected(self) -> bool:
         """Whether a new call is sent at once."""
-        return self._wire is not None and self._wire.open
+        return self.wire is not None and self.wire.open
 
     def _check_loop(self) -> None:
         """Raises RuntimeError unless the caller runs in the loop of this link, or between two runs of that loop."""
@@ -336,6 +370,9 @@ class Link:
 
     def _wait(self, call: Call) -> None:
         """Sends a call as soon as there is a connection."""
+        if self.wire is not None and self.wire.open:  # the call has failed on an earlier one
+            self.wire.send(call, max(call.until - self.loop.time(), 0))
+            return
         self._waiting[call] = None
         if self._dialling is None:
             self._dialling = self.loop.create_task(self._dial())
@@ -350,14 +387,16 @@ class Link:
         for wire in list(self._wires):
             late = [number for number, call in wire.calls.items() if now > call.until and wire.is_late(call, now)]
             for number in late:
-                call = wire.calls.pop(number)
-                kind = OutcomeUnknown if call.changes else NotAvailable
-                self._leave(wire)  # perhaps its machine has died; first, because the completion may try again at once
-                why = _THIN if now < wire.moved_at + GRACE else f"has not answered within {call.timeout:g} s"
-                call.end(kind(f"the node at {wire.address} {why}"))
+                self._end_late(wire, wire.calls.pop(number), now < wire.moved_at + GRACE)
         self._checking = bool(self._waiting or any(wire.calls for wire in self._wires))
         if self._checking:
             self.loop.call_later(_CHECK_PERIOD, self._end_late_calls)
+
+    def _end_late(self, wire: Wire, call: Call, thin: bool) -> None:
+        kind = OutcomeUnknown if call.changes else NotAvailable
+        self._leave(wire)  # perhaps its machine has died; first, because the completion may try again at once
+        why = _THIN if thin else f"has not answered within {call.timeout:g} s"
+        call.end(kind(f"the node at {wire.address} {why}"))
 
     def all_reasons(self) -> str:
         """Says for each address why there is no connection."""
@@ -366,13 +405,13 @@ class Link:
 
     # -- events of connections
 
-    def opened(self, wire: _Wire) -> None:
+    def opened(self, wire: Wire) -> None:
         """Receives the start of a connection."""
         self._wires[wire] = None
         if self.closed:
             wire.end()
 
-    def named(self, wire: _Wire, node: Identity) -> None:
+    def named(self, wire: Wire, node: Identity) -> None:
         """Receives the cluster of a node. Ends the connection if the client must not use that node."""
         if wire.cluster and not node.signature:
             return  # the result of HELLO is older than the reply that has named the cluster
@@ -383,15 +422,15 @@ class Link:
             wire.end(refusal)
             return
         self._refusals.pop(wire.address, None)
-        wire.cluster = node.signature
+        wire.cluster, wire.node_id = node.signature, node.node_id
         self.cluster_identity.enter(node, wire.address)
         for other in list(self._wires):
             if other.cluster not in (None, node.signature):
-                if other is self._wire:
-                    self._wire = None
+                if other is self.wire:
+                    self.wire = None
                 other.end(f"the client has gone on in the cluster {node.signature}")
 
-    def answered(self, wire: _Wire, call: Call, result: object) -> None:
+    def answered(self, wire: Wire, call: Call, result: object) -> None:
         """Receives the result of a call, which may be an error."""
         if call.follows is not None and type(result) is bytes:
             wire.heard_at = self.loop.time()
@@ -407,12 +446,15 @@ class Link:
             call.refused = not closed
         call.end(result)
 
-    def lost(self, wire: _Wire, why: str) -> None:
+    def lost(self, wire: Wire, why: str) -> None:
         """Receives the end of a connection, and ends or repeats the calls on it."""
         calls = list(wire.calls.values())
         wire.calls.clear()
-        self._leave(wire)
         self._wires.pop(wire, None)
+        self._broken(wire, calls, why)
+
+    def _broken(self, wire: Wire, calls: list[Call], why: str) -> None:
+        self._leave(wire)
         for call in calls:
             call.tried += 1
             if call.changes or self.closed or call.follows or call.tried > len(self.addresses):
@@ -423,11 +465,11 @@ class Link:
             else:
                 self._wait(call)
 
-    def _leave(self, wire: _Wire) -> None:
+    def _leave(self, wire: Wire) -> None:
         """Makes a new connection for new calls, to the next node if there are several. Calls under way still get their
         results."""
-        if self._wire is wire:
-            self._wire = None
+        if self.wire is wire:
+            self.wire = None
             self._next = (self._next + 1) % len(self.addresses)
         wire.leave()
 
@@ -451,7 +493,7 @@ class Link:
                 for _ in self.addresses:
                     wire = await self._reach(self._next)
                     if wire is not None:
-                        self._wire = wire
+                        self.wire = wire
                         waiting, self._waiting = self._waiting, {}
                         for call in waiting:
                             if call.name == "HELLO":  # the node has answered one just now
@@ -476,14 +518,14 @@ class Link:
         """Returns the seconds for a step of a connection. Behind a proxy or a tunnel, one step takes two round trips."""
         return self._patience or _DIAL * (2 if _SILENT in self._reasons.values() else 1)
 
-    async def _reach(self, index: int) -> _Wire | None:
+    async def _reach(self, index: int) -> Wire | None:
         """Returns a connection to a node, or None."""
         address = self.addresses[index]
         place = parse_endpoint(address)
-        wire = _Wire(self, address)
+        wire = Wire(self, address)
         self._denied.discard(address)
         try:
-            context, begun = None if isinstance(place, str) else self._login.context(), self.loop.time()
+            context, begun = None if isinstance(place, str) else self.login.context(), self.loop.time()
             async with asyncio.timeout(self._step()):
                 if isinstance(place, str):
                     await self.loop.create_unix_connection(lambda: wire, place)
@@ -494,7 +536,7 @@ class Link:
             if context is not None:
                 async with asyncio.timeout(self._step() + 2 * wire.round_trip):  # TLS 1.2 needs two
                     await wire.start_tls(context, place[0])
-            if not isinstance(place, str) and (words := self._login.words()):
+            if not isinstance(place, str) and (words := self.login.words()):
                 # PING comes first, so that a forgotten tls_ca= does not send the password unencrypted.
                 await self._greet(wire, "PING")
                 await self._greet(wire, "AUTH", *words)
@@ -521,7 +563,7 @@ class Link:
                 wire.end()
         return None
 
-    async def _greet(self, wire: _Wire, name: str, *words: Word) -> object:
+    async def _greet(self, wire: Wire, name: str, *words: Word) -> object:
         """Makes a call on a new connection. Each call has its own time limit, because the node may be far away."""
         reply: asyncio.Future[object] = self.loop.create_future()
         # Without `until`, the call goes to no other node. With `hold`, the check for late calls leaves it alone.
@@ -572,10 +614,10 @@ class Link:
 
 def _keep_alive(sock: socket.socket | None) -> None:
     if sock is not None:  # a simulated connection has no socket
-        keep_alive(sock, *_KEEPALIVE)
+        keep_alive(sock, *KEEPALIVE)
 
 
-class _Wire(asyncio.BufferedProtocol):
+class Wire(asyncio.BufferedProtocol):
     """A connection to one node."""
 
     def __init__(self, link: Link, address: str) -> None:
@@ -594,6 +636,7 @@ class _Wire(asyncio.BufferedProtocol):
         self.round_trip = 0.0
         self.open = False
         self.cluster: str | None = None  # the signature that the node has named; empty if it has no cluster yet
+        self.node_id = 0
         self.why = ""  # why this side has ended the connection
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -640,10 +683,8 @@ class _Wire(asyncio.BufferedProtocol):
             call.end(outdated)
             return
         self._number += 1
-        limit = b"%.3f %.3f" % (timeout, call.more) if call.more else timeout
-        words: Any = "CALL", self._number, group.word, call.name, limit, *call.words
         try:
-            data: bytes = hiredis.pack_command(words)
+            data = call.packed(self._number, timeout)
         except TypeError as error:
             call.end(TypeError(f"an argument has a wrong type: {error}"))
             return

@@ -8,8 +8,9 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from typing import Any
 
+from paxos.client.direct import Direct
 from paxos.client.link import Call, Link
-from paxos.errors import NodeClosed
+from paxos.errors import NodeClosed, OutcomeUnknown
 from paxos.tasks.completion import Completion, complete_with
 from paxos.tasks.loop_thread import LoopThread
 
@@ -36,9 +37,10 @@ class LinkThread:
             self._runner.close()
             raise
         # A closed loop drops its callbacks. So the calls wait here, where the loop or `_refuse` takes each of them once.
-        self._posted: deque[tuple[Callable[..., None], tuple[Any, ...], Completion]] = deque()
+        self._posted: deque[tuple[Callable[..., None], tuple[Any, ...], Completion, bool]] = deque()
         self._woken = False  # whether `_take` will be called
         self._closed = False
+        self.direct = Direct(self.link, self.resume)
 
     def begin(self, call: Call) -> None:
         """Sends a call. Its completion receives the result or an error."""
@@ -48,8 +50,14 @@ class LinkThread:
         """Is :meth:`Link.post`."""
         self._post(self.link.post, (begin, completion, *arguments), completion)
 
-    def _post(self, begin: Callable[..., None], arguments: tuple[Any, ...], completion: Completion) -> None:
-        self._posted.append((begin, arguments, completion))
+    def resume(self, call: Call, go_on: Callable[..., None], *arguments: object) -> None:
+        """Calls ``go_on(*arguments)`` in the loop, for a call that was sent already."""
+        self._post(go_on, arguments, call.completion, call.changes)
+
+    def _post(
+        self, begin: Callable[..., None], arguments: tuple[Any, ...], completion: Completion, doubt: bool = False
+    ) -> None:
+        self._posted.append((begin, arguments, completion, doubt))
         try:
             if not self._woken:
                 self._woken = True
@@ -65,7 +73,7 @@ class LinkThread:
         self._woken = False  # first, so that no call is left behind
         for _ in range(0 if self.link.closed else len(self._posted)):
             try:
-                begin, arguments, _completion = self._posted.popleft()
+                begin, arguments, _completion, _doubt = self._posted.popleft()
             except IndexError:
                 return  # `_refuse` has taken the call
             begin(*arguments)
@@ -73,12 +81,14 @@ class LinkThread:
     def _refuse(self) -> None:
         with suppress(IndexError):
             while True:
-                complete_with(self._posted.popleft()[2], NodeClosed("this client was closed"))
+                completion, doubt = self._posted.popleft()[2:]
+                complete_with(completion, (OutcomeUnknown if doubt else NodeClosed)("this client was closed"))
 
     def close(self) -> None:
         """Ends all calls, the connections and the thread. Call this once, on another thread than that of the link."""
         self._closed = True
         self._runner.run(self.link.close())
+        self.direct.close()
         self._runner.close()
         self._refuse()
 
@@ -88,6 +98,7 @@ class LinkThread:
 
         def end() -> None:
             self._ending = loop.create_task(self.link.close())
+            self._ending.add_done_callback(lambda _: self.direct.close())
             self._ending.add_done_callback(lambda _: loop.stop())
 
         loop.call_soon_threadsafe(self.link.when_idle, end)

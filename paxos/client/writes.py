@@ -36,7 +36,7 @@ from paxos.tasks.completion import (
 from paxos.tasks.retry import Retry, in_doubt
 from paxos.tasks.runner import Future, run_call
 
-__all__ = ["abandon", "execute", "execute_many", "read"]
+__all__ = ["abandon", "execute", "execute_many", "read", "resume"]
 
 #: The bytes that a key adds to a batch in the log.
 _EACH_KEY: Final = 36
@@ -168,6 +168,16 @@ def execute(
     callers.values.append(value)
     if key is not None:
         callers.keys.append(key)
+
+
+def resume(
+    attempts: Attempts, completion: Completion, value: bytes, key: bytes | None, form: _Form, words: tuple[Word, ...]
+) -> None:
+    """Goes on with a call of ``execute`` whose first attempt :mod:`paxos.client.direct` has made."""
+    callers = _Callers(attempts.group, "")
+    callers.completions, callers.forms, callers.values = [completion], [form], [value]
+    callers.keys = [] if key is None else [key]
+    _send_batch(attempts, callers, words)
 
 
 def _send_batch(attempts: Attempts, callers: _Callers, words: tuple[Word, ...]) -> None:

@@ -24,6 +24,10 @@ class Identity(msgspec.Struct, frozen=True):
 
     A node that has not caught up may tell a lower epoch and fewer ancestors than its cluster has, but never more.
     """
+    node_id: int = 0
+    """0 while the node belongs to no cluster."""
+    crowded: bool = False
+    """Whether the node has no room for a connection that only makes a client faster."""
 
     @classmethod
     def of(cls, reply: Any) -> Identity:

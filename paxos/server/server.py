@@ -434,14 +434,14 @@ class _Connection(asyncio.BufferedProtocol):
     def greet(self) -> bytes:
         """Returns the result of HELLO."""
         self._greeted = True
-        identity = _identity(self.server.runtime.first)
+        identity = _identity(self.server)
         self.owes_cluster = not identity.signature
         return msgspec.json.encode(identity)
 
     def name_cluster(self) -> None:
         """Sends the reply with the number 0, if the node has a cluster now. May be called on any thread."""
         try:
-            identity = _identity(self.server.runtime.first)
+            identity = _identity(self.server)
         except NodeClosed:  # a simulated engine has no status after its end
             return
         if identity.signature:
@@ -727,9 +727,12 @@ def _is_write(words: list[bytes]) -> bool:
     return len(words) > 3 and words[3] in _CALLS and _CALLS[words[3]].right == WRITE
 
 
-def _identity(first: Group) -> Identity:
-    node = first.engine.node
-    return Identity(node.signature(), first.agreed.epoch, first.agreed.ancestors) if node.formed() else Identity("")
+def _identity(server: Server) -> Identity:
+    first, connections = server.runtime.first, server.budgets.connections
+    if not (node := first.engine.node).formed():
+        return Identity("")
+    crowded = connections.used > connections.total // 8
+    return Identity(node.signature(), first.agreed.epoch, first.agreed.ancestors, first.node_id, crowded)
 
 
 # ---- the calls ----

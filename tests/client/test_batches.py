@@ -80,14 +80,14 @@ class Picky(paxos.StateMachine):
 def sent(monkeypatch: pytest.MonkeyPatch) -> list[link.Call]:
     """The calls that clients have sent, without HELLO."""
     calls: list[link.Call] = []
-    send = link._Wire.send
+    send = link.Wire.send
 
     def noted(wire: Any, call: link.Call, timeout: float) -> None:
         if call.name != "HELLO":
             calls.append(call)
         send(wire, call, timeout)
 
-    monkeypatch.setattr(link._Wire, "send", noted)
+    monkeypatch.setattr(link.Wire, "send", noted)
     monkeypatch.setattr(executing, "FIRST", DEADLINE)  # so a slow machine causes no further attempts
     return calls
 

@@ -242,9 +242,9 @@ def test_many_calls_share_writes_in_both_directions(tmp_path: Path) -> None:
 
             return Counted()
 
-        assert client._link._wire is not None
+        assert client._link.wire is not None
         assert node._server is not None
-        client._link._wire.transport = counted("client", client._link._wire.transport)
+        client._link.wire.transport = counted("client", client._link.wire.transport)
         (connection,) = node._server.connections
         connection.transport = counted("node", connection.transport)
         await asyncio.gather(*[client.propose(b"%d" % i) for i in range(1000)])
@@ -416,9 +416,9 @@ def test_a_cancelled_proposal_is_not_sent_later(tmp_path: Path) -> None:
     async def main() -> None:
         async with Fake(tmp_path / "1", done) as node:
             async with paxos.connect(node.address) as client:
-                assert client._link._wire is not None
-                client._link._wire.end()
-                await until(lambda: client._link._wire is None, "the end of the connection")
+                assert client._link.wire is not None
+                client._link.wire.end()
+                await until(lambda: client._link.wire is None, "the end of the connection")
                 cancelled, kept = client.propose(b"a"), client.propose(b"b")
                 cancelled.cancel()
                 assert await kept == b"done"

@@ -10,6 +10,54 @@ __all__ = ["CLIENTS"]
 
 CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
+        "line-forgets-its-attempt",
+        "39: the link does not hear of an attempt on the line",
+        "client/attempts.py:go_on_after",
+        "call, sent\n",
+        "None\n",
+        hunt="test client/test_direct.py::test_a_lost_attempt_leaves_doubt_and_a_refusal_leaves_none",
+    ),
+    Mutant(
+        "line-renames-a-batch",
+        "39: the link repeats a batch of the line under a new number",
+        "client/attempts.py:go_on_after",
+        "self._made =",
+        "self.close()\n        self._made =",
+        hunt="test client/test_direct.py::test_the_link_repeats_the_same_write",
+    ),
+    Mutant(
+        "line-refused-at-close",
+        "39: close refuses a write that the line has sent",
+        "client/link_thread.py:resume",
+        "call.changes",
+        "False",
+        hunt="test client/test_direct.py::test_other_threads_use_the_link_and_close_leaves_doubt",
+    ),
+    Mutant(
+        "line-to-another-cluster",
+        "39: the line leads to another cluster than the link",
+        "client/direct.py:connect",
+        "node.signature != self.wire.cluster or ",
+        "",
+        hunt="test client/test_direct.py::test_a_line_leads_only_to_the_node_of_the_link",
+    ),
+    Mutant(
+        "line-stays-behind",
+        "39: the line stays at a node that the link has left",
+        "client/direct.py:_take",
+        "line.wire is not self._link.wire or not line.wire.open",
+        "False",
+        hunt="test client/test_direct.py::test_a_read_goes_on_at_the_next_node",
+    ),
+    Mutant(
+        "line-forgets-its-cluster",
+        "39: a call of the line is repeated in a restored cluster",
+        "client/link.py:resume",
+        "sent.moves",
+        "None",
+        hunt="test client/test_direct.py::test_no_call_is_repeated_in_a_restored_cluster",
+    ),
+    Mutant(
         "client-renames-a-batch",
         "39: each attempt of a client's batch has a new number",
         "client/attempts.py:name",
@@ -44,7 +92,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "client-outlasts-abandoned-key",
         "39: a client's call with a key expires after the lifetime of keys",
-        "client/attempts.py:choose_expiry",
+        "client/attempts.py:_set_expiry",
         "min(expiry, limits.key_expiry)",
         "expiry",
         hunt="test client/test_batches.py::test_a_call_with_a_key_expires_within_the_lifetime",
@@ -108,7 +156,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "lost-write-is-refused",
         "39: a write whose connection breaks is called not executed",
-        "client/link.py:lost",
+        "client/link.py:_broken",
         "OutcomeUnknown if call.changes else NotAvailable",
         "NotAvailable",
         hunt="clients",
@@ -116,7 +164,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "unanswered-write-is-refused",
         "39: a write without an answer in time is called not executed",
-        "client/link.py:_end_late_calls",
+        "client/link.py:_end_late",
         "OutcomeUnknown if call.changes else NotAvailable",
         "NotAvailable",
         hunt="clients",
@@ -124,7 +172,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "client-repeats-a-proposal",
         "39: a client sends a proposal again after its connection has broken",
-        "client/link.py:lost",
+        "client/link.py:_broken",
         "if call.changes or self.closed",
         "if self.closed",
         hunt="clients",

@@ -1,0 +1,201 @@
+"""A waiting thread makes its call on a connection of its own. The link takes over after each fault."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import threading
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import paxos
+from fake_node import Fake, told
+from kv_certificates import certificate
+from nodes import DEADLINE, book
+from paxos.client import attempts, direct
+from paxos.recipes import Counter
+from paxos.rpc.replies import NAME, encode
+from paxos.tasks.loop_thread import LoopThread
+from ports import free_port
+
+CLOSED = encode(paxos.NodeClosed("closed"))
+
+
+def wait_for(done: Callable[[], object]) -> None:
+    end = time.monotonic() + DEADLINE
+    while not done():
+        assert time.monotonic() < end
+        time.sleep(0.002)
+
+
+def with_line(client: Any, call: Callable[[], object]) -> Any:
+    """Repeats a call until the client has a line. Returns the line."""
+    own = client._thread._made.direct
+    own._dial_at = 0.0
+    wait_for(lambda: (call(), own._idle)[1])
+    own._shared_until = 0.0
+    return own._idle[0]
+
+
+class Pair:
+    """Two nodes, and a client with a line to the first. ``script`` has the next answers, or functions that return them."""
+
+    def __init__(self, path: Path) -> None:
+        self.runner = LoopThread("nodes")
+        self.script: list[Any] = []
+        self.seen: list[list[bytes]] = []
+        self.nodes = [self.runner.run(Fake(path / name, self.answer).__aenter__()) for name in "12"]
+        self.nodes[0].cluster = b'{"signature":"a","node_id":1}'
+        self.client: Any = paxos.connect_sync([node.address for node in self.nodes], timeout=DEADLINE)
+        self.link = self.client._thread._made.link
+        self.line = with_line(self.client, lambda: self.client.execute(b"v"))
+        self.seen.clear()
+
+    def answer(self, words: list[bytes]) -> Any:
+        self.seen.append(words)
+        if self.script:
+            return step() if callable(step := self.script.pop(0)) else step
+        return encode(words[-1]) if words[3] == b"READ" else told(words[-1])
+
+    def sign(self, number: bytes) -> None:
+        for transport in self.nodes[0].transports:
+            transport.write(b":%b\r\n" % number)
+
+
+@pytest.fixture
+def pair(tmp_path: Path) -> Iterator[Pair]:
+    made = Pair(tmp_path)
+    yield made
+    made.client.close()
+    assert made.line.socket.fileno() < 0
+    for node in made.nodes:
+        made.runner.run(node.__aexit__())
+    made.runner.close()
+
+
+@pytest.mark.parametrize("secure", [False, True])
+def test_usual_calls_need_no_other_thread(tmp_path: Path, secure: bool) -> None:
+    options: dict[str, Any] = {"serve": f"unix:{tmp_path}/s"}
+    login: dict[str, Any] = {}
+    if secure:
+        (tmp_path / "acl").write_text("user default off\nuser u on >p ~* +@all\n")
+        login = {"tls_ca": certificate(tmp_path / "tls")[0], "user": "u", "password": "p"}
+        access = paxos.Access(tls=tmp_path / "tls", acl_file=tmp_path / "acl")
+        options = {"serve": f"127.0.0.1:{free_port()}", "access": access}
+    with (
+        paxos.SyncNode.open(tmp_path / "data", node_id=1, cluster=book(1), state_machine=Counter, **options) as node,
+        paxos.connect_sync(options["serve"], timeout=DEADLINE, **login) as client,
+    ):
+        line = with_line(client, lambda: client.execute(Counter.add("b", 1)))
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(client._thread._made, "_post", None)
+            assert [client.execute(Counter.add("a", 1), key=key) for key in (None, "k", "k", None)] == [1, 2, 2, 3]
+            assert client.read(Counter.total("a")) == 3
+            assert client.read(Counter.total("a").data)
+        node._server.budgets.connections.resize(8)
+        with pytest.raises(paxos.PaxosError, match="crowded=True"):
+            direct._Line(line._link, line.wire).connect()
+
+
+@pytest.mark.parametrize("fault", [b"", None, b"$9\r\nhalf", b"?\r\n", CLOSED])
+@pytest.mark.parametrize("key", [None, "k"])
+def test_the_link_repeats_the_same_write(
+    pair: Pair, fault: bytes | None, key: str | None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(attempts, "FIRST", 0.05)
+    monkeypatch.setattr(direct, "GRACE", 0.0)
+    pair.script = [fault]
+    assert pair.client.execute(b"w", key=key) == b"w"
+    assert pair.nodes[1].calls
+    assert len(pair.seen) > 1
+    assert len({(words[3], *words[5:]) for words in pair.seen}) == 1
+
+
+def test_a_lost_attempt_leaves_doubt_and_a_refusal_leaves_none(pair: Pair) -> None:
+    refusal = told(paxos.InvalidValue("no"), refused=True)
+    pair.script = [refusal, b"", refusal]
+    with pytest.raises(paxos.InvalidValue):
+        pair.client.execute(b"w")
+    with pytest.raises(paxos.OutcomeUnknown):
+        pair.client.execute(b"w")
+
+
+@pytest.mark.parametrize("fault", [b"", b"?\r\n", CLOSED])
+def test_a_read_goes_on_at_the_next_node(pair: Pair, fault: bytes) -> None:
+    pair.script = [fault]
+    assert [pair.client.read(b"q"), pair.client.read(b"r")] == [b"q", b"r"]
+    assert pair.nodes[1].calls.count(b"READ") == 2
+
+
+@pytest.mark.parametrize(("method", "error"), [("execute", paxos.OutcomeUnknown), ("read", paxos.NotAvailable)])
+def test_no_call_is_repeated_in_a_restored_cluster(pair: Pair, method: str, error: type[Exception]) -> None:
+    pair.nodes[1].cluster, pair.script = b'{"signature":"b","epoch":1,"ancestors":["a"]}', [b""]
+    with pytest.raises(error, match="restored"):
+        getattr(pair.client, method)(b"w")
+    assert len(pair.seen) == 1
+
+
+@pytest.mark.parametrize("other", [b'{"signature":"b","node_id":1}', b'{"signature":"a","node_id":2}'])
+def test_a_line_leads_only_to_the_node_of_the_link(pair: Pair, other: bytes) -> None:
+    pair.nodes[0].cluster = other
+    with pytest.raises(paxos.PaxosError, match="another node"):
+        direct._Line(pair.link, pair.link.wire).connect()
+
+
+def test_signs_of_life_keep_an_attempt_until_it_has_stalled(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+    signs, poller = [b"0"] * 10 + [b"%d" % (pair.line._number + 1), b"0"], pair.line.poller
+    now = [time.monotonic()]
+
+    class Slow:
+        def poll(self, ms: int) -> Any:
+            if ms:
+                now[0] += 1
+                pair.runner.loop.call_soon_threadsafe(pair.sign, signs.pop(0))
+            return poller.poll(ms and 1000 * DEADLINE)
+
+    monkeypatch.setattr(direct, "monotonic", lambda: now[0])
+    pair.script, pair.line.poller = [None], Slow()
+    assert pair.client.execute(b"w") == b"w"
+    assert signs == [b"0"]
+
+
+def test_other_threads_use_the_link_and_close_leaves_doubt(pair: Pair) -> None:
+    pair.script = [None]
+    with ThreadPoolExecutor(1) as pool:
+        waiting = pool.submit(pair.client.execute, b"w")
+        wait_for(lambda: not pair.script)
+        assert all(pair.client.execute(b"x") == b"x" for _ in range(2 * direct.WARM))
+        assert len(pair.nodes[0].transports) == 2
+        pair.client.close()
+        assert isinstance(waiting.exception(DEADLINE), paxos.OutcomeUnknown)
+
+
+@pytest.mark.parametrize("error", [KeyboardInterrupt, TimeoutError])
+def test_a_signal_ends_the_call_and_the_line(pair: Pair, error: type[BaseException]) -> None:
+    def handler(*_: object) -> None:
+        raise error
+
+    pair.script = [lambda: signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1)]
+    with contextlib.ExitStack() as stack:
+        stack.callback(signal.signal, signal.SIGUSR1, signal.signal(signal.SIGUSR1, handler))
+        with pytest.raises(error):
+            pair.client.execute(b"w")
+    assert with_line(pair.client, lambda: pair.client.read(b"q")) is not pair.line
+    assert [pair.client.execute(b"x"), pair.client.execute(b"y" * 10**6)[:1]] == [b"x", b"y"]
+    _, number, watermark = NAME.unpack(pair.seen[-1][-2])
+    assert number == watermark
+
+
+@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
+def test_a_forked_child_gives_the_line_up(pair: Pair) -> None:
+    if not (child := os.fork()):
+        os._exit(not os.path.samestat(os.fstat(pair.line.socket.fileno()), os.stat(os.devnull)))
+    assert os.waitpid(child, 0)[1] == 0
+    before = pair.line._number
+    assert (pair.client.read(b"q"), pair.line._number) == (b"q", before + 1)
