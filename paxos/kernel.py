@@ -11,6 +11,7 @@ import os
 import re
 import signal
 import socket
+import struct
 import sys
 import time
 from collections.abc import Iterator
@@ -23,6 +24,7 @@ __all__ = [
     "PORTABLE",
     "available_memory",
     "boot_name",
+    "byte_is_locked",
     "clock_is_synchronized",
     "defer_accept",
     "is_open_only_here",
@@ -31,6 +33,7 @@ __all__ = [
     "offer_to_oom_killer",
     "process_start",
     "process_work",
+    "share_byte",
     "sync_all",
     "sync_data",
 ]
@@ -212,3 +215,26 @@ def _group_limits(root: Path) -> Iterator[int]:
             file = root / "sys/fs/cgroup" / folder / group / name
             if file.exists() and (text := file.read_text().strip()).isdigit():
                 yield int(text)
+
+
+def _lock_byte(descriptor: int, number: int, kind: int, asks: bool) -> int:
+    """Calls F_OFD_GETLK or F_OFD_SETLK, which not each Python names. Returns the kind of lock in the answer."""
+    if sys.platform == "darwin":
+        answer = fcntl.fcntl(descriptor, 92 if asks else 90, struct.pack("qqihh", number, 1, 0, kind, 0))[20:]
+    else:
+        answer = fcntl.fcntl(descriptor, 36 if asks else 37, struct.pack("hhqqi0q", kind, 0, number, 1, 0))
+    return int.from_bytes(answer[:2], sys.byteorder)
+
+
+def share_byte(descriptor: int, number: int, locked: bool) -> None:
+    """Takes or ends a shared lock on a byte of a file or folder. It belongs to the descriptor, not to the process."""
+    _lock_byte(descriptor, number, fcntl.F_RDLCK if locked else fcntl.F_UNLCK, False)
+
+
+def byte_is_locked(path: str, number: int) -> bool:
+    """Returns whether somebody has such a lock. It never waits."""
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        return _lock_byte(descriptor, number, fcntl.F_WRLCK, True) != fcntl.F_UNLCK
+    finally:
+        os.close(descriptor)

@@ -44,6 +44,7 @@ from paxos.group.skip_vote import Skipping
 from paxos.group.state import Change, GroupState, dropped, node_closed
 from paxos.group.verdicts import Verdicts
 from paxos.logs import logger
+from paxos.machine.statemachine import start_hook
 from paxos.members.known import KnownMembers
 from paxos.members.known_leader import Leader, Leadership
 from paxos.system.agreed import Agreed
@@ -179,10 +180,21 @@ class Group:
         if restores_later:
             self.recovery.restore_newest()
         self.skip_vote.await_decisions()
+        for id_, machine in applier.by_id.items():
+            start_hook(machine)(self.tasks.background.later, partial(self._propose_for, id_))
         if manifest is not None and log.formed and manifest.instance > log.chosen:
             # An earlier process of this node has installed this checkpoint, but ended before the log recorded the
             # installation.
             self.engine.install(manifest.instance, manifest.chain, manifest.membership)
+
+    def _propose_for(self, machine: int, value: bytes) -> Callable[[], bool]:
+        """Makes one attempt. Returns a function that says whether it has ended; the state shows whether it has worked."""
+        ended: Future[object] = Future()
+        try:
+            self.proposals.submit(ended, value, 1.0, machine)
+        except PaxosError as error:
+            ended.set_exception(error)
+        return ended.done
 
     # -- events of the engine
 

@@ -28,6 +28,7 @@ __all__ = [
     "has_snapshot",
     "make_machines",
     "read_exactly",
+    "start_hook",
     "stores_state",
     "validates",
 ]
@@ -277,6 +278,11 @@ class StateMachine:
         """
         return 0
 
+    def _paxos_start(
+        self, later: Callable[[float, Callable[[], None]], object], propose: Callable[[bytes], Callable[[], bool]]
+    ) -> None:
+        """Gets a timer of the node, and a way to propose what only this node sees. Use both on the applying thread."""
+
     def _paxos_refuse(self, value: bytes) -> None:
         """Raises InvalidValue or VersionRefused if the class takes only commands, and ``value`` is none of them."""
 
@@ -393,6 +399,11 @@ def has_snapshot(machine: StateMachine) -> bool:
             f"{kind.__name__} has {there}() but no {missing}(): define both, because one reads what the other writes"
         )
     return writes
+
+
+def start_hook(machine: StateMachine) -> Callable[..., None]:
+    """Returns the function that a node calls when the group has started."""
+    return machine._paxos_start
 
 
 def command_check(machine: StateMachine) -> Callable[[bytes], None]:

@@ -780,9 +780,11 @@ def guarded(method, gate_of):
             ) from reason
         try:
             result = gate.through(method, arguments, keywords)
-        except sqlite3.Error:
+        except sqlite3.Error as error:
             reason = reason_since(before)
             if reason is None:
+                if hooks is not None and getattr(error, "sqlite_errorcode", OK) == BUSY:
+                    hooks.name_holder(error)
                 raise
         else:   # sqlite3 drops some errors, such as that of a commit at the close of a cursor
             reason = reason_since(before)

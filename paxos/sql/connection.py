@@ -50,8 +50,9 @@ def uri(address: str, group: str, *, reads: Reads = "linearizable", **options: A
         With ``"stale"``, it sees the state of this node, and only asks once a second whether the node runs. It still sees
         the commits of its own connection, and never an older state than before. Writes are serializable with both.
         After a failed commit or "database is locked", the next read is linearizable.
-    :param options: ``lock_timeout`` is the time in seconds for which this process delays other writers if it dies or hangs;
-        the default is 2. ``user``, ``password``, ``tls_ca``, ``tls_cert`` and ``tls_key`` are those of
+    :param options: ``lock_timeout`` is the time in seconds for which a transaction may keep other processes waiting. It
+        then loses the write lock. The default is 60.
+        ``user``, ``password``, ``tls_ca``, ``tls_cert`` and ``tls_key`` are those of
         :func:`paxos.connect`. The name then contains the password.
     :raises sqlite3.NotSupportedError: the SQLite of this Python cannot be reached.
     """

@@ -18,6 +18,7 @@ from paxos.errors import DamagedState, StorageError
 from paxos.kernel import boot_name
 from paxos.sql.open_stores import Seat
 from paxos.sql.page_store import AT_ONCE, Opener, Store, create
+from paxos.sql.presence import GRACE, LINGER, Watched, Watcher
 from paxos.sql.protocol import (
     LEASES,
     MOST_PAGES,
@@ -39,6 +40,7 @@ _LENGTH: Final = struct.Struct("<I")
 _LONGEST_STATE: Final = 1 << 16  # bytes
 #: The pages that one instance may touch. A small value can stand for many pages, and an instance has thousands of values.
 _BUDGET: Final = 4 * MOST_PAGES
+_ALARM_AFTER: Final = 3.0  # seconds for which a transaction keeps others waiting; SQLite gives up after 5 by default
 
 
 class _Lease(msgspec.Struct, array_like=True):
@@ -48,6 +50,15 @@ class _Lease(msgspec.Struct, array_like=True):
     seconds: float
     until: float
     """The steady time at which it loses its place. Infinite for a holder that has not been asked."""
+    limit: float
+    name: str
+    site: str = ""
+    serial: int = 0
+    """That of its last own command, or of the hand-over to it. What its node has seen before then does not count."""
+    lingers: bool = False
+    held_at: float = math.inf
+    wanted_at: float = math.inf
+    """When its present transaction first kept another process waiting."""
     overtaken: bool = False
     """Whether there was a commit since it came."""
 
@@ -115,6 +126,8 @@ class Database(paxos.Replicated):
     def __init__(self) -> None:
         self._opener: Opener = StoreFile  # the simulator has its own
         self._closed_at = Path(), 0  # the last store, and its durable generation
+        self._watcher: Watcher | None = None
+        self._folder = ""
         self._forget()
 
     def _forget(self) -> None:
@@ -132,35 +145,54 @@ class Database(paxos.Replicated):
     # -- the write lock. It only saves writers from repeating their work.
 
     @paxos.command
-    def take(self, owner: int, seconds: float) -> WriteLock:
-        """Gives ``owner`` the write lock, or a place in the queue. It loses both if it ignores a request for ``seconds``."""
+    def take(self, owner: int, seconds: float, limit: float = LEASES[1], name: str = "", site: str = "") -> WriteLock:
+        """Gives ``owner`` the write lock, or a place in the queue.
+
+        :param seconds: it loses both if nobody renews them for so long.
+        :param limit: the seconds for which a transaction may keep others waiting.
+        :param name: its process and host, for people.
+        :param site: the folder in which it shows its presence. The node of that folder speaks for it.
+        """
         with self._changing(owner) as state:
-            sound = 0 < owner < 1 << 63 and LEASES[0] <= seconds <= LEASES[1]
-            if sound and not self._renew(owner, False) and len(state.line) <= MOST_WAITERS:
-                state.line.append(_Lease(int(owner), float(seconds), math.inf))  # True passes for an int
+            sound = 0 < owner < 1 << 63 and all([LEASES[0] <= each <= LEASES[1] for each in (seconds, limit)])
+            if sound and name.isprintable() and len((name + site).encode()) <= 140:  # see _LONGEST_STATE
+                if not self._renew(owner, False) and len(state.line) <= MOST_WAITERS:
+                    # True passes for an int.
+                    state.line.append(_Lease(int(owner), float(seconds), math.inf, float(limit), name))
+                state.busy = False  # nobody should be refused for a transaction that has just ended
+                self._hear(owner, False, site)
                 self._renew(owner, False)
         return self._write_lock()
 
     @paxos.command
     def renew(self, owner: int, busy: bool) -> WriteLock:
         """Says that ``owner`` is alive. With ``busy``, it is in a long transaction, so those who cannot wait should give up."""
-        with self._changing(owner):
+        with self._changing() as state:
             self._renew(owner, busy)
+            if len(state.line) > 1:
+                self._remove(lambda lease: lease.wanted_at + lease.limit <= self.paxos.steady)
         return self._write_lock()
 
     @paxos.command
-    def leave(self, owner: int) -> WriteLock:
-        """Hands the write lock on, or leaves the queue."""
-        with self._changing(owner):
-            self._remove(lambda lease: lease.owner == owner)
+    def leave(self, owner: int, serial: int | None = None) -> WriteLock:
+        """Hands the write lock on, or leaves the queue. It does nothing if ``owner`` has come back after ``serial``."""
+        with self._changing():
+            self._remove(lambda lease: lease.owner == owner and (serial is None or lease.serial <= serial))
         return self._write_lock()
+
+    def _hear(self, owner: int, lingers: bool, site: str = "") -> None:
+        """Notes a command of the owner itself."""
+        for lease in self._state.line:
+            if lease.owner == owner:
+                lease.serial, lease.wanted_at = self._state.serial + 1, math.inf
+                lease.lingers, lease.site = lingers, site or lease.site
 
     def _renew(self, owner: int, busy: bool) -> bool:
         """Returns whether ``owner`` has a place."""
         state = self._state
         for at, lease in enumerate(state.line):
             if lease.owner == owner:
-                wanted = len(state.line) > 1 or state.upload is not None
+                wanted = len(state.line) > 1 or state.upload is not None or lease.wanted_at < math.inf
                 # A lone writer delays nobody. On a thin link, its renewals wait behind its next part.
                 seconds = lease.seconds if len(state.line) > 1 else max(lease.seconds, PART_TIME)
                 lease.until = self.paxos.steady + seconds if wanted else math.inf
@@ -184,7 +216,10 @@ class Database(paxos.Replicated):
         before = self._views()
         yield state
         state.serial += 1
+        if state.line and state.line[0].held_at == math.inf:
+            state.line[0].held_at, state.line[0].serial = self.paxos.steady, state.serial
         if len(state.line) > 1:
+            state.line[0].wanted_at = min(state.line[0].wanted_at, self.paxos.steady)
             # The time begins only now. A lone writer begins its transactions without a word, so it may be in one.
             state.line[0].until = min(state.line[0].until, self.paxos.steady + state.line[0].seconds)
         # Each event wakes two threads of its process. So events for all would make a hand-over dearer with each process.
@@ -199,7 +234,7 @@ class Database(paxos.Replicated):
         line, busy = self._state.line, self._state.busy
         views: dict[int, tuple[bool, ...]] = {lease.owner: (busy, lease.overtaken) for lease in line}
         if line:
-            views[line[0].owner] = busy, line[0].until < math.inf, len(line) > 1
+            views[line[0].owner] = ()
         return views
 
     def _write_lock(self) -> WriteLock:
@@ -207,6 +242,44 @@ class Database(paxos.Replicated):
         holder, *queue = [lease.owner for lease in state.line] or [0]
         asked = holder != 0 and state.line[0].until < math.inf
         return WriteLock(state.serial, state.position, state.size, state.base, holder, tuple(queue), asked, state.busy)
+
+    def _paxos_start(
+        self, later: Callable[[float, Callable[[], None]], object], propose: Callable[[bytes], Callable[[], bool]]
+    ) -> None:
+        def report(each: Watched, present: bool) -> Callable[[], bool]:
+            command = Database.renew(each.owner, True) if present else Database.leave(each.owner, each.serial)
+            return propose(command.data)
+
+        self._watcher = Watcher(self._watched, later, report)
+        self._watch()
+
+    def _watched(self) -> tuple[str, list[Watched]]:
+        state, watched = self._state, []
+        for at, lease in enumerate(state.line):
+            if lease.until < math.inf:
+                grace = LINGER if at or lease.lingers else GRACE
+                awaited = not at and len(state.line) > 1 and not state.busy
+                watched.append(Watched(lease.owner, lease.serial, lease.site, lease.seconds, grace, awaited))
+        return self._folder, watched
+
+    def _watch(self) -> None:
+        if self._watcher is not None and self._state.line and self._state.line[0].until < math.inf:
+            self._watcher.wake()
+
+    @paxos.query
+    def holder(self) -> str:
+        """Describes the holder of the write lock for people. Empty if there is none."""
+        if not (line := self._state.line):
+            return ""
+        return f"{line[0].name} has had the write lock for {self.paxos.steady - line[0].held_at:.1f} s"
+
+    def _lock_warning(self) -> str | None:
+        if not (line := self._state.line) or self.paxos.steady < line[0].wanted_at + _ALARM_AFTER:
+            return None
+        return (
+            f"{self.holder()}, and its transaction keeps other writers waiting. If it hangs, end that process. Otherwise "
+            f"it loses the transaction after its lock_timeout of {line[0].limit:g} s"
+        )
 
     def _follow_epoch(self) -> None:
         """Renames the state after a restore or a recovery of the group. No transaction of the old epoch can commit then."""
@@ -241,7 +314,8 @@ class Database(paxos.Replicated):
                     lease.overtaken = True
                 if not keep and len(state.line) > 1:
                     self._remove(lambda lease: lease.owner == owner)
-            self._renew(owner, state.busy and size is None)
+            self._hear(owner, keep)
+            self._renew(owner, size is None)
         return int(outcome), self._write_lock()
 
     def _write(self, owner: int, onto: bytes, packed: bytes, size: int | None) -> Outcome:
@@ -313,11 +387,12 @@ class Database(paxos.Replicated):
             self._store.tend(self._opened)
         self._seat.rest()
         self._seat.age()
-        return {"database_bytes": self._state.size * PAGE, "store_bytes": self._store.size()}, None
+        return {"database_bytes": self._state.size * PAGE, "store_bytes": self._store.size()}, self._lock_warning()
 
     # -- the files
 
     def open_files(self, directory: Path) -> None:
+        self._folder = str(directory)
         for unfinished in directory.glob("*.new*"):
             unfinished.unlink()
         if not any(directory.iterdir()):
@@ -357,6 +432,7 @@ class Database(paxos.Replicated):
             self._store.sync()
         self._located, self._spent, self._restored = b"", 0, False
         self._seat.rest()
+        self._watch()
 
     def digest(self) -> str:
         """Returns the state without its pages. It has the hash of their tree."""

@@ -143,6 +143,7 @@ class File(Pages):
         self._waited = False  # whether the next lock is a new attempt of the busy handler
         self._interruption: BaseException | None = None  # the busy handler cannot fail, so the next lock does
         self._commits = True
+        self._patient = False  # whether the busy handler has ever waited
         self._checked = self._asked = self._due = 0.0
         self._progress: Callable[[int, int], None] | None = None
         self._process, self._path = os.getpid(), ""
@@ -388,10 +389,22 @@ class File(Pages):
             # SQLite adds up the times that it has asked for, beginning with 1 ms. But attempts take time, and waits end early.
             now, file._refused, file._waited = time.monotonic(), False, True
             file._due = (file._asked if seconds <= 0.001 or file._due < now - 1 else file._due) + seconds
+            file._patient = True
             file._session.wait_for_write_lock(max(file._due - now, 0))
         except BaseException as error:
             file._interruption = error
         return True
+
+    @staticmethod
+    def name_holder(error: sqlite3.Error) -> None:
+        """Adds the holder to "database is locked", unless that is about an attached file."""
+        if (file := _writer.get(None)) is None or not file._refused:
+            return
+        file._refused = False
+        if (holder := file._session.holder()) and file._patient:
+            error.args = (f"{error}: {holder}",)
+        elif holder:  # a program with timeout=0 waits by itself, and may compare the whole text
+            error.add_note(holder)
 
     @staticmethod
     def failed(target: object, error: BaseException, number: int) -> bool:

@@ -36,8 +36,8 @@ ZEROS: Final = bytes(PAGE)
 MOST_PAGES: Final = 240
 #: The processes that may wait for the write lock in order. Others try again later.
 MOST_WAITERS: Final = 256
-#: The shortest and the longest time, in seconds, for which a silent process keeps the write lock or its place.
-LEASES: Final = 0.1, 600.0
+#: The shortest and the longest time, in seconds, for which an owner may keep others waiting.
+LEASES: Final = 0.1, 86400.0
 #: Seconds for each value of a commit.
 PART_TIME: Final = 30.0
 
@@ -82,9 +82,9 @@ class WriteLock:
     """The owner that has the write lock. 0: nobody has it."""
     queue: tuple[int, ...]
     asked: bool
-    """Whether the time of the holder runs. It must then renew the write lock, or give it up."""
+    """Whether the time of the holder runs. Its node must then renew the write lock, or give it up."""
     busy: bool
-    """Whether the holder has said that it is in a long transaction."""
+    """Whether the node of the holder has said that it is in a long transaction."""
 
     def order(self) -> tuple[int, int]:
         """Returns a key that is higher for a later write lock. A restore sets ``serial`` back, but raises the epoch."""

@@ -1,7 +1,7 @@
 """The caller's end of the protocol of :class:`Database`. Each SQLite connection has one :class:`Session`.
 
-The sessions of a process share one client for each node, and one place in the queue of each database. One thread keeps these
-places: it hears the events, renews a write lock that is in use, and gives up one that is not.
+The sessions of a process share one client for each node, and one place in the queue of each database. The node keeps that
+place for as long as the process shows that it needs it; see :mod:`paxos.sql.presence`.
 """
 
 from __future__ import annotations
@@ -11,12 +11,10 @@ import contextlib
 import logging
 import math
 import os
-import queue
 import secrets
 import sqlite3
-import sys
 import threading
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from itertools import islice
 from time import monotonic
@@ -25,10 +23,11 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 import paxos
-from paxos.errors import ConfigError, EventsLost, NotAvailable, PaxosError, Refused, UnknownGroup, ValueTooLarge
+from paxos.errors import ConfigError, NotAvailable, PaxosError, Refused, UnknownGroup, ValueTooLarge
 from paxos.kernel import boot_name
 from paxos.sql.database import Database
 from paxos.sql.errors import MayBeCommitted, NotCommitted
+from paxos.sql.presence import GRACE, LINGER, LONG, Presence
 from paxos.sql.protocol import (
     LEASES,
     MOST_PAGES,
@@ -52,18 +51,18 @@ _UNASKED: Final = 64
 # All times are seconds. None of them matters for safety.
 _ROUND: Final = 0.25  # for the slices of all processes in the queue together
 #: A process is busy if it begins its next transaction sooner than a hand-over would take. That time is within these bounds.
-_LINGER: Final = 0.005, 0.02
-_LONG: Final = 0.05  # after this time, a holder tells those who wait that its transaction is long
-_SILENT: Final = 0.25  # a holder that says nothing for so long counts as one in a transaction
+_LINGER: Final = 0.005, LINGER
+_SILENT: Final = 0.25  # a holder whose node says nothing for so long counts as one in a transaction
 _GONE: Final = 0.05  # a connection that was refused, and does not wait, keeps its place so long
 _COMING: Final = 0.5  # a connection that has waited keeps its place so long
-_ATTEMPT: Final = 0.25  # for a call of the thread, which has other databases to keep; the distance adds to it
-_PAUSE: Final = 0.2  # after such a call has failed
+_ATTEMPT: Final = 0.25  # for giving the write lock back at the exit; the distance adds to it
+_LEASE: Final = 2.0  # a process whose node is silent keeps its place so long, or for a thirtieth of its limit
+_SUBSCRIBED: Final = 10.0  # a subscription outlasts the last wait by so long
 _JOIN: Final = 5.0  # for a place in the queue
 
 _REFUSALS: Final = {
     Outcome.OUTDATED: "the database has changed since this transaction has read it, or the write lock was lost halfway",
-    Outcome.NO_WRITE_LOCK: "another process has the write lock. This one was silent for too long; see lock_timeout",
+    Outcome.NO_WRITE_LOCK: "another process has the write lock. This one has exceeded lock_timeout, or its node was silent",
     Outcome.MISFIT: "its changes do not fit the stored pages",
 }
 _OVER_QUOTA: Final = "the database would exceed its quota. Delete rows, or ask an operator for `paxos sql quota`"
@@ -101,11 +100,11 @@ class _Place:
 class _Shared:
     """The state that the sessions of a process share for one database."""
 
-    def __init__(self, process: _Process, client: paxos.SyncClient, address: str, name: str, lease: float) -> None:
+    def __init__(self, process: _Process, client: paxos.SyncClient, address: str, name: str, limit: float) -> None:
         self.title = f"the database {name!r} at {address}"
         self.group = client.group(name) if name else client
-        self._process, self.write_locks = process, _WriteLocks(process, self, lease)
-        #: Whether the group was dropped. New sessions then need another object, and nobody keeps the turns of this one.
+        self._process, self.write_locks = process, _WriteLocks(self, limit)
+        #: Whether the group was dropped. New sessions then need another object.
         self.gone = False
         self.most_pages = MOST_PAGES
         self._last = b"", Location("", 0)
@@ -125,6 +124,10 @@ class _Shared:
     def closed(self) -> bool:
         """Whether all sessions need another object: after a fork, or after :func:`disconnect`."""
         return _process.get(os.getpid()) is not self._process
+
+    @property
+    def folder(self) -> str:
+        return os.path.dirname(self._last[1].path)
 
     def _ask(self, stale: bool) -> bytes:
         try:
@@ -185,47 +188,46 @@ class _Shared:
 class _WriteLocks:
     """The place of a process in the queue of a database, and the queue of its own connections."""
 
-    def __init__(self, process: _Process, shared: _Shared, lease: float) -> None:
-        self._process, self._shared, self._lease = process, shared, lease
+    def __init__(self, shared: _Shared, limit: float) -> None:
+        self._shared, self._limit = shared, limit
         self.owner = secrets.randbelow((1 << 63) - 1) + 1
         self.write_lock = WriteLock(-1, 0, 0, b"", 0, (), False, False)
         self._lock = threading.RLock()  # Ctrl-C could leave it held in `with self._changed`, which is written in Python
         self._changed = threading.Condition(self._lock)
         self._places: dict[object, _Place] = {}
-        #: The connection that speaks for the process, and whether it has got the write lock.
+        #: The connection that speaks for the process.
         self.active: object = None
-        self._writing = False
-        self._leaving = False  # whether `leave` is due or under way
-        self._left = False  # whether `leave` was sent after the last `take`; it may still be applied
+        self._presence, self._site = Presence(self.owner), ""  # the site is that of the last `take`
+        self._grace = 0.0  # the node overlooks one absence of this length
+        self._back_by = -math.inf
+        self._missed = False  # whether the node may have seen an absence, and may be giving the place up
         self._asked_at = math.inf  # since when others wait for this holder
-        self._renewed_at = self._ended_at = self._pause_until = -math.inf
+        self._begun_at = self._ended_at = self._waited_at = -math.inf
         self._quick = False  # whether the last transaction has begun soon after the one before it
         self._linger = _LINGER[0]
-        # The shortest time of a `take`, or 0. A read or the answer of a far holder may need twice as long.
+        # The shortest time of a `take`, or 0. A read or the answer of a far node may need twice as long.
         self._quickest = 0.0
         self._events: paxos.SyncSubscription | None = None
-        self._news = True  # whether `_events` may have something
+        self._listener: object = None  # the connection that takes the events for all
+        self._timer: threading.Timer | None = None
 
     def _holds(self) -> bool:
-        return self.write_lock.holder == self.owner and not self._left
+        return self.write_lock.holder == self.owner
 
     def _delay(self) -> float:
-        return min(2 * self._quickest, self._lease)
+        return min(2 * self._quickest, _LEASE)
 
     def _queued(self) -> bool:
-        return self.owner in self.write_lock.queue and not self._left
+        return self.owner in self.write_lock.queue
 
     def learn(self, write_lock: WriteLock) -> None:
         with self._lock:
             if write_lock.order() <= self.write_lock.order():
                 return
-            before, self.write_lock = self.write_lock, write_lock
-            asked = write_lock.holder == self.owner and write_lock.asked
-            self._asked_at = min(self._asked_at, monotonic()) if asked else math.inf
-            if self._places:
+            if self._places and not self._holds():
                 self._changed.notify_all()
-            if asked and (before.holder, before.asked, before.busy) != (write_lock.holder, True, write_lock.busy):
-                self._process.wake()
+            self.write_lock = write_lock
+            self._asked_at = min(self._asked_at, monotonic()) if self._holds() and write_lock.queue else math.inf
 
     def _first(self) -> object:
         """Returns the first connection that is coming for the write lock, or None."""
@@ -234,7 +236,21 @@ class _WriteLocks:
             del self._places[who]
         return next((who for who, place in self._places.items() if place.coming), None)
 
-    # -- for the threads of the connections
+    def _show(self) -> None:
+        if not self._presence.shown:
+            try:
+                self._presence.show(self._shared.folder)
+            except OSError as error:
+                raise NotAvailable(f"cannot lock the folder of {self._shared.title}: {error}") from error
+            self._missed |= monotonic() >= self._back_by
+
+    def _hide_if_idle(self) -> None:
+        if self._first() is None and self.active is None:
+            if self._presence.shown:
+                self._back_by = monotonic() + self._grace
+                if self._holds():  # the node could take two short absences for a long one
+                    self._grace = 0.0
+            self._presence.hide()
 
     def take(self, who: object, base: bytes) -> bool:
         with self._lock:
@@ -244,74 +260,97 @@ class _WriteLocks:
             place = self._places.setdefault(who, _Place())
             if self.active is not None or first not in (None, who):
                 place.until, place.coming = monotonic() + _GONE, False
+                self._hide_if_idle()
                 return False
             if not place.waited:
                 self._quick = monotonic() < self._ended_at + self._linger
-            self.active, place.until = who, math.inf
+            self.active, place.until, self._begun_at = who, math.inf, monotonic()
         got = False
         try:
-            got = self._claim(base, place.waited)
+            got = self._claim(who, base, place.waited)
         finally:
             with self._lock:
                 if got:
-                    self._writing = True
                     self._places.pop(who, None)
                 else:
                     self.active, place.until, place.coming = None, monotonic() + _GONE, False
                     place.overtaken = self.write_lock.base != base
                     self._changed.notify_all()
-                    self._process.wake()
+                    self._hide_if_idle()
         return got
 
-    def _claim(self, base: bytes, waited: bool) -> bool:
+    def _claim(self, who: object, base: bytes, waited: bool) -> bool:
         """Waits until the process has the write lock, or another transaction is in the way, or the holder is silent."""
-        fresh = waited and self._queued()  # whether `write_lock` is new enough; after a wait, SQLite has just read
-        until = math.inf
-        while True:
-            with self._lock:
-                self._changed.wait_for(lambda: not self._leaving, _JOIN)
-                write_lock, placed = self.write_lock, self._holds() or self._queued()
-                if self._holds() and write_lock.base == base:
-                    return True
-                if fresh and (
-                    write_lock.base != base or write_lock.busy or (not placed and len(write_lock.queue) >= MOST_WAITERS)
-                ):
-                    return False
-                if fresh and placed:
-                    patience = 0 if waited else _SILENT + self._delay()
-                    if (until := min(until, monotonic() + patience)) <= monotonic():
-                        return False
-                    if self._changed.wait(min(until - monotonic(), self._lease / 2)):
-                        continue
-            if placed:
-                self._shared.locate(False)
-            else:
-                self._join()
-            fresh = True
+
+        def is_decided() -> bool:
+            return not self._queued() or self.write_lock.base != base or self.write_lock.busy
+
+        with self._lock:
+            self._show()
+        if self._missed and (self._holds() or self._queued()):
+            self._shared.locate(True)  # from now on the node sees this process. So far, it has only looked if asked
+            self._missed = self.write_lock.asked
+        if self._ended_at > self._asked_at and not self._in_slice(0):  # no commit has handed the write lock on
+            self._leave(_JOIN)
+        if self._missed or self._site != self._presence.site or not (self._holds() or (waited and self._queued())):
+            self._join()
+        elif self._holds() and self.write_lock.base != base:
+            self._shared.locate(False)
+        if self._queued():
+            if self._events is None:
+                self._waited_at = monotonic()
+                self._events = self._shared.group.events(topic(self.owner), machine=Database)
+                self._tidy_later()
+                self._shared.locate(True)
+            self._await(who, is_decided, monotonic() + (0 if waited else _SILENT + self._delay()))
+        return self._holds() and self.write_lock.base == base
 
     def _join(self) -> None:
-        if self._events is None:
-            self._process.start_thread()
-            self._events = self._shared.group.events(topic(self.owner), machine=Database)
-        self._renewed_at = begun = monotonic()
-        write_lock = self._shared.group.execute(Database.take(self.owner, self._lease), timeout=_JOIN)
-        with self._lock:
-            took = monotonic() - begun
-            self._quickest = min(self._quickest or took, took)
-            self._linger = min(max(2 * took, _LINGER[0]), _LINGER[1])
-            self._left = False
-            self.learn(write_lock)
-        self._process.wake()
+        begun, site = monotonic(), self._presence.site
+        command = Database.take(self.owner, max(_LEASE, self._limit / 30), self._limit, _process_name(), site)
+        self.learn(self._shared.group.execute(command, timeout=_JOIN))
+        took = monotonic() - begun
+        self._quickest = min(self._quickest or took, took)
+        self._linger = min(max(2 * took, _LINGER[0]), _LINGER[1])
+        self._missed, self._site, self._grace = False, site, GRACE
+
+    def _leave(self, timeout: float) -> None:
+        self._missed = True  # a call that fails may still be applied
+        self.learn(self._shared.group.propose(Database.leave(self.owner, self.write_lock.serial), timeout=timeout))
+
+    def _await(self, who: object, has_come: Callable[[], bool], until: float) -> None:
+        """One of the waiting connections takes the events itself, so a hand-over needs no other thread."""
+        while True:
+            try:
+                with self._lock:
+                    if has_come() or (left := until - monotonic()) <= 0:
+                        return
+                    if (events := self._events) is None or self._listener is not None or not self._queued():
+                        self._changed.wait(left)
+                        continue
+                    self._listener, self._waited_at = who, until
+                if (event := events.get(left)) is not None:
+                    self.learn(event.value)
+            except PaxosError as error:  # the next attempt subscribes again, and reads what it has missed
+                logger.debug("%s: the events of the write lock have ended: %s", self._shared.title, error)
+                self._unsubscribe()
+                return
+            finally:
+                with self._lock:
+                    if self._listener is who:
+                        self._listener = None
+                        self._changed.notify_all()
 
     def _is_next(self, who: object) -> bool:
         return self.active is None and self._first() is who and not self._queued()
 
     def refuses(self, who: object) -> bool:
         with self._lock:
-            if self._is_next(who) or (place := self._places.get(who)) is None:
+            deaf = self._queued() and self._events is None
+            if deaf or self._is_next(who) or (place := self._places.get(who)) is None:
                 return False
             place.until, place.coming = monotonic() + _GONE, False
-            self._process.wake()
+            self._hide_if_idle()
             return True
 
     def wait(self, who: object, seconds: float) -> None:
@@ -321,23 +360,31 @@ class _WriteLocks:
         with self._lock:
             place = self._places.setdefault(who, _Place())
             # SQLite begins with very short waits, but a hand-over takes some time.
-            until = monotonic() + (seconds if place.waited else max(seconds, _LONG))
+            until = monotonic() + (seconds if place.waited else max(seconds, LONG))
             round_ends = monotonic() + _ROUND if place.overtaken and not place.waited else until
             place.until, place.coming, place.waited = until + _COMING, True, True
-            try:
-                self._changed.wait_for(has_come, until - monotonic())
-                self._changed.wait_for(lambda: has_come() or self.write_lock.busy, round_ends - monotonic())
-            finally:
-                place.until = monotonic() + _COMING + self._delay()  # SQLite reads before it comes
+            self._tidy_later()
+            with contextlib.suppress(NotAvailable):  # the next attempt reports it
+                self._show()
+        try:
+            self._await(who, has_come, until)
+            self._await(who, lambda: has_come() or self.write_lock.busy, round_ends)
+        finally:
+            place.until = monotonic() + _COMING + self._delay()  # SQLite reads before it comes
 
-    def keeps(self, *, commits: bool = False) -> bool:
-        """Returns whether the process should keep the write lock after this transaction, although others may wait.
+    def _in_slice(self, ahead: float) -> bool:
+        seconds = min(_SLICE * self._linger, _ROUND / max(len(self.write_lock.queue), 1))
+        return monotonic() + ahead < self._asked_at + seconds
+
+    def keeps(self) -> bool:
+        """Decides whether the process keeps the write lock after this commit, although others may wait.
 
         A commit hands the write lock on at no cost. So it does that if the slice may end while it is under way.
         """
         with self._lock:
-            seconds = min(_SLICE * self._linger, _ROUND / max(len(self.write_lock.queue), 1)) - commits * self._linger
-            return (self._quick or self._first() is not None) and monotonic() < self._asked_at + seconds
+            keep = (self._quick or self._first() is not None) and self._in_slice(self._linger)
+            self._grace = LINGER if keep else GRACE
+            return keep
 
     def end(self, who: object) -> None:
         """Ends a transaction or a wait. It sends nothing, because a finalizer may call it on the thread of the client.
@@ -346,161 +393,83 @@ class _WriteLocks:
         """
         with self._lock:
             self._changed.notify_all()
-            if self.write_lock.asked and (self.write_lock.busy or self.active is not who or not self.keeps()):
-                self._process.wake()
             self._places.pop(who, None)
-            if self.active is not who:
-                return
-            self._ended_at = monotonic()
-            if self._holds() and self.write_lock.asked and (self.write_lock.busy or not self.keeps()):
-                self._leaving = self._left = True
-            self.active, self._writing = None, False
-            if self.write_lock.busy:  # nobody should be refused for a transaction that has ended
-                self._changed.wait_for(lambda: not self._leaving, _ATTEMPT)
+            if self.active is who:
+                self._ended_at, self.active = monotonic(), None
+            self._hide_if_idle()
 
-    def leave(self) -> None:
-        self._left = True
+    def holder(self) -> str:
+        if self._holds() and self.active is not None:
+            age = monotonic() - self._begun_at
+            return f"another connection of this {_process_name()} has had the write lock for {age:.1f} s"
         try:
-            self._send(Database.leave(self.owner))
-        finally:
-            with self._lock:
-                self._leaving = False
-                self._changed.notify_all()
-            self._process.wake()
-
-    def _send(self, command: paxos.Command[WriteLock]) -> None:
-        try:
-            self.learn(self._shared.group.propose(command, timeout=_ATTEMPT + self._quickest))
+            return self._shared.group.read(Database.holder(), consistency="stale", timeout=_ATTEMPT)
         except PaxosError as error:
-            self._failed(error)
+            return f"the node does not name the holder: {error}"
 
-    def _failed(self, error: PaxosError) -> None:
-        logger.debug("%s: the write lock could not be kept up: %s", self._shared.title, error)
-        self._pause_until = monotonic() + min(_PAUSE, self._lease / 8)
-        if isinstance(error, UnknownGroup):
-            self._shared.gone = True
-
-    # -- for the thread of the process
-
-    def _note_news(self) -> None:
-        self._news = True
-        self._process.wake()
-
-    def _hear(self) -> None:
-        assert self._events is not None
-        try:
-            try:
-                while (event := self._events.get(0)) is not None:
-                    self.learn(event.value)
-            except EventsLost:  # each event has all the facts, so the newest state makes up for them
-                events = self._shared.group.events(topic(self.owner), machine=Database)
-                self._shared.locate(False)
-                self._events = events
-        except PaxosError as error:
-            self._failed(error)
-        else:
-            self._news = False
-            self._events.when_ready(self._note_news)
-
-    def tend(self) -> float:
-        """Does what is due. Returns the time at which more may be due."""
-        if self._events is None:
-            return math.inf
-        try:
-            if self._news and monotonic() >= self._pause_until:
-                self._hear()
-            due = self._keep_place()
-        except Exception:  # without this thread, each long transaction of the process would lose the write lock
-            logger.exception("%s: the write lock could not be kept up", self._shared.title)
-            due = self._pause_until = monotonic() + _PAUSE
-        return min(due, max(self._pause_until, 0)) if self._news else due
-
-    def _keep_place(self) -> float:
+    def _tidy_later(self) -> None:
         with self._lock:
-            now, write_lock = monotonic(), self.write_lock
-            holds = write_lock.holder == self.owner
-            if now < self._pause_until:
-                return self._pause_until
-            if not (self._leaving or (write_lock.asked if holds else self.owner in write_lock.queue)):
-                return math.inf
-            self._first()
-            ends = [place.until for place in self._places.values()]
-            ends += [self._ended_at + self._linger] if holds and self._quick else []
-            needed = math.inf if self.active is not None else max(ends, default=now)
-            if self._leaving or needed <= now or (self._left and self.active is None):
-                self._leaving = leaves = True
-            else:
-                leaves, busy = False, holds and self._writing
-                due = max(self._renewed_at, self._asked_at if holds else 0) + self._lease / 4
-                if busy and write_lock.queue and not write_lock.busy:
-                    due = min(due, max(self._asked_at, self._ended_at) + _LONG)
-                if now < due:  # a connection may give up its wait, or end a short transaction, without a word
-                    return min(due, needed, now + (self._linger if holds and not write_lock.busy else _COMING))
-        if leaves:
-            self.leave()
-        else:
-            self._renewed_at = now
-            self._send(Database.renew(self.owner, busy))
-        return now
+            if self._timer is None:
+                timer = threading.Timer(2 * _COMING, self._tidy)
+                timer.name, timer.daemon = "paxos-sql", True
+                timer.start()
+                self._timer = timer
+
+    def _tidy(self) -> None:
+        """Ends what waits have left behind. SQLite does not say that it has given up."""
+        with self._lock:
+            self._timer = None
+            self._hide_if_idle()
+            if not self._places and monotonic() >= self._waited_at + _SUBSCRIBED:
+                self._unsubscribe()
+            if self._places or self._events is not None:
+                self._tidy_later()
+
+    def _unsubscribe(self) -> None:
+        events, self._events = self._events, None
+        if events is not None:
+            events.close()
 
     def close(self) -> None:
-        if self.owner in (self.write_lock.holder, *self.write_lock.queue) and not self._shared.gone:
-            self.leave()
-        if self._events is not None:
-            self._events.close()
+        with self._lock:
+            self._presence.hide()
+            self._unsubscribe()
+            if self._timer is not None:
+                self._timer.cancel()
+        if self._holds() and not self._shared.gone:
+            with contextlib.suppress(PaxosError):  # this only saves time if the node ends, too
+                self._leave(_ATTEMPT + self._quickest)
+
+
+def _process_name() -> str:
+    return f"process {os.getpid()} on {ascii(os.uname().nodename)[1:-1]:.64}"
 
 
 class _Process:
-    """The clients of this process, and the thread that keeps its turns."""
+    """The clients of this process."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._clients: dict[object, paxos.SyncClient] = {}
         self.databases: dict[object, _Shared] = {}
-        self._woken: queue.SimpleQueue[bool] = queue.SimpleQueue()  # a finalizer may call its `put`
-        self._thread: threading.Thread | None = None
-        if (util := sys.modules.get("multiprocessing.util")) is not None:  # its children end without atexit
-            util.Finalize(None, disconnect, exitpriority=0)
 
-    def database(self, address: str, name: str, lease: float, options: dict[str, Any]) -> _Shared:
+    def database(self, address: str, name: str, limit: float, options: dict[str, Any]) -> _Shared:
         node = address, frozenset([each for each in options.items() if each[0] != "timeout"])
-        if (shared := self.databases.get((node, name, lease))) is not None and not shared.gone:
+        if (shared := self.databases.get((node, name, limit))) is not None and not shared.gone:
             return shared
         # A node that does not answer must not hold up the connections to others. So no lock is held during a call.
         if (client := self._clients.get(node)) is None:
             new = paxos.connect_sync(address, **options)
             if (client := self._clients.setdefault(node, new)) is not new:
                 new.close()
-        shared = _Shared(self, client, address, name, lease)
+        shared = _Shared(self, client, address, name, limit)
         with self._lock:
-            if (other := self.databases.get((node, name, lease))) is not None and not other.gone:
+            if (other := self.databases.get((node, name, limit))) is not None and not other.gone:
                 return other
-            self.databases[node, name, lease] = shared
+            self.databases[node, name, limit] = shared
         return shared
 
-    def start_thread(self) -> None:
-        with self._lock:
-            if self._thread is None:
-                self._thread = threading.Thread(target=self._run, name="paxos-sql", daemon=True)
-                self._thread.start()
-
-    def wake(self) -> None:
-        if self._woken.empty():
-            self._woken.put(True)
-
-    def _run(self) -> None:
-        while self._thread is not None:
-            due = min(
-                [each.write_locks.tend() for each in list(self.databases.values()) if not each.gone], default=math.inf
-            )
-            with contextlib.suppress(queue.Empty):
-                self._woken.get(timeout=None if due == math.inf else max(due - monotonic(), 0))
-
     def close(self) -> None:
-        thread, self._thread = self._thread, None
-        if thread is not None:
-            self._woken.put(True)
-            thread.join()
         for shared in list(self.databases.values()):
             shared.write_locks.close()
         for client in list(self._clients.values()):
@@ -548,12 +517,12 @@ class Session:
     :meth:`commit` raises errors of ``sqlite3``. The other methods raise those of :mod:`paxos`, such as ``NotAvailable``.
 
     :param address: the address of a node on this machine.
-    :param lock_timeout: the seconds for which this process delays other writers if it dies or hangs.
+    :param lock_timeout: the seconds for which a transaction may keep the writers of other processes waiting.
     :param options: those of :func:`paxos.connect_sync`.
     :raises ConfigError: the group is no database, or this process cannot read the store of the node.
     """
 
-    def __init__(self, address: str, group: str, *, lock_timeout: float = 2.0, **options: Any) -> None:
+    def __init__(self, address: str, group: str, *, lock_timeout: float = 60.0, **options: Any) -> None:
         if not isinstance(address, str):
             raise ConfigError(f"a database needs the one address of a node on this machine, not {address!r:.200}")
         if not (isinstance(lock_timeout, int | float) and LEASES[0] <= lock_timeout <= LEASES[1]):
@@ -602,6 +571,10 @@ class Session:
         """Whether the last wait has ended in vain. That counts like a refusal by :meth:`take_write_lock`, but needs no read."""
         return self._live().write_locks.refuses(self)
 
+    def holder(self) -> str:
+        """Describes the holder of the write lock for people. Empty if there is none."""
+        return self._shared.write_locks.holder()
+
     def release_write_lock(self) -> None:
         """Gives up the write lock or the place. A finalizer may call it."""
         if not self._shared.closed:
@@ -640,7 +613,7 @@ class Session:
                     added = size - max(write_lock.size, part[0][0])
                     shared.check_room(size, added, written)
                 packed, new_size = pack(part), size if len(part) == len(waiting) else None
-                command = Database.write(write_locks.owner, onto, packed, new_size, write_locks.keeps(commits=True))
+                command = Database.write(write_locks.owner, onto, packed, new_size, write_locks.keeps())
                 sent = new_size is not None
                 try:
                     outcome, after = shared.group.execute(command, timeout=PART_TIME)

@@ -141,6 +141,15 @@ PAGES: Final[tuple[Mutant, ...]] = (
         hunt=f"{_MACHINE}test_several_dead_processes_delay_a_live_one_no_longer_than_one",
     ),
     Mutant(
+        "sql-late-leave-counts",
+        "liveness: a node takes the write lock from a process that has come back",
+        "sql/database.py:leave",
+        "lease.serial <= serial",
+        "True",
+        hunt="test sql/test_write_lock.py::"
+        "test_a_holder_that_comes_back_while_its_node_gives_the_lock_up_keeps_its_transaction",
+    ),
+    Mutant(
         "sql-release-in-use",
         "liveness: a store is closed in the middle of an instance",
         "sql/open_stores.py:_vacate",

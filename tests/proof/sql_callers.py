@@ -86,7 +86,13 @@ class Caller:
         try:
             if reads not in self.connections:
                 self.connections[reads] = paxos.sql.connect(
-                    self.address, GROUP, reads=reads, timeout=5, isolation_level=None, check_same_thread=False
+                    self.address,
+                    GROUP,
+                    reads=reads,
+                    timeout=5,
+                    isolation_level=None,
+                    check_same_thread=False,
+                    lock_timeout=2,
                 )
             db = self.connections[reads]
             if kind == "run":

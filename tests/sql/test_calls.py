@@ -6,7 +6,6 @@ import contextlib
 import contextvars
 import os
 import sqlite3
-import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -17,7 +16,7 @@ import pytest
 
 import paxos
 from bare_database import Stage, page
-from paxos.sql import MayBeCommitted, NotCommitted, Unavailable, file, session
+from paxos.sql import MayBeCommitted, NotCommitted, Unavailable, file
 from paxos.sql.protocol import ZEROS, Outcome
 from paxos.sql.session import Session
 from sql_site import in_child
@@ -65,7 +64,7 @@ def test_each_option_of_a_connection_reaches_its_client(stage: Stage) -> None:
     options = {"user": "a&b", "password": "=% ä", "tls_ca": Path("ca"), "tls_cert": "cert"}
     stage.connect(**options, tls_key=None)
     assert stage.clients == [("unix:s", options | {"tls_ca": "ca"})]
-    for wrong in (0.09, 600.1, "2"):
+    for wrong in (0.09, 86401, "2"):
         with pytest.raises(paxos.ConfigError, match="lock_timeout"):
             Session("unix:s", "shop", lock_timeout=wrong)
 
@@ -81,14 +80,6 @@ def test_two_threads_that_connect_at_once_keep_one_client(stage: Stage) -> None:
         patch.setattr(paxos, "connect_sync", overtaken)
         assert Session("unix:s", "shop")._shared is others[0]._shared
     assert closed.is_set()
-
-
-def test_a_child_of_multiprocessing_disconnects_at_its_end(stage: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
-    at_exit = []
-    util = SimpleNamespace(Finalize=lambda _, call, exitpriority: at_exit.append(call))
-    monkeypatch.setitem(sys.modules, "multiprocessing.util", util)
-    stage.connect()
-    assert at_exit == [session.disconnect]
 
 
 def test_only_an_unused_session_goes_on_to_a_new_group_with_its_name(stage: Stage) -> None:

@@ -473,20 +473,6 @@ def test_a_silent_holder_does_not_lengthen_the_timeout(site: Site) -> None:
             site.connect(timeout=timeout).execute("begin immediate")
 
 
-def test_the_thread_of_the_turns_survives_an_exception(site: Site, caplog: pytest.LogCaptureFixture) -> None:
-    keep_place, faults = session._WriteLocks._keep_place, [RuntimeError("unforeseen")]
-
-    def faulty(write_locks: session._WriteLocks) -> float:
-        if faults:
-            raise faults.pop()
-        return keep_place(write_locks)
-
-    site.patch.setattr(session._WriteLocks, "_keep_place", faulty)
-    table(site)
-    site.connect(1).execute(INSERT)  # the idle holder must give the write lock up
-    assert "unforeseen" in caplog.text
-
-
 def during_commits(site: Site, work: Callable[[], object]) -> list[object]:
     """The garbage collector and signal handlers may run in any call of the layer. The list grows with each commit."""
     commit, commits = Session.commit, []

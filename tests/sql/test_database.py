@@ -282,13 +282,6 @@ def test_turns_come_in_order_and_an_idle_database_wants_no_instance(bare: Bare) 
     assert list(dict.fromkeys(holders)) == [1, 2, 3]
 
 
-def test_a_holder_that_has_waited_itself_hears_of_a_new_waiter(bare: Bare) -> None:
-    for name, *arguments in (("take", 1, 2.0), ("take", 2, 2.0), ("leave", 1), ("take", 1, 2.0)):
-        bare.run(name, *arguments)
-    last = bare.machine.paxos.emitted[-1][1]
-    assert (last.holder, last.queue) == (2, (1,))
-
-
 def test_only_the_owners_that_a_change_concerns_get_an_event(bare: Bare) -> None:
     def told(name: str, *arguments: object) -> list[int]:
         (emitted := bare.machine.paxos.emitted).clear()
@@ -298,7 +291,7 @@ def test_only_the_owners_that_a_change_concerns_get_an_event(bare: Bare) -> None
     def commit(owner: int, keep: bool) -> list[int]:
         return told("write", owner, bare.write_lock.base, pack([]), 2, keep)
 
-    assert [told("take", owner, 2.0) for owner in (1, 2, 3, 4)] == [[], [1], [], []]
+    assert [told("take", owner, 2.0) for owner in (1, 2, 3, 4)] == [[], [], [], []]
     assert [commit(1, True), commit(1, True), commit(1, False)] == [[2, 3, 4], [], [2]]
     assert [told("take", 1, 2.0), commit(2, True)] == [[], [1]]
     assert told("renew", 2, True) == [1, 3, 4]

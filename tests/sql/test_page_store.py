@@ -66,12 +66,12 @@ def test_the_bytes_are_those_of_the_reference(tmp_path: Path) -> None:
     bare.commit()
     bare.run("leave", 1)
     assert bare.machine.marks() == [(2, b"mark"), (3, b"mark")]
-    assert [*Outcome] == [0, 1, 2, 3, 4]
+    assert [*Outcome] == [0, 1, 2, 3, 4, 5]
     bare.machine.close_files()
 
 
 def test_the_limits_are_those_of_the_reference(bare: Bare) -> None:
-    for owner, seconds in ((1 << 63, 1.0), (1, 0.09), (2, 600.1), ((1 << 63) - 1, 0.1), (3, 600.0)):
+    for owner, seconds in ((1 << 63, 1.0), (1, 0.09), (2, 86401.0), ((1 << 63) - 1, 0.1), (3, 600.0)):
         bare.run("take", owner, seconds)
     assert (bare.write_lock.holder, bare.write_lock.queue, protocol.MOST_WAITERS) == ((1 << 63) - 1, (3,), 256)
     changes = [(number, ZEROS, ZEROS) for number in range(241)]

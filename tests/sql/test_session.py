@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import math
 import os
 import subprocess
 import sys
@@ -111,34 +110,35 @@ def test_the_connections_of_a_process_get_their_turns_in_order(site: Site) -> No
         assert [result.result(DEADLINE) for result in results] == [1, 2, 3]
 
 
-def test_a_writer_in_a_long_transaction_renews_its_turn(site: Site) -> None:
-    writer = site.session()
-    base, _ = begin(writer)
-    writer._shared.write_locks._lease = 0.1  # it renews often, but the node grants the long time
-    site.node.group("shop").execute(Database.take(7, LONG))
-    serial = site.write_lock().serial
-    wait_until(lambda: site.write_lock().serial >= serial + 3, "renewals")
-    writer.commit(base, 1, [(0, ZEROS, b"x" * PAGE)])
-    writer.release_write_lock()
-    wait_until(lambda: site.write_lock().holder == 7, "the hand-over")
-
-
 def test_dead_processes_lose_their_turns(site: Site) -> None:
     for owner in (1, 2, 3):
         site.node.group("shop").execute(Database.take(owner, 0.2))
     assert increase(site.session()) == 1
 
 
-def test_an_idle_holder_survives_lost_events(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
-    holder = site.session()
-    increase(holder)
-    events = holder._shared.write_locks._events
+HOLDER = """
+import ctypes, os, sys, paxos.sql
+db = paxos.sql.connect(sys.argv[1], "shop", lock_timeout=86400)
+db.execute("begin immediate")
+if not os.fork():
+    print(flush=True)
+    os._exit(len(sys.stdin.read()))
+ctypes.PyDLL(None).sleep(600)  # with the GIL
+"""
 
-    def lose(timeout: float) -> None:
-        raise paxos.EventsLost("gone")
 
-    monkeypatch.setattr(events, "get", lose)
-    assert increase(site.session(1)) == 2
+def test_the_lock_stays_with_a_busy_interpreter_and_ends_with_it_although_its_child_lives(site: Site) -> None:
+    command = [sys.executable, "-W", "ignore", "-c", HOLDER, site.address]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as holder:
+        try:
+            assert holder.stdout is not None
+            assert holder.stdout.readline()
+            site.node.group("shop").execute(Database.take(7, LONG))
+            wait_until(lambda: site.write_lock().busy, "a renewal")
+            assert f"process {holder.pid} on" in site.session().holder()
+        finally:
+            holder.kill()
+        wait_until(lambda: site.write_lock().holder == 7, "the hand-over")
 
 
 @pytest.mark.proof
@@ -188,12 +188,11 @@ def test_a_failed_commit_says_what_is_known(site: Site, monkeypatch: pytest.Monk
             each.commit(base, len(changes) + 1, changes)
 
 
-def test_a_commit_without_a_difference_needs_the_newest_state(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_commit_without_a_difference_needs_the_newest_state(site: Site) -> None:
     each = site.session()
     increase(each)
     base, (page,) = view(each)
     assert each.commit(base, 1, [(0, page, page)]) == base
-    monkeypatch.setattr(each._shared.write_locks, "tend", lambda: math.inf)  # the events are late
     site.node.group("shop").execute(Database.leave(site.write_lock().holder))
     increase(site.session(1))
     with pytest.raises(NotCommitted, match="has changed since"):
@@ -242,7 +241,7 @@ def test_a_session_goes_on_after_disconnect(site: Site) -> None:
 PROGRAM = """
 import sys
 {before}
-import multiprocessing, paxos.sql
+import paxos.sql
 from paxos.sql import session
 
 def write():
@@ -258,13 +257,8 @@ def write():
     [
         ("", "write()"),
         pytest.param("from gevent import monkey; monkey.patch_all()", "write()", marks=pytest.mark.proof),
-        pytest.param(
-            "",
-            "child = multiprocessing.get_context('fork').Process(target=write); child.start(); child.join()",
-            marks=pytest.mark.proof,
-        ),
     ],
-    ids=["plain", "gevent", "multiprocessing"],
+    ids=["plain", "gevent"],
 )
 def test_the_end_of_a_process_gives_the_turn_back(site: Site, before: str, run: str) -> None:
     holder = site.session()

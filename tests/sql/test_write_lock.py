@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import logging
 import math
+import os
 import sqlite3
-from unittest.mock import Mock
 
 import pytest
 
@@ -50,7 +49,7 @@ def waiter(stage: Stage, **options: float) -> Session:
     other_asks(stage)
     stage.later(0.01, stage.run, "renew", OTHER, True)
     assert not take(stage, each)
-    assert (stage.elapsed(), stage.sent()) == (10, "take")
+    assert (stage.elapsed(), stage.sent()) == (10, "take, stale locate")
     return each
 
 
@@ -62,68 +61,62 @@ def commit(stage: Stage, each: Session) -> None:
 # -- the holder
 
 
-def test_an_idle_holder_sends_nothing_until_it_is_asked(stage: Stage) -> None:
-    each = holder(stage)
+def test_the_node_hands_on_the_lock_of_an_idle_holder(stage: Stage) -> None:
+    (each := holder(stage)).release_write_lock()
+    stage.later(9, other_asks, stage)
+    stage.sleep(20)
+    assert (stage.sent(), stage.bare.write_lock.holder) == ("LEAVE 9002", OTHER)
+    stage.run("leave", OTHER)
     assert take(stage, each)
-    each.release_write_lock()
-    assert stage.sent() == ""
-    for _ in range(2):
-        stage.later(9, other_asks, stage)
-        stage.sleep(20)
-        assert stage.sent() == "leave 9000"
-        stage.run("leave", OTHER)
-        assert take(stage, each)
-        each.release_write_lock()
-        assert (stage.sent(), len(stage.subscriptions)) == ("take", 1)
+    assert (stage.sent(), stage.subscriptions) == ("stale locate, take", [])
     session.disconnect()
-    assert (stage.sent(), stage.subscriptions, stage.clients) == ("leave", [], [])
-    assert stage.timeouts == {"take": 5, "leave": 0.25}
+    assert (stage.sent(), stage.clients, stage.timeouts) == ("leave", [], {"take": 5, "leave": 0.25})
+
+
+def test_a_holder_that_comes_back_while_its_node_gives_the_lock_up_keeps_its_transaction(stage: Stage) -> None:
+    (each := holder(stage)).release_write_lock()
+    other_asks(stage)
+    stage.delay = 0.01
+    stage.sleep(0.005)
+    assert (take(stage, each), stage.sent()) == (True, "LEAVE 2, stale locate 5, take 5")
+    stage.sleep(0.02)
+    commit(stage, each)
 
 
 @pytest.mark.parametrize("commits", [False, True])
-def test_a_long_transaction_says_so_and_has_handed_the_lock_on_when_it_ends(stage: Stage, commits: bool) -> None:
+def test_the_node_speaks_for_a_long_transaction_until_it_ends(stage: Stage, commits: bool) -> None:
     each = holder(stage)
     other_asks(stage)
     stage.later(0.3, sessions(stage)[0].release_write_lock)  # another connection is closed
-    stage.sleep(1.2)
-    assert stage.sent() == "busy 50, busy 550, busy 1050"
+    stage.sleep(2.4)
+    assert ([call.split()[0] for call in stage.sent().split(", ")], stage.bare.write_lock.busy) == (["RENEW"] * 5, True)
     if commits:
         commit(stage, each)
     each.release_write_lock()
-    assert (stage.bare.write_lock.holder, stage.elapsed()) == (OTHER, 0)
-    stage.sleep(10)
-    session.disconnect()
-    assert stage.sent() == ("write" if commits else "leave")
+    other_asks(stage, 8)
+    assert not stage.bare.write_lock.busy
+    stage.sleep(0 if commits else 0.04)
+    assert stage.bare.write_lock.holder == OTHER
 
 
-def test_a_short_transaction_hands_the_lock_on_without_a_wait(stage: Stage) -> None:
-    each = holder(stage)
-    other_asks(stage)
-    stage.sleep(0.012)
-    each.release_write_lock()
-    assert stage.sent() == ""
-    stage.later(0.1, stage.run, "leave", OTHER)
-    assert take(stage, each)  # it goes to the end of the queue, although `leave` was not sent yet
-    assert (stage.elapsed(), stage.sent()) == (100, "leave, take")
+def test_a_transaction_that_keeps_others_waiting_is_named_and_has_a_limit(stage: Stage) -> None:
+    each, name = holder(stage, lock_timeout=6), f"process {os.getpid()} on {os.uname().nodename} has had the write lock"
+    with pytest.raises(sqlite3.OperationalError, match=f"^database is locked: {name} for 100.[5-9] s"):
+        stage.connect(timeout=1).execute("begin immediate")
+    with pytest.raises(sqlite3.OperationalError, match=f"^database is locked\nanother connection of this {name}"):
+        stage.connect(timeout=0, lock_timeout=6).execute("begin immediate")
+    assert stage.bare.machine.local_status()[1] is None
+    stage.sleep(6)  # nobody waits now, so it may go on
+    assert name in str(stage.bare.machine.local_status()[1])
+    stage.connect(timeout=0).execute("begin immediate")
+    assert stage.bare.machine.local_status()[1] is None
+    with pytest.raises(paxos.sql.NotCommitted, match="lock_timeout"):
+        commit(stage, each)
 
 
-def test_a_holder_whose_waiter_has_gone_renews_once(stage: Stage) -> None:
-    holder(stage)
-    other_asks(stage)
-    stage.later(0.01, stage.run, "leave", OTHER)
-    stage.sleep(10)
-    assert stage.sent() == "busy 500"
-    other_asks(stage)
-    stage.sleep(0.1)
-    assert stage.sent() == "busy 50"
-
-
-@pytest.mark.parametrize(
-    ("delay", "others", "commits", "kept"),
-    [(0, 1, False, 51), (0, 1, True, 48), (0.004, 1, False, 82), (1, 1, False, 201), (1, 2, False, 126)],
-)
+@pytest.mark.parametrize(("delay", "others", "kept"), [(0, 1, 48), (0.004, 1, 75), (1, 1, 180), (1, 2, 105)])
 def test_a_busy_process_keeps_the_lock_for_ten_hand_overs_or_for_its_share_of_a_round(
-    stage: Stage, delay: float, others: int, commits: bool, kept: int
+    stage: Stage, delay: float, others: int, kept: int
 ) -> None:
     stage.delay = delay
     each, stage.delay = holder(stage), 0
@@ -135,62 +128,50 @@ def test_a_busy_process_keeps_the_lock_for_ten_hand_overs_or_for_its_share_of_a_
     while stage.bare.write_lock.holder != OTHER and stage.elapsed() < 300:
         assert take(stage, each)
         stage.sleep(0.0034)
-        if commits:
-            commit(stage, each)
+        commit(stage, each)
         each.release_write_lock()
         stage.sleep(0)
     assert stage.elapsed() == kept
-    assert {call.split()[0] for call in stage.sent().split(", ")} == {"write" if commits else "leave"}
+    assert {call.split()[0] for call in stage.sent().split(", ")} == {"write"}
 
 
-@pytest.mark.parametrize(("pause", "sent"), [(0.004, "leave 5"), (0.006, "leave")])
-def test_only_a_busy_process_lingers_after_its_transaction(stage: Stage, pause: float, sent: str) -> None:
-    each = holder(stage)
-    each.release_write_lock()
+@pytest.mark.parametrize(("pause", "lingers"), [(0.004, True), (0.006, False)])
+def test_only_a_busy_process_lingers_after_its_commit(stage: Stage, pause: float, lingers: bool) -> None:
+    (each := holder(stage)).release_write_lock()
     stage.sleep(pause)
-    assert (take(stage, each), stage.sent()) == (True, "")
+    assert take(stage, each)
+    commit(stage, each)
     each.release_write_lock()
     other_asks(stage)
-    stage.sleep(1)
-    assert stage.sent() == sent
+    stage.sleep(0.019)
+    assert (stage.bare.write_lock.holder != OTHER) == lingers
+    stage.sleep(0.002)
+    assert stage.bare.write_lock.holder == OTHER
 
 
-@pytest.mark.parametrize(("length", "sent"), [(0.01, ""), (0.1, "busy 50, leave 100, take 100")])
+@pytest.mark.parametrize(("length", "sent"), [(0.01, ""), (0.1, "RENEW 50, leave 100, take 100, stale locate 100")])
 def test_a_waiting_connection_of_the_holder_comes_before_other_processes_only_within_the_slice(
     stage: Stage, length: float, sent: str
 ) -> None:
     first, (second,) = holder(stage), sessions(stage)
     other_asks(stage)
+    first.locate(False)
+    stage.sent()
     stage.later(length, first.release_write_lock)
     second.wait_for_write_lock(1)
     assert (take(stage, second), stage.sent()) == (not sent, sent)
 
 
-def test_the_thread_soon_notices_that_a_busy_process_has_stopped_without_a_word(stage: Stage) -> None:
-    (each := holder(stage)).release_write_lock()
-    assert take(stage, each)
-    other_asks(stage)
-    stage.sleep(0.012)
-    each.release_write_lock()
-    stage.sleep(1)
-    assert stage.sent() == "leave 17"
-
-
 # -- those who wait
 
 
-@pytest.mark.parametrize(
-    ("lock_timeout", "sent"), [(2, "take, leave 300"), (0.44, "take, renew 110, renew 220, leave 300")]
-)
-def test_a_silent_holder_gets_a_quarter_of_a_second(stage: Stage, lock_timeout: float, sent: str) -> None:
-    (each,) = sessions(stage, lock_timeout=lock_timeout)
+def test_a_silent_holder_gets_a_quarter_of_a_second(stage: Stage) -> None:
+    (each,) = sessions(stage)
     other_asks(stage)
     assert (take(stage, each), stage.elapsed()) == (False, 250)
-    stage.sleep(5)
-    assert stage.sent() == sent.replace("leave", "locate 250, leave")
 
 
-def test_a_waiter_renews_its_place_and_wakes_at_the_hand_over(stage: Stage) -> None:
+def test_a_waiter_keeps_its_place_and_wakes_at_the_hand_over(stage: Stage) -> None:
     each = waiter(stage)
     stage.later(1.2, stage.run, "leave", OTHER)
     each.wait_for_write_lock(9)
@@ -198,14 +179,11 @@ def test_a_waiter_renews_its_place_and_wakes_at_the_hand_over(stage: Stage) -> N
     stage.sleep(0.1)
     assert take(stage, each)
     stage.sleep(0.1)
-    assert stage.sent() == "renew 490, renew 990"
+    assert stage.sent() == "RENEW 510, RENEW 1030"
 
 
-@pytest.mark.parametrize(
-    ("then", "sent"),
-    [("vanishes", "renew 439, leave 500"), ("asks", "leave 50"), ("tries", "leave 50"), ("closes", "leave")],
-)
-def test_a_waiter_that_gives_up_loses_its_place(stage: Stage, then: str, sent: str) -> None:
+@pytest.mark.parametrize("then", ["vanishes", "asks", "tries", "closes"])
+def test_a_waiter_that_gives_up_loses_its_place_and_its_subscription(stage: Stage, then: str) -> None:
     each = waiter(stage)
     for elapsed in (50, 51):  # the first wait is long enough for a hand-over
         each.wait_for_write_lock(0.001)
@@ -217,15 +195,17 @@ def test_a_waiter_that_gives_up_loses_its_place(stage: Stage, then: str, sent: s
         assert not take(stage, each)
     elif then == "closes":
         each.release_write_lock()
-    stage.sleep(5)
-    assert (stage.sent(), each.is_refused()) == (sent, False)
+    stage.sleep(1.05 if then == "vanishes" else 0.05)
+    assert (stage.bare.write_lock.queue, len(stage.subscriptions)) == ((), 1)
+    stage.sleep(11)
+    assert (stage.subscriptions, each.is_refused()) == ([], False)
 
 
 def test_a_new_attempt_without_a_wait_asks_the_node_before_it_is_refused(stage: Stage) -> None:
     each = waiter(stage)
-    assert (take(stage, each), stage.sent()) == (False, "locate")
+    assert (take(stage, each), stage.sent()) == (False, "take")
     stage.run("leave", OTHER)  # its event is not heard yet
-    assert (take(stage, each), stage.sent()) == (True, "locate")
+    assert (take(stage, each), stage.sent()) == (True, "take")
 
 
 @pytest.mark.parametrize(
@@ -237,7 +217,7 @@ def test_an_overtaken_writer_waits_for_a_round_of_short_transactions(
     (each,) = sessions(stage)
     other_asks(stage)
     stage.later(0.01, other_commits, stage)
-    assert (take(stage, each), stage.elapsed(), stage.sent()) == (False, 10, "take")
+    assert (take(stage, each), stage.elapsed(), stage.sent()) == (False, 10, "take, stale locate")
     stage.later(0.1, stage.run, *step)
     each.wait_for_write_lock(0.001)
     each.wait_for_write_lock(0)
@@ -286,35 +266,10 @@ def test_sqlite_waits_for_its_timeout_and_reads_once_in_a_second(stage: Stage, t
         with pytest.raises(sqlite3.OperationalError, match="locked"):
             db.execute("begin immediate")
         assert stage.elapsed() == 1000 * timeout
-        assert stage.sent().count("locate") == 2 + math.floor(timeout)
+        assert stage.sent().replace("stale locate", "").count("locate") == 1 + math.floor(timeout)
     stage.later(0.28, stage.run, "leave", OTHER)
     db.execute("begin immediate")
     assert stage.elapsed() == 280
-
-
-def test_the_thread_sleeps_until_the_first_of_its_databases_is_due(stage: Stage) -> None:
-    def due_in(*seconds: float, gone: bool = False) -> Mock:
-        return Mock(gone=gone, **{"write_locks.tend.side_effect": [stage.now + each for each in seconds]})
-
-    process = session._Process()
-    process.wake()
-    process.wake()
-    assert process._woken.qsize() == 1
-    process.databases = dict(enumerate([due_in(2, -1, math.inf), due_in(0.5, 3, math.inf), due_in(gone=True)]))
-    process._thread, process._woken = Mock(), Mock(get=Mock(side_effect=[True, True, InterruptedError]))
-    with pytest.raises(InterruptedError):
-        process._run()
-    assert [call.kwargs["timeout"] for call in process._woken.get.mock_calls] == [0.5, 0, None]
-
-
-@pytest.mark.parametrize(("state", "rounds"), [("alone", 0), ("long transaction", 6), ("waits", 6)])
-def test_the_thread_runs_only_twice_in_a_second_while_nothing_changes(stage: Stage, state: str, rounds: int) -> None:
-    each = waiter(stage, lock_timeout=60) if state == "waits" else holder(stage, lock_timeout=60)
-    if state == "long transaction":
-        other_asks(stage)
-    stage.later(0.2, setattr, stage, "rounds", 0)
-    each.wait_for_write_lock(3.2) if state == "waits" else stage.sleep(3.2)
-    assert stage.rounds == rounds
 
 
 def test_only_an_open_connection_that_was_refused_takes_over_the_sleep_of_sqlite(stage: Stage) -> None:
@@ -331,30 +286,12 @@ def test_only_an_open_connection_that_was_refused_takes_over_the_sleep_of_sqlite
 # -- faults
 
 
-@pytest.mark.parametrize(
-    ("lock_timeout", "sent"), [(2, "leave, leave 200, leave 400"), (0.8, "leave, leave 100, leave 200")]
-)
-def test_a_failed_call_of_the_thread_is_repeated_after_a_pause(
-    stage: Stage, caplog: pytest.LogCaptureFixture, lock_timeout: float, sent: str
-) -> None:
-    caplog.set_level(logging.DEBUG, "paxos.sql")
-    holder(stage, lock_timeout=lock_timeout).release_write_lock()
-    stage.faults["leave"] = [paxos.NotAvailable("no leader"), paxos.OutcomeUnknown("cut off")]
+def test_a_failed_proposal_of_the_node_is_repeated(stage: Stage) -> None:
+    holder(stage).release_write_lock()
+    stage.faults["LEAVE"] = [paxos.NotAvailable("no leader")]
     other_asks(stage)
     stage.sleep(5)
-    assert stage.sent() == sent
-    assert "cut off" in caplog.text
-
-
-@pytest.mark.parametrize("holds", [False, True])
-def test_a_process_does_not_rely_on_a_place_that_it_may_have_left(stage: Stage, holds: bool) -> None:
-    each = holder(stage) if holds else waiter(stage)
-    each.release_write_lock()
-    stage.faults["leave"] = [paxos.OutcomeUnknown("cut off")]
-    if holds:
-        other_asks(stage)
-    stage.sleep(0)
-    assert (take(stage, each), stage.sent()) == (holds, "leave, take")
+    assert stage.sent() == "LEAVE 2, LEAVE 4"
 
 
 def test_a_failed_request_for_the_lock_keeps_no_other_connection_from_it(stage: Stage) -> None:
@@ -365,45 +302,21 @@ def test_a_failed_request_for_the_lock_keeps_no_other_connection_from_it(stage: 
     other.execute("begin immediate")
 
 
-@pytest.mark.parametrize(
-    ("faults", "sent"),
-    [
-        ({"get": [paxos.EventsLost]}, "locate, leave"),
-        ({"get": [paxos.NotAvailable]}, "leave 200"),
-        ({"get": [RuntimeError]}, "leave 200"),
-        ({"get": [paxos.EventsLost] * 2, "events": [paxos.NotAvailable]}, "locate 200, leave 200"),
-        ({"get": [paxos.EventsLost] * 2, "locate": [paxos.NotAvailable]}, "locate, locate 200, leave 200"),
-    ],
-)
-def test_after_a_fault_of_its_events_a_process_also_hears_the_later_ones(
-    stage: Stage, caplog: pytest.LogCaptureFixture, faults: dict[str, list[type[Exception]]], sent: str
-) -> None:
-    (each := holder(stage)).release_write_lock()
-    stage.faults = {name: [kind("a fault") for kind in kinds] for name, kinds in faults.items()}
-    for expected in (sent, "take, leave"):
-        other_asks(stage)
-        stage.sleep(1)
-        assert stage.sent() == expected
-        del stage.subscriptions[:-1]  # a subscription that has lost events gets no more
-        stage.run("leave", OTHER)
-        assert take(stage, each)
-        each.release_write_lock()
-    caplog.clear()
-
-
-def test_nobody_keeps_the_lock_of_a_dropped_database(stage: Stage) -> None:
-    holder(stage)
-    stage.faults["busy"] = [paxos.UnknownGroup("dropped")]
+def test_after_a_fault_of_its_events_a_process_also_hears_the_later_ones(stage: Stage) -> None:
     other_asks(stage)
-    stage.sleep(5)
-    session.disconnect()
-    assert stage.sent() == "busy 50"
+    stage.faults["get"] = [paxos.EventsLost("gone"), None, paxos.NotAvailable("no leader")]
+    stage.later(0.6, stage.run, "leave", OTHER)
+    stage.connect().execute("begin immediate")
+    assert (stage.elapsed(), len(stage.subscriptions), stage.faults["get"]) == (600, 1, [])
 
 
 def test_a_late_event_does_not_undo_a_newer_answer(stage: Stage) -> None:
-    each = holder(stage)
+    each = waiter(stage)
+    stage.run("leave", OTHER)  # nobody takes its event
+    assert take(stage, each)
     other_asks(stage)
+    base = stage.bare.write_lock.base
     commit(stage, each)
     each.release_write_lock()
-    stage.sleep(1)
-    assert (stage.sent(), stage.timeouts["write"]) == ("write", 30)
+    assert (take(stage, each), each.take_write_lock(base), stage.timeouts["write"]) == (False, False, 30)
+    assert each._shared.write_locks.write_lock.holder == OTHER

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import io
 import math
-import os
 import random
 import threading
 from collections.abc import Callable, Iterator
@@ -16,7 +15,7 @@ from typing import Any
 import pytest
 
 import paxos
-from paxos.sql import Database, file, session
+from paxos.sql import Database, database, file, presence, session
 from paxos.sql.protocol import PAGE, ZEROS, Outcome, WriteLock, pack
 from stored_pages import seen_in
 
@@ -89,11 +88,15 @@ def bare(tmp_path: Path) -> Iterator[Bare]:
     made.machine.close_files()
 
 
+class _Call(tuple[object, ...]):
+    data = property(tuple)
+
+
 class _Calls:
     """Makes the commands and queries of a database as tuples."""
 
     def __getattr__(self, name: str) -> Callable[..., tuple[object, ...]]:
-        return lambda *arguments: (name, *arguments)
+        return lambda *arguments: _Call((name, *arguments))
 
 
 class _Events:
@@ -102,24 +105,20 @@ class _Events:
     def __init__(self, stage: Stage, topic: str) -> None:
         self.stage, self.topic = stage, topic
         self.waiting: list[WriteLock] = []
-        self.ready: list[Callable[[], None]] = []
 
     def get(self, timeout: float) -> object:
-        assert timeout == 0, "the thread has other databases to keep"
         self.stage.meet_fault("get")
+        self.stage.sleep(timeout, lambda: bool(self.waiting))
         return SimpleNamespace(value=self.waiting.pop(0)) if self.waiting else None
-
-    def when_ready(self, call: Callable[[], None]) -> None:
-        self.ready.append(call)
 
     def close(self) -> None:
         self.stage.subscriptions.remove(self)
 
 
 class Stage:
-    """Is the client, the clock and the thread of the sessions of this process. The test plays the other processes.
+    """Is the client, the clock and the node of the sessions of this process. The test plays the other processes.
 
-    Time passes only in waits. As in reality, the thread runs only when it is woken, or at the time that it has asked for.
+    Time passes only in waits.
     """
 
     def __init__(self, bare: Bare, patch: pytest.MonkeyPatch) -> None:
@@ -130,13 +129,11 @@ class Stage:
         self.faults: dict[str, list[BaseException | None]] = {}
         #: By the name of a command: its last time limit.
         self.timeouts: dict[str, float] = {}
-        #: How often the thread has run.
-        self.rounds = 0
         self.clients: list[tuple[str, dict[str, object]]] = []
         self.subscriptions: list[_Events] = []
         self.stack = contextlib.ExitStack()
         self._sent: list[str] = []
-        self._since, self._due = START, math.inf
+        self._since = START
         self._planned: list[tuple[float, Callable[[], object]]] = []
         sleep = self.sleep
 
@@ -151,17 +148,18 @@ class Stage:
                 self.notified = False
                 return sleep(seconds, lambda: self.notified)
 
-            def wait_for(self, holds: Callable[[], bool], seconds: float) -> None:
-                end = session.monotonic() + seconds
-                while not holds() and self.wait(end - session.monotonic()):
-                    continue
+        def timer(seconds: float, call: Callable[[], None]) -> object:
+            return SimpleNamespace(start=lambda: self.later(seconds, call), cancel=lambda: None)
 
-        patch.setattr(session, "threading", SimpleNamespace(**vars(threading) | {"Condition": Condition}))
+        fakes = {"Condition": Condition, "Timer": timer}
+        patch.setattr(session, "threading", SimpleNamespace(**vars(threading) | fakes))
+        patch.setattr(presence, "monotonic", lambda: self.now)
+        patch.setattr(database, "Database", _Calls())
+        bare.machine._paxos_start(self.later, self._propose_at_node)
         patch.setattr(session, "monotonic", lambda: self.now)
         patch.setattr(file, "time", SimpleNamespace(monotonic=lambda: self.now, sleep=sleep))
         patch.setattr(session, "Database", _Calls())
         patch.setattr(session, "_LOCATE", SimpleNamespace(data=("locate",), method=SimpleNamespace(result=bytes)))
-        patch.setattr(session._Process, "start_thread", lambda _: None)
         patch.setattr(paxos, "connect_sync", lambda at, **options: self.clients.append((at, options)) or self)
 
     # -- for the test
@@ -172,7 +170,7 @@ class Stage:
         return db
 
     def sent(self) -> str:
-        """Returns the calls since the last look, each with the milliseconds since then."""
+        """Returns the calls since the last look, each with the milliseconds since then. Those of the node are in capitals."""
         sent, self._sent, self._since = self._sent, [], self.now
         return ", ".join(sent)
 
@@ -191,30 +189,31 @@ class Stage:
         result = self.bare.run(name, *arguments)
         for events in self.subscriptions:
             events.waiting += [value for topic, value in context.emitted if topic == events.topic]
-            while events.waiting and events.ready:
-                events.ready.pop()()
         context.emitted.clear()
         return result
 
     def sleep(self, seconds: float, done: Callable[[], bool] = lambda: False) -> bool:
-        end, process = self.now + seconds, session._process[os.getpid()]
+        end = self.now + seconds
         for _ in range(2000):
             alarm, planned = self.bare.machine.wake_at() or math.inf, self._planned[0][0] if self._planned else math.inf
             if done():
                 return True
-            if (not process._woken.empty() and process._woken.get()) or self._due <= self.now:
-                self.rounds += 1
-                live = [each for each in process.databases.values() if not each.gone]
-                self._due = min([each.write_locks.tend() for each in live], default=math.inf)
-            elif planned <= self.now:
+            if planned <= self.now:
                 self._planned.pop(0)[1]()
             elif alarm <= self.now:
                 self.run("wake")
             elif self.now >= end:
                 return False
             else:
-                self.now = min(end, alarm, planned, self._due)
-        pytest.fail("the thread of the process spins")
+                self.now = min(end, alarm, planned)
+        pytest.fail("the node spins")
+
+    def _propose_at_node(self, command: Any) -> Callable[[], bool]:
+        end = self.now + self.delay
+        with contextlib.suppress(paxos.PaxosError):
+            self._note(command[0].upper())
+            self.later(self.delay, self.run, *command)
+        return lambda: self.now >= end
 
     # -- for the sessions
 
@@ -235,13 +234,13 @@ class Stage:
         self._note("status")
         return SimpleNamespace(quota=0, room_to_grow=1 << 40, room_to_change=1 << 40)
 
-    def read(self, query: tuple[Any, ...], consistency: str = "linearizable") -> Any:
+    def read(self, query: tuple[Any, ...], consistency: str = "linearizable", timeout: float = 0) -> Any:
         self._note(f"stale {query[0]}" if consistency == "stale" else query[0])
         return getattr(self.bare.machine, query[0])(*query[1:])
 
     def execute(self, command: tuple[Any, ...], timeout: float) -> Any:
         self.timeouts[command[0]] = timeout
-        self._note("busy" if command[0] == "renew" and command[2] else command[0])
+        self._note(command[0])
         self.now += self.delay
         return self.run(*command)
 
@@ -257,11 +256,10 @@ class Stage:
 
 
 @pytest.fixture
-def stage(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> Iterator[Stage]:
+def stage(tmp_path: Path) -> Iterator[Stage]:
     with pytest.MonkeyPatch.context() as patch:
         made = Stage(Bare(tmp_path), patch)
         with made.stack:
             made.stack.callback(made.bare.machine.close_files)
             made.stack.callback(session.disconnect)
             yield made
-    assert not [record for record in caplog.get_records("call") if record.exc_info], "the thread has met an exception"

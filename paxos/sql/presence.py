@@ -1,0 +1,127 @@
+"""Lets a node see which processes of its machine need the write lock, so that it can speak for them.
+
+A process locks one byte of the database's folder while it writes or waits. The number of the byte is its owner. The kernel
+keeps that lock while the interpreter is busy, and ends it with the process. It needs no process id and no right to write.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import os
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from time import monotonic
+from typing import Final, NamedTuple
+
+from paxos.kernel import boot_name, byte_is_locked, share_byte
+
+__all__ = ["GRACE", "LINGER", "LONG", "Presence", "Watched", "Watcher"]
+
+# All times are seconds. None of them matters for safety.
+GRACE: Final = 0.002  # a holder may be absent so long
+LINGER: Final = 0.02  # a waiter may be absent so long, and so may a holder whose commit has announced another one
+LONG: Final = 0.05  # after this time, those who wait hear that a transaction is long
+
+_BOOT: Final = boot_name()[:13]
+_descriptors: Final[dict[Presence, int]] = {}
+
+
+def _site(folder: int | str) -> str:
+    """Names a folder among those of all machines, under whatever path it is mounted."""
+    status = os.stat(folder)
+    return f"{_BOOT} {status.st_dev:x} {status.st_ino:x}"
+
+
+def _close_inherited() -> None:
+    """Otherwise a child would keep its dead parent present."""
+    while _descriptors:
+        os.close(_descriptors.popitem()[1])
+
+
+os.register_at_fork(after_in_child=_close_inherited)
+
+
+class Presence:
+    """The side of the process. If a signal breaks a method off, ``hide`` does the rest."""
+
+    def __init__(self, owner: int) -> None:
+        self._owner = owner
+        self.shown = False
+        self.site = ""
+
+    def show(self, folder: str) -> None:
+        """Opens the folder anew, because a repair may have replaced it."""
+        self.hide()
+        _descriptors[self] = descriptor = os.open(folder, os.O_RDONLY)
+        share_byte(descriptor, self._owner, True)
+        self.site, self.shown = _site(descriptor), True
+
+    def hide(self) -> None:
+        self.shown = False
+        if self in _descriptors:
+            share_byte(_descriptors[self], self._owner, False)  # after a fork in C, a child has the descriptor, too
+            os.close(_descriptors.pop(self))
+
+
+class Watched(NamedTuple):
+    """An owner whose time runs."""
+
+    owner: int
+    serial: int
+    site: str
+    seconds: float
+    grace: float
+    #: Whether others wait for it, and have not heard that its transaction is long.
+    awaited: bool
+
+
+@dataclass(slots=True)
+class _Seen:
+    """What a node knows of an owner since its last command."""
+
+    since: float
+    renewed_at: float
+    absent_since: float = math.inf
+    answered: Callable[[], bool] = lambda: True
+
+
+class Watcher:
+    """The side of the node. ``report(owner, present)`` proposes a command, and returns its ``done``."""
+
+    def __init__(
+        self,
+        line: Callable[[], tuple[str, Iterable[Watched]]],
+        later: Callable[[float, Callable[[], None]], object],
+        report: Callable[[Watched, bool], Callable[[], bool]],
+    ) -> None:
+        self._line, self._later, self._report = line, later, report
+        self._seen: dict[tuple[int, int], _Seen] = {}
+        self._due = False
+
+    def wake(self) -> None:
+        """Call this after an instance that leaves an owner whose time runs."""
+        if not self._due:
+            self._look()
+
+    def _look(self) -> None:
+        (folder, line), pause, self._due = self._line(), math.inf, False
+        before, self._seen = self._seen, {}
+        with contextlib.suppress(OSError):  # the owners then expire, like those of a dead node
+            site = _site(folder)
+            for each in line:
+                if each.site == site:
+                    key, now = (each.owner, each.serial), monotonic()
+                    seen = self._seen[key] = before.get(key) or _Seen(now, now)
+                    pause = min(pause, each.grace if now < seen.since + LONG else LINGER)
+                    self._judge(each, seen, now, byte_is_locked(folder, each.owner))
+        if pause < math.inf:
+            self._due = True
+            self._later(pause, self._look)
+
+    def _judge(self, each: Watched, seen: _Seen, now: float, present: bool) -> None:
+        # `now` is from before the look, and `absent_since` from after one. So an absence never seems longer than it was.
+        seen.absent_since = math.inf if present else min(seen.absent_since, monotonic())
+        renewal = min(seen.renewed_at + each.seconds / 4, seen.since + LONG if each.awaited else math.inf)
+        if now >= (renewal if present else seen.absent_since + each.grace) and seen.answered():
+            seen.renewed_at, seen.answered = now, self._report(each, present)
