@@ -15,6 +15,7 @@ import threading
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Final
+from weakref import WeakSet
 
 from paxos.errors import DamagedState, StorageError
 from paxos.sql._tree import Slots, Trees, hash64
@@ -38,7 +39,9 @@ _CUT: Final = 8192  # slots. To cut gigabytes off at once would take long
 _SPARE: Final = 8  # slots that are not worth a move
 _ROUNDS: Final = 3  # readers and commits may hold the last slots during one round of shrinking
 _TRIES: Final = 100  # steps for which a move waits for the end of an instance
+_AT_A_TIME: Final = 16  # idle stores that shrink. Each takes a thread and a descriptor, and a node may have thousands
 
+_shrinking: Final[WeakSet[Iterator[None]]] = WeakSet()
 logger = logging.getLogger("paxos.sql")
 
 
@@ -292,7 +295,7 @@ class Store:
     def tend(self, open_it: Callable[[], object]) -> None:
         """Lets the file shrink if much of it is free. Call this at intervals."""
         before, self._tended = self._tended, self._slots.generation
-        idle = before == self._tended
+        idle = before == self._tended and len(_shrinking) < _AT_A_TIME
         if self._waste() <= 0:
             self._rounds = 0
         # A busy store soon needs the slots again that it frees between two syncs.
@@ -300,7 +303,8 @@ class Store:
             open_it()
             if min(self._slots.pins(), default=before) >= before:  # else a long reader holds the slots
                 self._rounds = max(self._rounds - 1, 0)
-                self._begin(self._shrinking())
+                _shrinking.add(work := self._shrinking())
+                self._begin(work)
 
     def _shrinking(self) -> Iterator[None]:
         yield from self._syncing()
@@ -329,7 +333,10 @@ class Store:
                 return False
             slots, old = self._slots, self._notes if notes else self.pages
             if slots.first_free() < limit and (numbers := slots.beyond(old, first, limit)):
-                new = slots.put(old, numbers, b"".join([slots.read(old, number, 1) for number in numbers]), old[2])
+                # One call, because each one may have to wait for the GIL while commits wait for the lock.
+                data = memoryview(slots.read(old, numbers[0], numbers[-1] + 1 - numbers[0]))
+                pages = b"".join([data[(number - numbers[0]) * PAGE :][:PAGE] for number in numbers])
+                new = slots.put(old, numbers, pages, old[2])
                 self._notes, self.pages = (new, self.pages) if notes else (self._notes, new)
                 self._committed = self.pages, EMPTY
                 self._unsynced += len(numbers)

@@ -298,3 +298,15 @@ def test_the_file_shrinks_with_the_database(bare: Bare, store: Store, busy: bool
     assert bare.machine.local_status()[0]["store_bytes"] == bare.path.stat().st_size <= 1.3 * 299 * PAGE
     bare.reopen()
     assert bare.pages() == pages
+
+
+def test_only_a_few_idle_stores_shrink_at_a_time(bare: Bare, store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+    for seed in range(20):
+        bare.write({0: page(seed)}, 2)
+    for most in (0, 16):
+        monkeypatch.setattr(page_store, "_AT_A_TIME", most)
+        for _ in range(2):
+            bare.machine.local_status()
+        assert store.step() == bool(most)
+    store.sync()
+    assert store.size() <= 16 * PAGE
