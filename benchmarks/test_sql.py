@@ -21,7 +21,7 @@ import pytest
 
 import paxos
 import paxos.sql
-from harness import django_worker, dqlite, groups, probes
+from harness import django_worker, dqlite, groups, probes, row_writers
 from harness.nodes import NODES, STEP, TRIES, Nodes
 from harness.report import Report
 from ports import free_ports
@@ -29,7 +29,7 @@ from ports import free_ports
 pytestmark = pytest.mark.long
 
 TABLE = "create table rows (id integer primary key, text)"
-INSERT = "insert into rows (text) values (?)"
+INSERT = row_writers.INSERT
 
 Figures = dict[str, float]
 
@@ -194,6 +194,50 @@ def test_one_writer(report: Report, databases: Databases, tmp_path: Path, rows: 
 def processor_time(pids: Sequence[int]) -> float:
     ticks = [Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[11:13] for pid in pids]
     return sum(map(int, itertools.chain(*ticks))) / os.sysconf("SC_CLK_TCK")
+
+
+def test_several_writers(report: Report, databases: Databases, tmp_path: Path) -> None:
+    """Threads in three processes insert single rows. The reported time is that of one transaction of 8 writers at the leader."""
+
+    def window(places: Sequence[str | int], writers: int) -> Figures:
+        for number, (worker, at) in enumerate(zip(workers, places, strict=True)):
+            threads = len(range(number, writers, NODES))
+            worker.begin(row_writers.write, at=at, group=databases.name, threads=threads, seconds=databases.seconds)
+        ends = [end for worker in workers for end in worker.result()]
+        calls = sum(end["calls"] for end in ends)
+        return {
+            "calls": calls,
+            "calls/s": calls / (max(end["ended"] for end in ends) - min(end["began"] for end in ends)),
+            "longest transaction, ms": 1000 * max(end["longest"] for end in ends),
+        }
+
+    def ours(places: Sequence[str], writers: int) -> Figures:
+        used = processor_time(pids)
+        with databases.counting(figures := {}):
+            figures |= window(places, writers)
+        written.append(figures["calls"])
+        return figures | {"us of the callers": 1e6 * (processor_time(pids) - used) / figures["calls"]}
+
+    workers, written = [], []
+    with databases.connect("leader") as db, contextlib.ExitStack() as stack:
+        db.execute(TABLE)
+        for number, address in databases.addresses.items():
+            workers.append(databases.nodes.members[number].client(address))
+            stack.callback(workers[-1].kill)
+        pids, leader = [worker.pid for worker in workers], [databases.address("leader")] * NODES
+        loads = {f"{count} at the leader": partial(ours, leader, count) for count in (1, 3, 8)}
+        loads["8 at all nodes"] = partial(ours, list(databases.addresses.values()), 8)
+        theirs = {}
+        if not dqlite.missing():
+            stack.enter_context(dqlite.running(tmp_path, ports := free_ports(NODES))).execute(TABLE)
+            theirs = {f"{count} at dqlite": partial(window, [ports[0]] * NODES, count) for count in (1, 2, 4, 8)}
+        found = databases.in_turns(loads | theirs)
+        assert db.execute("select count(*) from rows").fetchone() == (sum(written),)
+    figures: dict[str, object] = {**medians(found), "goal of 8 / best of dqlite": 2}
+    for load in loads:
+        ratios = [ratio(found, load, other) for other in theirs]
+        figures[f"{load} / best of dqlite"] = min(ratios, default="needs libdqlite0")
+    report.times("sql", times(found["8 at the leader"]), figures)
 
 
 def test_django_workers(report: Report, databases: Databases) -> None:

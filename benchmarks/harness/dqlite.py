@@ -18,7 +18,7 @@ from pathlib import Path
 
 LIBRARY = "libdqlite.so.0"
 LEADER, OPEN, PREPARE, EXEC, EXEC_SQL, ADD, ASSIGN, CLUSTER = 0, 3, 4, 5, 8, 12, 13, 16
-FAILURE, VOTER, TEXT = 0, 0, 3
+FAILURE, VOTER, TEXT, BUSY = 0, 0, 3, 5
 STEP = 60.0
 
 
@@ -55,6 +55,8 @@ class Client:
         while len(answer) < 8 or len(answer) < 8 + 8 * int.from_bytes(answer[:4], "little"):
             answer += (more := self._socket.recv(1 << 16))
             assert more, "dqlite has closed the connection"
+        if answer[4] == FAILURE and answer[8] == BUSY:
+            raise BlockingIOError
         assert answer[4] != FAILURE, answer[16:]
         return answer[8:]
 
@@ -64,7 +66,21 @@ class Client:
             self._statements[statement] = self.call(PREPARE, _word(0) + _text(statement))[:8]
         types = bytes([len(texts)] + [TEXT] * len(texts)) if texts else b""
         values = types + bytes(-len(types) % 8) + b"".join(map(_text, texts))
-        return int.from_bytes(self.call(EXEC, self._statements[statement] + values)[8:16], "little")
+        while True:
+            try:
+                return int.from_bytes(self.call(EXEC, self._statements[statement] + values)[8:16], "little")
+            except BlockingIOError:  # dqlite has no queue for writers
+                time.sleep(0.001)
+
+    def close(self) -> None:
+        self._socket.close()
+
+
+def connect(port: int) -> Client:
+    """Makes another client of a running cluster."""
+    client = Client(socket.create_connection(("127.0.0.1", port), STEP), ())
+    client.call(OPEN, _text("bench") + _word(0) + _text("volatile"))
+    return client
 
 
 @contextlib.contextmanager

@@ -122,7 +122,9 @@ class Caller:
             one.outcome = UNKNOWN
         elif isinstance(error.__cause__, paxos.UnknownGroup):  # no fault drops the database
             one.outcome, one.error = BROKEN, "".join(traceback.format_exception(error))
-        elif isinstance(error, paxos.sql.NotCommitted | paxos.sql.Unavailable) or str(error).startswith("database is locked"):
+        elif isinstance(error, paxos.sql.NotCommitted | paxos.sql.Unavailable) or str(error).startswith(
+            "database is locked"
+        ):
             one.outcome = NOT_COMMITTED
         elif one.kind == "stale" and str(error) == "no such table: journal":
             one.outcome = NOT_COMMITTED  # a node with a new disk begins with an empty database
