@@ -122,8 +122,9 @@ def report(request: pytest.FixtureRequest, benchmark: BenchmarkFixture) -> Gener
     """Takes the results of a benchmark that measures its own times."""
     failed_before = request.session.testsfailed
     yield Report(benchmark)
-    # Otherwise pytest-benchmark would add a second error to a failure: that nothing was measured.
-    benchmark.skipped = request.session.testsfailed > failed_before
+    # Otherwise pytest-benchmark would add a second error to a failure or to Ctrl-C: that nothing was measured.
+    interrupted = request.session.exitstatus == pytest.ExitCode.INTERRUPTED
+    benchmark.skipped = interrupted or request.session.testsfailed > failed_before
 
 
 def _scope_of_nodes(fixture_name: str, config: pytest.Config) -> str:
