@@ -188,7 +188,7 @@ def test_one_writer(report: Report, databases: Databases, tmp_path: Path, rows: 
     for place in places:
         assert figures[f"{place}: log entries"] < 1.5
         assert figures[f"{place}: syncs"] < 1.5
-        assert figures[f"{place}: round trips"] < 2.5
+        assert figures[f"{place}: round trips"] < (1.3 if "autocommit" in place else 2.5)
 
 
 def processor_time(pids: Sequence[int]) -> float:
@@ -280,6 +280,8 @@ def test_a_query_by_key(report: Report, databases: Databases, tmp_path: Path, pl
         contextlib.closing(sqlite3.connect(tmp_path / "plain")) as plain,
         databases.connect(place) as linearizable,
         databases.connect(place, reads="stale") as stale,
+        databases.connect(place, reads="lease") as leased,
+        databases.connect(place, reads="request") as in_request,
         paxos.connect_sync(databases.address(place)) as client,
     ):
         for db in plain, linearizable:
@@ -290,19 +292,27 @@ def test_a_query_by_key(report: Report, databases: Databases, tmp_path: Path, pl
         if (wanted := client.group(databases.name).status().leader_id) != (leader := databases.nodes.leader()):
             with paxos.connect_sync(databases.addresses[leader]) as first:
                 first.admin.transfer(wanted, STEP)
+        with paxos.connect_sync(databases.address("leader")) as leading:
+            leading.group(databases.name).admin.set_lease(1.0, STEP)
         databases.nodes.wait_for_idle_logs()
         found = databases.in_turns({
             "plain file": partial(repeat, partial(query, plain), databases.seconds / 2),
             "stale": partial(repeat, partial(query, stale), databases.seconds / 2),
+            "lease": partial(databases.window, partial(query, leased)),
+            "in a request": paxos.sql.request()(partial(repeat, partial(query, in_request), databases.seconds / 2)),
+            "request of 20": partial(databases.window, paxos.sql.request()(lambda: [query(in_request) for _ in range(20)])),
             "read of a client": partial(databases.window, partial(client.read, b"")),
             "linearizable": partial(databases.window, partial(query, linearizable)),
         })  # fmt: skip
     figures = medians(found) | {
         "time of stale / plain file": ratio(found, "plain file", "stale"),
+        "time of lease / plain file": ratio(found, "plain file", "lease"),
+        "time in a request / plain file": ratio(found, "plain file", "in a request"),
         "time of linearizable / read of a client": ratio(found, "read of a client", "linearizable"),
     }
     report.times("sql", times(found["linearizable"]), figures)
     assert figures["linearizable: round trips"] < 1.5
+    assert figures["request of 20: round trips"] < 1.3
     assert figures["linearizable: syncs"] < 0.5
 
 

@@ -26,6 +26,7 @@ __all__ = [
     "boot_name",
     "byte_is_locked",
     "clock_is_synchronized",
+    "clock_name",
     "defer_accept",
     "is_open_only_here",
     "keep_alive",
@@ -184,6 +185,12 @@ def boot_name() -> str:
         return name.value.decode()
     path = Path("/proc/sys/kernel/random/boot_id")
     return path.read_text().strip() if path.exists() else ""
+
+
+def clock_name() -> bytes:
+    """Returns a name that only processes with the same clock of leases share. Empty if the kernel hides it."""
+    boot, namespace = boot_name(), Path("/proc/self/ns/time")
+    return f"{boot} {namespace.readlink() if namespace.is_symlink() else ''}".encode() if boot else b""
 
 
 def clock_is_synchronized() -> bool | None:

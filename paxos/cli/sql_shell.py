@@ -40,9 +40,11 @@ _HELP: Final = """\
 
 timeout_option = click.option("--timeout", type=click.FloatRange(0, 86400), default=30.0, show_default=True,
                               help="Seconds to wait for another writer.")  # fmt: skip
-reads_option = click.option("--reads", type=click.Choice(["linearizable", "stale"]), default="linearizable", show_default=True,
-                            help="linearizable: reads see all commits that have returned. stale: they see the data of this "
-                            "node, which may be old, and need no majority.")  # fmt: skip
+reads_option = click.option("--reads", type=click.Choice(["linearizable", "lease", "stale"]), default="linearizable",
+                            show_default=True,
+                            help="linearizable: reads see all commits that have returned. lease: the same, if the clocks "
+                            "are right. stale: they see the data of this node, which may be old, and need no "
+                            "majority.")  # fmt: skip
 
 
 @contextlib.contextmanager

@@ -220,6 +220,8 @@ class GroupEngine:
         """
     def lease(self) -> int:
         """Returns the chosen watermark if this node holds the lease now, else -1. May be called on any thread."""
+    def share_lease(self, descriptor: int) -> None:
+        """From now on, the first 24 bytes of this file show the lease. Call it once. The caller closes the descriptor."""
     def transfer(self, node: int, any_priority: bool = True) -> None:
         """Asks the engine to hand the leadership over to ``node``, or to the most suitable node if ``node`` is 0.
 

@@ -18,7 +18,7 @@ from paxos.engine._queues cimport (
     ORDER_PEER_MESSAGE, ORDER_PROMOTE_ONLY, ORDER_READ, ORDER_TIMESTAMPS, ORDER_STOP_VOTING, ORDER_TRANSFER,
     ORDER_TRIM_LOG, ORDER_ABSTAIN, ORDER_WALL, REASONS, Status, clock_now, queues_add, queues_alive, queues_disk_full,
     queues_forget, queues_gather, queues_group, queues_leased, queues_members, queues_membership, queues_order,
-    queues_poke, queues_remove, queues_status,
+    queues_poke, queues_remove, queues_share_lease, queues_status,
 )
 from paxos.protocol._formation cimport STATE_EMPTY, STATE_FORMED, formation_init
 from paxos.log._log cimport SEGMENT_FOR_ANY, SEGMENT_MAX, SEGMENT_MIN, RecordRef
@@ -638,6 +638,10 @@ cdef class GroupEngine:
 
     def lease(self):
         return queues_leased(&self.host.queues, self.id)
+
+    def share_lease(self, int descriptor):
+        if code := queues_share_lease(&self.host.queues, self.id, descriptor):
+            raise OSError(code, "the file cannot be mapped")
 
     def transfer(self, uint32_t node, bint any_priority=True):
         self.ensure_open()

@@ -168,6 +168,7 @@ cdef struct GroupQueue:             # what the engine and Python tell each other
     GroupStatus status              # the first group has its status in Queues.status
     uint64_t leased_chosen          # the chosen watermark, valid while this node holds the lease
     int64_t leased_until            # time at which the lease ends; 0: this node does not hold the lease
+    uint64_t *lease_file            # a map of the file that shows both to other processes, or NULL
     uint8_t *members                # the present membership in its encoded form; NULL: not known yet
     size_t members_size
     # GIL
@@ -314,6 +315,8 @@ cdef bint queues_disk_full(Queues *d, uint32_t group, bint *others) noexcept nog
 # the caller's reference to the value.
 cdef bint queues_order(Queues *d, uint32_t group, int type, uint32_t node, uint64_t instance, uint32_t chain,
                        Value *value) noexcept nogil
+# Lets queues_lease write to this file, too. Call it once for a group. Returns 0 or an errno.
+cdef int queues_share_lease(Queues *d, uint32_t group, int descriptor) noexcept nogil
 # Returns the chosen watermark if this node holds the lease of the group now, else -1.
 cdef int64_t queues_leased(Queues *d, uint32_t group) noexcept nogil
 # Begins or ends a burst of submissions. The engine takes them together at its end, or after `gather_for` ns.

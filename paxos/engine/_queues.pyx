@@ -20,9 +20,11 @@ from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdio cimport fprintf, stderr
 from libc.stdlib cimport abort, free
 from libc.string cimport memcpy, memset, strlen
+from posix.mman cimport MAP_FAILED, MAP_SHARED, PROT_READ, PROT_WRITE, mmap, munmap
 from paxos._kernel cimport Wake, boottime, wake_clear, wake_close, wake_open, wake_signal
 from paxos.engine._histogram cimport shared_set
 from paxos.engine._ids cimport ids_free, ids_put, ids_remove
+from paxos.protocol._codec cimport crc32c
 from paxos.protocol._types cimport Value, value_new, value_ref, value_unref, xalloc, xrealloc, xzalloc
 
 cdef extern from "<pthread.h>" nogil:
@@ -103,7 +105,18 @@ cdef bint queues_add(Queues *d, uint32_t group) noexcept nogil:
     return True
 
 
+cdef void show_lease(GroupQueue *q, uint64_t chosen, int64_t until) noexcept nogil:
+    """Readers take no lock. The checksum tells them if they have met a write."""
+    cdef uint64_t[3] words = [chosen, <uint64_t>until, 0]
+    words[2] = crc32c(0, words, 16)
+    memcpy(q.lease_file, words, sizeof(words))
+
+
 cdef void group_free(GroupQueue *q) noexcept nogil:
+    if q.lease_file != NULL:
+        show_lease(q, 0, 0)
+        munmap(q.lease_file, 3 * sizeof(uint64_t))
+        q.lease_file = NULL
     free(q.members)
     free(q.proposals)
 
@@ -488,9 +501,26 @@ cdef void queues_lease(Queues *d, uint32_t group, uint64_t chosen, int64_t until
     lock(d)
     q = queues_group(d, group)
     if q != NULL:
+        if q.lease_file != NULL and (until or q.leased_until):
+            show_lease(q, chosen, until)
         q.leased_chosen = chosen
         q.leased_until = until
     unlock(d)
+
+
+cdef int queues_share_lease(Queues *d, uint32_t group, int descriptor) noexcept nogil:
+    cdef GroupQueue *q = queues_group(d, group)
+    if q == NULL or d.clock.now != _boottime:      # no other process has a simulated clock
+        return 0
+    # Unlike a write, a store into a map cannot fail and leave the old lease behind.
+    cdef void *words = mmap(NULL, 3 * sizeof(uint64_t), PROT_READ | PROT_WRITE, MAP_SHARED, descriptor, 0)
+    if words == MAP_FAILED:
+        return errno
+    lock(d)
+    q.lease_file = <uint64_t *>words
+    show_lease(q, q.leased_chosen, q.leased_until)
+    unlock(d)
+    return 0
 
 
 cdef int64_t queues_leased(Queues *d, uint32_t group) noexcept nogil:

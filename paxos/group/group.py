@@ -333,6 +333,8 @@ class Group:
             self._on_leader(event.leader, event.established)
         elif type(event) is LeadershipChosen:
             self.leadership.chosen(Leader(event.leader, event.version), event.lease_ns)
+            if event.lease_ns and self.applier.marked is not None:
+                self.applier.marked.share_lease()
         elif type(event) is MembershipChanged:
             self.members.mark_changed()
         elif type(event) is LogLine:

@@ -81,3 +81,5 @@ cdef struct Api:        # from sqlite3_api_routines; ROUTINES in _vfs.pyx has th
     const char *(*db_filename)(void *db, const char *schema) noexcept nogil
     const char *(*errstr)(int code) noexcept nogil
     const char *(*uri_parameter)(const char *name, const char *key) noexcept nogil
+    int64_t (*last_insert_rowid)(void *db) noexcept nogil
+    void (*set_last_insert_rowid)(void *db, int64_t rowid) noexcept nogil

@@ -17,8 +17,19 @@ class Pages:
     SQLite calls the methods of the subclass ``File``. Their exceptions go to ``File.failed``. ``False`` means "busy".
     """
 
-    #: Until this time of ``time.monotonic``, a read may begin without a call of ``start_reading``.
+    #: Until this time of ``time.monotonic``, a read may begin without ``start_reading``, if one of the next four allows it.
     trusted_until: float
+    stale: bool
+    #: Whether a statement runs that can be repeated, and that neither a read nor a commit has confirmed yet.
+    ahead: bool
+    #: What ``request_block.reached`` has returned before the last read, or None.
+    reached: object
+    #: The last state has all instances below this one. 0: unknown.
+    watermark: int
+    #: The descriptor for ``leased``, or -1.
+    lease_file: int
+    #: SQLite's ``last_insert_rowid()``. Use it only while the connection is open.
+    last_rowid: int
     #: Whether the open transaction has begun with a linearizable read. If not, even a commit without changes calls ``commit``.
     linearizable: bool
     #: The connection whose main file this is, if it is a plain one. Read it only while SQLite runs one of its statements.
@@ -41,6 +52,8 @@ class Pages:
     def owner(self) -> int:
         """The same number for all files of one connection."""
     def attach(self, store: Trees) -> None: ...
+    def leased(self) -> int:
+        """Returns the chosen watermark if the node holds the lease now, else 0."""
     def detach(self) -> None: ...
     def begin(self, position: int) -> int:
         """Begins to read. Returns SQLITE_BUSY if the store is not serving, or has not reached the position.
@@ -70,6 +83,9 @@ def finalize(cursor: sqlite3.Cursor) -> None:
 
 def guarded(method: _F, gate_of: Callable[[Any], Gate]) -> _F:
     """Wraps a method of sqlite3: it passes the gate, and raises the exception of the layer in place of "disk I/O error"."""
+
+def by_statement(query: Callable[..., Any], other: Callable[..., Any]) -> Any:
+    """Returns a method ``execute`` that calls ``query`` for a statement that begins like SELECT. So that runs no Python."""
 
 def describe(code: int) -> str: ...
 def register(file_class: type[Pages]) -> bool:

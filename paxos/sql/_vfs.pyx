@@ -18,8 +18,10 @@ from libc.string cimport memcmp, memcpy, memset, strcmp, strlen, strncmp
 from posix.dlfcn cimport RTLD_LAZY, dlopen, dlsym
 from posix.strings cimport strcasecmp
 from posix.time cimport CLOCK_MONOTONIC, clock_gettime, timespec
-from posix.unistd cimport usleep
+from posix.unistd cimport pread, usleep
 
+from paxos._kernel cimport boottime
+from paxos.protocol._codec cimport crc32c
 from paxos.sql._sqlite cimport (
     BUSY, CANTOPEN, CORRUPT, FCNTL_COMMIT_PHASETWO, FCNTL_PDB, FCNTL_PRAGMA, FCNTL_SYNC, FULL, IOCAP_POWERSAFE_OVERWRITE,
     IOERR, IOERR_SHORT_READ, LOCK_NONE, LOCK_RESERVED, LOCK_SHARED, MUTEX_STATIC_MAIN, MUTEX_STATIC_VFS1, MISMATCH,
@@ -61,7 +63,7 @@ cdef enum:
 #: The places of the members of ``Api`` in ``sqlite3_api_routines``.
 ROUTINES = {
     "mprintf": 69, "mutex_alloc": 130, "mutex_leave": 133, "mutex_try": 134, "vfs_find": 141, "vfs_register": 142,
-    "db_filename": 180, "errstr": 183, "uri_parameter": 189,
+    "db_filename": 180, "errstr": 183, "uri_parameter": 189, "last_insert_rowid": 65, "set_last_insert_rowid": 216,
 }
 
 cdef Api api
@@ -238,7 +240,10 @@ cdef class Pages:
     cdef char state[BASE]
     cdef readonly int64_t position, size, old_size
     cdef public double trusted_until
-    cdef public bint linearizable
+    cdef public bint linearizable, stale, ahead
+    cdef public object reached
+    cdef public int lease_file
+    cdef public int64_t watermark
     # The changes.
     cdef Spool spool
     cdef Entry **blocks
@@ -258,6 +263,14 @@ cdef class Pages:
     @property
     def owner(self):
         return <uintptr_t>self.connection[0] if self.connection != NULL else 0
+
+    @property
+    def last_rowid(self):
+        return api.last_insert_rowid(self.connection[0])
+
+    @last_rowid.setter
+    def last_rowid(self, int64_t rowid):
+        api.set_last_insert_rowid(self.connection[0], rowid)
 
     @property
     def plain(self):
@@ -438,6 +451,23 @@ cdef class Pages:
             self.cache_is_old = True
         return self.keep(0, page)
 
+    def leased(self):
+        return self.read_lease()
+
+    cdef int64_t read_lease(self) noexcept nogil:
+        cdef int64_t words[3]   # the chosen watermark, the end of the lease, and their checksum
+        if pread(self.lease_file, words, 24, 0) != 24 or crc32c(0, words, 16) != words[2]:
+            return 0
+        return words[0] if boottime() < words[1] else 0
+
+    cdef int check_age(self) noexcept nogil:
+        """Returns OK if the last state is still new enough, and BUSY if the node must tell (rules 67 to 69)."""
+        if self.stale or self.ahead:
+            return OK
+        if self.watermark:
+            return OK if self.read_lease() == self.watermark else BUSY
+        return BUSY if self.reached is None else self.call(b"is_in_same_block")
+
     cdef int lock(self, int level) noexcept nogil:
         global joint
         cdef timespec now
@@ -447,7 +477,9 @@ cdef class Pages:
             return self.call(b"refuse_entered")
         if level == LOCK_SHARED and self.level == LOCK_NONE:
             clock_gettime(CLOCK_MONOTONIC, &now)
-            if now.tv_sec + now.tv_nsec * 1e-9 >= self.trusted_until or self.forks != forks or self.look(self.position):
+            self.linearizable = False
+            code = self.check_age() if now.tv_sec + now.tv_nsec * 1e-9 < self.trusted_until and self.forks == forks else BUSY
+            if code == BUSY or (code == OK and self.look(self.position)):
                 # A pragma without a schema holds for all files, but SQLite shows it only to the main one.
                 if self.connection == NULL or not is_replicated(api.db_filename(self.connection[0], b"main")):
                     return self.call(b"refuse_plain_main")
@@ -795,6 +827,15 @@ def guarded(method, gate_of):
 
     wrapper.__name__, wrapper.__qualname__, wrapper.__doc__ = method.__name__, method.__qualname__, method.__doc__
     return wrapper
+
+
+def by_statement(query, other):
+    def execute(cursor, sql, parameters=(), /):
+        if type(sql) is not str or (<str>sql).startswith(("s", "S")):
+            return query(cursor, sql, parameters)
+        return other(cursor, sql, parameters)
+
+    return execute
 
 
 def describe(int code):

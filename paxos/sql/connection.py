@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import functools
 import os
+import re
 import sqlite3
 import sys
 from collections.abc import Callable
@@ -12,16 +13,22 @@ from concurrent.futures import Future
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar
 from urllib.parse import quote, urlencode
+from weakref import WeakSet
 
-from paxos.sql._vfs import Gate, finalize, guarded, register
-from paxos.sql.file import OPTIONS, File, opening
+from paxos.sql._vfs import Gate, by_statement, finalize, guarded, register
+from paxos.sql.file import OPTIONS, READS, File, opening
 from paxos.sql.write_thread import Definitions, Runner
 
-__all__ = ["Connection", "connect", "mixed", "uri"]
+__all__ = ["Connection", "connect", "mixed", "uri", "with_callbacks"]
 
 T = TypeVar("T")
-Reads = Literal["linearizable", "stale"]
+Reads = Literal["linearizable", "lease", "request", "stale"]
+_WRITES = re.compile(r"\s*(insert|update|delete|replace)\b", re.IGNORECASE).match
+#: Parameters of other types need an adapter, which may have effects.
+_VALUES = frozenset({type(None), bool, int, float, str, bytes})
 _PRAGMAS = ("foreign_keys", "recursive_triggers")
+#: The connections whose statements may run code of the program that has effects.
+with_callbacks: WeakSet[Connection] = WeakSet()
 #: The positional parameters of sqlite3.connect.
 _ARGUMENTS = (
     "database",
@@ -47,8 +54,10 @@ def uri(address: str, group: str, *, reads: Reads = "linearizable", **options: A
     :param address: the option ``serve`` of a node on this machine: ``unix:PATH`` or ``HOST:PORT``.
     :param group: the name of a group whose state machine is a :class:`Database`.
     :param reads: with ``"linearizable"``, a transaction sees all commits that have returned before its start, at any node.
+        ``"lease"`` promises the same if the clocks keep their rate. A leader with a lease then asks no other node.
+        ``"request"`` asks only once in a block of :func:`request`, and is linearizable outside.
         With ``"stale"``, it sees the state of this node, and only asks once a second whether the node runs. It still sees
-        the commits of its own connection, and never an older state than before. Writes are serializable with both.
+        the commits of its own connection, and never an older state than before. Writes are serializable with all.
         After a failed commit or "database is locked", the next read is linearizable.
     :param options: ``lock_timeout`` is the time in seconds for which a transaction may keep other processes waiting. It
         then loses the write lock. The default is 60.
@@ -56,8 +65,8 @@ def uri(address: str, group: str, *, reads: Reads = "linearizable", **options: A
         :func:`paxos.connect`. The name then contains the password.
     :raises sqlite3.NotSupportedError: the SQLite of this Python cannot be reached.
     """
-    if reads not in ("linearizable", "stale"):
-        raise ValueError(f"reads must be 'linearizable' or 'stale', not {reads!r}")
+    if reads not in READS:
+        raise ValueError(f"reads must be 'linearizable', 'lease', 'request' or 'stale', not {reads!r}")
     if not isinstance(address, str):
         raise TypeError(f"the address must be that of one node on this machine, not {address!r}")
     if unknown := options.keys() - set(OPTIONS):
@@ -112,9 +121,36 @@ def _guard(gate: str, names: str) -> Callable[[type[T]], type[T]]:
     return decorate
 
 
-@_guard("connection._paxos_gate", "execute executemany executescript fetchone fetchmany fetchall __next__ close")
+def _can_repeat(db: Connection, sql: str, parameters: Any) -> bool:
+    """Whether a statement commits by itself, and the program can see nothing of a run that does not."""
+    mode = getattr(db, "autocommit", -1)
+    if not (mode is True or (mode == -1 and db.isolation_level is None)) or not _WRITES(sql) or db.in_transaction:
+        return False
+    if db in with_callbacks or db.text_factory is not str or "returning" in (text := sql.lower()) or "changes" in text:
+        return False
+    values = tuple(parameters.values()) if type(parameters) is dict else parameters
+    if type(values) not in (tuple, list) or not _VALUES.issuperset(map(type, values)):
+        return False
+    # No base guards a write to a temporary or an attached file. With count_changes, each statement returns a row.
+    ask = sqlite3.Cursor(db).execute
+    return len(ask("PRAGMA database_list").fetchall()) == 1 and ask("PRAGMA count_changes").fetchall() != [(1,)]
+
+
+def _execute_ahead(cursor: Any, sql: str, parameters: Any) -> object:
+    file = cursor.connection._paxos_gate.main
+    if file and file.owner and not (file.level or file.stale) and _can_repeat(cursor.connection, sql, parameters):
+        return file.run_ahead(functools.partial(_execute, cursor, sql, parameters))
+    return _execute(cursor, sql, parameters)
+
+
+_gate_of = attrgetter("connection._paxos_gate")
+_execute = guarded(sqlite3.Cursor.execute, _gate_of)
+
+
+@_guard("connection._paxos_gate", "executemany executescript fetchone fetchmany fetchall __next__ close")
 class Cursor(sqlite3.Cursor):
     __del__ = finalize
+    execute = by_statement(_execute, guarded(_execute_ahead, _gate_of))
 
 
 class _Blob:
@@ -268,5 +304,20 @@ def _shared(name: str) -> Callable[..., None]:
 
 for _name in ("create_function", "create_aggregate", "create_window_function", "create_collation", "set_authorizer"):
     setattr(Connection, _name, guarded(_shared(_name), attrgetter("_paxos_gate")))
+
+
+def _calling_back(method: Callable[..., None]) -> Callable[..., None]:
+    @functools.wraps(method)
+    def define(self: Connection, *arguments: Any, **keywords: Any) -> None:
+        if not keywords.get("deterministic"):
+            with_callbacks.add(self)
+        method(self, *arguments, **keywords)
+
+    return define
+
+
+for _name in dir(Connection):
+    if _name.startswith(("create_", "set_")) or _name.endswith("load_extension"):
+        setattr(Connection, _name, _calling_back(getattr(Connection, _name)))
 
 _cursor = sqlite3.Connection.cursor

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import copy
 import errno
 import functools
@@ -18,16 +19,19 @@ from pathlib import Path
 from typing import Any, ClassVar, Final, NamedTuple
 
 from paxos.errors import AccessDenied, NotAvailable, PaxosError, UnknownGroup
+from paxos.kernel import clock_name
 from paxos.sql._tree import Trees
 from paxos.sql._vfs import Gate, Pages, describe
 from paxos.sql.errors import MayBeCommitted, NotCommitted, Unavailable
-from paxos.sql.session import Session
+from paxos.sql.request_block import note_commit, reached
+from paxos.sql.session import Location, Session
 from paxos.sql.store_file import StoreFile
 
-__all__ = ["OPTIONS", "File", "last_error", "last_writer", "opening"]
+__all__ = ["OPTIONS", "READS", "File", "last_error", "last_writer", "opening"]
 
 #: The options of a session.
 OPTIONS: Final = ("lock_timeout", "user", "password", "tls_ca", "tls_cert", "tls_key")
+READS: Final = ("linearizable", "lease", "request", "stale")
 #: A stale reader and a waiting writer ask their node after this many seconds. The store does not show that it was killed.
 _TRUSTED: Final = 1.0
 #: So many seconds a reader waits for a node that is starting, or is replacing its store.
@@ -134,10 +138,11 @@ class File(Pages):
         for name, harmless in (("nolock", "0"), ("immutable", "0"), ("cache", "private")):
             if parameters.get(name, harmless) != harmless:
                 raise sqlite3.NotSupportedError(f"a replicated database cannot have {name}={parameters[name]}")
-        if "address" not in parameters or parameters.get("reads", "stale") not in ("stale", "linearizable"):
+        if "address" not in parameters or parameters.get("reads", "stale") not in READS:
             raise sqlite3.ProgrammingError(f"the URI of the database {group!r} is not valid. paxos.sql.uri makes one")
         self._group, self._address = group, parameters["address"]
-        self._stale = parameters.get("reads") == "stale"
+        self._reads = parameters.get("reads")
+        self.stale, self.lease_file = self._reads == "stale", -1
         self._behind = False  # a stale reader knows that there may be a later state
         self._refused = False
         self._waited = False  # whether the next lock is a new attempt of the busy handler
@@ -195,6 +200,7 @@ class File(Pages):
         )
 
     def _let_go(self) -> None:
+        self._close_lease()
         self.detach()
         store, self._store, self._path = self._store, None, ""
         if store is not None and _stores.pop(store, 0):
@@ -221,12 +227,20 @@ class File(Pages):
         now = time.monotonic()
         # The busy handler tries about ten times in 0.2 s. The reads of many waiting writers would slow the holder down.
         if waited and now < self._asked + _TRUSTED and self._session.is_refused():
-            self._refused = True
+            self._refused, self.ahead = True, False  # a second run would wait once more
             return False
-        stale, code = self._stale and not self._behind, sqlite3.SQLITE_BUSY
+        states = reached() if self._reads == "request" else None
+        least = states.get((self._address, self._group)) if states else None
+        stale, code = (self.stale or self.ahead or least is not None) and not self._behind, sqlite3.SQLITE_BUSY
+        lease = self._reads == "lease" and not (stale or self._behind)
+        self.trusted_until = 0  # until all is set
+        self.watermark = self._watermark(now) if lease else 0  # before the read, which then covers it
         while code != sqlite3.SQLITE_OK:
             try:
-                path, position = self._session.locate(stale)
+                path, position = self._session.locate(stale, lease)
+                if stale and least is not None and (path != least.path or position < least.position):
+                    stale = False
+                    continue
                 if now >= self._checked + _TRUSTED:
                     self._checked = now
                     if self._store is not None and _identity(self._path) != _identity(self._store.descriptor):
@@ -248,9 +262,28 @@ class File(Pages):
                 raise Unavailable(f"the database {self._group!r} was restored or made anew. {_AGAIN}")
             elif code != sqlite3.SQLITE_OK:
                 self._wait_for_store(code, path, now + _PATIENCE)
-        self._behind, self.trusted_until = False, self._checked + _TRUSTED if self._stale else 0
-        self.linearizable = not self._stale
+        if states is not None and not stale:
+            least = states[self._address, self._group] = Location(path, position)
+        self.reached, self.ahead = None if least is None else states, self.ahead and stale
+        self._behind, self.trusted_until = False, self._checked + _TRUSTED
+        self.linearizable = not (stale or lease)
         return True
+
+    def is_in_same_block(self) -> bool:
+        return reached() is self.reached
+
+    def _watermark(self, now: float) -> int:
+        if self._path and (self.lease_file < 0 or now >= self._checked + _TRUSTED):  # each start makes a new file
+            self._close_lease()
+            with contextlib.suppress(OSError), open(f"{os.path.dirname(self._path)}.lease", "rb", 0) as file:
+                if file.read()[24:] == clock_name() != b"":
+                    self.lease_file = os.dup(file.fileno())
+        return self.leased()
+
+    def _close_lease(self) -> None:
+        descriptor, self.lease_file, self.watermark = self.lease_file, -1, 0
+        if descriptor >= 0:
+            os.close(descriptor)
 
     def _use(self, path: str) -> int:
         self._let_go()
@@ -293,6 +326,21 @@ class File(Pages):
         raise Unavailable(self._unreadable(number, code))
 
     # -- writing
+
+    def run_ahead(self, statement: Callable[[], object]) -> object:
+        """Runs a write without a read before it. If no commit confirms its state, runs it again in the usual way (rule 67)."""
+        rowid = self.last_rowid
+        try:
+            self.ahead = True
+            return statement()
+        except sqlite3.Error as error:
+            interrupted = getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_INTERRUPT
+            if not self.ahead or interrupted or isinstance(error, Unavailable):
+                raise
+            self.last_rowid = rowid
+        finally:
+            self.ahead = False
+        return statement()
 
     def start_writing(self) -> bool:
         if self._inherited:
@@ -339,11 +387,16 @@ class File(Pages):
             self.refuse_inherited()
         if not self._commits:
             raise NotCommitted("not committed: a function of `run` must not end the transaction, which others share")
+        ahead, self.ahead = self.ahead, False
         try:
             self.committed(self._session.commit(self.base, self.size, self._changes(), min(self.changed, self.size)))
+            note_commit(self._address, self._group, Location(self._path, self.position))
         except BaseException as error:
             self._behind, self.trusted_until = True, 0
-            if isinstance(error, sqlite3.Error):  # sqlite3 drops the error if a cursor commits in its finalizer
+            self.ahead = ahead and isinstance(error, NotCommitted)
+            note_commit(self._address, self._group, None)
+            # sqlite3 drops the error if a cursor commits in its finalizer.
+            if isinstance(error, sqlite3.Error) and not self.ahead:
                 _logger.warning("a commit in the database %s has failed: %s", self._group, str(error))
             raise
 

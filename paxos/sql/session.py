@@ -129,10 +129,12 @@ class _Shared:
     def folder(self) -> str:
         return os.path.dirname(self._last[1].path)
 
-    def _ask(self, stale: bool) -> bytes:
+    def _ask(self, stale: bool, lease: bool = False) -> bytes:
         try:
             # As bytes, the query takes the shortest path, and an answer that has not changed needs no decoding.
-            answer: bytes = self.group.read(_LOCATE.data, consistency="stale" if stale else "linearizable")
+            answer: bytes = self.group.read(
+                _LOCATE.data, consistency="stale" if stale else "lease" if lease else "linearizable"
+            )
         except UnknownGroup:
             if stale:  # a node with a new disk knows no group at first, so only the cluster can tell of a drop
                 return self._ask(False)
@@ -140,8 +142,8 @@ class _Shared:
             raise
         return answer
 
-    def locate(self, stale: bool) -> Location:
-        answer = self._ask(stale)
+    def locate(self, stale: bool, lease: bool = False) -> Location:
+        answer = self._ask(stale, lease)
         known, location = self._last
         if answer != known:
             name, write_lock = _located(_LOCATE.method.result(answer))
@@ -539,10 +541,10 @@ class Session:
             self._shared = self._find()
         return self._shared
 
-    def locate(self, stale: bool) -> Location:
+    def locate(self, stale: bool, lease: bool = False) -> Location:
         """Makes one read. The reader must then find ``serving`` and at least that position in the file, or ask again."""
         try:
-            location = self._live().locate(stale)
+            location = self._live().locate(stale, lease)
         except UnknownGroup:
             if self._used:  # a connection never moves on to a new group with the same name
                 raise

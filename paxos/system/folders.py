@@ -4,6 +4,7 @@ state/<machine>/              a state machine of the first group
 group-<id>/state/<machine>/   a state machine of a named group
 .../<machine>.restoring       says that the folder beside it holds no state, because a restore has not ended
 .../<machine>.ahead           says that the state beside it has values that the log lacks, so that no restore deletes it
+.../<machine>.lease           shows the lease of this node to other processes that read the folder (rule 69)
 .../<machine>.room            exists for a moment, to find out whether a full disk has room again
 set-aside/<number>/           a folder that the node no longer trusts, as state/, with the reason in why.txt
 discarded/<number>/           a folder of a group that has left this node, until it is deleted
@@ -11,13 +12,14 @@ discarded/<number>/           a folder of a group that has left this node, until
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import os
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from paxos.kernel import sync_all
+from paxos.kernel import clock_name, sync_all
 from paxos.log.freeing import remove_tree
 
 __all__ = ["DISCARDED", "SET_ASIDE", "STATE", "Folders", "is_full_disk", "lacks_descriptors"]
@@ -27,6 +29,7 @@ SET_ASIDE: Final = "set-aside"
 DISCARDED: Final = "discarded"
 #: A full disk has room again when a file of this many bytes fits.
 ROOM: Final = 8 << 20
+_NO_LEASE: Final = bytes(24)
 
 
 def lacks_descriptors(error: BaseException | None) -> bool:
@@ -108,6 +111,21 @@ class Folders:
         else:
             _flag(folder, "ahead").unlink(missing_ok=True)
         self.sync(folder.parent)
+
+    def share_lease(self, folder: Path, share: Callable[[int], None]) -> None:
+        """Makes the file for the lease. ``share`` gets its descriptor."""
+        _flag(folder, "lease").touch(0o600)
+        with _flag(folder, "lease").open("r+b") as file:
+            file.write(_NO_LEASE + clock_name())
+            file.flush()
+            share(file.fileno())
+
+    def revoke_lease(self, folder: Path) -> None:
+        """Ends the lease that an earlier process has shown, also for readers that have the file open."""
+        with contextlib.suppress(FileNotFoundError):
+            with _flag(folder, "lease").open("r+b") as file:
+                file.write(_NO_LEASE[: os.fstat(file.fileno()).st_size])  # a full disk may have left it empty
+            _flag(folder, "lease").unlink()
 
     def has_room(self, folder: Path) -> bool:
         """Returns whether files can grow beside a folder. The free space would not show a quota. The files may be open."""

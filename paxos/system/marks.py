@@ -105,7 +105,7 @@ class _Files:
 
     def __init__(self, machine: StateMachine, folder: Path) -> None:
         self.machine, self.folder = machine, folder
-        self.is_open = False
+        self.is_open = self.shows_lease = False
         self.openings = 0
         #: The marks that a new state has got. None: the state is not new, or has given enough marks back.
         self.given: dict[int, bytes] | None = None
@@ -215,6 +215,8 @@ class MarkedMachines(Machines):
         self._signature = bytes.fromhex(log.signature) if log.formed else b""
         for id_, files in self._files.items():
             self._folders.prepare(files.folder)
+            if not files.shows_lease:  # this node may be elected again before its old lease is over
+                self._folders.revoke_lease(files.folder)
             files.ahead |= self._folders.is_ahead(files.folder)  # a full disk may have refused the note
             try:
                 files.open()
@@ -234,6 +236,16 @@ class MarkedMachines(Machines):
             if len(self._machines) == 1 and (whole := [mark for mark in marks.values() if mark.system]):
                 self._system_to_load, self._last[SYSTEM] = whole[-1].system, whole[-1].instance - 1
                 self._until_whole = max(self._whole_after, 2 * len(whole[-1].system))
+
+    def share_lease(self) -> None:
+        """Shows the lease beside the first folder. Another thread may apply meanwhile."""
+        files = self._files[min(self._files)]
+        try:
+            if not files.shows_lease:
+                self._folders.share_lease(files.folder, self._engine.share_lease)
+                files.shows_lease = True
+        except OSError as error:
+            self._alarms.log(logging.WARNING, "no file can show the lease, so readers must ask for it: %s", error)
 
     def ask_log(self, first_instance: int) -> None:
         """Asks whether the log has the values of the stored states. ``log_has`` gets the answers before any fetch ends.

@@ -9,14 +9,95 @@ from proof.mutant import Mutant
 __all__ = ["VFS"]
 
 _CONNECTION: Final = "test sql/test_connection.py::"
+_SAVED: Final = "test sql/test_saved_reads.py::"
 _FILE: Final = "test sql/test_like_a_file.py::"
 
 VFS: Final[tuple[Mutant, ...]] = (
     Mutant(
+        "sql-error-of-an-old-state",
+        "67: an error leaves without a read",
+        "sql/file.py:run_ahead",
+        "not self.ahead or interrupted",
+        "True",
+        hunt=f"{_SAVED}test_an_error_of_a_lone_write_comes_from_a_confirmed_state",
+    ),
+    Mutant(
+        "sql-unknown-commit-runs-again",
+        "67: a statement that may be committed runs again",
+        "sql/file.py:commit",
+        "ahead and isinstance(error, NotCommitted)",
+        "ahead",
+        hunt=f"{_SAVED}test_an_error_of_a_lone_write_comes_from_a_confirmed_state",
+    ),
+    Mutant(
+        "sql-first-run-leaves-its-rowid",
+        "67: the second run sees the rowid of the first",
+        "sql/file.py:run_ahead",
+        "self.last_rowid = rowid",
+        "pass",
+        hunt=f"{_SAVED}test_an_outdated_lone_write_runs_again_unseen",
+    ),
+    Mutant(
+        "sql-callback-sees-an-old-state",
+        "67: a function with effects runs before a read",
+        "sql/connection.py:_can_repeat",
+        "db in with_callbacks",
+        "False",
+        hunt=f"{_SAVED}test_only_a_write_that_shows_nothing_early_saves_its_read",
+    ),
+    Mutant(
+        "sql-block-never-ends",
+        "68: a task uses the read of a block that has ended",
+        "sql/request_block.py:request",
+        "block.ended = True",
+        "pass",
+        hunt=f"{_SAVED}test_a_block_shares_one_read",
+    ),
+    Mutant(
+        "sql-block-misses-its-write",
+        "68: a block misses its commit at another node",
+        "sql/request_block.py:note_commit",
+        "key[1] != group",
+        "True",
+        hunt=f"{_SAVED}test_a_block_sees_its_own_writes",
+    ),
+    Mutant(
+        "sql-lease-of-another-clock",
+        "69: a reader in another time namespace trusts the lease",
+        "sql/file.py:_watermark",
+        "== clock_name() ",
+        "",
+        hunt=f"{_SAVED}test_a_query_is_local_while_the_lease_and_the_watermark_stay",
+    ),
+    Mutant(
+        "sql-lease-ignores-the-watermark",
+        "69: a local query misses a chosen commit",
+        "sql/_vfs.pyx:check_age",
+        " == self.watermark",
+        "",
+        hunt=f"{_SAVED}test_a_query_is_local_while_the_lease_and_the_watermark_stay",
+    ),
+    Mutant(
+        "sql-lease-never-ends",
+        "69: a reader trusts the lease of a paused node",
+        "sql/_vfs.pyx:read_lease",
+        "boottime() < words[1]",
+        "words[1]",
+        hunt=f"{_SAVED}test_the_lease_of_a_paused_or_killed_node_ends",
+    ),
+    Mutant(
+        "sql-lease-outlasts-a-start",
+        "69: a node that starts leaves its old lease",
+        "system/marks.py:open_all",
+        "self._folders.revoke_lease(files.folder)",
+        "pass",
+        hunt=f"{_SAVED}test_the_lease_of_a_paused_or_killed_node_ends",
+    ),
+    Mutant(
         "sql-stale-writer-is-trusted",
         "54: a stale writer that changes no page commits on an old state",
         "sql/file.py:start_reading",
-        "self.linearizable = not self._stale",
+        "self.linearizable = not (stale or lease)",
         "self.linearizable = True",
         hunt=f"{_CONNECTION}test_a_stale_writer_at_a_slow_node_cannot_commit_equal_bytes",
     ),

@@ -15,6 +15,7 @@ import json
 import logging
 import os
 import random
+import re
 import signal
 import sqlite3
 import sys
@@ -22,6 +23,7 @@ import threading
 import time
 import traceback
 import zlib
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -34,6 +36,7 @@ GROUP = "bank"
 THREADS = 2
 #: The kinds of transactions, and how often each is drawn.
 KINDS = {"immediate": 30, "deferred": 15, "run": 4, "large": 2, "rollback": 2, "vacuum": 0.1, "read": 25, "stale": 20}
+KINDS |= {"lone": 15, "failing": 8, "lease": 25, "request": 8}
 MAX_VALUE = 1 << 16
 #: Seconds after which a commit ends with "may be committed". With the usual time, it would outlast all faults.
 GIVES_UP = 1.0
@@ -67,7 +70,11 @@ class Caller:
     def work(self) -> None:
         while True:
             if not self.hold.exists():
-                self.attempt(*self.choose.choices(list(KINDS), list(KINDS.values())))
+                (kind,) = self.choose.choices(list(KINDS), list(KINDS.values()))
+                if kind == "request":
+                    self.request()
+                else:
+                    self.attempt(kind)
                 if self.choose.random() < 0.5:  # otherwise the next transaction follows at once, and meets others
                     time.sleep(self.choose.expovariate(0.5 / self.pause))
                 continue
@@ -78,11 +85,32 @@ class Caller:
     def record(self, one: Transaction) -> None:
         os.write(self.history, json.dumps(vars(one)).encode() + b"\n")
 
-    def attempt(self, kind: str) -> None:
-        reads = "stale" if kind == "stale" else "linearizable"
+    def request(self) -> None:
+        """Its writes use another connection than its reads."""
+        began, own = time.monotonic(), 0
+        with paxos.sql.request():
+            for kind in self.choose.choices(["request", "lone", "immediate"], [4, 1, 1], k=4):
+                one = self.attempt(kind, began=began, own=own) if kind == "request" else self.attempt(kind)
+                if one.outcome == ACKNOWLEDGED:
+                    own = one.seen + one.writes
+
+    def statement(self, db: sqlite3.Connection, one: Transaction) -> None:
+        if one.writes:
+            self.record(one)
+            one.seen = db.execute("insert into journal (token) values (?)", (one.token,)).lastrowid - 1
+            return
+        try:  # the error quotes the wrong path, and so tells which state it comes from
+            db.execute("insert into large select json_extract('{}', 'seen' || coalesce(max(place), 0)) from journal")
+        except sqlite3.OperationalError as error:
+            if not (found := re.search(r"'seen(\d+)'", str(error))):
+                raise
+            one.seen = int(found[1])
+
+    def attempt(self, kind: str, **known: Any) -> Transaction:
+        reads = kind if kind in ("stale", "lease", "request") else "linearizable"
         if reads in self.connections and self.choose.random() < 0.02:
             self.connections.pop(reads).close()
-        one = self.begin(kind)
+        one = replace(self.begin(kind), **known)
         try:
             if reads not in self.connections:
                 self.connections[reads] = paxos.sql.connect(
@@ -97,6 +125,8 @@ class Caller:
             db = self.connections[reads]
             if kind == "run":
                 asyncio.run(self.together(db))
+            elif kind in ("lone", "failing"):
+                self.statement(db, one)
             elif kind == "vacuum":
                 db.execute("vacuum")
             else:
@@ -110,6 +140,7 @@ class Caller:
         else:
             if one.seen >= 0:
                 self.end(one, None)
+        return one
 
     def begin(self, kind: str) -> Transaction:
         return Transaction(next(self.tokens), self.node_id, kind, time.monotonic())

@@ -68,6 +68,13 @@ class Machine(Node):
             process.kill()
             process.wait()
 
+    def sets_lease(self) -> bool:
+        """Only the leader can."""
+        with contextlib.suppress(paxos.PaxosError), paxos.connect_sync(self.socket) as client:
+            client.group(GROUP).admin.set_lease(0.5)
+            return True
+        return False
+
     def kill_callers(self, *names: str) -> None:
         for name in names or list(self.callers):
             process = self.callers.pop(name)
@@ -240,6 +247,7 @@ class Campaign:
         self.cluster.start()
         self.wait(self.all_vote, "all nodes vote")
         self.machines[0].run(sql_callers.make_tables)
+        self.wait(lambda: any(map(Machine.sets_lease, self.machines)), "the database has leases")
         self.heal()
 
     def round(self, faults: Sequence[str]) -> None:

@@ -27,7 +27,7 @@ class Transaction:
     token: str
     node: int
     kind: str
-    """``stale``, ``read`` and ``audit`` only read. All other kinds write."""
+    """See ``writes``. ``lone`` and ``failing`` are single statements, which read only the length of the journal."""
     began: float
     ended: float = 0.0
     outcome: str = UNKNOWN
@@ -44,10 +44,12 @@ class Transaction:
     new_blob: int | None = None
     audit: tuple[str, int, str] | None = None
     """The result of ``integrity_check``, SQLite's schema cookie, which each VACUUM raises, and a hash of the file."""
+    own: int = 0
+    """The writes that its block of ``request`` has seen or made before. ``began`` is the start of that block."""
 
     @property
     def writes(self) -> bool:
-        return self.kind not in ("stale", "read", "audit")
+        return self.kind not in ("stale", "read", "audit", "lease", "request", "failing")
 
 
 class Model:
@@ -87,7 +89,8 @@ def judge(history: Iterable[Transaction], journal: Sequence[str]) -> None:
         assert one.token not in place or one.outcome != NOT_COMMITTED, f"visible, but not committed: {one}"
     for token, number in place.items():
         assert token in by_token, f"nobody has committed {token}"
-        assert by_token[token].seen == number, (
+        untold = by_token[token].kind == "lone" and by_token[token].outcome == UNKNOWN
+        assert untold or by_token[token].seen == number, (
             f"committed after {number} writes, which it has not read: {by_token[token]}"
         )
     # A function of `run` also sees the earlier functions of its transaction, which fail with it.
@@ -105,7 +108,8 @@ def _check_reads(reading: Sequence[Transaction], committed: Sequence[Transaction
         for write in committed[done : one.seen]:
             model.write(write)
         done = one.seen
-        model.check(one)
+        if one.kind not in ("lone", "failing"):
+            model.check(one)
 
 
 def _check_times(reading: Sequence[Transaction], place: dict[str, int]) -> None:
@@ -113,6 +117,7 @@ def _check_times(reading: Sequence[Transaction], place: dict[str, int]) -> None:
     ended = sorted((one.ended, one.seen + (one.token in place)) for one in reading if one.outcome == ACKNOWLEDGED)
     known = [0, *itertools.accumulate((count for _, count in ended), max)]
     for one in reading:
+        assert one.seen >= one.own, f"it has missed writes of its own block: {one}"
         least = known[bisect.bisect_left(ended, (one.began,))]
         assert one.seen >= least or one.kind == "stale", f"it has missed some of {least} earlier writes: {one}"
 

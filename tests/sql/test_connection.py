@@ -270,7 +270,7 @@ def test_only_a_linearizable_read_sends_a_message(site: Site) -> None:
     writer.execute(INSERT)
     asked: list[bool] = []
     locate = Session.locate
-    site.patch.setattr(Session, "locate", lambda self, stale: asked.append(stale) or locate(self, stale))
+    site.patch.setattr(Session, "locate", lambda self, stale, lease=False: asked.append(stale) or locate(self, stale))
     assert (values(stale), asked) == ([1, 2], [])
     assert (values(writer), asked) == ([1, 2], [False])
 
@@ -279,7 +279,7 @@ def test_a_reader_waits_until_the_store_has_the_position(site: Site) -> None:
     db = table(site, 1)
     site.patch.setattr(file, "_PATIENCE", 0)
     locate = Session.locate
-    site.patch.setattr(Session, "locate", lambda self, stale: locate(self, stale)._replace(position=2))
+    site.patch.setattr(Session, "locate", lambda self, stale, lease=False: locate(self, stale)._replace(position=2))
     with pytest.raises(Unavailable, match="is behind"):
         values(db)
 
@@ -291,7 +291,7 @@ def test_a_stale_reader_never_goes_back_in_time(site: Site, tmp_path: Path) -> N
     db.execute(INSERT)
     db._paxos_gate.main.trusted_until = 0
     site.patch.setattr(file, "_PATIENCE", 0)
-    site.patch.setattr(Session, "locate", lambda _, stale: session.Location(old, 1 if stale else 2))
+    site.patch.setattr(Session, "locate", lambda _, stale, lease=False: session.Location(old, 1 if stale else 2))
     with pytest.raises(Unavailable, match="is behind"):
         values(db)
 
@@ -409,7 +409,7 @@ def test_a_damaged_page_does_not_reach_the_log(site: Site) -> None:
     reported: list[int] = []
     damage_page(store(site), 1)
     with pytest.raises(NotCommitted, match=r"page 1 .* is damaged"):
-        db.execute(INSERT)  # the page comes from the cache of SQLite
+        db.executescript(INSERT)  # the page comes from the cache of SQLite; `execute` would run it again
     assert (reported, site.position()) == ([1], 1)
 
 

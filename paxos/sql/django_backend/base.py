@@ -14,7 +14,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db.backends.sqlite3 import base, client, creation
 from django.db.utils import DatabaseErrorWrapper
 
-from paxos.sql.connection import Connection, mixed
+from paxos.sql.connection import Connection, mixed, with_callbacks
 from paxos.sql.errors import MayBeCommitted, NotCommitted, Unavailable
 
 if django.VERSION < (5, 1):
@@ -38,6 +38,8 @@ class DatabaseClient(client.DatabaseClient):
         if (group := _group(settings_dict["NAME"])) is None:
             return super().settings_to_cmd_args_env(settings_dict, parameters)
         given = dict(parse_qsl(settings_dict["NAME"].partition("?")[2]))
+        if given.get("reads") == "request":  # a shell has no requests
+            del given["reads"]
         names = given.keys() & {"reads", "user", "tls_ca", "tls_cert", "tls_key"}
         options = [f"--at={given['address']}", *(f"--{name.replace('_', '-')}={given[name]}" for name in names)]
         environment = {"PAXOS_PASSWORD": settings_dict["PASSWORD"]} if settings_dict["PASSWORD"] else None
@@ -84,6 +86,12 @@ class DatabaseWrapper(base.DatabaseWrapper):
             if password := self.settings_dict["PASSWORD"]:
                 arguments["database"] += f"&password={quote(password, safe='')}"
         return arguments
+
+    def get_new_connection(self, conn_params: dict[str, Any]) -> Any:
+        db = super().get_new_connection(conn_params)
+        if type(db) is Connection:
+            with_callbacks.discard(db)  # Django's own functions have no effects
+        return db
 
     def is_usable(self) -> bool:
         """An old connection does not move on to a restored database, but a new one does."""
