@@ -213,7 +213,7 @@ class Database(paxos.Replicated):
         """Surrounds a change of the state. Tells the owners that it concerns. The ``caller`` gets a result instead."""
         state = self._state
         self._follow_epoch()
-        before = self._views()
+        before = self._views() if len(state.line) != 1 or state.line[0].owner != caller else {}  # nobody to tell
         yield state
         state.serial += 1
         if state.line and state.line[0].held_at == math.inf:
@@ -223,7 +223,7 @@ class Database(paxos.Replicated):
             # The time begins only now. A lone writer begins its transactions without a word, so it may be in one.
             state.line[0].until = min(state.line[0].until, self.paxos.steady + state.line[0].seconds)
         # Each event wakes two threads of its process. So events for all would make a hand-over dearer with each process.
-        if (after := self._views()) != before:
+        if before and (after := self._views()) != before:
             write_lock = self._write_lock()
             for owner, view in before.items():
                 if owner != caller and after.get(owner) != view:
@@ -289,7 +289,8 @@ class Database(paxos.Replicated):
             self._remove(lambda _: True)
 
     def wake_at(self) -> float | None:
-        due = min([lease.until for lease in self._state.line], default=math.inf)
+        line = self._state.line  # the node asks twice in each instance
+        due = line[0].until if len(line) == 1 else min([lease.until for lease in line], default=math.inf)
         return None if due == math.inf else due
 
     def wake(self) -> None:
