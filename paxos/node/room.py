@@ -11,8 +11,8 @@ from paxos.tasks.messages import RoomLeft
 
 __all__ = ["Room"]
 
-#: Bytes for new segments of the log, and for the small writes that ask nobody.
-RESERVE: Final = 32 << 20
+#: Bytes for further spare segments of the log, and for the small writes that ask nobody.
+RESERVE: Final = 64 << 20
 #: A sum over all groups is used for this many ns for each group. So thousands of groups take a small share of the time.
 _SUM_LASTS: Final = 500_000
 

@@ -154,12 +154,14 @@ class _Shared:
             self._last = answer, location
         return location
 
-    def check_room(self, size: int, added: int, written: int) -> None:
+    def check_room(self, size: int, added: int, written: int, frees: bool) -> None:
         """Refuses a commit that does not fit. ``added`` and ``written`` count the pages that it has yet to send."""
         status = self.group.status()
         if added > 0 and 0 < status.quota < size * PAGE:
             raise _full(_OVER_QUOTA)
-        for verb, pages, room in ("add", added, status.room_to_grow), ("write", written, status.room_to_change):
+        # A checkpoint during the upload has the old pages and the new ones. Only the way out may take that room.
+        writable = status.room_to_change if frees else status.room_to_change // 3
+        for verb, pages, room in ("add", added, status.room_to_grow), ("rewrite", written - max(added, 0), writable):
             if pages * PAGE > room:
                 raise _full(
                     f"the transaction must {verb} {pages * PAGE:,} more bytes, but the nodes have room for {room:,}, because "
@@ -498,6 +500,11 @@ atexit.register(disconnect)
 os.register_at_fork(after_in_child=_process.clear)
 
 
+def _frees_pages(number: int, old: bytes, new: bytes) -> bool:
+    """Returns whether a change raises the count of free pages in the header of SQLite."""
+    return number == 0 and new[36:40] > old[36:40]
+
+
 def _filled(changes: Iterable[Change], old_size: int, size: int) -> Iterator[Change]:
     """Yields the changes that travel. SQLite may add a page without writing it, but a store has no holes."""
     end = old_size
@@ -600,6 +607,7 @@ class Session:
             pages = _filled(changes, write_lock.size, size)
             waiting: list[Change] = []
             onto = base
+            frees = size < write_lock.size
             # An upload asks before each part, because other databases take room meanwhile.
             asks = written > _UNASKED or size // _UNASKED > write_lock.size // _UNASKED
             while True:
@@ -613,7 +621,8 @@ class Session:
                 part = waiting[: shared.most_pages]
                 if asks and part:
                     added = size - max(write_lock.size, part[0][0])
-                    shared.check_room(size, added, written)
+                    frees = frees or _frees_pages(*part[0])
+                    shared.check_room(size, added, written, frees)
                 packed, new_size = pack(part), size if len(part) == len(waiting) else None
                 command = Database.write(write_locks.owner, onto, packed, new_size, write_locks.keeps())
                 sent = new_size is not None

@@ -55,6 +55,15 @@ def test_an_upload_ends_when_others_take_its_room(site: Site) -> None:
     db.execute("insert into t values (1)")
 
 
+def test_the_last_room_is_for_deletions(site: Site) -> None:
+    db = site.connect()
+    db.executescript("pragma secure_delete=on; create table t as select randomblob(900000) x")
+    site.patch.setattr(Room, "_own", lambda _: RoomLeft(0, MIB))
+    with pytest.raises(paxos.sql.NotCommitted, match="must rewrite"):
+        db.execute("update t set x = randomblob(length(x))")
+    db.execute("drop table t")
+
+
 def test_a_small_commit_does_not_ask_for_room(stage: Stage) -> None:
     db = stage.connect()
     db.executescript("create table t (x); insert into t values (zeroblob(50000))")
@@ -99,7 +108,7 @@ def test_the_room_of_a_majority_counts() -> None:
         members=Fake(now=Fake(voters=(1, 2, 3))),
     )
     room = Room({0: group}, CheckpointPolicy(1 << 30), lambda: RESERVE + 570 * MIB)
-    assert room.of(group) == (90 * MIB, 301 * MIB)
+    assert room.of(group) == (90 * MIB, 317 * MIB)
     room._note(2, RoomLeft(0, 0))
     room._note(3, RoomLeft(50 * MIB, 60 * MIB))
     size += MIB
