@@ -57,8 +57,9 @@ def test_members_are_added_and_removed_by_command(make_cluster: MakeCluster) -> 
     one = cluster.nodes[1]
     wait_until(lambda: all(member["answers"] for member in show(one)["members"]), "one address shows all members")
     assert [member["address"] for member in show(one)["members"]] == [cluster.nodes[n].address for n in (1, 2, 3)]
-    head, _, titles, *rows = run("status", "--at", at(one)).stdout.splitlines()
+    head, identity, _, titles, *rows = run("status", "--at", at(one)).stdout.splitlines()
     assert head.endswith("as node 1 sees it")
+    assert identity.startswith("its id is ")
     assert titles.split()[:8] == ["node", "role", "address", "data", "directory", "release", "lag", "free"]
     assert [row.replace(",", "").split()[:2] for row in rows[:3]] == [["1", "voter"], ["2", "voter"], ["3", "voter"]]
 

@@ -236,7 +236,7 @@ def test_a_cluster_that_has_not_formed_is_named(tmp_path: Path) -> None:
     address = f"unix:{tmp_path}/s"
     with paxos.SyncNode.open(tmp_path / "data", node_id=1, cluster=book(3), kinds={"sql": Database}, serve=address):
         try:
-            with pytest.raises(Unavailable, match=r"no leader within .* start each node .* nodes \[2, 3\]"):
+            with pytest.raises(Unavailable, match=r"no leader within .* `paxos init`.* nodes \[2, 3\]"):
                 paxos.sql.connect(address, "shop")
         finally:
             session.disconnect()
