@@ -182,6 +182,8 @@ class CheckpointManager:
             return HUNG if self._state.hangs else SUSPENDED
         if (why := self.refusal() or self.failures.last or (None if self.able else UNABLE)) is not None:
             return why
+        if self._state.machines.agreed.typed.waits:  # for ever, if the group has moved away before an upgrade
+            return "it waits for the code of this node to come into force"
         if self.stalls:
             return "its checkpoint makes no progress"
         if self._postponed is not None and true_from(self._engine.membership()) > self._state.applied + 1:

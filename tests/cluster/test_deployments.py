@@ -18,6 +18,7 @@ import pytest
 from click.testing import CliRunner
 
 import paxos
+from failing import Failing, Sum, copied, fill
 from marks import proofs
 from nodes import DEADLINE, Cluster, book, run, until
 from paxos.cli import admin
@@ -481,6 +482,35 @@ def test_calls_wait_until_all_members_have_the_new_code(release: Release, kind: 
         assert {*await asyncio.gather(*reads)} <= {7, 16}
 
     play(story, old, kind)
+
+
+def test_a_group_that_waits_for_its_code_holds_no_log(release: Release, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The group has moved away before the upgrade. So on this node, it never gets the new version."""
+    old, new = release(), release(1)
+
+    async def story(sim: Failing) -> None:
+        for node in (1, 2, 3):
+            await sim.deploy(node, kinds={"bank": old})
+        await sim.node(1).create_group("a", kind="bank", voters=[1, 2, 3])
+        await sim.at(1, "a").execute(old.deposit(7))
+        await sim.at(1, "a").admin.checkpoint()
+        with monkeypatch.context() as patch:  # the node ends before its last checkpoint of the group
+            patch.setattr("paxos.cluster.groups.Groups.free_moved", lambda self: None)
+            await sim.node(2).admin.set_voters("a", [2, 3])
+            await sim.crash(1)
+        for node in (2, 3):
+            await sim.node(node).close()
+        for node in (1, 2, 3):
+            await sim.deploy(node, kinds={"bank": new})
+        assert await sim.at(2, "a").execute(new.deposit(10), timeout=30) == 16
+        await fill(sim, "", 2.5)
+        assert copied(sim, 1)
+        await sim.node(2).admin.set_voters("a", [1, 2, 3])
+        assert await sim.at(1, "a").read(new.get(), timeout=30) == 16
+        await sim.until(lambda: not copied(sim, 1))
+
+    with Failing(Sum) as sim:
+        sim.run(story(sim))
 
 
 @both_kinds
