@@ -201,7 +201,7 @@ class Connection(asyncio.Protocol):
             and not self._batch
             and stranger is None
             and not self.account.share.left_behind
-            and (most := self.account.turn(BATCH_VALUES) if paced else BATCH_VALUES)
+            and (most := self.account.time_slice(BATCH_VALUES) if paced else BATCH_VALUES)
             and (fast_path := fast_path_commands(data, self.session.user.unchecked, most, self._batch_limit))
         ):
             values, size, writes = fast_path
@@ -249,7 +249,7 @@ class Connection(asyncio.Protocol):
         queue = self._queue
         account, stranger = self.account, self._stranger
         paced = (self._clients.budgets.alone is not account.share or account.heavy) and stranger is None
-        most = account.turn(_PAUSE_COMMANDS) if paced else stranger.commands_left if stranger else _PAUSE_COMMANDS
+        most = account.time_slice(_PAUSE_COMMANDS) if paced else stranger.commands_left if stranger else _PAUSE_COMMANDS
         try:
             commands = self._reader.commands(most) if most else []
         except ProtocolError as error:

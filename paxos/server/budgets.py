@@ -6,7 +6,7 @@ A user that holds half of its share of the bytes is *tight*. The node then reads
 only get slower. The other half is for what the node cannot put off, such as the results of writes.
 
 While several users are active, each gets the same time in a *round*, which is an iteration of the event loop.
-A *heavy* step, such as a large write or many new subscriptions, fits no turn, and most of its work comes later. So its user
+A *heavy* step, such as a large write or many new subscriptions, fits no time slice, and most of its work comes later. So its user
 *rests* after it, while another user has light work.
 """
 
@@ -36,7 +36,7 @@ SMALL: Final = 1 << 16
 PATIENCE: Final = 10.0
 #: A connection that takes more commands at once must call :meth:`Budgets.begin_rounds`.
 MANY: Final = 32
-#: Seconds: the least that a command counts, the shortest turn of a user in a round, and the longest one.
+#: Seconds: the least that a command counts, the shortest time slice of a user in a round, and the longest one.
 _COMMAND, _SHORTEST, _LONGEST = 10e-6, 40e-6, 0.01
 #: Seconds of work: for a byte of a large request or reply, for a new subscription, and the least for a heavy step.
 BYTE, SUBSCRIPTION, _HEAVY = 4e-9, 20e-6, 200e-6
@@ -63,7 +63,7 @@ class Share:
         self.rests = False  # whether `Budgets._wake` will be called
         self.wave: dict[bytes, Callable[[], bool]] = {}  # whether the last write to a group has ended; see `waves`
         self.paused: dict[Callable[[], None], None] | None = None  # between two waves: what to call at the next one
-        self.for_turn: OrderedDict[Account, None] = OrderedDict()  # the connections that wait
+        self.for_time_slice: OrderedDict[Account, None] = OrderedDict()  # the connections that wait
         self.for_room: OrderedDict[Account, None] = OrderedDict()
 
     def pause(self) -> None:
@@ -123,14 +123,14 @@ class Budgets:
         self.subscriptions = Budget("subscriptions", SUBSCRIPTIONS)
         self.bytes = Budget("bytes of requests, replies and events", BYTES)
         self.strangers: dict[Stranger, None] = {}
-        #: The only active user, unless it is tight or sends much. Its connections need not ask for their turn.
+        #: The only active user, unless it is tight or sends much. Its connections need not ask for their time slice.
         self.alone: Share | None = None
         self._lock = threading.Lock()  # for `bytes`
         self._accounts: dict[Account, None] = {}
         self._shares: dict[tuple[str, bytes], Share] = {}
         self._nobody = Share()
         self._active: dict[Share, float] = {}  # with the time of the last request
-        self._turn = _LONGEST
+        self._time_slice = _LONGEST
         self._in_round = False  # whether `_next_round` will be called
 
     def crowded(self) -> bool:
@@ -145,7 +145,7 @@ class Budgets:
         """Whether another user waits, or has asked just before so many seconds of work, and does not pause or rest itself."""
         since = asyncio.get_running_loop().time() - work - _RECENT
         return any(
-            other.for_turn
+            other.for_time_slice
             or self._active.get(other, since) > since
             or not all(ended() for ended in other.wave.values())
             for other in self._shares.values()
@@ -166,7 +166,7 @@ class Budgets:
         loop.call_later(0, look)  # the loop first receives the requests that have arrived
 
     def begin_rounds(self) -> None:
-        """Makes all connections ask for their turn."""
+        """Makes all connections ask for their time slice."""
         if self.alone is not None:
             self._active[self.alone], self.alone = asyncio.get_running_loop().time(), None
         if not self._in_round:
@@ -176,16 +176,16 @@ class Budgets:
     def _next_round(self) -> None:
         self._in_round = False
         since = asyncio.get_running_loop().time() - _MOMENT
-        self._active = {share: at for share, at in self._active.items() if at > since or share.for_turn}
-        active, last = list(self._active), self._turn
-        # The most modest user sets the length of a turn. So it waits little, and users that are all busy get large batches.
+        self._active = {share: at for share, at in self._active.items() if at > since or share.for_time_slice}
+        active, last = list(self._active), self._time_slice
+        # The most modest user sets the length of a time slice. So it waits little, and users that are all busy get large batches.
         least = min([last, *[share.spent for share in active]])
-        self._turn = min(_SHORTEST + least, _LONGEST) if len(active) > 1 else _LONGEST
+        self._time_slice = min(_SHORTEST + least, _LONGEST) if len(active) > 1 else _LONGEST
         for share in active:
             share.spent = max(share.spent - last, 0)
-            while share.for_turn and share.spent < self._turn and not share.rests:
-                share.for_turn.popitem(last=False)[0]._resume()
-        if any(share.for_turn and not share.rests for share in active):
+            while share.for_time_slice and share.spent < self._time_slice and not share.rests:
+                share.for_time_slice.popitem(last=False)[0]._resume()
+        if any(share.for_time_slice and not share.rests for share in active):
             self.begin_rounds()
         elif len(self._active) == 1 and not (self._in_round or active[0].tight or active[0].rests):
             self.alone = active[0]
@@ -220,7 +220,7 @@ class Budgets:
 
     def _retry(self, share: Share, count: int) -> None:
         for _ in range(count):
-            share.for_room.popitem(last=False)[0]._wait_for_turn()
+            share.for_room.popitem(last=False)[0]._wait_for_time_slice()
 
     def _end_largest(self, share: Share) -> None:
         largest = max((one for one in self._accounts if one.share is share), key=lambda one: one.held)
@@ -247,7 +247,7 @@ class Account:
         self.held = self._arriving = self._unread = self._events = 0
         #: Whether the connection must not read until ``take`` is called.
         self.waits = False
-        #: Whether the connection must end its step, and ask for its turn even if its user is alone.
+        #: Whether the connection must end its step, and ask for its time slice even if its user is alone.
         self.heavy = False
         self._begun = self._owed = 0.0
         self._left: tuple[Share, int] | None = None
@@ -272,7 +272,7 @@ class Account:
 
     def close(self) -> None:
         """Gives everything back. You may repeat the call."""
-        self.share.for_turn.pop(self, None)
+        self.share.for_time_slice.pop(self, None)
         self.share.for_room.pop(self, None)
         self.enter(NOBODY)
         with self._budgets._lock:
@@ -336,24 +336,24 @@ class Account:
             share.finisher = self
         return share.finisher is self
 
-    # -- turns
+    # -- time slices
 
-    def turn(self, most: int) -> int:
+    def time_slice(self, most: int) -> int:
         """Returns how many commands the connection may take now. If that is 0, it ``waits``. Call ``spend`` after them."""
         budgets, share = self._budgets, self.share
         self._begun = budgets._active[share] = self._now()
         budgets.begin_rounds()
         if share.tight and self.held - self._events > SMALL and not self._may_finish():
             self.wait_for_room()
-        elif (share.spent >= budgets._turn or share.rests) and not self.waits:
-            self._wait_for_turn()
+        elif (share.spent >= budgets._time_slice or share.rests) and not self.waits:
+            self._wait_for_time_slice()
         if self.waits:
             return 0
         # A short pipeline stays whole, and the next rounds pay for it.
-        return 1 if share.tight else min(most, MANY // 2 + int((budgets._turn - share.spent) / _COMMAND))
+        return 1 if share.tight else min(most, MANY // 2 + int((budgets._time_slice - share.spent) / _COMMAND))
 
     def spend(self, commands: int) -> None:
-        """Counts the time since ``turn``, and what the connection owes."""
+        """Counts the time since ``time_slice``, and what the connection owes."""
         budgets, share, now = self._budgets, self.share, self._now()
         share.spent += max(commands * _COMMAND, now - self._begun)
         if self.waits:  # it pays when it goes on, so the waiting connections do not all receive in one round
@@ -366,7 +366,7 @@ class Account:
         self._owed, self.heavy = 0.0, False
 
     def owe(self, seconds: float) -> None:
-        """Counts work outside of the turn. Other threads may call this, because a lost update is harmless."""
+        """Counts work outside of the time slice. Other threads may call this, because a lost update is harmless."""
         self._owed += seconds
         self.heavy = self._owed >= _HEAVY
 
@@ -376,8 +376,8 @@ class Account:
             self.waits, self.share.for_room[self] = True, None
             self._budgets._watch(self.share)
 
-    def _wait_for_turn(self) -> None:
-        self.waits, self.share.for_turn[self] = True, None
+    def _wait_for_time_slice(self) -> None:
+        self.waits, self.share.for_time_slice[self] = True, None
         self._budgets._active[self.share] = self._now()
         self._budgets.begin_rounds()
 

@@ -19,26 +19,26 @@ _PAUSE, _LONGEST_PAUSE = 3, 0.1
 
 
 class NewGroups:
-    """Gives the calls of each user their turns. A new group takes the applying thread of every node for a while."""
+    """Runs the calls of each user one at a time. A new group takes the applying thread of every node for a while."""
 
     def __init__(self, runtime: NodeRuntime) -> None:
         self._runtime = runtime
-        self._turns: Final[defaultdict[str, asyncio.Lock]] = defaultdict(asyncio.Lock)
+        self._locks: Final[defaultdict[str, asyncio.Lock]] = defaultdict(asyncio.Lock)
 
     async def create(
         self, done: Completion, share: Share, timeout: float, name: str, kind: str, voters: list[int] | None
     ) -> None:
         """Gives ``done`` the id of the group, or the error."""
-        loop, owner, turn = asyncio.get_running_loop(), share.name, self._turns[share.name]
+        loop, owner, lock = asyncio.get_running_loop(), share.name, self._locks[share.name]
         first, table, deadline = self._runtime.first, self._runtime.groups.table, loop.time() + timeout
         try:
             async with asyncio.timeout(timeout * 0.9):
-                await turn.acquire()
+                await lock.acquire()
         except TimeoutError:
             complete_with(done, Overloaded(f"group {name!r}: the user {owner} is making other groups. Try again later"))
             return
         if done.done():  # the client has gone
-            turn.release()
+            lock.release()
             return
         began, new = loop.time(), table.find(name) is None
         try:
@@ -62,4 +62,4 @@ class NewGroups:
             complete_with(done, error)
         finally:
             pause = min(_PAUSE * (loop.time() - began), _LONGEST_PAUSE) if new else 0
-            budgets_of(self._runtime).give_way(share, pause, turn.release)
+            budgets_of(self._runtime).give_way(share, pause, lock.release)

@@ -262,9 +262,9 @@ class _Channel:
         """Whether a call of the client waits here."""
         return self._reply is not None
 
-    def answer_if_due(self, turn: bool) -> None:
-        """Answers the waiting call if the cursors of the client are out of date, or if it is the ``turn`` of this channel."""
-        if self._reply is not None and (turn or self._told != self.group.publisher.number):
+    def answer_if_due(self, is_next: bool) -> None:
+        """Answers the waiting call if the cursors of the client are out of date, or if this channel ``is_next``."""
+        if self._reply is not None and (is_next or self._told != self.group.publisher.number):
             self._answer()
 
     def _answer_news(self) -> None:

@@ -374,7 +374,7 @@ class _Connection(asyncio.BufferedProtocol):
         self._taking = True
         arrived: list[list[bytes]] = []
         paced = (self.server.budgets.alone is not account.share or account.heavy) and self._stranger is None
-        most = account.turn(_AT_ONCE) if paced else _AT_ONCE
+        most = account.time_slice(_AT_ONCE) if paced else _AT_ONCE
         partial = self._reader.held if todo or not most else 0
         try:
             if len(todo) < most:
@@ -385,8 +385,8 @@ class _Connection(asyncio.BufferedProtocol):
                     self.signs.arriving()
         except ProtocolError as error:
             self._refuse(str(error))
-        # These calls have their bytes already, so they need a turn, but no room of the user.
-        count = len(todo) if most or account not in account.share.for_turn else 0
+        # These calls have their bytes already, so they need a time slice, but no room of the user.
+        count = len(todo) if most or account not in account.share.for_time_slice else 0
         light = not account.heavy  # a long pipeline is heavy from the start, and stays whole
         for _ in range(count if count < _AT_ONCE else _AT_ONCE):
             if closing() or not self._has_room() or (light and account.heavy and most):

@@ -245,7 +245,7 @@ def test_unread_replies_put_off_the_reads_of_only_their_user(tmp_path: Path, mon
 
 
 @pytest.mark.parametrize("port", ["serve", "redis"])
-def test_a_flood_takes_turns_with_another_user(port: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_flood_shares_the_time_with_another_user(port: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def spend(account: budgets.Account, commands: int) -> None:  # so no clock decides
         account.share.spent += commands * budgets._COMMAND
         taken.extend(account.share.name * commands)
@@ -361,7 +361,7 @@ def test_a_user_rests_after_a_heavy_step_only_for_another_user(
         await until(lambda: share.rests)
         writer.write(b"PING\r\n")
         assert await other.read(b"x") == b"x"
-        await until(lambda: bool(share.for_turn))
+        await until(lambda: bool(share.for_time_slice))
         rival.wave.clear()  # the rest ends, because the other user wants nothing more
         await pong(reader)
 
