@@ -52,6 +52,7 @@ class _Line:
         self._parser: Any = hiredis.Reader(replyError=decode_error)
         self._buffer = bytearray(1 << 16)  # more than a record of TLS, so no bytes wait where `poll` does not see them
         self._number = 0
+        self._last: tuple[object, bytes] = None, b""  # what the last request says, and its bytes
         self.poller = select.poll()
         self.socket = socket.socket(wire.transport.get_extra_info("socket").family)
         #: The most bytes of a value. Its request fits the empty buffer of the socket, so sending never waits.
@@ -90,8 +91,12 @@ class _Line:
 
     def exchange(self, call: Call) -> Any:
         """Makes a call, and returns its outcome as in :class:`Sent`."""
-        self._number = number = self._number + 1
-        parser, link, more, data = self._parser, self._link, call.more, call.packed(number, call.timeout)
+        # A database repeats one read all the time. It may keep its number, because a line ends unless it gets the reply.
+        request = call.words, call.name, call.group.word, call.timeout
+        if call.changes or request != self._last[0]:
+            self._number += 1
+            self._last = request, call.packed(self._number, call.timeout)
+        parser, link, more, number, data = self._parser, self._link, call.more, self._number, self._last[1]
         begun = received_at = monotonic()
         try:
             if self.socket.send(data) < len(data):

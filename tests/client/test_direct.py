@@ -199,3 +199,12 @@ def test_a_forked_child_gives_the_line_up(pair: Pair) -> None:
     assert os.waitpid(child, 0)[1] == 0
     before = pair.line._number
     assert (pair.client.read(b"q"), pair.line._number) == (b"q", before + 1)
+
+
+def test_only_an_equal_read_keeps_its_request(pair: Pair) -> None:
+    other = pair.client.group("g")
+    other._calls._target.bind(7)
+    assert [pair.client.read(query) for query in (b"q", b"q", b"r")] == [b"q", b"q", b"r"]
+    other.read(b"r")
+    other.read(b"r", timeout=9)
+    assert len(set(map(tuple, pair.seen))) == 4
