@@ -148,7 +148,6 @@ class File(Pages):
         self._waited = False  # whether the next lock is a new attempt of the busy handler
         self._interruption: BaseException | None = None  # the busy handler cannot fail, so the next lock does
         self._commits = True
-        self._patient = False  # whether the busy handler has ever waited
         self._checked = self._asked = self._due = 0.0
         self._progress: Callable[[int, int], None] | None = None
         self._process, self._path = os.getpid(), ""
@@ -364,8 +363,8 @@ class File(Pages):
             raise NotCommitted(f"not committed: the write lock of {self._group!r} cannot be had: {error}") from error
         if taken:
             self.writing[self.owner] = self
-        else:
-            self._behind, self.trusted_until = True, 0
+        elif self._waited or not self.ahead:  # most waits are short, and a commit confirms the next state as well
+            self._behind, self.trusted_until, self.ahead = True, 0, False
         self._refused, self._waited = not taken, False
         _writer.set(self)
         return taken
@@ -442,7 +441,6 @@ class File(Pages):
             # SQLite adds up the times that it has asked for, beginning with 1 ms. But attempts take time, and waits end early.
             now, file._refused, file._waited = time.monotonic(), False, True
             file._due = (file._asked if seconds <= 0.001 or file._due < now - 1 else file._due) + seconds
-            file._patient = True
             file._session.wait_for_write_lock(max(file._due - now, 0))
         except BaseException as error:
             file._interruption = error
@@ -454,7 +452,7 @@ class File(Pages):
         if (file := _writer.get(None)) is None or not file._refused:
             return
         file._refused = False
-        if (holder := file._session.holder()) and file._patient:
+        if (holder := file._session.holder()) and file._due:  # its busy handler has waited
             error.args = (f"{error}: {holder}",)
         elif holder:  # a program with timeout=0 waits by itself, and may compare the whole text
             error.add_note(holder)

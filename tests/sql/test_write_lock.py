@@ -272,6 +272,22 @@ def test_sqlite_waits_for_its_timeout_and_reads_once_in_a_second(stage: Stage, t
     assert stage.elapsed() == 280
 
 
+def test_a_lone_write_needs_no_read_after_a_short_wait_and_waits_only_once(stage: Stage) -> None:
+    first, db = stage.connect(), stage.connect(timeout=0.3)
+    db.execute("create table t (v)")
+    db.execute("insert into t values (1)")
+    first.executescript("begin; insert into t values (2)")
+    stage.sent()
+    stage.later(0.01, first.commit)
+    db.execute("insert into t values (1)")
+    assert [call for call in stage.sent().split(", ") if "stale" not in call] == ["write 10"] * 2
+    assert first.execute("select sum(v) from t").fetchall() == [(4,)]
+    first.execute("begin immediate")
+    with pytest.raises(sqlite3.OperationalError, match="locked"):
+        db.execute("insert into t values (1)")
+    assert stage.elapsed() == 300
+
+
 def test_only_an_open_connection_that_was_refused_takes_over_the_sleep_of_sqlite(stage: Stage) -> None:
     """Otherwise SQLite waits for an attached file, and must sleep by itself."""
     stage.connect().execute("begin immediate")
