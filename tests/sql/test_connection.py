@@ -315,8 +315,10 @@ def test_a_stale_writer_at_a_slow_node_cannot_commit_equal_bytes(site: Site, tmp
     other.execute("update t set v = 2")
     site.patch.setattr(Session, "locate", lambda *_: session.Location(old, 1))
     site.patch.setattr(Session, "take_write_lock", lambda *_: True)  # it has not heard that the write lock is over
-    with pytest.raises(NotCommitted, match="has changed"):
-        site.connect(reads="stale").execute("update t set v = 1")
+    for trusted in 0, 1e6:
+        site.patch.setattr(file, "_TRUSTED", trusted)
+        with pytest.raises(NotCommitted, match="has changed"):
+            site.connect(reads="stale").execute("update t set v = 1")
     db = site.connect(reads="stale")
     db.executescript(f"attach '{tmp_path}/plain' as plain; create table plain.u (v)")
     db.executescript("begin immediate; insert into u values (1); commit")  # SQLite would commit it in spite of an error

@@ -28,7 +28,8 @@
  * machine has the same effect.
  *
  * Calls that cannot be undone, such as shared writable mappings and sendfile into a file, abort the process with a
- * message. Only SQLite's index of a WAL may be mapped. io_uring and direct system calls are not seen. The node uses neither.
+ * message. Only SQLite's index of a WAL and the file of a lease may be mapped.
+ * io_uring and direct system calls are not seen. The node uses neither.
  */
 #ifndef PAXOS_TEST_SHIM_H
 #define PAXOS_TEST_SHIM_H
