@@ -91,7 +91,7 @@ VFS: Final[tuple[Mutant, ...]] = (
         "system/marks.py:open_all",
         "self._folders.revoke_lease(files.folder)",
         "pass",
-        hunt=f"{_SAVED}test_the_lease_of_a_paused_or_killed_node_ends",
+        hunt=f"{_SAVED}test_a_start_ends_the_lease_of_the_last_process",
     ),
     Mutant(
         "sql-stale-writer-is-trusted",

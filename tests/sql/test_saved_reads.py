@@ -163,6 +163,16 @@ def test_a_query_is_local_while_the_lease_and_the_watermark_stay(site: Site, cal
     assert calls.of(db) == calls.of(db) == ["lease"]
 
 
+def test_a_start_ends_the_lease_of_the_last_process(site: Site) -> None:
+    path = Path(site.session().locate(False).path).parent.with_suffix(".lease")
+    site.node.close()
+    path.write_bytes(b"x" * 24)
+    with path.open("rb") as old:
+        site.start()
+        site.node.group("shop").wait_ready(DEADLINE)
+        assert old.read() == bytes(24)
+
+
 @pytest.mark.proof
 @pytest.mark.processes
 def test_the_lease_of_a_paused_or_killed_node_ends(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
