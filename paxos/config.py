@@ -142,8 +142,8 @@ class Tuning:
     checkpoints_kept: int = _number(2, Bounds(1, 1000))
     """Number of checkpoints that stay on disk. The older checkpoints are used if the newest one is damaged."""
     scrub_rate: int = _number(4 << 20, Bounds(0, 1 << 50, "bytes per second"))
-    """The node regularly reads its log and checkpoints again, to find damage early. This option is the reading speed in
-    bytes per second. 0: the node does not read them again."""
+    """The node regularly reads its log, checkpoints and databases again, to find damage early. This option is the reading speed
+    in bytes per second. 0: the node does not read them again."""
 
     def __new__(cls, **given: Any) -> Self:
         """Notes which arguments were given, because a simulation has other defaults for the rest."""

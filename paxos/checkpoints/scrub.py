@@ -1,4 +1,4 @@
-"""The scrub: a running node slowly reads its log and checkpoints again, to find damage before the data is needed.
+"""The scrub: a running node slowly reads its log, checkpoints and databases again, to find damage before the data is needed.
 
 A node continues to run after it has found a damaged segment of its log. The node still has its promises and accepted
 values in memory, and only the copy on the disk is damaged. So the node repairs its log:
@@ -8,12 +8,12 @@ values in memory, and only the copy on the disk is damaged. So the node repairs 
 3. A segment with accepted values that are not chosen yet cannot be deleted. In this case, the node repeats all steps
    until the segment is deleted.
 
-The node replaces a damaged checkpoint by a new one.
+The node replaces a damaged checkpoint by a new one, and builds a damaged database again (rule 58).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import closing
 from functools import partial
 from typing import Final
@@ -22,16 +22,20 @@ from paxos.alarm import Alarms
 from paxos.checkpoints.manager import CheckpointManager
 from paxos.checkpoints.manifest import Manifest
 from paxos.engine._node_engine import GroupEngine
-from paxos.errors import DamagedCheckpoint, DamagedLog, StorageError
+from paxos.errors import DamagedCheckpoint, DamagedLog, DamagedState, StorageError
 from paxos.log._scrub import SegmentScrub
 from paxos.logs import logger
 from paxos.tasks.runner import Future, Tasks
 
-__all__ = ["Scrub"]
+__all__ = ["Scrub", "StateScrub"]
 
+#: Verifies the piece with a number of a state on disk, and returns its size; 0 at the end. Raises DamagedState.
+StateScrub = Callable[[int], Awaitable[int]]
 
 #: Number of bytes that are read at once.
 PIECE: Final = 1 << 20
+#: To open a state counts as so many bytes. Otherwise thousands of small ones would keep an idle node busy.
+OPENING: Final = PIECE // 8
 #: Seconds between two passes. In one pass, the scrub reads the whole log and all checkpoints.
 PAUSE: Final = 60.0
 #: Seconds between two attempts to delete a damaged segment.
@@ -57,7 +61,9 @@ class Scrub:
         *,
         pause: float = PAUSE,
         oldest_log_user: Callable[[], CheckpointManager] | None = None,
+        states: Callable[[], Iterable[StateScrub]] = tuple,
     ) -> None:
+        self._states = states
         self._engine = engine
         self._tasks = tasks
         self._manager = manager
@@ -81,6 +87,8 @@ class Scrub:
             try:
                 await self._read_log()
                 await self._read_checkpoints()
+                for state in self._states():
+                    await self._read_state(state)
             except (OSError, StorageError, MemoryError) as error:
                 logger.error("the scrub cannot read from the disk at the moment: %s", error)
                 await self._tasks.sleep(min(pause, BEGIN_AFTER))
@@ -129,6 +137,18 @@ class Scrub:
                         await self._count(len(await self._tasks.run(read)))
             except DamagedCheckpoint as error:
                 self.damage += self._manager.on_damage(manifest.instance, str(error))
+
+    async def _read_state(self, state: StateScrub) -> None:
+        piece = 0
+        try:
+            while size := await state(piece):
+                piece += 1
+                await self._count(size)
+                await self._tasks.sleep(OPENING / self._rate)
+        except DamagedState:
+            self.damage += 1
+        except OSError as error:  # the other states must still be read
+            logger.error("the scrub cannot read a state on disk: %s", error)
 
     def _list_checkpoints(self) -> tuple[list[Manifest], list[tuple[int, str]], int]:
         """Returns the sound manifests, the damaged ones, and the bytes that were read. Runs on a background thread."""

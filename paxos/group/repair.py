@@ -3,21 +3,23 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
 from typing import Any, Final
 
 from paxos.alarm import Alarms
 from paxos.checkpoints.manager import CheckpointManager
+from paxos.checkpoints.scrub import StateScrub
 from paxos.engine._node_engine import GroupEngine
 from paxos.errors import DamagedState, NotAvailable, caught_damage, error_text
 from paxos.group.applier import Applier
 from paxos.group.state import Change, State
-from paxos.machine.statemachine import StateMachine
+from paxos.machine.statemachine import StateMachine, scrub_hook
 from paxos.system.folders import is_full_disk
 from paxos.system.marks import REPAIRS, computed
 from paxos.tasks.runner import Task, Tasks
 
-__all__ = ["Reader", "Repair"]
+__all__ = ["Reader", "Repair", "state_scrubs"]
 
 #: Seconds between two looks for room, and between two attempts to use it. The room may still be too small.
 LOOK_AGAIN: Final = 1.0
@@ -114,6 +116,28 @@ class Repair:
                 self._applier.suspend()  # the recovery opens the files again, and continues after their last commit
                 self._state.change(Change.RETRY)
                 pause = TRY_AGAIN
+
+
+def state_scrubs(tasks: Tasks, appliers: Iterable[Applier]) -> Iterator[StateScrub]:
+    """Yields the scrubs of the states on disk. Damage that they find begins a repair."""
+
+    async def scrub(applier: Applier, machine: StateMachine, piece: int) -> int:
+        def current() -> bool:
+            works = applier.state.serves and not applier.applying and applier.readable() >= 0
+            return works and applier.machines.openings() == openings
+
+        openings = applier.machines.openings()
+        try:
+            verify = scrub_hook(machine)(piece) if current() else None
+            return 0 if verify is None else await tasks.run(verify)
+        except DamagedState as error:
+            if current() and applier.damaged(error):  # otherwise the node may have replaced these files meanwhile
+                raise
+            return 0
+
+    for applier in [each for each in appliers if each.marked is not None]:
+        for machine in applier.machines.machines.values():
+            yield partial(scrub, applier, machine)
 
 
 class Reader(StateMachine):

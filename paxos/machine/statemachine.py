@@ -28,6 +28,7 @@ __all__ = [
     "has_snapshot",
     "make_machines",
     "read_exactly",
+    "scrub_hook",
     "start_hook",
     "stores_state",
     "validates",
@@ -283,6 +284,10 @@ class StateMachine:
     ) -> None:
         """Gets a timer of the node, and a way to propose what only this node sees. Use both on the applying thread."""
 
+    def _paxos_scrub(self, piece: int) -> Callable[[], int] | None:
+        """Returns a function that verifies a piece of the files on any thread, and returns its size. None: no more pieces."""
+        return None
+
     def _paxos_refuse(self, value: bytes) -> None:
         """Raises InvalidValue or VersionRefused if the class takes only commands, and ``value`` is none of them."""
 
@@ -404,6 +409,12 @@ def has_snapshot(machine: StateMachine) -> bool:
 def start_hook(machine: StateMachine) -> Callable[..., None]:
     """Returns the function that a node calls when the group has started."""
     return machine._paxos_start
+
+
+def scrub_hook(machine: StateMachine) -> Callable[[int], Callable[[], int] | None]:
+    """Returns the function that the scrub calls between two instances."""
+    machine = getattr(machine, "__wrapped__", machine)
+    return machine._paxos_scrub
 
 
 def command_check(machine: StateMachine) -> Callable[[bytes], None]:

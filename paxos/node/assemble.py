@@ -31,7 +31,7 @@ from paxos.group.proposals import Proposals
 from paxos.group.publisher import Publisher
 from paxos.group.reads import Reads
 from paxos.group.recovery import Recovery
-from paxos.group.repair import Reader, Repair
+from paxos.group.repair import Reader, Repair, state_scrubs
 from paxos.group.skip_vote import Skipping
 from paxos.group.slow import SlowCalls
 from paxos.group.state import GroupState
@@ -99,6 +99,7 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
     scrub = Scrub(
         first.engine, first.tasks, first.checkpoints, options.tuning.scrub_rate, alarms,
         pause=platform.scrub_pause, oldest_log_user=scheduler.oldest_log_user,
+        states=lambda: state_scrubs(first.tasks, [group.applier for group in running.values()]),
     )  # fmt: skip
     hangs = Hangs(engine, groups, background, options.stuck_limit)
     log_budget = LogBudget(engine, running, table, platform.policy.budget)

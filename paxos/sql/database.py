@@ -380,6 +380,9 @@ class Database(paxos.Replicated):
                 reader.read(reader.pages, number, 1)
         self._seat.rest()
 
+    def _paxos_scrub(self, piece: int) -> Callable[[], int] | None:
+        return self._store.scrub(piece * AT_ONCE)
+
     def stored_bytes(self) -> int:
         return max(self._state.end(), 1) * PAGE
 

@@ -63,16 +63,20 @@ def create(directory: Path, opener: Opener) -> None:
 class Reader(Trees):
     """Has a descriptor and a cache of its own. So it sees what is in the file, and may outlast the :class:`Store`."""
 
-    pages = upload = EMPTY
+    pages = upload = notes = EMPTY
 
     def __init__(self, path: Path, opener: Opener = StoreFile) -> None:
-        self._file = opener(path, os.O_RDONLY)
-        super().__init__(self._file)
+        self.source = opener(path, os.O_RDONLY)
+        super().__init__(self.source)
+
+    def hold(self, generation: int, pages: Root, upload: Root, notes: Root) -> None:
+        self.pages, self.upload, self.notes = pages, upload, notes
+        self.pin(generation)
 
     def close(self) -> None:
         self.pin(0)  # a forked child may share the descriptor
         self.use(None)
-        self._file.close()
+        self.source.close()
 
 
 class Store:
@@ -99,16 +103,16 @@ class Store:
             self._file.close()
             raise
 
-    def _durable_head(self) -> tuple[tuple[int, ...], int]:
+    def _durable_head(self, file: StoreFile) -> tuple[tuple[int, ...], int]:
         """Returns the newest sound one, and its slot. A loss of power may have torn the other one."""
-        found = {slot: self._file.read(slot * PAGE, PAGE) for slot in (1, 2)}
+        found = {slot: file.read(slot * PAGE, PAGE) for slot in (1, 2)}
         sound = [(_DURABLE.unpack_from(it), slot) for slot, it in found.items() if it == _sealed(self.path, it[:-8])]
         if not sound:
             raise self.damaged("it has no sound durable head")
         return max(sound)
 
     def _load(self) -> None:
-        head, _ = self._durable_head()
+        head, _ = self._durable_head(self._file)
         if head[0] != _FORMAT:
             raise StorageError(f"{self.path} has the format {head[0]}; this release knows {_FORMAT}. Use a newer one")
         self._file.sync()  # a killed node may have left that head only in the page cache
@@ -198,18 +202,35 @@ class Store:
                 self._head = self._slots.publish(True, position, base, self._committed[0], [], self.durable)
                 self._shown = True, position, base  # only now, because a query may try again after a full disk
 
-    def reader(self) -> Reader:
-        """Pins the present state. Call this between two instances."""
-        reader = Reader(self.path, self._opener)
+    def reader(self, *, committed: bool = False) -> Reader:
+        """Pins the present state. Call this between two instances, or ask for the ``committed`` one."""
+        try:
+            reader = Reader(self.path, self._opener)
+        except FileNotFoundError:
+            raise self.damaged("it is gone") from None
         with self._lock:
-            reader.pages, reader.upload = self.pages, self.upload
-            reader.pin(self._slots.generation)
+            pages, upload = self._committed if committed else (self.pages, self.upload)
+            reader.hold(self._slots.generation, pages, upload, self._notes)
         return reader
 
-    def verify_heads(self) -> None:
+    def scrub(self, first: int) -> Callable[[], int] | None:
+        """Returns a function that verifies ``AT_ONCE`` pages of each tree. Any thread may call it at any time."""
+        if first >= max(self.pages[2], self.upload[2], self._notes[2]):
+            return None
+
+        def verify() -> int:
+            with contextlib.closing(self.reader(committed=True)) as reader:
+                self.verify_heads(reader.source)
+                roots = reader.pages, reader.upload, reader.notes
+                return sum([len(reader.read(root, first, AT_ONCE)) for root in roots])
+
+        return verify
+
+    def verify_heads(self, file: StoreFile | None = None) -> None:
         """Raises DamagedState unless the file has the heads that were written last."""
+        file = file or self._file
         with self._lock:
-            if self._file.read(0, len(self._head)) != self._head or self._durable_head()[0][1] not in self.durable:
+            if file.read(0, len(self._head)) != self._head or self._durable_head(file)[0][1] not in self.durable:
                 raise self.damaged("its head is wrong, or it has lost commits")
 
     def marks(self) -> list[tuple[int, bytes]]:
@@ -265,7 +286,7 @@ class Store:
             self.durable.append(generation)
         yield
         self._file.sync()  # the slots come before their head
-        older = 3 - self._durable_head()[1]
+        older = 3 - self._durable_head(self._file)[1]
         self._file.write(older * PAGE, _sealed(self.path, head))
         yield
         self._file.sync()

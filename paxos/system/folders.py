@@ -7,6 +7,7 @@ group-<id>/state/<machine>/   a state machine of a named group
 .../<machine>.lease           shows the lease of this node to other processes that read the folder (rule 69)
 .../<machine>.room            exists for a moment, to find out whether a full disk has room again
 set-aside/<number>/           a folder that the node no longer trusts, as state/, with the reason in why.txt
+.../<number>/replaced         says that a repair has built all of that state again, so that the next one may delete it
 discarded/<number>/           a folder of a group that has left this node, until it is deleted
 """
 
@@ -16,6 +17,7 @@ import contextlib
 import errno
 import os
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -140,7 +142,7 @@ class Folders:
         return True
 
     def set_aside(self, folder: Path, why: str) -> Path:
-        """Moves a folder away, and leaves an empty one. Returns the new place. Nothing ever deletes it."""
+        """Moves a folder away, and leaves an empty one. Returns the new place."""
         place = self._new_place(SET_ASIDE)
         (place / "why.txt").write_text(f"{folder.relative_to(self.root)}: {why}\n", "utf-8", "replace")
         self.sync(place / "why.txt")
@@ -149,6 +151,19 @@ class Folders:
         self.sync(place)
         self._make(folder)
         return place
+
+    def note_replaced(self, place: Path) -> None:
+        """Notes that a state that was set aside is no last copy. If this note is lost, the state only stays."""
+        with suppress(OSError):
+            (place / "replaced").touch(0o600)
+
+    def remove_replaced(self, folder: Path) -> None:
+        """Deletes the earlier states of a folder that have that note."""
+        for place in [note.parent for note in self.root.glob(f"{SET_ASIDE}/*/replaced")]:
+            with suppress(FileNotFoundError):  # an operator or another group is deleting it
+                if (place / "why.txt").read_text("utf-8", "replace").startswith(f"{folder.relative_to(self.root)}: "):
+                    remove_tree(place / "state", self._freeing)  # first, so that a crash leaves the note
+                    remove_tree(place, self._freeing)
 
     def discard(self, folder: Path) -> None:
         """Moves a folder to the place that is deleted later. To delete it here would take too long."""

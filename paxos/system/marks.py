@@ -115,6 +115,8 @@ class _Files:
         self.unproven: Mark | None = None
         #: Whether the log lacks values of that mark. Then the state may be their last copy.
         self.ahead = False
+        #: The place of the state that the present repair has set aside, if the log had confirmed all of it.
+        self.aside: Path | None = None
 
     def open(self) -> None:
         self.openings += 1
@@ -310,7 +312,7 @@ class MarkedMachines(Machines):
             )
         return None
 
-    def _replace(self, id_: int, error: DamagedState, *, keep: bool = True) -> None:
+    def _replace(self, id_: int, error: DamagedState, *, keep: bool = True, confirmed: bool = False) -> None:
         """Gives a state machine an empty folder."""
         files = self._files[id_]
         try:
@@ -318,20 +320,24 @@ class MarkedMachines(Machines):
         except DamagedState as again:
             self._alarms.log(logging.WARNING, "close_files() of a damaged state has raised %r", again)
         if keep:
-            self._set_aside(id_, error_text(error))
+            place = self._set_aside(id_, error_text(error))
+            if confirmed:
+                files.aside = place
+                self._folders.remove_replaced(files.folder)
         else:
             self._folders.empty(files.folder)
         self._end_doubt(files)
         files.open()
 
-    def _set_aside(self, id_: int, why: str) -> None:
+    def _set_aside(self, id_: int, why: str) -> Path:
         place = self._folders.set_aside(self._files[id_].folder, why)
         self._alarms.sound(
             "state-set-aside",
-            "the stored state of %s cannot be used: %s. It was moved to %s; nothing was deleted. This node builds the "
+            "the stored state of %s cannot be used: %s. It was moved to %s. This node builds the "
             "state again from a checkpoint and the log. Keep that folder until the group works, and has all its data",
             self.agreed.classes[id_].__name__, why, place, path=str(place),
         )  # fmt: skip
+        return place
 
     def load_system(self) -> bool:
         if not self._system_to_load:
@@ -557,7 +563,7 @@ class MarkedMachines(Machines):
         """Sets the folders aside. A state that is still being built from a checkpoint and the log is no last copy, and goes."""
         for id_ in self._files:
             self._stored[id_] = {}
-            self._replace(id_, error, keep=not self._rebuilds)
+            self._replace(id_, error, keep=not self._rebuilds, confirmed=self.goal < 0)
 
     def start_again(self, applied: int) -> None:
         """Goes back to the time before instance 0. State machines in memory must then restore a checkpoint."""
@@ -596,6 +602,10 @@ class MarkedMachines(Machines):
 
     def reach_goal(self) -> bool:
         self.goal, self._rebuilds = -1, False
+        for files in self._files.values():
+            if files.aside is not None:
+                self._folders.note_replaced(files.aside)
+                files.aside = None
         for marks in self._stored.values():
             marks.clear()
         if self._table is None or self.system.table is None or self.system.table is self._table:

@@ -77,6 +77,8 @@ class Folder:
         self.path = path
         #: How often a loss of power has brought an earlier image back.
         self.set_back = 0
+        #: Returns what a loss of power leaves of a folder, in place of an earlier image. For a disk that sees the syncs.
+        self.after_power_loss: Callable[[Path], Image] | None = None
         self._dice = dice
         self._open: dict[Path, Callable[[], object]] = {}  # `close_files` of each open state machine, by its folder
         self._images: dict[Path, list[Image]] = {}
@@ -121,7 +123,9 @@ class Folder:
         while self._open:
             directory, close = self._open.popitem()
             images = self._images.get(directory, [])
-            if power and (kept := self._dice.randint(0, len(images))) < len(images):
+            if power and self.after_power_loss is not None:
+                image = self.after_power_loss(directory)
+            elif power and (kept := self._dice.randint(0, len(images))) < len(images):
                 image = images[kept]
                 self.set_back += 1
             else:

@@ -7,6 +7,7 @@ run no SQL, and have no threads. Some writers die, some are too slow, and some i
 from __future__ import annotations
 
 import asyncio
+import io
 import itertools
 import os
 import random
@@ -14,21 +15,23 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import msgspec
+from typing_extensions import override
 
 from campaign.callers import Caller, Callers, CallersCluster
 from campaign.member_changes import ASKED_FOR
 from campaign.scene import PASSING
 from campaign.state_faults import StateFaults
-from paxos import Tuning
+from campaign.store_disk import SimFile, StoreDisk
+from paxos import SnapshotWriter, Tuning
 from paxos.api.group import Group
 from paxos.errors import DamagedState, NotAvailable, OutcomeUnknown, Refused
 from paxos.sql.database import Database
 from paxos.sql.page_store import Reader
 from paxos.sql.protocol import MOST_PAGES, PAGE, ZEROS, Change, Outcome, WriteLock, following, pack
-from paxos.testing.cluster import Violation
+from paxos.testing.cluster import SECOND, Replica, Violation
 from paxos.testing.faults import Fault
 from paxos.testing.simlinks import Links
 
@@ -117,13 +120,51 @@ class History:
             gone.update(set(before).difference(line))
 
 
-def damage_store(folder: Path, dice: random.Random) -> None:
-    """Changes a page in the store in a folder, but not its checksum."""
-    for path in folder.glob("*.db"):
-        with suppress(DamagedState), closing(Reader(path)) as store, path.open("r+b") as file:
-            if (number := dice.randrange(6)) < (root := store.look()[3])[2]:
-                file.seek(store.path(root, number)[-1] * PAGE)
-                file.write(b"?" * PAGE)
+class SimDatabase(Database):
+    """The real database on the simulated disk."""
+
+    def __init__(self, sim: SqlCluster) -> None:
+        super().__init__()
+        self._sim, self._opener = sim, partial(SimFile, sim.disk)
+        self._starts = True
+
+    @override
+    def open_files(self, directory: Path) -> None:
+        starts, self._starts = self._starts, False
+        try:
+            super().open_files(directory)
+        except OSError:
+            for replica in self._sim.cluster.replicas:
+                if starts and replica.folder.path in directory.parents:
+                    world = self._sim.cluster.world  # an operator must restart a node if a group starts on a full disk
+                    world.call_at(world.now + SECOND, partial(self._restart, replica, world.life(replica.index)))
+            raise
+
+    def _restart(self, replica: Replica, life: int) -> None:
+        if self._sim.cluster.world.life(replica.index) == life:
+            self._sim.faults.reopen(replica)
+
+    @override
+    def commit_instance(self, instance: int, mark: bytes, oldest: int) -> None:
+        super().commit_instance(instance, mark, oldest)
+        if self._sim.disk.dice.random() < self._sim.syncs:
+            self._store.sync_soon()
+
+    @override
+    def snapshot(self, writer: SnapshotWriter) -> Callable[[], None]:
+        """Judges the pages of each checkpoint. A backup is a copy of one."""
+        copy: Any = io.BytesIO()
+        write, start = super().snapshot(copy), 4 + len(self._state.encoded())
+        pages = self._sim.pages.get(self._state.base, ())
+
+        def judged() -> None:
+            write()
+            if not copy.getvalue().startswith(b"".join(pages), start):
+                raise Violation("a checkpoint of a database has wrong pages")
+            self._sim.disk.hits["checkpoints judged"] += bool(pages)
+            writer.write(copy.getvalue())
+
+        return judged
 
 
 class SqlCluster(CallersCluster):
@@ -133,8 +174,13 @@ class SqlCluster(CallersCluster):
         self, seed: int, nodes: int, first: int, seconds: float, schedule: Sequence[Fault], links: Links | None
     ) -> None:
         dice = random.Random(f"sql options {seed}")
+        self.disk = StoreDisk(self, seed)
+        #: The share of the instances that begin a sync. By itself, a store syncs only after thousands of pages.
+        self.syncs = dice.choice([0, 0.1, 0.5])
+        #: The pages that the writers have meant, by the base.
+        self.pages: dict[bytes, tuple[bytes, ...]] = {}
         super().__init__(
-            {KIND: Database},
+            {KIND: lambda: SimDatabase(self)},
             KIND,
             first,
             nodes=nodes,
@@ -146,8 +192,11 @@ class SqlCluster(CallersCluster):
                 batch_bytes=dice.choice([1 << 10, 1 << 14]),
                 log_hold=dice.choice([0, 0, 1000]),
                 checkpoint_instances=dice.choice([0, 15, 40]),
+                scrub_rate=dice.choice([0, 4 << 20]),
             ),
         )
+        for replica in self.cluster.replicas:
+            replica.folder.after_power_loss = self.disk.after_power_loss if dice.random() < 0.7 else None
 
 
 class SqlWriters:
@@ -157,12 +206,13 @@ class SqlWriters:
     """
 
     def __init__(self, sim: CallersCluster, *, groups: int, rate: float, changing: bool) -> None:
+        assert isinstance(sim, SqlCluster)
         self._sim = sim
         self._dice = dice = sim.random
         self._groups = groups
         self._rate = rate / 3
         self._callers = Callers(sim, clients=dice.choice([1, 2]), breaks=dice.choice([0, 0.02]), changing=changing)
-        self.hits = self._callers.hits
+        self.hits = sim.disk.hits = self._callers.hits
         self._histories = {group: History(group) for group in self._callers.groups}
         self._numbers = itertools.count(1)  # of owners and of transactions
         self._huge = dice.random() < 0.1  # whether a transaction may have more pages than one instance can merge
@@ -170,7 +220,7 @@ class SqlWriters:
     async def run(self) -> None:
         """Runs the workload until the faults end, and judges all databases. Raises Violation."""
         sim, callers = self._sim, self._callers
-        state_faults = StateFaults(sim, self.hits, damage_store)
+        state_faults = StateFaults(sim, self.hits, sim.disk.damage, sim.disk.fill)
         await asyncio.gather(
             callers.end_faults(), self._make_groups(), self._operate(), state_faults.run(),
             *(callers.live(client, lambda caller: None, 3) for client in callers.clients),
@@ -236,7 +286,7 @@ class SqlWriters:
             with closing(Reader(Path(os.fsdecode(path)))) as store:
                 serving, position, base, root = store.look()
                 if not serving or position < write_lock.position:
-                    raise NotAvailable("the store does not serve")
+                    raise DamagedState("the store does not serve, or has lost its head")
                 for number in range(root[2]):
                     pages.append(store.read(root, number, 1))
         except DamagedState as error:
@@ -302,6 +352,7 @@ class SqlWriters:
             command = Database.write(owner, onto, packed, size if last else None, keep)
             onto = following(onto, packed, size if last else None)
             if last:
+                self._sim.pages[onto] = tuple(pages.values())
                 history.tried(onto, State(state.position + 1, tuple(pages.values()), base))
             if (
                 outcome := await self._write(partial(handle.execute, command, timeout=2), history, onto)

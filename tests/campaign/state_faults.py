@@ -22,10 +22,17 @@ class StateFaults:
     """Cuts the power of nodes, damages their states, and puts other states into their folders.
 
     The log and the checkpoints of a node can always replace its state. So these faults may hit all nodes. ``damage`` damages the
-    state in a folder, in a way that its state machine finds.
+    state in a folder, in a way that its state machine finds. Each of ``harmless`` hits a folder, but must not count as damage.
     """
 
-    def __init__(self, sim: SimCluster, hits: Counter[str], damage: Callable[[Path, random.Random], object]) -> None:
+    def __init__(
+        self,
+        sim: SimCluster,
+        hits: Counter[str],
+        damage: Callable[[Path, random.Random], object],
+        *harmless: Callable[[Path, random.Random], object],
+    ) -> None:
+        self._harmless = harmless
         self._sim = sim
         self._hits = hits
         self._spoil = damage
@@ -41,6 +48,8 @@ class StateFaults:
         self.seen += foreign
         all_faults = self._lose_power, self._lose_power_everywhere, self._damage, self._exchange
         faults = [fault for fault in all_faults if dice.random() < 0.6]
+        if self._harmless and dice.random() < 0.5:
+            faults.append(self._hinder)
         gap = dice.choice([0.3, 1])
         while faults and sim.now + (pause := dice.expovariate(1 / gap)) < sim.seconds:
             await asyncio.sleep(pause)
@@ -69,6 +78,9 @@ class StateFaults:
         for each in self._sim.cluster.replicas:
             if each.up:
                 self._lose_power(each, state)
+
+    def _hinder(self, replica: Replica, state: Path) -> None:
+        self._dice.choice(self._harmless)(state, self._dice)
 
     def _damage(self, replica: Replica, state: Path) -> None:
         """Damages a state while its node runs."""

@@ -74,6 +74,13 @@ DISK: Final[tuple[Mutant, ...]] = (
         hunt="test sql/test_room.py::test_the_room_of_a_majority_counts",
     ),
     _sql(
+        "sql-crash-is-damage",
+        "liveness: commits reuse the slots of the durable head",
+        "sql/page_store.py:_syncing",
+        "self.durable.append(generation)",
+        "self.durable = [generation]",
+    ),
+    _sql(
         "sql-newest-writer-first",
         "liveness: a new writer passes those who wait",
         "sql/database.py:take",

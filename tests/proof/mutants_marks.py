@@ -42,6 +42,14 @@ MARKS: Final[tuple[Mutant, ...]] = (
         hunt="test system/test_marks.py::test_a_state_without_marks_that_was_found_to_differ_does_not_go_on",
     ),
     Mutant(
+        "unreplaced-state-is-deleted",
+        "58: a repair deletes a state that may be a last copy",
+        "system/folders.py:remove_replaced",
+        "/*/replaced",
+        "/*/why.txt",
+        hunt="test sql/test_lost_writes.py::test_the_scrub_finds_damage_and_repairs_keep_one_old_store",
+    ),
+    Mutant(
         "half-a-restore-is-a-state",
         "56: the files of a restore that was broken off count as a state",
         "system/folders.py:prepare",

@@ -79,8 +79,8 @@ PAGES: Final[tuple[Mutant, ...]] = (
     Mutant(
         "sql-snapshot-is-not-pinned",
         "55: later commits overwrite the pages that a checkpoint is copying",
-        "sql/page_store.py:reader",
-        "reader.pin(self._slots.generation)",
+        "sql/page_store.py:hold",
+        "self.pin(generation)",
         "pass",
         hunt=f"{_MACHINE}test_a_snapshot_keeps_its_state_while_writes_go_on",
     ),

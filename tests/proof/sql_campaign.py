@@ -26,6 +26,7 @@ from typing import Any
 import netns
 import paxos
 import shim
+from paxos.sql.protocol import PAGE
 from paxos.system.marks import REPAIRS
 from process_cluster import DEADLINE, TOP, Cluster, Node, wait_until
 from proof import sql_callers
@@ -227,7 +228,7 @@ class Campaign:
 
     @contextlib.contextmanager
     def damage(self, victims: Sequence[Machine]) -> Iterator[None]:
-        """Flips bits in the store or in its WAL, under a running node or a killed one."""
+        """Flips bits in the store, under a running node or a killed one."""
         for machine in victims:
             choose = random.Random(self.choose.random())  # the number of draws depends on the files
             if choose.random() < 0.5:
@@ -240,6 +241,36 @@ class Campaign:
                             os.pwrite(file.fileno(), bytes([byte ^ 1 << choose.randrange(8)]), offset)
                             self.counts["flipped bits"] += 1
         yield
+
+    @contextlib.contextmanager
+    def lost_writes(
+        self, victims: Sequence[Machine], *, misplaced: bool = False, whole: bool = False
+    ) -> Iterator[None]:
+        """Takes back writes of the last moments in the store, under a running node or a killed one."""
+        for machine in victims:
+            choose = random.Random(self.choose.random())  # the number of draws depends on the files
+            for path in store_files(machine.data):
+                with contextlib.suppress(FileNotFoundError), path.open("r+b", buffering=0) as file:
+                    old = file.read()
+                    time.sleep(choose.choice([0.2, 1]))
+                    if choose.random() < 0.3:
+                        machine.kill()
+                    new = path.read_bytes()
+                    old, slots = old.ljust(len(new), b"\0"), range(0, len(new), PAGE)
+                    written = [at for at in slots if old[at : at + PAGE] != new[at : at + PAGE]]
+                    choose.shuffle(written)
+                    for at in written if whole else written[: choose.choice([1, 3, 30])]:
+                        os.pwrite(file.fileno(), old[at : at + PAGE], at)
+                        if misplaced:
+                            os.pwrite(file.fileno(), new[at : at + PAGE], choose.choice(slots))
+                        self.counts["writes that a store lost"] += 1
+        yield
+
+    def misplaced_writes(self, victims: Sequence[Machine]) -> contextlib.AbstractContextManager[None]:
+        return self.lost_writes(victims, misplaced=True)
+
+    def old_store(self, victims: Sequence[Machine]) -> contextlib.AbstractContextManager[None]:
+        return self.lost_writes(victims, whole=True)
 
     # -- the rounds
 
@@ -411,7 +442,7 @@ class Campaign:
 
 FAULTS = (
     "kill", "pause_nodes", "kill_callers", "pause_callers", "partition", "power_loss", "blackout", "full_disk", "lost_disk",
-    "damage",
+    "damage", "lost_writes", "misplaced_writes", "old_store",
 )  # fmt: skip
 
 
@@ -433,14 +464,14 @@ def _last_line(path: Path) -> bytes:
 
 
 def store_files(data: Path) -> list[Path]:
-    """The stores of a node, and their WALs."""
+    """The stores of a node."""
     files = [
         Path(folder, name)
         for folder, _, names in os.walk(data)
         for name in names
         if Path(folder).match("group-*/state/*")
     ]
-    return sorted(path for path in files if path.suffix in (".db", ".db-wal"))
+    return sorted(path for path in files if path.suffix == ".db")
 
 
 @contextlib.contextmanager

@@ -16,7 +16,8 @@ FEATURES = {
         *OF_STATES, "kept results checked", "kept events checked", "answered by release 2", "timers", "groups made",
     ),
     "sql": (*OF_STATES, "commits in several values", "writes that are OUTDATED", "writes that are NO_WRITE_LOCK",
-            "waits", "events"),
+            "waits", "events", "checkpoints judged", "running stores set back",
+            *(f"store writes {fate}" for fate in ("lost", "misplaced", "torn", "refused", "undone"))),
 }  # fmt: skip
 
 

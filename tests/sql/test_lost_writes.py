@@ -1,0 +1,45 @@
+"""A running node finds the writes that its store has lost, and repairs itself."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import closing
+from pathlib import Path
+
+import msgspec
+
+from paxos import Tuning
+from paxos.sql.database import Database
+from paxos.sql.page_store import AT_ONCE, Reader
+from paxos.sql.protocol import PAGE, ZEROS, WriteLock, pack
+from paxos.testing import SimCluster
+
+
+def test_the_scrub_finds_damage_and_repairs_keep_one_old_store() -> None:
+    async def locate() -> tuple[Path, WriteLock]:
+        path, lock = msgspec.msgpack.decode(await sim.node(1).read(Database.locate()), type=tuple[bytes, WriteLock])
+        return Path(path.decode()), lock
+
+    async def story() -> None:
+        for first in range(0, 300, 100):
+            packed = pack([(number, ZEROS, b"x" * PAGE) for number in range(first, first + 100)])
+            await sim.node(1).execute(Database.write(1, (await locate())[1].base, packed, first + 100, False))
+        path, _ = await locate()
+        await sim.crash(1)
+        path.write_bytes(b"nobody knows what this store had, so it stays")
+        await sim.start(1)
+        for repairs in 1, 2, 3:
+            path, _ = await locate()
+            with closing(Reader(path)) as reader, path.open("r+b") as file:
+                slots = 0, *reader.path(reader.look()[3], AT_ONCE)[1:]  # the head, an inner block, a page
+                file.seek(slots[repairs - 1] * PAGE)
+                file.write(ZEROS)
+            await asyncio.sleep(5)
+            assert (await sim.node(1).status()).scrub_damage == repairs
+            old = sim.cluster.replicas[0].folder.path.glob("set-aside/*/state/*.db")
+            assert sorted(int(each.parents[1].name) for each in old) == [1, 1 + repairs]
+        with closing(Reader((await locate())[0])) as reader:
+            assert reader.read(reader.look()[3], 0, 300) == b"x" * 300 * PAGE
+
+    with closing(SimCluster(Database, nodes=1, tuning=Tuning(scrub_rate=4 << 20))) as sim:
+        sim.run(story())
