@@ -157,13 +157,14 @@ class Budgets:
         loop = asyncio.get_running_loop()
         end = loop.time() + seconds
 
-        def look() -> None:
-            if (left := end - loop.time()) > 0 and self.has_rival(share):
-                loop.call_later(min(left, _RECENT / 2), look)
+        def look(had_rival: bool) -> None:
+            # One look is not enough. After a long step of the loop, a rival may only just have got its last reply.
+            if (left := end - loop.time()) > 0 and ((has_rival := self.has_rival(share)) or had_rival):
+                loop.call_later(min(left, _RECENT / 2), look, has_rival)
             else:
                 then()
 
-        loop.call_later(0, look)  # the loop first receives the requests that have arrived
+        loop.call_later(0, look, share.rests)  # the loop first receives the requests that have arrived
 
     def begin_rounds(self) -> None:
         """Makes all connections ask for their time slice."""
