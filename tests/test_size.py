@@ -9,21 +9,21 @@ from __future__ import annotations
 from counts import counts
 
 LIMITS = {
-    "lines in the package": 109_396,
-    "lines in testing/": 8_025,
-    "lines in cli/": 5_674,
-    "tokens of code": 745_793,
+    "lines in the package": 111_038,
+    "lines in testing/": 8_029,
+    "lines in cli/": 5_686,
+    "tokens of code": 758_981,
     "options": 27,
     "options, with those for tuning": 40,
     "public errors": 27,
     "public names": 65,
-    "methods of StateMachine": 16,
+    "methods of StateMachine": 17,
     "top-level commands": 15,
     "future-like classes": 9,
     "future-like classes, compiled": 3,
     "duplicate file names": 20,
-    "private words in identifiers": 204,
-    "words in docs": 140_144,
+    "private words in identifiers": 178,
+    "words in docs": 142_029,
     "pages in docs": 71,
 }
 #: The share by which a count may lie below its limit. More room would let the package grow back unnoticed.

@@ -51,7 +51,7 @@ DISK: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "sql-quota-forgets-parts",
-        "limits: an endless upload passes the quota",
+        "liveness: an endless upload passes the quota",
         "sql/database.py:_write",
         "upload.end if upload is not None else 0",
         "0",
@@ -59,7 +59,7 @@ DISK: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "sql-room-is-asked-once",
-        "limits: concurrent uploads fill the disks",
+        "liveness: concurrent uploads fill the disks",
         "sql/session.py:commit",
         "if asks and part:",
         "if asks and part and onto == base:",
