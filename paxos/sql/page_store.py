@@ -275,6 +275,8 @@ class Store:
                 return True
         except Exception as error:  # after a failed sync, a second one would prove nothing
             self._failure = error
+            # An idle database may have no commit for days.
+            logger.warning("the store %s cannot be synced or shrunk: %s", self.path, str(error))
         self._work = None
         return False
 

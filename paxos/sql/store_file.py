@@ -64,7 +64,12 @@ class StoreFile:
             while step():
                 time.sleep(_PAUSE)
 
-        (thread := threading.Thread(target=run, name="paxos-sql-store", daemon=True)).start()
+        try:
+            (thread := threading.Thread(target=run, name="paxos-sql-store", daemon=True)).start()
+        except RuntimeError:  # the process is at its limit of threads. That must not fail a commit
+            while step():
+                pass
+            return lambda: None
         return thread.join
 
     def damaged(self, what: str) -> DamagedState:

@@ -236,6 +236,21 @@ def test_a_failed_sync_fails_the_next_instance_and_is_not_repeated(bare: Bare, s
     assert bare.pages() == [page(0), page(1)]
 
 
+def test_a_failed_sync_is_logged_at_once(bare: Bare, store: Store, caplog: pytest.LogCaptureFixture) -> None:
+    store._file.sync = Mock(side_effect=OSError(errno.EIO, "broken"))
+    bare.write({0: page(5)}, 2)
+    assert store.release()
+    assert f"{store.path} cannot be synced or shrunk: [Errno 5] broken" in caplog.text
+
+
+def test_a_store_syncs_although_no_thread_can_start(bare: Bare, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("threading.Thread.start", Mock(side_effect=RuntimeError("can't start new thread")))
+    monkeypatch.setattr(page_store, "_DUE", 1)
+    (before,) = bare.machine._store.durable
+    bare.write({0: page(5)}, 2)
+    assert min(bare.machine._store.durable) > before
+
+
 def test_a_close_discards_a_part_of_an_instance(bare: Bare) -> None:
     bare.machine.write(1, bare.write_lock.base, pack([(0, page(0), ZEROS)]), 2, False)
     bare.reopen()
