@@ -62,6 +62,11 @@ class Pages:
         """
     def changes(self, number: int) -> tuple[list[tuple[int, bytes, bytes]], int, int]:
         """Returns some changed pages from this number on, the number at which it has stopped, and the code of that page."""
+    #: Whether the next read lock calls ``read_pending``.
+    invited: bool
+    cache_is_old: bool
+    def overlay(self, changes: list[tuple[int, bytes, bytes]]) -> None:
+        """Lays pending pages over the pinned state, until the read lock ends."""
     def committed(self, base: bytes) -> None: ...
 
 @disjoint_base

@@ -240,7 +240,7 @@ cdef class Pages:
     cdef char state[BASE]
     cdef readonly int64_t position, size, old_size
     cdef public double trusted_until
-    cdef public bint linearizable, stale, ahead
+    cdef public bint linearizable, stale, ahead, invited
     cdef public object reached
     cdef public int lease_file
     cdef public int64_t watermark
@@ -253,7 +253,7 @@ cdef class Pages:
     # Python runs during a commit. If it resets a statement of this connection, SQLite commits once more (rule 60).
     cdef bint committing, repeated, broken
     # What SQLite has cached.
-    cdef bint cache_is_old
+    cdef public bint cache_is_old
     cdef char version[16]   # the part of the header by which SQLite decides whether it keeps its cache
 
     @property
@@ -389,6 +389,13 @@ cdef class Pages:
             number = number + 1 if entry != NULL else (number // BLOCK + 1) * BLOCK
         return found, number, OK
 
+    def overlay(self, changes):
+        for number, _, page in changes:
+            if self.keep(number, <bytes?>page) != OK:
+                raise MemoryError
+        self.settle(True)
+        self.cache_is_old, self.linearizable = True, False
+
     def committed(self, bytes base):
         if len(base) != BASE:
             raise ValueError(f"a base has {BASE} bytes, not {len(base)}")
@@ -484,6 +491,10 @@ cdef class Pages:
                 if self.connection == NULL or not is_replicated(api.db_filename(self.connection[0], b"main")):
                     return self.call(b"refuse_plain_main")
                 code = self.call(b"start_reading")
+            if code == OK and self.invited:
+                code = self.call(b"read_pending")
+                if code != OK:
+                    self.unlock(LOCK_NONE)
         elif level >= LOCK_RESERVED and self.level < LOCK_RESERVED:
             code, self.early = self.call(b"start_writing"), NOTFOUND
             if code == IOERR:   # a signal may have raised after the write lock had come

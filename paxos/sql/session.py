@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import atexit
 import contextlib
+import copy
 import logging
 import math
 import os
 import secrets
 import sqlite3
 import threading
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from dataclasses import dataclass
 from itertools import islice
 from time import monotonic
@@ -25,6 +26,7 @@ import msgspec
 import paxos
 from paxos.errors import ConfigError, NotAvailable, PaxosError, Refused, UnknownGroup, ValueTooLarge
 from paxos.kernel import boot_name
+from paxos.sql.commit_chain import Chain
 from paxos.sql.database import Database
 from paxos.sql.errors import MayBeCommitted, NotCommitted
 from paxos.sql.presence import GRACE, LINGER, LONG, Presence
@@ -52,6 +54,7 @@ _UNASKED: Final = 64
 _ROUND: Final = 0.25  # for the slices of all processes in the queue together
 #: A process is busy if it begins its next transaction sooner than a hand-over would take. That time is within these bounds.
 _LINGER: Final = 0.005, LINGER
+_GATHER: Final = 0.02  # a commit waits at most so long for the statements of its guests
 _SILENT: Final = 0.25  # a holder whose node says nothing for so long counts as one in a transaction
 _GONE: Final = 0.05  # a connection that was refused, and does not wait, keeps its place so long
 _COMING: Final = 0.5  # a connection that has waited keeps its place so long
@@ -95,6 +98,8 @@ class _Place:
     waited: bool = False
     #: Whether a commit of another process has caused its last refusal.
     overtaken: bool = False
+    #: Whether it may join a chain.
+    lone: bool = False
 
 
 class _Shared:
@@ -201,6 +206,7 @@ class _WriteLocks:
         self._places: dict[object, _Place] = {}
         #: The connection that speaks for the process.
         self.active: object = None
+        self._chain: Chain | None = None  # that of the active connection
         self._presence, self._site = Presence(self.owner), ""  # the site is that of the last `take`
         self._grace = 0.0  # the node overlooks one absence of this length
         self._back_by = -math.inf
@@ -357,8 +363,10 @@ class _WriteLocks:
             self._hide_if_idle()
             return True
 
-    def wait(self, who: object, seconds: float) -> None:
+    def wait(self, who: object, seconds: float, lone: bool) -> None:
         def has_come() -> bool:
+            if self.invitation(who):
+                return True
             return self._is_next(who) and (len(self.write_lock.queue) < MOST_WAITERS or self._holds())
 
         with self._lock:
@@ -366,7 +374,7 @@ class _WriteLocks:
             # SQLite begins with very short waits, but a hand-over takes some time.
             until = monotonic() + (seconds if place.waited else max(seconds, LONG))
             round_ends = monotonic() + _ROUND if place.overtaken and not place.waited else until
-            place.until, place.coming, place.waited = until + _COMING, True, True
+            place.until, place.coming, place.waited, place.lone = until + _COMING, True, True, lone
             self._tidy_later()
             with contextlib.suppress(NotAvailable):  # the next attempt reports it
                 self._show()
@@ -375,6 +383,43 @@ class _WriteLocks:
             self._await(who, lambda: has_come() or self.write_lock.busy, round_ends)
         finally:
             place.until = monotonic() + _COMING + self._delay()  # SQLite reads before it comes
+
+    def invitation(self, who: object) -> Chain | None:
+        return chain if (chain := self._chain) is not None and chain.guest is who else None
+
+    def next_guest(self, asked: Container[object] = ()) -> object:
+        """Returns the first waiting connection if it has a lone write. So a chain passes nobody."""
+        with self._lock:
+            for who, place in self._places.copy().items():
+                if place.coming and who not in asked:
+                    return who if place.lone else None
+        return None
+
+    def gather(self, chain: Chain) -> None:
+        asked: set[object] = set()
+        with self._lock:
+            self._chain, until = chain, monotonic() + _GATHER
+            while len(chain.pages) < _UNASKED and monotonic() < until and (guest := self.next_guest(asked)):
+                asked.add(guest)
+                chain.guest = guest
+                self._changed.notify_all()
+                self._changed.wait_for(lambda: chain.guest is None, until - monotonic())
+                chain.guest = None
+
+    def extend(self, who: object, chain: Chain, size: int, changes: list[Change]) -> bytes:
+        """Adds the write of a guest, and waits for the outcome of the chain."""
+        with self._lock:
+            if self.invitation(who) is not chain or size < chain.size or len(changes) > _UNASKED:
+                raise NotCommitted("not committed: this write is too late or too large to share a commit")
+            chain.add(size, changes)
+            self._changed.notify_all()
+            while self._chain is chain:
+                if self._shared.closed:  # a signal handler has forked
+                    raise MayBeCommitted("may be committed: the transaction belongs to the parent of this process")
+                self._changed.wait(1)
+        if isinstance(chain.outcome, bytes):
+            return chain.outcome
+        raise copy.copy(chain.outcome)
 
     def _in_slice(self, ahead: float) -> bool:
         seconds = min(_SLICE * self._linger, _ROUND / max(len(self.write_lock.queue), 1))
@@ -398,7 +443,10 @@ class _WriteLocks:
         with self._lock:
             self._changed.notify_all()
             self._places.pop(who, None)
+            if chain := self.invitation(who):
+                chain.guest = None
             if self.active is who:
+                self._chain = None
                 self._ended_at, self.active = monotonic(), None
             self._hide_if_idle()
 
@@ -569,12 +617,12 @@ class Session:
         self._used = True
         return self._live().write_locks.take(self, base)
 
-    def wait_for_write_lock(self, seconds: float) -> None:
+    def wait_for_write_lock(self, seconds: float, lone: bool = False) -> None:
         """Waits until :meth:`take_write_lock` is worth another call, or for ``seconds``.
 
         The first wait may take 0.05 s, or 0.25 s while other processes commit short transactions.
         """
-        self._live().write_locks.wait(self, seconds)
+        self._live().write_locks.wait(self, seconds, lone)
 
     def is_refused(self) -> bool:
         """Whether the last wait has ended in vain. That counts like a refusal by :meth:`take_write_lock`, but needs no read."""
@@ -651,6 +699,34 @@ class Session:
         except BaseException as error:  # from a signal handler, or from gevent
             if not isinstance(error, NotCommitted):
                 error.add_note(f"the transaction {'may be' if sent else 'is not'} committed")
+            raise
+
+    def invitation(self) -> Chain | None:
+        """The chain that waits for the lone write of this connection."""
+        return self._live().write_locks.invitation(self)
+
+    def has_guests(self, written: int) -> bool:
+        """Whether a commit of so many pages should begin a chain."""
+        return written < _UNASKED and self._shared.write_locks.next_guest() is not None
+
+    def commit_chain(self, chain: Chain) -> bytes:
+        """Like :meth:`commit`, with the waiting lone writes. They get the outcome when the write lock is released."""
+        self._shared.write_locks.gather(chain)
+        chain.outcome = MayBeCommitted("may be committed: the connection that sent this write was interrupted")
+        try:
+            chain.outcome = base = self.commit(chain.base, chain.size, sorted(chain.pages.values()), len(chain.pages))
+        except (NotCommitted, MayBeCommitted) as error:
+            chain.outcome = error
+            raise
+        return base
+
+    def commit_as_guest(self, chain: Chain, size: int, changes: Iterable[Change]) -> bytes:
+        """Like :meth:`commit`, for changes to the pending pages."""
+        try:
+            return self._shared.write_locks.extend(self, chain, size, list(islice(changes, _UNASKED + 1)))
+        except BaseException as error:
+            if not isinstance(error, sqlite3.Error):
+                error.add_note("the transaction may be committed")
             raise
 
     def report_damage(self, number: int) -> None:

@@ -10,9 +10,58 @@ __all__ = ["VFS"]
 
 _CONNECTION: Final = "test sql/test_connection.py::"
 _SAVED: Final = "test sql/test_saved_reads.py::"
+_CHAIN: Final = "test sql/test_commit_chain.py::"
 _FILE: Final = "test sql/test_like_a_file.py::"
 
 VFS: Final[tuple[Mutant, ...]] = (
+    Mutant(
+        "sql-guest-runs-twice",
+        "70: a guest runs again after its sender was interrupted",
+        "sql/session.py:commit_chain",
+        "chain.outcome = MayBeCommitted(",
+        "chain.outcome = NotCommitted(",
+        hunt=f"{_CHAIN}test_an_unknown_outcome_passes_to_all_guests",
+    ),
+    Mutant(
+        "sql-guest-returns-early",
+        "70: a guest does not wait for the outcome",
+        "sql/session.py:extend",
+        "while self._chain is chain:",
+        "while False:",
+        hunt=f"{_CHAIN}test_all_connections_of_a_chain_see_its_end",
+    ),
+    Mutant(
+        "sql-guest-comes-late",
+        "70: a write joins a chain that has left",
+        "sql/session.py:extend",
+        "self.invitation(who) is not chain or ",
+        "",
+        hunt=f"{_CHAIN}test_a_late_guest_commits_alone",
+    ),
+    Mutant(
+        "sql-guest-shows-its-error",
+        "70: an error comes from pending pages",
+        "sql/file.py:read_pending",
+        "chain, True",
+        "chain, False",
+        hunt=f"{_CHAIN}test_an_error_from_pending_pages_stays_unseen",
+    ),
+    Mutant(
+        "sql-guest-keeps-its-cache",
+        "70: a guest keeps pending pages in its cache",
+        "sql/file.py:stop_writing",
+        "None, True",
+        "None, False",
+        hunt=f"{_CHAIN}test_all_connections_of_a_chain_see_its_end",
+    ),
+    Mutant(
+        "sql-guest-unseen-by-the-sender",
+        "70: the sender of a chain keeps its cache",
+        "sql/file.py:commit",
+        "ahead = self.cache_is_old = True",
+        "ahead = True",
+        hunt=f"{_CHAIN}test_all_connections_of_a_chain_see_its_end",
+    ),
     Mutant(
         "sql-error-of-an-old-state",
         "67: an error leaves without a read",

@@ -82,6 +82,15 @@ class Caller:
                 self.attempt("audit")
             time.sleep(0.3)
 
+    def burst(self, start: threading.Barrier) -> None:
+        """Makes lone writes at the same time as other threads, so that they form chains (rule 70)."""
+        while True:
+            time.sleep(self.choose.uniform(0, 4 * self.pause))
+            start.wait()
+            for kind in self.choose.choices(["lone", "failing"], [5, 1], k=3):
+                if not self.hold.exists():
+                    self.attempt(kind)
+
     def record(self, one: Transaction) -> None:
         os.write(self.history, json.dumps(vars(one)).encode() + b"\n")
 
@@ -234,6 +243,9 @@ def callers(name: str, audits: bool, **settings: Any) -> None:
     faulthandler.register(signal.SIGUSR1)
     for number in range(THREADS):
         threading.Thread(target=Caller(f"{name}.{number}", audits=audits and not number, **settings).work).start()
+    start = threading.Barrier(3)
+    for number in range(THREADS, THREADS + start.parties):
+        threading.Thread(target=Caller(f"{name}.{number}", audits=False, **settings).burst, args=[start]).start()
     threading.Event().wait()  # after the end of the main thread, Python refuses new threads
 
 

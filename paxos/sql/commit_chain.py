@@ -1,0 +1,28 @@
+"""Lone writes of one process that build on each other, and travel as one commit (rule 70)."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Sequence
+
+from paxos.sql.errors import NotCommitted
+from paxos.sql.protocol import Change
+
+__all__ = ["Chain"]
+
+
+class Chain:
+    """The pending pages. The connection with the write lock invites one guest after the other, and then sends all."""
+
+    def __init__(self, base: bytes, size: int, changes: Sequence[Change]) -> None:
+        self.base, self.size, self.pages = base, size, {change[0]: change for change in changes}
+        #: The connection that may add its changes now.
+        self.guest: object = None
+        #: The new base, or the error of all guests.
+        self.outcome: bytes | sqlite3.Error = NotCommitted("not committed: the write before this one was interrupted")
+
+    def add(self, size: int, changes: Sequence[Change]) -> None:
+        pages = self.pages.copy()
+        for number, old, new in changes:
+            pages[number] = number, pages[number][1] if number in pages else old, new
+        self.size, self.pages, self.guest = size, pages, None  # in one step, so a signal cannot leave half a write

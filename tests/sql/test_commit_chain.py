@@ -1,0 +1,126 @@
+"""Lone writes of one process share a commit (rule 70)."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+import pytest
+
+from paxos.sql import MayBeCommitted, NotCommitted, session
+from paxos.sql.commit_chain import Chain
+from paxos.sql.session import Session
+from process_cluster import DEADLINE, wait_until
+from sql_site import Site
+
+ADD = "update t set v = v + 1"
+
+
+class Interrupt(BaseException):
+    pass
+
+
+def run(site: Site, guests: list[str], send: Callable[[Any], bytes] = lambda commit: commit()) -> tuple[list[Any], int]:
+    """Runs ADD with guests. Returns the row count or the type of error of each, and the value that all then read."""
+
+    def execute(db: sqlite3.Connection, sql: str) -> object:
+        try:
+            return db.execute(sql).rowcount
+        except (sqlite3.Error, Interrupt) as error:
+            return type(error)
+
+    def start_guests(host: Session, _: int) -> bool:
+        site.patch.setattr(Session, "has_guests", lambda *_: False)
+        places = host._shared.write_locks._places
+        for db, sql in zip(dbs[2:], guests, strict=True):
+            futures.append(threads.submit(execute, db, sql))
+            wait_until(lambda: sum(place.coming for place in places.copy().values()) == len(futures), "a guest waits")
+        return True
+
+    def commit(*arguments: Any) -> bytes:
+        site.patch.setattr(Session, "commit", real)
+        assert dbs[0].execute("select v from t").fetchall() == [(0,)]
+        assert not any(future.done() and future.result() is not Interrupt for future in futures)
+        return send(lambda: real(*arguments))
+
+    dbs, futures, real = [site.connect(check_same_thread=False) for _ in range(2 + len(guests))], [], Session.commit
+    dbs[0].executescript("create table t (v unique); insert into t values (0); create table u (v)")
+    for name in ("_GATHER", "LONG"):
+        site.patch.setattr(session, name, DEADLINE)
+    site.patch.setattr(Session, "has_guests", start_guests)
+    site.patch.setattr(Session, "commit", commit)
+    with ThreadPoolExecutor() as threads:
+        results = [execute(dbs[1], ADD), *(future.result(DEADLINE) for future in futures)]
+    ((value,),) = {db.execute("select sum(v) from t").fetchone() for db in dbs}
+    assert dbs[0].execute("pragma integrity_check").fetchall() == [("ok",)]
+    return results, value
+
+
+def failing(error: type[BaseException], sent: bool = False) -> Callable[[Any], bytes]:
+    def send(commit: Any) -> bytes:
+        if sent:
+            commit()
+        raise error("a fault")
+
+    return send
+
+
+def test_all_connections_of_a_chain_see_its_end(site: Site) -> None:
+    assert run(site, [ADD, "insert into u values (zeroblob(20000))", ADD]) == ([1] * 4, 3)
+
+
+def test_the_writes_of_a_refused_chain_run_again(site: Site) -> None:
+    assert run(site, [ADD, ADD], failing(NotCommitted)) == ([1] * 3, 3)
+
+
+@pytest.mark.parametrize("sent", [False, True])
+@pytest.mark.parametrize("error", [MayBeCommitted, Interrupt])
+def test_an_unknown_outcome_passes_to_all_guests(site: Site, error: type[BaseException], sent: bool) -> None:
+    guests = [ADD, "delete from t where v = 0"]  # this changes nothing, but only on the pending pages
+    assert run(site, guests, failing(error, sent)) == ([error, MayBeCommitted, MayBeCommitted], 2 * sent)
+
+
+def test_an_error_from_pending_pages_stays_unseen(site: Site) -> None:
+    assert run(site, ["insert into t values (1)"], failing(MayBeCommitted)) == ([MayBeCommitted, 1], 1)
+
+
+@pytest.mark.parametrize("sql", ["insert into u values (zeroblob(400000))", "with a as (select 1) delete from u"])
+def test_other_writes_commit_alone(site: Site, sql: str) -> None:
+    results, value = run(site, [sql], failing(MayBeCommitted))
+    assert isinstance(results[1], int)
+    assert value == 0
+
+
+def test_a_late_guest_commits_alone(site: Site) -> None:
+    def late(locks: Any, who: object, chain: Chain, *arguments: Any) -> bytes:
+        locks.end(who)
+        wait_until(lambda: locks._chain is None, "the chain has ended")
+        return real(locks, who, chain, *arguments)
+
+    real = session._WriteLocks.extend
+    site.patch.setattr(session._WriteLocks, "extend", late)
+    assert run(site, [ADD]) == ([1, 1], 2)
+
+
+def test_guests_run_again_after_an_interrupt_before_the_chain_is_sent(site: Site) -> None:
+    def gather(*arguments: Any) -> None:
+        real(*arguments)
+        site.patch.setattr(Session, "commit", commit)
+        raise Interrupt
+
+    real, commit = session._WriteLocks.gather, Session.commit
+    site.patch.setattr(session._WriteLocks, "gather", gather)
+    assert run(site, [ADD, ADD]) == ([Interrupt, 1, 1], 2)
+
+
+def test_an_interrupted_guest_leaves_the_others_alone(site: Site) -> None:
+    def add(*arguments: Any) -> None:
+        site.patch.setattr(Chain, "add", real)
+        real(*arguments)
+        raise Interrupt
+
+    real = Chain.add
+    site.patch.setattr(Chain, "add", add)
+    assert run(site, [ADD, ADD]) == ([1, Interrupt, 1], 3)
