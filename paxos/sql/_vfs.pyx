@@ -253,7 +253,7 @@ cdef class Pages:
     # Python runs during a commit. If it resets a statement of this connection, SQLite commits once more (rule 60).
     cdef bint committing, repeated, broken
     # What SQLite has cached.
-    cdef public bint cache_is_old
+    cdef bint cache_is_old
     cdef char version[16]   # the part of the header by which SQLite decides whether it keeps its cache
 
     @property
@@ -389,6 +389,9 @@ cdef class Pages:
             number = number + 1 if entry != NULL else (number // BLOCK + 1) * BLOCK
         return found, number, OK
 
+    def drop_cache(self):
+        self.cache_is_old = True
+
     def overlay(self, changes):
         for number, _, page in changes:
             if self.keep(number, <bytes?>page) != OK:
@@ -492,6 +495,7 @@ cdef class Pages:
                     return self.call(b"refuse_plain_main")
                 code = self.call(b"start_reading")
             if code == OK and self.invited:
+                self.invited = False
                 code = self.call(b"read_pending")
                 if code != OK:
                     self.unlock(LOCK_NONE)

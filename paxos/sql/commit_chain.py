@@ -21,6 +21,12 @@ class Chain:
         #: The new base, or the error of all guests.
         self.outcome: bytes | sqlite3.Error = NotCommitted("not committed: the write before this one was interrupted")
 
+    def invite(self, guest: object) -> None:
+        self.guest = guest
+
+    def note(self, outcome: bytes | sqlite3.Error) -> None:
+        self.outcome = outcome
+
     def add(self, size: int, changes: Sequence[Change]) -> None:
         pages = self.pages.copy()
         for number, old, new in changes:

@@ -149,8 +149,6 @@ class File(Pages):
         self._waited = False  # whether the next lock is a new attempt of the busy handler
         self._interruption: BaseException | None = None  # the busy handler cannot fail, so the next lock does
         self._commits = True
-        self._lone = False  # whether this is the first run of a lone write
-        self._chain: Chain | None = None  # that whose pending pages it reads
         self._checked = self._asked = self._due = 0.0
         self._progress: Callable[[int, int], None] | None = None
         self._process, self._path = os.getpid(), ""
@@ -333,7 +331,8 @@ class File(Pages):
         """Runs a write without a read before it. If no commit confirms its state, runs it again in the usual way (rule 67)."""
         rowid = self.last_rowid
         try:
-            self.ahead = self._lone = True
+            self.ahead = True
+            self._session.allow_chains(True)
             return statement()
         except sqlite3.Error as error:
             interrupted = getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_INTERRUPT
@@ -341,16 +340,28 @@ class File(Pages):
                 raise
             self.last_rowid = rowid
         finally:
-            self.ahead = self._lone = self.invited = False
-            if self._chain is not None:  # it has failed before it could write
-                self._chain, self.cache_is_old = None, True
+            self.ahead = False
+            try:
+                self._end_first_run()
+            except BaseException:  # from a signal handler; no later statement may be in a chain
+                self._end_first_run()
+                raise
         return statement()
+
+    def _end_first_run(self) -> None:
+        self._session.allow_chains(False)
+        self._leave_chain()
+
+    def _leave_chain(self) -> None:
+        if self._session.chain is not None:
+            self.drop_cache()
+            self._session.build_on(None)
 
     def read_pending(self) -> None:
         """Lets a lone write build on the chain that has invited it (rule 70)."""
-        self.invited = False
         if (chain := self._session.invitation()) is not None and chain.base == self.base:
-            self._chain, self.ahead = chain, True
+            self.ahead = True
+            self._session.build_on(chain)
             self.overlay(list(chain.pages.values()))
 
     def start_writing(self) -> bool:
@@ -368,7 +379,7 @@ class File(Pages):
             )
         self._asked = time.monotonic()
         try:
-            taken = self._chain is not None or self._session.take_write_lock(self.base)
+            taken = self._session.chain is not None or self._session.take_write_lock(self.base)
         except AccessDenied as error:
             raise _sql_error(f"cannot write to the database {self._group!r}", error) from error
         except PaxosError as error:
@@ -382,8 +393,7 @@ class File(Pages):
         return taken
 
     def stop_writing(self) -> None:
-        if self._chain is not None:
-            self._chain, self.cache_is_old = None, True
+        self._leave_chain()
         if self.writing.get(self.owner) is self:
             del self.writing[self.owner]
         self._session.release_write_lock()
@@ -402,10 +412,11 @@ class File(Pages):
             raise NotCommitted("not committed: a function of `run` must not end the transaction, which others share")
         ahead, self.ahead = self.ahead, False
         try:
-            if self._chain is not None:
-                base = self._session.commit_as_guest(self._chain, self.size, self._changes())
-            elif self._lone and self.size >= self.old_size and self._session.has_guests(self.changed):
-                ahead = self.cache_is_old = True  # a guest may cause a refusal, and changes pages behind SQLite's back
+            if self._session.chain is not None:
+                base = self._session.commit_as_guest(self._session.chain, self.size, self._changes())
+            elif self.size >= self.old_size and self._session.has_guests(self.changed):
+                ahead = True  # a guest may cause a refusal
+                self.drop_cache()
                 base = self._session.commit_chain(Chain(self.base, self.size, list(self._changes())))
             else:
                 base = self._session.commit(self.base, self.size, self._changes(), min(self.changed, self.size))
@@ -462,8 +473,8 @@ class File(Pages):
             # SQLite adds up the times that it has asked for, beginning with 1 ms. But attempts take time, and waits end early.
             now, file._refused, file._waited = time.monotonic(), False, True
             file._due = (file._asked if seconds <= 0.001 or file._due < now - 1 else file._due) + seconds
-            file._session.wait_for_write_lock(max(file._due - now, 0), file._lone)
-            if file._lone and file._session.invitation():
+            file._session.wait_for_write_lock(max(file._due - now, 0))
+            if file._session.invitation():
                 file.invited = file.ahead = True
                 file._waited = file._behind = False  # the base of the chain saves the read
         except BaseException as error:

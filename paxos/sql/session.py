@@ -401,10 +401,10 @@ class _WriteLocks:
             self._chain, until = chain, monotonic() + _GATHER
             while len(chain.pages) < _UNASKED and monotonic() < until and (guest := self.next_guest(asked)):
                 asked.add(guest)
-                chain.guest = guest
+                chain.invite(guest)
                 self._changed.notify_all()
                 self._changed.wait_for(lambda: chain.guest is None, until - monotonic())
-                chain.guest = None
+                chain.invite(None)
 
     def extend(self, who: object, chain: Chain, size: int, changes: list[Change]) -> bytes:
         """Adds the write of a guest, and waits for the outcome of the chain."""
@@ -444,7 +444,7 @@ class _WriteLocks:
             self._changed.notify_all()
             self._places.pop(who, None)
             if chain := self.invitation(who):
-                chain.guest = None
+                chain.invite(None)
             if self.active is who:
                 self._chain = None
                 self._ended_at, self.active = monotonic(), None
@@ -585,7 +585,9 @@ class Session:
         if not (isinstance(lock_timeout, int | float) and LEASES[0] <= lock_timeout <= LEASES[1]):
             raise ConfigError(f"lock_timeout={lock_timeout!r} must be {LEASES[0]:g} to {LEASES[1]:g} seconds")
         self._arguments = address, group, float(lock_timeout), options
-        self._used = False
+        self._used = self._lone = False
+        #: The chain whose pending pages this connection reads.
+        self.chain: Chain | None = None
         self._shared = self._find()
 
     def _find(self) -> _Shared:
@@ -617,12 +619,12 @@ class Session:
         self._used = True
         return self._live().write_locks.take(self, base)
 
-    def wait_for_write_lock(self, seconds: float, lone: bool = False) -> None:
+    def wait_for_write_lock(self, seconds: float) -> None:
         """Waits until :meth:`take_write_lock` is worth another call, or for ``seconds``.
 
         The first wait may take 0.05 s, or 0.25 s while other processes commit short transactions.
         """
-        self._live().write_locks.wait(self, seconds, lone)
+        self._live().write_locks.wait(self, seconds, self._lone)
 
     def is_refused(self) -> bool:
         """Whether the last wait has ended in vain. That counts like a refusal by :meth:`take_write_lock`, but needs no read."""
@@ -701,22 +703,29 @@ class Session:
                 error.add_note(f"the transaction {'may be' if sent else 'is not'} committed")
             raise
 
+    def allow_chains(self, allowed: bool) -> None:
+        """Only the first run of a lone write may begin or join a chain."""
+        self._lone = allowed
+
+    def build_on(self, chain: Chain | None) -> None:
+        self.chain = chain
+
     def invitation(self) -> Chain | None:
         """The chain that waits for the lone write of this connection."""
-        return self._live().write_locks.invitation(self)
+        return self._live().write_locks.invitation(self) if self._lone else None
 
     def has_guests(self, written: int) -> bool:
         """Whether a commit of so many pages should begin a chain."""
-        return written < _UNASKED and self._shared.write_locks.next_guest() is not None
+        return self._lone and written < _UNASKED and self._shared.write_locks.next_guest() is not None
 
     def commit_chain(self, chain: Chain) -> bytes:
         """Like :meth:`commit`, with the waiting lone writes. They get the outcome when the write lock is released."""
         self._shared.write_locks.gather(chain)
-        chain.outcome = MayBeCommitted("may be committed: the connection that sent this write was interrupted")
+        chain.note(MayBeCommitted("may be committed: the connection that sent this write was interrupted"))
         try:
-            chain.outcome = base = self.commit(chain.base, chain.size, sorted(chain.pages.values()), len(chain.pages))
+            chain.note(base := self.commit(chain.base, chain.size, sorted(chain.pages.values()), len(chain.pages)))
         except (NotCommitted, MayBeCommitted) as error:
-            chain.outcome = error
+            chain.note(error)
             raise
         return base
 
