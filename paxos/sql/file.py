@@ -478,7 +478,7 @@ class File(Pages):
                 file.invited = file.ahead = True
                 file._waited = file._behind = False  # the base of the chain saves the read
         except BaseException as error:
-            file._interruption = error
+            file._interruption, file.trusted_until = error, 0  # a lone write would lock without `start_reading`
         return True
 
     @staticmethod

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from paxos.sql import MayBeCommitted, NotCommitted, session
+from paxos.sql import MayBeCommitted, NotCommitted, file, session
 from paxos.sql.commit_chain import Chain
 from paxos.sql.session import Session
 from process_cluster import DEADLINE, wait_until
@@ -124,3 +124,18 @@ def test_an_interrupted_guest_leaves_the_others_alone(site: Site) -> None:
     real = Chain.add
     site.patch.setattr(Chain, "add", add)
     assert run(site, [ADD, ADD]) == ([1, Interrupt, 1], 3)
+
+
+def test_an_interrupt_at_the_end_of_a_wait_stops_the_write(site: Site) -> None:
+    def wait(*_: object) -> None:
+        holder.rollback()
+        raise Interrupt
+
+    site.patch.setattr(file, "_TRUSTED", DEADLINE)
+    holder, db = site.connect(), site.connect()
+    db.executescript("create table t (v); insert into t values (0)")
+    holder.execute("begin immediate")
+    site.patch.setattr(Session, "wait_for_write_lock", wait)
+    with pytest.raises(Interrupt):
+        db.execute(ADD)
+    assert db.execute("select v from t").fetchall() == [(0,)]
