@@ -64,6 +64,7 @@ class Pages:
         """Returns some changed pages from this number on, the number at which it has stopped, and the code of that page."""
     #: Whether the next read lock calls ``read_pending``.
     invited: bool
+    def end_invitation(self) -> None: ...
     def drop_cache(self) -> None:
         """Makes SQLite forget its pages at the next read lock."""
     def overlay(self, changes: list[tuple[int, bytes, bytes]]) -> None:

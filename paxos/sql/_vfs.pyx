@@ -389,6 +389,9 @@ cdef class Pages:
             number = number + 1 if entry != NULL else (number // BLOCK + 1) * BLOCK
         return found, number, OK
 
+    def end_invitation(self):
+        self.invited = False
+
     def drop_cache(self):
         self.cache_is_old = True
 

@@ -349,6 +349,7 @@ class File(Pages):
         return statement()
 
     def _end_first_run(self) -> None:
+        self.end_invitation()  # the next read lock may only load the schema, and its end would drop the pending pages
         self._session.allow_chains(False)
         self._leave_chain()
 

@@ -15,6 +15,14 @@ _FILE: Final = "test sql/test_like_a_file.py::"
 
 VFS: Final[tuple[Mutant, ...]] = (
     Mutant(
+        "sql-guest-stays-invited",
+        "70: the next statement joins a chain without its pages",
+        "sql/file.py:_end_first_run",
+        "self.end_invitation()",
+        "pass",
+        hunt=f"{_CHAIN}test_an_invitation_ends_with_its_statement",
+    ),
+    Mutant(
         "sql-guest-runs-twice",
         "70: a guest runs again after its sender was interrupted",
         "sql/session.py:commit_chain",

@@ -139,3 +139,34 @@ def test_an_interrupt_at_the_end_of_a_wait_stops_the_write(site: Site) -> None:
     with pytest.raises(Interrupt):
         db.execute(ADD)
     assert db.execute("select v from t").fetchall() == [(0,)]
+
+
+def test_an_invitation_ends_with_its_statement(site: Site) -> None:
+    def interrupt(self: file.File) -> bool:
+        if self.invited:
+            site.patch.setattr(file.File, "start_reading", real)
+            raise Interrupt
+        return real(self)
+
+    def write_twice() -> None:
+        with pytest.raises(Interrupt):
+            guest.execute(ADD)
+        guest.execute("insert into u values (2)")  # its first read lock only looks for the new table
+
+    def start_guest(sender: Session, _: int) -> bool:
+        site.patch.setattr(Session, "has_guests", lambda *_: False)
+        futures.append(threads.submit(write_twice))
+        return bool(wait_until(sender._shared.write_locks.next_guest, "the guest waits"))
+
+    site.patch.setattr(file, "_TRUSTED", 0)
+    host, guest, futures, real = site.connect(), site.connect(check_same_thread=False), [], file.File.start_reading
+    guest.execute("create table t (v)")
+    host.execute("create table u (v)")
+    for name in ("_GATHER", "LONG"):
+        site.patch.setattr(session, name, DEADLINE)
+    site.patch.setattr(file.File, "start_reading", interrupt)
+    site.patch.setattr(Session, "has_guests", start_guest)
+    with ThreadPoolExecutor() as threads:
+        host.execute("insert into u values (1)")
+        futures[0].result(DEADLINE)
+    assert host.execute("select v from u").fetchall() == [(1,), (2,)]
