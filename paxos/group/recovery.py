@@ -11,6 +11,7 @@ instances again. A group is also suspended while it waits for a schema, and befo
 from __future__ import annotations
 
 import logging
+import sys
 from collections import deque
 from collections.abc import Callable
 from functools import partial
@@ -29,7 +30,7 @@ from paxos.group.repair import Repair
 from paxos.group.state import Change
 from paxos.group.withheld import ANY_NODE
 from paxos.system.answers import Runs
-from paxos.system.folders import STATE
+from paxos.system.folders import STATE, is_full_disk
 from paxos.system.records import SYSTEM
 from paxos.system.schemas import SchemaPending
 from paxos.system.wrong_state import refuse_if_wrong, why_wrong
@@ -70,18 +71,38 @@ class Recovery:
         #: The version whose schema this named group waits for, because it is ahead of the first group. 0: none.
         self.awaited = 0
         self._warns_at: int | None = None
+        self._unopened_at: int | None = None  # where the log began when a full disk broke off the start
 
     # -- the start
 
     def open_files(self) -> None:
         """Opens the stored states, and finds out how far they are. Raises StorageError if one must not be used."""
         if (marked := self._applier.marked) is not None:
-            marked.open_all(why_wrong(self._engine.files()))
-            self._applier.go_to_marks(at_start=True)
-            self._load_system()
+            wrong = why_wrong(self._engine.files())
+            try:
+                marked.open_all(wrong)
+            except Exception as error:
+                # Only a start sets a wrong state aside. And the node needs the table of its first group now.
+                suspect = wrong is not None or marked.skips.stored_in(sys.maxsize) is not None
+                if not is_full_disk(error) or suspect or marked.has_memory or not self._engine.id:
+                    raise
+                self._unopened_at = self._engine.recovered().first_instance
+                self._applier.fail(error)  # the repair waits for room
+            else:
+                self._applier.go_to_marks(at_start=True)
+                self._load_system()
         self._machines.skips.begin(self._applier.last())
         if self._machines.stored():
             refuse_if_wrong(self._engine.files(), self._machines.last)
+
+    def _reopened(self) -> None:
+        """Continues after a repair has opened the files. Does the checks that a start on a full disk has left out."""
+        first_instance, self._unopened_at = self._unopened_at, None
+        if first_instance is not None and (marked := self._applier.marked) is not None:
+            self._applier.go_to_marks(at_start=True)
+            marked.doubt(range(first_instance, self._checkpoints.newest))
+            marked.ask_log(first_instance)
+        self._load_system()
 
     def open_checkpoints(self, *, restore: bool) -> Manifest | None:
         """Restores the newest undamaged checkpoint if this is necessary or saves time. Returns its manifest, or None.
@@ -260,7 +281,7 @@ class Recovery:
             if not self._checkpoints.release(self._wake):
                 return
             assert self.repair is not None
-            self.repair.begin(self._load_system)
+            self.repair.begin(self._reopened)
         elif not applier.stopped and self._checkpoints.newest > applier.applied + 1:
             if not self._checkpoints.release(self._wake):
                 return

@@ -258,6 +258,13 @@ class MarkedMachines(Machines):
             if (mark := files.unproven) is not None and mark.instance >= first_instance:
                 self._engine.ask_chain(mark.instance)
 
+    def doubt(self, instances: range) -> None:
+        """Treats states at these instances as ahead of the log, because a checkpoint may replace them before it answers."""
+        for files in self._files.values():
+            if files.unproven is not None and files.unproven.instance in instances:
+                files.ahead = True
+                self._note_ahead(files)
+
     def log_has(self, instance: int, chain: int) -> None:
         """Takes the chain checksum of the chosen and accepted values in the log. Another thread may apply meanwhile.
 

@@ -31,7 +31,7 @@ from paxos.errors import DamagedState, NotAvailable, OutcomeUnknown, Refused
 from paxos.sql.database import Database
 from paxos.sql.page_store import Reader
 from paxos.sql.protocol import MOST_PAGES, PAGE, ZEROS, Change, Outcome, WriteLock, following, pack
-from paxos.testing.cluster import SECOND, Replica, Violation
+from paxos.testing.cluster import Violation
 from paxos.testing.faults import Fault
 from paxos.testing.simlinks import Links
 
@@ -126,23 +126,6 @@ class SimDatabase(Database):
     def __init__(self, sim: SqlCluster) -> None:
         super().__init__()
         self._sim, self._opener = sim, partial(SimFile, sim.disk)
-        self._starts = True
-
-    @override
-    def open_files(self, directory: Path) -> None:
-        starts, self._starts = self._starts, False
-        try:
-            super().open_files(directory)
-        except OSError:
-            for replica in self._sim.cluster.replicas:
-                if starts and replica.folder.path in directory.parents:
-                    world = self._sim.cluster.world  # an operator must restart a node if a group starts on a full disk
-                    world.call_at(world.now + SECOND, partial(self._restart, replica, world.life(replica.index)))
-            raise
-
-    def _restart(self, replica: Replica, life: int) -> None:
-        if self._sim.cluster.world.life(replica.index) == life:
-            self._sim.faults.reopen(replica)
 
     @override
     def commit_instance(self, instance: int, mark: bytes, oldest: int) -> None:

@@ -976,6 +976,48 @@ def test_the_alarm_names_what_a_state_lacks(monkeypatch: pytest.MonkeyPatch, cod
     simulate(story, Lacking, nodes=1)
 
 
+@pytest.mark.parametrize("case", ["new", "restarted", pytest.param("outrun", marks=pytest.mark.proof)])
+def test_a_group_that_starts_on_a_full_disk_waits_for_room(monkeypatch: pytest.MonkeyPatch, case: str) -> None:
+    full: set[Path] = set()
+    monkeypatch.setattr(Folders, "has_room", lambda *_: not full)
+
+    class Full(Brief):
+        def open_files(self, directory: Path) -> None:
+            super().open_files(directory)
+            if full.intersection(directory.parents):
+                raise OSError(errno.ENOSPC, "No space left on device")
+
+    async def story(sim: SimCluster) -> None:
+        sim.cluster.may_raise = (OSError,)
+        if case == "new":
+            full.update(root(sim, node) for node in (1, 2, 3))
+            await sim.node(1).create_group("dropped", kind="full", timeout=WAIT)
+            await sim.node(1).drop_group("dropped", timeout=WAIT)
+            full.intersection_update({root(sim, 3)})
+        group = await sim.node(1).create_group("g", kind="full", timeout=WAIT)
+        await group.execute(b"a", timeout=WAIT)
+        if case != "new":
+            await sim.settle()
+            full.add(root(sim, 3))
+            await sim.crash(3)
+            if case == "outrun":
+                await outrun(sim, "g")
+            await sim.start(3)
+        await group.execute(b"b", timeout=WAIT)
+        await sim.sleep(3)
+        assert list(alarms(sim, 3)) == ["disk-full"]
+        if case == "outrun":
+            await until(sim, lambda: side(sim, 3, "g").engine.first_instance() > 10)
+        full.clear()
+        await until(sim, lambda: side(sim, 3, "g").error is None)
+        await sim.node(3).group("g").execute(b"c", timeout=WAIT)
+        assert await sim.node(3).group("g").read(None, timeout=WAIT) == await group.read(None, timeout=WAIT)
+        assert len(set_aside(sim, 3)) == (case == "outrun"), "a state that no log has confirmed may be a last copy"
+        await same_system_states(sim, "g")
+
+    simulate(story, kinds={"full": Full})
+
+
 def test_a_repair_goes_on_when_a_full_disk_has_room() -> None:
     class Full(Table):
         full = False
