@@ -17,6 +17,7 @@ from weakref import WeakSet
 
 from paxos.sql._vfs import Gate, by_statement, finalize, guarded, register
 from paxos.sql.file import OPTIONS, READS, File, opening
+from paxos.sql.protocol import LEASES
 from paxos.sql.write_thread import Definitions, Runner
 
 __all__ = ["Connection", "connect", "mixed", "uri", "with_callbacks"]
@@ -71,6 +72,13 @@ def uri(address: str, group: str, *, reads: Reads = "linearizable", **options: A
         raise TypeError(f"the address must be that of one node on this machine, not {address!r}")
     if unknown := options.keys() - set(OPTIONS):
         raise TypeError(f"uri() got an unexpected keyword argument {min(unknown)!r}")
+    if (limit := options.get("lock_timeout")) is not None:
+        try:
+            valid = LEASES[0] <= float(limit) <= LEASES[1]  # a URL of SQLAlchemy gives text
+        except (TypeError, ValueError):
+            valid = False
+        if not valid:
+            raise ValueError(f"lock_timeout must be {LEASES[0]:g} to {LEASES[1]:g} seconds, not {limit!r}")
     if sqlite3.sqlite_version_info < (3, 26) or not register(File):
         raise sqlite3.NotSupportedError(
             f"paxos.sql cannot use the SQLite {sqlite3.sqlite_version} of {sys.executable}. It needs 3.26 or later, with "

@@ -64,7 +64,10 @@ _SUBSCRIBED: Final = 10.0  # a subscription outlasts the last wait by so long
 _JOIN: Final = 5.0  # for a place in the queue
 
 _REFUSALS: Final = {
-    Outcome.OUTDATED: "the database has changed since this transaction has read it, or the write lock was lost halfway",
+    Outcome.OUTDATED: (
+        "the database has changed since this transaction has read it, or the write lock was lost halfway. "
+        "A transaction loses it if it keeps others waiting for its lock_timeout"
+    ),
     Outcome.NO_WRITE_LOCK: "another process has the write lock. This one has exceeded lock_timeout, or its node was silent",
     Outcome.MISFIT: "its changes do not fit the stored pages",
 }

@@ -250,6 +250,9 @@ def test_wrong_arguments_are_named(site: Site) -> None:
         assert isinstance(caught.value.__cause__, cause)
     with pytest.raises(ValueError, match="reads must be"):
         site.connect(reads="fresh")
+    for wrong in 0, float("inf"), "1m":
+        with pytest.raises(ValueError, match=f"lock_timeout must be .* not {wrong!r}"):
+            paxos.sql.connect(site.address, "shop", lock_timeout=wrong)
     with pytest.raises(TypeError, match="passwort"):
         site.uri(passwort="")
 

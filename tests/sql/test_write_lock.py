@@ -114,6 +114,15 @@ def test_a_transaction_that_keeps_others_waiting_is_named_and_has_a_limit(stage:
         commit(stage, each)
 
 
+def test_a_late_commit_names_the_limit_also_after_the_waiting_writer_has_committed(stage: Stage) -> None:
+    slow = stage.connect(lock_timeout=1)
+    slow.execute("begin immediate")
+    slow.execute("create table slow (a)")
+    stage.connect(timeout=10).execute("create table waiting (a)")
+    with pytest.raises(paxos.sql.NotCommitted, match=r"has changed since.*lock_timeout"):
+        slow.commit()
+
+
 @pytest.mark.parametrize(("delay", "others", "kept"), [(0, 1, 48), (0.004, 1, 75), (1, 1, 180), (1, 2, 105)])
 def test_a_busy_process_keeps_the_lock_for_ten_hand_overs_or_for_its_share_of_a_round(
     stage: Stage, delay: float, others: int, kept: int
