@@ -9,10 +9,10 @@ from __future__ import annotations
 from counts import counts
 
 LIMITS = {
-    "lines in the package": 111_038,
+    "lines in the package": 111_264,
     "lines in testing/": 8_029,
     "lines in cli/": 5_686,
-    "tokens of code": 758_981,
+    "tokens of code": 760_663,
     "options": 27,
     "options, with those for tuning": 40,
     "public errors": 27,
@@ -23,7 +23,7 @@ LIMITS = {
     "future-like classes, compiled": 3,
     "duplicate file names": 20,
     "private words in identifiers": 178,
-    "words in docs": 142_029,
+    "words in docs": 142_255,
     "pages in docs": 71,
 }
 #: The share by which a count may lie below its limit. More room would let the package grow back unnoticed.
