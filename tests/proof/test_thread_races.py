@@ -11,7 +11,12 @@ import tsan
 
 pytestmark = [pytest.mark.tsan, pytest.mark.proof]
 
-QUEUES = ["paxos/engine/_queues.pyx", "paxos/engine/_pending_proposals.pyx", "tests/proof/queue_threads.pyx"]
+QUEUES = [
+    "paxos/engine/_queues.pyx",
+    "paxos/engine/_pending_proposals.pyx",
+    "paxos/protocol/_codec.pyx",
+    "tests/proof/queue_threads.pyx",
+]
 POOL = ["paxos/log/_segment_pool.pyx", "paxos/log/_reserve.pyx", "paxos/log/_disk.pyx", "tests/proof/pool_threads.pyx"]
 
 
