@@ -69,7 +69,7 @@ class Room:
         own, size, up, voters = self._own(), self._stored()[0], self._engine.peers(), group.members.now.voters
         heard = [self._heard.get(node, (own, size)) for node in voters if up.get(node, True)] or [(own, size)]
         last = min(len(voters) // 2, len(heard) - 1)
-        # What has been added here since a report has probably been added there, too.
+        # Since its report, the other node has probably added as many bytes as this one.
         grow = sorted([room.grow - max(size - then, 0) for room, then in heard], reverse=True)[last]
         change = min(sorted([room.change for room, _ in heard], reverse=True)[last], own.change)
         return max(min(grow, change), 0), change

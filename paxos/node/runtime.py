@@ -197,7 +197,7 @@ class NodeRuntime:
         return due
 
     def _answer_lone_read(self) -> None:
-        """Takes a short way if the only queued event is a read index that its group has reached."""
+        """Skips the general handling of events if the only queued event is a read index that its group has reached."""
         id_, events = self._unhandled[0]
         if events and len(events) == 1 and type(event := events[0]) is ReadAnswer and not self._ended:
             group = self.groups.running.get(id_)

@@ -1,4 +1,4 @@
-"""What the clients of a node may take: connections, subscriptions, bytes, and time of the event loop.
+"""The budgets for the clients of a node: connections, subscriptions, bytes, and time of the event loop.
 
 The port ``serve=`` and the port for Redis clients have the same :class:`Budgets`. Each connection has an :class:`Account`.
 
@@ -237,7 +237,7 @@ def budgets_of(node: object) -> Budgets:
 
 
 class Account:
-    """What one connection has of the budgets. ``take`` goes on after a wait. ``drop`` must call :meth:`close`."""
+    """One connection's use of the budgets. ``take`` goes on after a wait. ``drop`` must call :meth:`close`."""
 
     def __init__(
         self, budgets: Budgets, port: str, take: Callable[[], None], drop: Callable[[Overloaded], None]

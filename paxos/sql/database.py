@@ -54,7 +54,7 @@ class _Lease(msgspec.Struct, array_like=True):
     name: str
     site: str = ""
     serial: int = 0
-    """That of its last own command, or of the hand-over to it. What its node has seen before then does not count."""
+    """The serial of the owner's last command, or of the hand-over to it. Earlier reports of its node do not count."""
     lingers: bool = False
     held_at: float = math.inf
     wanted_at: float = math.inf

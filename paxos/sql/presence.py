@@ -78,7 +78,7 @@ class Watched(NamedTuple):
 
 @dataclass(slots=True)
 class _Seen:
-    """What a node knows of an owner since its last command."""
+    """A node's observations of an owner since that owner's last command."""
 
     since: float
     renewed_at: float

@@ -62,7 +62,7 @@ cdef inline bint _has_room(Py_ssize_t own, Py_ssize_t total, Py_ssize_t limit, i
 
 @cython.final
 cdef class _Share:
-    """What the callers of one user have in the table. The nodes count as one user."""
+    """The places and bytes of one user in the table. The nodes count as one user."""
 
     cdef Py_ssize_t callers, batches, size
     cdef object ranks               # the ids of the callers by their `rank`, the oldest first
