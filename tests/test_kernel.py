@@ -30,7 +30,7 @@ def test_no_other_module_has_a_call_of_linux_or_a_plain_sync() -> None:
     found = [
         f"{path.relative_to(TOP)}: {call[0]}"
         for path in sorted((TOP / "paxos").rglob("*.p*"))
-        if path.suffix in (".py", ".pyx", ".pxd") and path.stem not in ("kernel", "_kernel")
+        if path.suffix in (".py", ".pyx", ".pxd") and path.stem not in ("kernel", "_kernel", "_kernel_maps")
         if LINUX_ONLY.search(text := path.read_text())
         for call in LINUX_ONLY.finditer(without_comments(text))
     ]

@@ -40,6 +40,7 @@ LAYERS = (
 )
 WORDS = {
     "_kernel",
+    "_kernel_maps",
     "alarm",
     "children",
     "config",

@@ -20,8 +20,11 @@ from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdio cimport fprintf, stderr
 from libc.stdlib cimport abort, free
 from libc.string cimport memcpy, memset, strlen
+from posix.fcntl cimport F_WRLCK
 from posix.mman cimport MAP_FAILED, MAP_SHARED, PROT_READ, PROT_WRITE, mmap, munmap
-from paxos._kernel cimport Wake, boottime, wake_clear, wake_close, wake_open, wake_signal
+from posix.unistd cimport close
+from paxos._kernel cimport Wake, boottime, hide_from_forks, lock_range, wake_clear, wake_close, wake_open, wake_signal
+from paxos._kernel_maps cimport open_again, store_in_map
 from paxos.engine._histogram cimport shared_set
 from paxos.engine._ids cimport ids_free, ids_put, ids_remove
 from paxos.protocol._codec cimport crc32c
@@ -40,6 +43,7 @@ cdef enum:
     ORDER_BYTES = 16777216          # maximum bytes of queued orders. A full queue drops messages to other nodes
     GATHER_BYTES = 131072           # this many bytes are worth a log write of their own
     PATIENCE = 10
+    LEASE_BYTES = 24                # of the file that shows a lease
     COALESCE = 4096                 # if more events than this are queued, a new EVENT_LEADER replaces the previous one
 
 
@@ -105,18 +109,26 @@ cdef bint queues_add(Queues *d, uint32_t group) noexcept nogil:
     return True
 
 
-cdef void show_lease(GroupQueue *q, uint64_t chosen, int64_t until) noexcept nogil:
-    """Readers take no lock. The checksum tells them if they have met a write."""
+cdef void withdraw_lease(GroupQueue *q) noexcept nogil:
+    """Ends the lock on the file, so that readers no longer trust its bytes. This needs no disk, and cannot fail."""
+    if q.lease_file != NULL:
+        munmap(q.lease_file, LEASE_BYTES)
+        q.lease_file = NULL
+
+
+cdef int show_lease(GroupQueue *q, uint64_t chosen, int64_t until) noexcept nogil:
+    """Returns 0 or an errno. Readers take no lock. The checksum tells them if they have met a write."""
     cdef uint64_t[3] words = [chosen, <uint64_t>until, 0]
     words[2] = crc32c(0, words, 16)
-    memcpy(q.lease_file, words, sizeof(words))
+    if store_in_map(q.lease_file, words, LEASE_BYTES):
+        return 0
+    cdef int code = errno           # the file was truncated, or a copy-on-write file system is full
+    withdraw_lease(q)
+    return code
 
 
 cdef void group_free(GroupQueue *q) noexcept nogil:
-    if q.lease_file != NULL:
-        show_lease(q, 0, 0)
-        munmap(q.lease_file, 3 * sizeof(uint64_t))
-        q.lease_file = NULL
+    withdraw_lease(q)
     free(q.members)
     free(q.proposals)
 
@@ -509,18 +521,29 @@ cdef void queues_lease(Queues *d, uint32_t group, uint64_t chosen, int64_t until
 
 
 cdef int queues_share_lease(Queues *d, uint32_t group, int descriptor) noexcept nogil:
+    """The caller must hold the GIL. A child of a fork during this call would keep the lock on the file."""
     cdef GroupQueue *q = queues_group(d, group)
+    cdef int code = 0
     if q == NULL or d.clock.now != _boottime:      # no other process has a simulated clock
         return 0
-    # Unlike a write, a store into a map cannot fail and leave the old lease behind.
-    cdef void *words = mmap(NULL, 3 * sizeof(uint64_t), PROT_READ | PROT_WRITE, MAP_SHARED, descriptor, 0)
-    if words == MAP_FAILED:
+    # Only the map keeps this open file, and with it the lock. So thousands of groups need no descriptors for their leases.
+    cdef int own = open_again(descriptor)
+    if own < 0:
         return errno
+    cdef void *words = MAP_FAILED
+    if lock_range(own, F_WRLCK, 0, 1) == 0:
+        words = mmap(NULL, LEASE_BYTES, PROT_READ | PROT_WRITE, MAP_SHARED, own, 0)
+    if words == MAP_FAILED:
+        code = errno
+    close(own)
+    if code:
+        return code
+    hide_from_forks(words, LEASE_BYTES)
     lock(d)
     q.lease_file = <uint64_t *>words
-    show_lease(q, q.leased_chosen, q.leased_until)
+    code = show_lease(q, q.leased_chosen, q.leased_until)
     unlock(d)
-    return 0
+    return code
 
 
 cdef int64_t queues_leased(Queues *d, uint32_t group) noexcept nogil:

@@ -16,6 +16,7 @@ from libc.stdio cimport snprintf
 from libc.stdlib cimport calloc, free, realloc
 from libc.string cimport memcmp, memcpy, memset, strcmp, strlen, strncmp
 from posix.dlfcn cimport RTLD_LAZY, dlopen, dlsym
+from posix.fcntl cimport F_GETLK, F_RDLCK, F_UNLCK, fcntl, flock
 from posix.strings cimport strcasecmp
 from posix.time cimport CLOCK_MONOTONIC, clock_gettime, timespec
 from posix.unistd cimport pread, usleep
@@ -469,6 +470,11 @@ cdef class Pages:
 
     cdef int64_t read_lease(self) noexcept nogil:
         cdef int64_t words[3]   # the chosen watermark, the end of the lease, and their checksum
+        cdef flock lock
+        memset(&lock, 0, sizeof(lock))
+        lock.l_type = F_RDLCK
+        if fcntl(self.lease_file, F_GETLK, &lock) != 0 or lock.l_type == F_UNLCK:
+            return 0            # no node keeps the bytes up to date
         if pread(self.lease_file, words, 24, 0) != 24 or crc32c(0, words, 16) != words[2]:
             return 0
         return words[0] if boottime() < words[1] else 0

@@ -143,6 +143,14 @@ VFS: Final[tuple[Mutant, ...]] = (
         hunt=f"{_SAVED}test_the_lease_of_a_paused_or_killed_node_ends",
     ),
     Mutant(
+        "sql-lease-needs-no-lock",
+        "69: a reader trusts a file that the node could not update",
+        "sql/_vfs.pyx:read_lease",
+        " or lock.l_type == F_UNLCK",
+        "",
+        hunt=f"{_SAVED}test_a_lease_file_that_takes_no_store_ends_local_queries",
+    ),
+    Mutant(
         "sql-lease-outlasts-a-start",
         "69: a node that starts leaves its old lease",
         "system/marks.py:open_all",

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import contextvars
+import os
 import signal
 import sqlite3
 from concurrent.futures import ThreadPoolExecutor
@@ -171,6 +172,32 @@ def test_a_start_ends_the_lease_of_the_last_process(site: Site) -> None:
         site.start()
         site.node.group("shop").wait_ready(DEADLINE)
         assert old.read() == bytes(24)
+
+
+@pytest.mark.proof
+@pytest.mark.processes
+def test_a_lease_file_that_takes_no_store_ends_local_queries(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A full copy-on-write file system refuses a store like a truncated file, but it keeps the old bytes."""
+    calls = Calls(monkeypatch)
+    with (
+        SqlNodes(tmp_path, size=1) as nodes,
+        paxos.connect_sync(nodes.address(1)) as client,
+        contextlib.ExitStack() as stack,
+    ):
+        stack.callback(paxos.sql.disconnect)
+        client.create_group("shop", kind="sql", timeout=DEADLINE)
+        db = stack.enter_context(contextlib.closing(paxos.sql.connect(nodes.address(1), "shop", reads="lease")))
+        writer = stack.enter_context(contextlib.closing(paxos.sql.connect(nodes.address(1), "shop")))
+        writer.execute("create table t (v)")
+        client.group("shop").admin.set_lease(60, DEADLINE)
+        wait_until(lambda: not calls.of(db), "a query makes no call")
+        path = next(tmp_path.rglob("*.lease"))
+        old = path.read_bytes()
+        os.truncate(path, 0)
+        writer.executescript("insert into t values (1)")
+        path.write_bytes(old)
+        assert calls.of(db) == calls.of(db) == ["lease"]
+        assert nodes.running[1].poll() is None
 
 
 @pytest.mark.proof

@@ -1,0 +1,30 @@
+# cython: language_level=3
+"""The system calls for a map of a file that only Linux has. They belong to _kernel.pxd, but few modules need them."""
+
+cdef extern from * nogil:
+    """
+    #include <errno.h>
+    #if defined(__linux__)
+    #include <fcntl.h>
+    #include <stdio.h>
+    #include <sys/syscall.h>
+    #include <sys/uio.h>
+    #include <unistd.h>
+    static inline int px_open_again(int fd) {
+        char path[32];
+        snprintf(path, sizeof(path), "/proc/self/fd/%d", fd);
+        return open(path, O_RDWR | O_CLOEXEC);
+    }
+    static inline int px_store_in_map(void *map, void *data, size_t size) {
+        struct iovec to = {map, size}, from = {data, size};
+        return syscall(SYS_process_vm_readv, (long)getpid(), &to, 1L, &from, 1L, 0L) == (long)size;
+    }
+    #else
+    #define px_open_again(fd) (errno = ENOSYS, -1)
+    #define px_store_in_map(map, data, size) (errno = ENOSYS, 0)
+    #endif
+    """
+    # Returns a descriptor of the same file that shares no locks with `fd`, or -1.
+    int open_again "px_open_again"(int fd)
+    # Lets the kernel copy the bytes. Returns False where memcpy would get SIGBUS, and sets errno.
+    bint store_in_map "px_store_in_map"(void *map, void *data, size_t size)
