@@ -35,16 +35,17 @@ class Trees:
 class Slots(Trees):
     """Also writes trees, and knows which slots are free. A new tree is held, and shares slots with the old one."""
 
-    #: That of the published head.
-    generation: int
+    @property
+    def generation(self) -> int:
+        """That of the published head."""
     @property
     def used(self) -> int:
         """The slots of the heads and of the held trees."""
     @property
     def end(self) -> int:
         """The slots of the file."""
-    def adopt(self, end: int, roots: Sequence[_Root]) -> None:
-        """Holds the trees that a start has found. Readers of earlier generations may still need all other slots."""
+    def adopt(self, generation: int, end: int, roots: Sequence[_Root]) -> None:
+        """Holds the trees of a durable head. Readers of earlier generations may still need all other slots."""
     def put(self, root: _Root, numbers: Sequence[int], pages: bytes, size: int) -> _Root:
         """Returns a tree with up to 256 other pages. Raises ValueError unless they ascend and leave no hole."""
     def patch(self, root: _Root, entries: bytes, differences: bytes, last: int, size: int | None) -> _Root | None:

@@ -318,8 +318,7 @@ cdef class Trees:
 
 
 cdef class Slots(Trees):
-    cdef public int64_t generation
-    cdef readonly int64_t used, end
+    cdef readonly int64_t generation, used, end
     # These three have `room` entries.
     cdef char *taken        # by slot: whether it is held or dropped
     cdef Life *lives
@@ -346,10 +345,11 @@ cdef class Slots(Trees):
         self.end = end
         return 0
 
-    def adopt(self, int64_t end, roots):
+    def adopt(self, int64_t generation, int64_t end, roots):
         cdef Head head
         cdef int64_t slot
         cdef int code = self.read_head(&head)
+        self.generation = generation
         if code != DAMAGED:     # a loss of power may have torn it, and has left no reader
             self.check(code)
             self.generation = max(self.generation, head.generation)

@@ -35,6 +35,9 @@ _FORMAT: Final = 1
 _DURABLE: Final = struct.Struct("<13Q")
 _MARK: Final = struct.Struct("<qQ")  # its instance and its length
 _DUE: Final = 4000  # a sync begins after so many pages and instances
+#: A start repeats what is not synced, and in a large store each page of that is a read from the disk. So `tend` syncs such a
+#: store much earlier: from so many slots on, and after so many pages and instances.
+_LARGE, _DUE_IF_LARGE = 32768, 250
 _CUT: Final = 8192  # slots. To cut gigabytes off at once would take long
 _SPARE: Final = 8  # slots that are not worth a move
 _ROUNDS: Final = 3  # readers and commits may hold the last slots during one round of shrinking
@@ -122,8 +125,7 @@ class Store:
         self._committed = self.pages, self.upload
         self._marks_end, length = head[11:]
         self._slots = Slots(self._file)
-        self._slots.generation = head[1]
-        self._slots.adopt(self._file.size() // PAGE, roots)
+        self._slots.adopt(head[1], self._file.size() // PAGE, roots)
         first, start = divmod(self._marks_end, PAGE)
         #: That of the last commit. A new store has none.
         self.state = self._slots.read(self._notes, first, self._notes[2])[start : start + length]
@@ -316,7 +318,7 @@ class Store:
         return self._slots.end - self._slots.used * 9 // 8 - 2 * _SPARE
 
     def tend(self, open_it: Callable[[], object]) -> None:
-        """Lets the file shrink if much of it is free. Call this at intervals."""
+        """Lets the file shrink if much of it is free, and keeps the replay of a large one short. Call this at intervals."""
         before, self._tended = self._tended, self._slots.generation
         idle = before == self._tended and len(_shrinking) < _AT_A_TIME
         if self._waste() <= 0:
@@ -328,6 +330,9 @@ class Store:
                 self._rounds = max(self._rounds - 1, 0)
                 _shrinking.add(work := self._shrinking())
                 self._begin(work)
+        if self._slots.used >= _LARGE and self._unsynced >= _DUE_IF_LARGE:
+            open_it()
+            self.sync_soon()
 
     def _shrinking(self) -> Iterator[None]:
         yield from self._syncing()

@@ -325,3 +325,17 @@ def test_only_a_few_idle_stores_shrink_at_a_time(bare: Bare, store: Store, monke
         assert store.step() == bool(most)
     store.sync()
     assert store.size() <= 16 * PAGE
+
+
+def test_only_a_large_store_is_synced_early(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(page_store, "_DUE_IF_LARGE", 5)
+    bare = Bare(tmp_path)
+    upload(bare, range(10), 10)
+    store = bare.machine._store
+    monkeypatch.setattr(store, "sync_soon", sync := Mock())
+    bare.machine.local_status()
+    sync.assert_not_called()
+    monkeypatch.setattr(page_store, "_LARGE", 10)
+    bare.machine.local_status()
+    sync.assert_called_once()
+    bare.machine.close_files()
