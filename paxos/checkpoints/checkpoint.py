@@ -224,9 +224,11 @@ class CheckpointStore:
         finally:
             del self._pins[pin]
 
-    def surplus(self, kept: int, damaged: Iterable[int], needed: Container[int]) -> builtins.list[int]:
+    def surplus(
+        self, kept: int, damaged: Iterable[int], needed: Container[int], unwanted: Container[int] = ()
+    ) -> builtins.list[int]:
         """Returns the instances of the checkpoints to remove: the ``damaged`` ones, and all others except the newest
-        ``kept``, the ``needed`` and the pinned ones.
+        ``kept``, the ``needed`` and the pinned ones. The ``unwanted`` ones are never among the ``kept``.
 
         The checkpoints of closing nodes do not count for ``kept``, so that restarts push out no others.
         """
@@ -235,7 +237,7 @@ class CheckpointStore:
         bad = [instance for instance in damaged if instance in there]
         old, regular, closes = [], 0, 0
         for instance in [instance for instance in listed if instance not in bad]:
-            if regular >= kept or (listed[instance] and closes >= CLOSES_KEPT):
+            if regular >= kept or instance in unwanted or (listed[instance] and closes >= CLOSES_KEPT):
                 old.append(instance)
             elif listed[instance]:
                 closes += 1

@@ -19,7 +19,7 @@ from paxos.checkpoints.manifest import Manifest
 from paxos.checkpoints.mirror import MirrorDiffers, OtherCode
 from paxos.checkpoints.policy import CheckpointPolicy, Schedule, StoredSizes
 from paxos.checkpoints.progress import HANGS, STALLS, Failures, Progress
-from paxos.checkpoints.retention import Retention
+from paxos.checkpoints.retention import Retention, is_oversized
 from paxos.checkpoints.snapshot import Cut, has_checkpoints, restore_machines
 from paxos.checkpoints.transfer import Server
 from paxos.checkpoints.unapplied import Unapplied
@@ -89,6 +89,7 @@ class CheckpointManager:
         # None if no checkpoint is postponed. Otherwise the argument `here` for the postponed checkpoint.
         self._postponed: bool | None = None
         self._check_at = 0  # time of the next check whether a checkpoint is due
+        self._begun = 0, 0  # the instance of the last checkpoint that this process has begun, and `stored_bytes` then
         self._fetching = False
         self._fetch_instead: Callable[[bool], bool] = lambda applies: False
         self.closed = False
@@ -251,6 +252,22 @@ class CheckpointManager:
             self.failures.add(f"{UNABLE}: {', '.join(sorted(names))}")
         return False
 
+    def stored_bytes(self) -> int:
+        """Returns the size of the states on disk, as far as they tell it. Any thread may ask."""
+        return sum([getattr(each, "__wrapped__", each).stored_bytes() for each in self._state.by_id.values()])
+
+    def follow_shrinking(self) -> None:
+        """Replaces the checkpoints of a state on disk that has become much smaller. Call this at intervals."""
+        newest = self.retention.newest
+        if newest is None or self.closed or not (size := self.stored_bytes()) or not self.may_make():
+            return
+        # A snapshot may always be larger than its state. So its size is only a guess, which costs at most one checkpoint.
+        then = self._begun[1] if self._begun[0] == newest.instance else newest.raw_size
+        if self._state.applied >= newest.instance and is_oversized(newest, then, size):
+            self.make(lambda manifest, error: None)
+        else:
+            self.retention.remove_oversized()
+
     def start_postponed(self) -> None:
         """Makes the checkpoint that had to wait, if there is one."""
         if self._postponed is not None and not self._progress.running:
@@ -335,6 +352,7 @@ class CheckpointManager:
         # snapshot() may run on this thread and hang, so another thread must report that.
         returned = self._tasks.background.watch(HANGS, lambda: self.failures.add(BLOCKED))
         try:
+            self._begun = applied + 1, self.stored_bytes()
             self._tell_engine(brief=not mirror)
             cut = Cut(applied + 1, chain, bytes.fromhex(self._engine.node.signature()), membership)
             self._maker.make(cut, made, self.retention.newest, here=not mirror)

@@ -17,7 +17,7 @@ from paxos.errors import DamagedCheckpoint, WrongDirectory
 from paxos.logs import logger
 from paxos.tasks.runner import Tasks
 
-__all__ = ["Retention"]
+__all__ = ["Retention", "is_oversized"]
 
 
 DAMAGED: Final = "the checkpoint of instance %d does not verify, so the node uses or fetches another one: %s"
@@ -25,6 +25,13 @@ DAMAGED: Final = "the checkpoint of instance %d does not verify, so the node use
 READ_AT_ONCE = 16 << 20
 #: Seconds until the next attempt, if the disk could not be read.
 AGAIN: Final = 10.0
+#: A smaller checkpoint stays until its turn, even if its state has shrunk.
+WORTH_FREEING = 4 << 20
+
+
+def is_oversized(manifest: Manifest, then: int, now: int) -> bool:
+    """Returns whether a checkpoint should go early, because its state had ``then`` bytes and has only ``now``."""
+    return manifest.stored >= WORTH_FREEING and 2 * now < then
 
 
 class Retention:
@@ -33,6 +40,7 @@ class Retention:
     __slots__ = (
         "_alarms",
         "_engine",
+        "_removals",
         "_schedule",
         "_tasks",
         "damaged",
@@ -58,6 +66,7 @@ class Retention:
         self._tasks = tasks
         self._schedule = schedule
         self._alarms = alarms
+        self._removals = 0  # of old checkpoints, that are under way
         self.newest: Manifest | None = None
         #: The checkpoints that the start has not read completely, newest first. They replace no log yet (rule 26).
         self.unverified: list[Manifest] = []
@@ -148,24 +157,36 @@ class Retention:
         that is no longer needed."""
         self._offer(manifest)
         self.trim_log(manifest.instance)
-        fetched = self.server.under_way(self._engine.now())
         # The new checkpoint may come from another node, and replace a damaged checkpoint of the same instance.
         damaged, self.damaged = [instance for instance in self.damaged if instance != manifest.instance], []
+        self._remove_surplus(manifest, damaged)
+
+    def remove_oversized(self) -> None:
+        """Deletes the checkpoints from before a state has shrunk. The newest one must be verified (rule 26)."""
+        if (newest := self.newest) is not None and not self._removals:
+            older = [each for each in self.server.offered if each.instance < newest.instance]
+            if large := [each.instance for each in older if is_oversized(each, each.raw_size, newest.raw_size)]:
+                self._remove_surplus(newest, [], large)
+
+    def _remove_surplus(self, manifest: Manifest, damaged: list[int], unwanted: Container[int] = ()) -> None:
+        fetched = self.server.under_way(self._engine.now())
         gone: list[int] = []
 
         def remove() -> None:
-            for instance in self.store.surplus(self._schedule.policy.kept, damaged, fetched):
+            for instance in self.store.surplus(self._schedule.policy.kept, damaged, fetched, unwanted):
                 is_replaced = instance <= manifest.instance or instance not in damaged
                 (self.store.remove if is_replaced else self.store.set_aside)(instance)
                 gone.append(instance)
             self.store.remove_replaced(manifest.instance)
 
         def removed(_: None, error: BaseException | None) -> None:
+            self._removals -= 1
             for instance in gone:
                 self.server.forget(instance)
             if error is not None:
                 logger.error("an old checkpoint could not be removed: %s", error)
 
+        self._removals += 1
         self._tasks.background.run(remove, removed)
 
     def trim_log(self, instance: int) -> None:

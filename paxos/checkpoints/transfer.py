@@ -106,9 +106,14 @@ class Server:
         self._withdrawn = True
 
     @property
+    def offered(self) -> list[Manifest]:
+        """The checkpoints that other nodes may fetch. Any thread may read this."""
+        return list(self._manifests.copy().values())
+
+    @property
     def stored(self) -> int:
         """The bytes of all offered checkpoints. Any thread may read this."""
-        return sum([manifest.stored for manifest in self._manifests.copy().values()])
+        return sum([manifest.stored for manifest in self.offered])
 
     @property
     def newest(self) -> int:

@@ -275,6 +275,8 @@ class StateMachine:
     def stored_bytes(self) -> int:
         """Returns the size of a state on disk, for :attr:`NodeStatus.room_to_grow`. This is optional.
 
+        If the size falls below half, the node replaces its large checkpoints, so that their room comes back.
+
         Any thread may call this method at any time, so only return a number that you have at hand.
         """
         return 0

@@ -26,6 +26,8 @@ SLOT_HELD: Final = 3_000_000_000
 PASS_EVERY: Final = 200_000_000
 #: The largest number of groups that one call checks.
 CHECKED_AT_ONCE: Final = 64
+#: Seconds between two looks for states on disk that have shrunk.
+SHRUNK_EVERY: Final = 10
 
 
 class CheckpointScheduler:
@@ -39,6 +41,7 @@ class CheckpointScheduler:
         self._mirrored: dict[int, Group] = {}  # by id: the groups that make a checkpoint with a mirror
         self._promised: tuple[int, int] | None = None  # the id of the group that gets the next mirror, and until when
         self._unchecked: deque[int] = deque()  # the groups that the present pass has not checked for old log yet
+        self._seconds = 0
         self._pass_at = 0  # the earliest time of the next pass
         #: The ids of the groups whose checkpoint waits until others are made, and whether it needs a mirror. The
         #: group that has waited longest comes first.
@@ -65,6 +68,10 @@ class CheckpointScheduler:
 
     def start_timed(self) -> None:
         """Begins some of the checkpoints that are due although the log is short. Call this every second."""
+        self._seconds += 1
+        if not self._seconds % SHRUNK_EVERY:
+            for stored in [group for group in self._running.values() if group.applier.marked is not None]:
+                stored.guard(stored.checkpoints.follow_shrinking)
         if not self._running[0].checkpoints.timed:  # all groups have the same policy
             return
         self._untimed = self._untimed or list(self._running)

@@ -17,10 +17,6 @@ RESERVE: Final = 64 << 20
 _SUM_LASTS: Final = 500_000
 
 
-def _size(group: Group) -> int:
-    return sum([getattr(each, "__wrapped__", each).stored_bytes() for each in group.proposals.machines.values()])
-
-
 class Room:
     """The room of this node, and the last report of each other one. Any thread may call :meth:`of`."""
 
@@ -35,8 +31,8 @@ class Room:
         """Returns the bytes of all states on disk, and those of their checkpoints."""
         if (now := self._engine.now()) >= self._summed_until:
             groups = [group for group in list(self._running.values()) if group.applier.marked is not None]
-            found = [(_size(group), group.checkpoints.retention.server.stored) for group in groups]
-            # A state that has shrunk may have its large checkpoints for a long time. They count like foreign files.
+            found = [(group.checkpoints.stored_bytes(), group.checkpoints.retention.server.stored) for group in groups]
+            # A state that has shrunk still has its large checkpoints for a while. They count like foreign files.
             saved = sum([min(stored, self._policy.kept * size) for size, stored in found])
             self._sums = sum([size for size, _ in found]), saved
             self._summed_until = now + _SUM_LASTS * (len(self._running) - 2)
@@ -64,7 +60,7 @@ class Room:
 
     def of(self, group: Group) -> tuple[int, int]:
         """Returns the bytes that a group can add and change: at a majority of its voters, and without filling this node."""
-        if not _size(group):
+        if not group.checkpoints.stored_bytes():
             return 0, 0
         own, size, up, voters = self._own(), self._stored()[0], self._engine.peers(), group.members.now.voters
         heard = [self._heard.get(node, (own, size)) for node in voters if up.get(node, True)] or [(own, size)]
