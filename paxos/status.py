@@ -179,6 +179,8 @@ class NodeStatus:
     """The most bytes of events that the group keeps; see :meth:`Admin.set_event_limit`."""
     quota: int = 0
     """The most bytes of the database of the group, or 0; see :meth:`Admin.set_quota`."""
+    stored_bytes: int = 0
+    """The size of the state on disk, as :meth:`StateMachine.stored_bytes` tells it."""
     room_to_grow: int = 0
     """The bytes that the state can add before the disks of a majority run short, with the log and all checkpoints. It is an
     estimate, and all groups share this room. 0 for a group without :meth:`StateMachine.stored_bytes`."""

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
+from typing import Any
 
 import click
 
 from paxos.cli import sql_files, sql_shell
 from paxos.cli.node_settings import SQL
+from paxos.cli.output import columns
 from paxos.cli.params import json_option
-from paxos.cli.target import Target, at_option
+from paxos.cli.target import Operator, Target, at_option
+from paxos.errors import NotAvailable, Refused
 
 
 class _WithShell(click.Group):
@@ -67,10 +71,33 @@ def quota(database: str, mib: int, at: Target) -> None:
 @at_option
 @json_option
 def list_(at: Target, as_json: bool) -> None:
-    """Print the names of the databases that a node knows: its groups of the kind sql.
+    """Print the databases that a node knows, with their sizes and quotas.
 
-    `paxos status --all` shows their leaders and voters.
+    A database that does not run on this node has "?" for both. `paxos status --all` shows the leaders and voters.
     """
-    names = sorted(group.name for group in at.run(lambda client: client.groups()) if group.kind == SQL)
-    for line in [json.dumps({"databases": names})] if as_json else names:
-        click.echo(line)
+    databases = at.run(_databases)
+    if as_json:
+        click.echo(json.dumps({"databases": databases}))
+        return
+    rows = [
+        (each["name"], _mib(each["bytes"]), "none" if each["quota"] == 0 else _mib(each["quota"])) for each in databases
+    ]
+    click.echo("\n".join(columns([("database", "size", "quota"), *rows])))
+
+
+async def _databases(client: Operator) -> list[dict[str, Any]]:
+    databases = []
+    for group in sorted(await client.groups(), key=lambda each: each.name):
+        if group.kind == SQL:
+            row: dict[str, Any] = {"name": group.name, "bytes": None, "quota": None}
+            # A failed group may not have read its state, and its zeros would mislead.
+            if group.instance is not None and not group.failed:
+                with contextlib.suppress(Refused, NotAvailable):  # it has just gone, or the user lacks the right
+                    status = await client.group(group.name).status()
+                    row |= {"bytes": status.stored_bytes, "quota": status.quota}
+            databases.append(row)
+    return databases
+
+
+def _mib(size: int | None) -> str:
+    return "?" if size is None else f"{size / (1 << 20):,.1f} MiB"

@@ -312,8 +312,8 @@ class NodeRuntime:
             time=agreed.times.time / 1e9, steady_time=agreed.times.steady / 1e9,
             keys=len(agreed.keys), key_lifetime=agreed.keys.lifetime / 1e9, key_limit=agreed.keys.limit,
             event_bytes=events.size, event_limit=events.limit, quota=agreed.context.quota,
-            room_to_grow=grow, room_to_change=change, subscribers=len(group.publisher.feeds),
-            epoch=agreed.epoch, hangs=group.state.hangs,
+            stored_bytes=checkpoints.stored_bytes(), room_to_grow=grow, room_to_change=change,
+            subscribers=len(group.publisher.feeds), epoch=agreed.epoch, hangs=group.state.hangs,
             certificate_expires=0 if group.id else self.survey.certificates.expires,
         )  # fmt: skip
 

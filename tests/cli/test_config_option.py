@@ -73,7 +73,7 @@ def test_one_file_serves_all_commands(run: Run, monkeypatch: pytest.MonkeyPatch)
         assert "node_id is missing" in run(f"status -c {FILE}", 2)
         assert "2.sock: nothing listens" in run(f"status -c {FILE} --set path=2", 1)
         monkeypatch.setenv("PAXOS_PATH", "etc/1")
-        assert run("sql list") == "shop\n"
+        assert run("sql list").splitlines()[1].startswith("shop ")
         assert "kinds.bank" in run("inspect state --group eu", 2)
         monkeypatch.delenv("PAXOS_PATH")
     look()

@@ -104,7 +104,16 @@ def test_each_command_explains_a_wrong_group(site: Site, sql: Sql, tmp_path: Pat
     assert not list(tmp_path.glob("*new*"))
     assert sql("create", "else")[0] == 1
     assert sql("create", "list")[0] == 0
-    assert sql("list")[1] == "list\nshop\n"
+    assert [line.split()[0] for line in sql("list")[1].splitlines()] == ["database", "list", "shop"]
+
+
+def test_the_list_has_sizes_and_quotas(site: Site, sql: Sql) -> None:
+    site.connect().execute("create table t as select zeroblob(300000)")
+    assert sql("list")[1] == "database  size     quota\nshop      0.3 MiB  none\n"
+    assert sql("quota", "shop", 5)[0] == 0
+    assert sql("list")[1].endswith("0.3 MiB  5.0 MiB\n")
+    row = {"name": "shop", "bytes": site.write_lock().size * 4096, "quota": 5 << 20}
+    assert json.loads(sql("list", "--json")[1]) == {"databases": [row]}
 
 
 @pytest.mark.proof
