@@ -208,7 +208,9 @@ class Versions:
         if self._goal is None and first.leadership.settled:
             heard_chosen, _, _ = self._engine.backlog()
             self._goal = max(self._engine.chosen(), heard_chosen)
-        if self.formed and self._goal is not None and (first.applied + 1 >= self._goal or first.error is not None):
+        # A group that waits for room to open its files will still catch up. Until then its state says nothing.
+        given_up = first.error is not None and not first.recovery.unopened
+        if self.formed and self._goal is not None and (first.applied + 1 >= self._goal or given_up):
             self.starting = False
             self._update(first)
             if first.agreed.unbound:

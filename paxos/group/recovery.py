@@ -82,9 +82,9 @@ class Recovery:
             try:
                 marked.open_all(wrong)
             except Exception as error:
-                # Only a start sets a wrong state aside. And the node needs the table of its first group now.
+                # Only a start sets a wrong state aside.
                 suspect = wrong is not None or marked.skips.stored_in(sys.maxsize) is not None
-                if not is_full_disk(error) or suspect or marked.has_memory or not self._engine.id:
+                if not is_full_disk(error) or suspect or marked.has_memory:
                     raise
                 self._unopened_at = self._engine.recovered().first_instance
                 self._applier.fail(error)  # the repair waits for room
@@ -94,6 +94,11 @@ class Recovery:
         self._machines.skips.begin(self._applier.last())
         if self._machines.stored():
             refuse_if_wrong(self._engine.files(), self._machines.last)
+
+    @property
+    def unopened(self) -> bool:
+        """Whether a full disk has kept the stored states closed since the start."""
+        return self._unopened_at is not None
 
     def _reopened(self) -> None:
         """Continues after a repair has opened the files. Does the checks that a start on a full disk has left out."""
