@@ -130,6 +130,14 @@ MARKS: Final[tuple[Mutant, ...]] = (
         hunt="test system/test_marks.py::test_damage_that_the_state_machine_catches_is_no_result",
     ),
     Mutant(
+        "unread-state-is-deleted",
+        "56: a restore deletes a state that a start on a full disk could not compare with the log",
+        "system/marks.py:doubt",
+        "files.ahead = True",
+        "pass",
+        hunt="test system/test_marks.py::test_a_group_that_starts_on_a_full_disk_waits_for_room",
+    ),
+    Mutant(
         "restore-deletes-a-state-ahead",
         "56: a restore deletes a state with values that the log lacks",
         "system/marks.py:restoring",

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import errno
 import io
+import random
 import shutil
 import sqlite3
 from collections.abc import Awaitable, Callable
@@ -21,12 +22,13 @@ import paxos
 from disk_machines import Added, Notes, Table, ThreadNotes, ThreadTable
 from marks import proofs
 from nodes import DEADLINE, book
-from paxos.checkpoints import maker
+from paxos.checkpoints import maker, retention
 from paxos.offline import verify
 from paxos.protocol._codec import checksum
 from paxos.system import marks
 from paxos.system.folders import Folders
 from paxos.testing import SimCluster, cluster
+from process_cluster import wait_until
 from proof.wrongwriter import substitute
 from support.alarm_causes import causes
 
@@ -976,7 +978,7 @@ def test_the_alarm_names_what_a_state_lacks(monkeypatch: pytest.MonkeyPatch, cod
     simulate(story, Lacking, nodes=1)
 
 
-@pytest.mark.parametrize("case", ["new", "restarted", pytest.param("outrun", marks=pytest.mark.proof)])
+@pytest.mark.parametrize("case", ["new", "restarted", "outrun"])
 def test_a_group_that_starts_on_a_full_disk_waits_for_room(monkeypatch: pytest.MonkeyPatch, case: str) -> None:
     full: set[Path] = set()
     monkeypatch.setattr(Folders, "has_room", lambda *_: not full)
@@ -1008,6 +1010,7 @@ def test_a_group_that_starts_on_a_full_disk_waits_for_room(monkeypatch: pytest.M
         assert list(alarms(sim, 3)) == ["disk-full"]
         if case == "outrun":
             await until(sim, lambda: side(sim, 3, "g").engine.first_instance() > 10)
+            monkeypatch.setattr(marks.MarkedMachines, "log_has", lambda *_: None)  # its answer comes after the restore
         full.clear()
         await until(sim, lambda: side(sim, 3, "g").error is None)
         await sim.node(3).group("g").execute(b"c", timeout=WAIT)
@@ -1016,6 +1019,109 @@ def test_a_group_that_starts_on_a_full_disk_waits_for_room(monkeypatch: pytest.M
         await same_system_states(sim, "g")
 
     simulate(story, kinds={"full": Full})
+
+
+@pytest.mark.parametrize("case", ["restarted", "alone", "saved", "outrun"])
+def test_a_first_group_that_starts_on_a_full_disk_waits_for_room(monkeypatch: pytest.MonkeyPatch, case: str) -> None:
+    full: set[Path] = set()
+    monkeypatch.setattr(Folders, "has_room", lambda *_: not full)
+    last = 1 if case == "alone" else 3
+
+    class Full(Brief):
+        def open_files(self, directory: Path) -> None:
+            super().open_files(directory)
+            if full.intersection(directory.parents):
+                raise OSError(errno.ENOSPC, "No space left on device")
+
+    async def story(sim: SimCluster) -> None:
+        sim.cluster.may_raise = (OSError,)
+        await (await sim.node(1).create_group("g", kind="table", timeout=WAIT)).execute(b"g", timeout=WAIT)
+        await sim.execute(b"a")
+        await sim.settle()
+        if case == "saved":
+            await outrun(sim)
+            await sim.settle()
+            await sim.node(3).admin.checkpoint()
+        full.add(root(sim, last))
+        await sim.crash(last)
+        if case == "outrun":
+            await outrun(sim)
+        await sim.start(last)
+        await sim.sleep(3)
+        if case != "alone":
+            await sim.node(1).create_group("new", kind="table", timeout=WAIT)
+        assert list(alarms(sim, last)) == ["disk-full"]
+        with pytest.raises(paxos.NotAvailable, match="No space"):  # UnknownGroup would be a lie
+            await sim.node(last).group("g").read(None)
+        full.clear()
+        await until(sim, lambda: side(sim, last).error is None)
+        await sim.node(last).execute(b"b", timeout=WAIT)
+        assert await sim.node(last).read(None, timeout=WAIT) == await sim.node(1).read(None, timeout=WAIT)
+        assert await sim.node(last).group("g").read(None, timeout=WAIT) == [b"g"]
+        assert case == "alone" or await sim.node(last).group("new").read(None, timeout=WAIT) == []
+        assert len(set_aside(sim, last)) == (case == "outrun")
+        await same_system_states(sim)
+
+    simulate(story, Full, nodes=last, kinds={"table": Table})
+
+
+@pytest.mark.proof
+def test_a_cluster_that_is_founded_on_a_full_disk_gets_its_schema(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(*_: object) -> None:
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr(Folders, "prepare", refuse)
+    monkeypatch.setattr(Folders, "has_room", lambda *_: False)
+    with paxos.SyncNode.open(tmp_path, node_id=1, cluster=book(1), state_machine=Notes) as node:
+        wait_until(lambda: node.status().chosen, "the failed node leads")
+        monkeypatch.undo()
+        wait_until(lambda: node.status().state_machine_error is None, "the node has found room")
+        assert node.execute(Notes.add("a"), timeout=DEADLINE) == 1
+
+
+def test_the_checkpoints_of_a_state_that_has_shrunk_give_their_room_back(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(retention, "WORTH_FREEING", 20_000)
+
+    class Shrinks(Table):
+        size = 0
+        copies = 0
+
+        def apply(self, instance: int, value: bytes) -> object:
+            self.size = int(value)
+            return None
+
+        def stored_bytes(self) -> int:
+            return self.size // 10  # a snapshot may be larger than the state
+
+        def snapshot(self, writer: paxos.SnapshotWriter) -> None:
+            self.copies += 1
+            if self.damage:
+                raise OSError("the disk has failed")
+            writer.write(random.Random(0).randbytes(self.size))
+
+    async def story(sim: SimCluster) -> None:
+        def large() -> list[bool]:
+            return [each.stored > 50_000 for each in side(sim, 1).checkpoints.store.list()]
+
+        sim.cluster.may_raise = (OSError,)
+        for size in b"100000", b"90000":
+            await sim.execute(size)
+            await sim.node(1).admin.checkpoint()
+        await sim.execute(b"60000")
+        await sim.sleep(25)
+        assert sim.machine(1).copies == 2, "a small change is not worth a checkpoint"
+        sim.machine(1).damage = "no room"
+        await sim.execute(b"1000")
+        await until(sim, lambda: sim.machine(1).copies == 3)
+        await sim.sleep(25)
+        assert large() == [True, True], "nothing has replaced them"
+        sim.machine(1).damage = ""
+        await until(sim, lambda: sim.machine(1).copies == 4)
+        await until(sim, lambda: large() == [False])
+
+    simulate(story, Shrinks, nodes=1, check_results=False)
 
 
 def test_a_repair_goes_on_when_a_full_disk_has_room() -> None:
