@@ -426,11 +426,15 @@ class File(Pages):
         except BaseException as error:
             self._behind, self.trusted_until = True, 0
             self.ahead = ahead and isinstance(error, NotCommitted)
-            note_commit(self._address, self._group, None)
+            self.void_block_reads()
             # sqlite3 drops the error if a cursor commits in its finalizer.
             if isinstance(error, sqlite3.Error) and not self.ahead:
                 _logger.warning("a commit in the database %s has failed: %s", self._group, str(error))
             raise
+
+    def void_block_reads(self) -> None:
+        """Makes the present blocks of :func:`request` read again, because they may have a commit that they do not know."""
+        note_commit(self._address, self._group, None)
 
     def _changes(self) -> Iterator[tuple[int, bytes, bytes]]:
         number = 0

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import math
+import os
 import threading
 from collections.abc import Iterator
 from contextvars import ContextVar
@@ -20,7 +21,8 @@ Reached = dict[tuple[str, str], Location]
 class _Block:
     def __init__(self) -> None:
         self.reached: Reached = {}
-        self.ended = False
+        #: 0 after its end. A forked child never sees that end, so it is outside from the start.
+        self.process = os.getpid()
         self.lock = threading.RLock()
         #: By group: the position of its latest commit.
         self.written: dict[str, float] = {}
@@ -36,26 +38,27 @@ def request() -> Iterator[None]:
     They see all commits that have returned before the block began, and those of the block itself. They may miss what others
     commit meanwhile. So begin the block after the request has arrived. A nested block asks anew.
 
-    The block is a context variable. Tasks and ``asyncio.to_thread`` inherit it, until it ends. Other threads are outside.
+    The block is a context variable. Tasks and ``asyncio.to_thread`` inherit it, until it ends. Other threads and
+    forked children are outside.
     """
     block = _Block()
-    token = _blocks.set((*[outer for outer in _blocks.get() if not outer.ended], block))
+    token = _blocks.set((*[outer for outer in _blocks.get() if outer.process], block))
     try:
         yield
     finally:
-        block.ended = True
+        block.process = 0
         _blocks.reset(token)
 
 
 def reached() -> Reached | None:
     """Returns the states of the present block, if there is one. After each commit, it is another object."""
     blocks = _blocks.get()
-    return blocks[-1].reached if blocks and not blocks[-1].ended else None
+    return blocks[-1].reached if blocks and blocks[-1].process == os.getpid() else None
 
 
 def note_commit(address: str, group: str, location: Location | None) -> None:
     """Makes the blocks see a commit. They must ask again at other nodes, and also at this one if the outcome is None."""
-    for block in _blocks.get():
+    for block in [block for block in _blocks.get() if block.process == os.getpid()]:
         with block.lock:
             states = {key: each for key, each in block.reached.copy().items() if key[1] != group}
             position = math.inf if location is None else location.position

@@ -6,7 +6,8 @@ import sqlite3
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
-from dataclasses import dataclass
+from contextvars import Context, copy_context
+from dataclasses import dataclass, field
 from typing import Any
 
 from paxos.sql.errors import NotCommitted
@@ -24,6 +25,7 @@ class _Call:
     future: Future[Any]
     result: object = None
     error: BaseException | None = None
+    context: Context = field(default_factory=copy_context)  # of the caller
 
     def finish(self) -> None:
         if self.error is None:
@@ -68,6 +70,8 @@ class Runner:
             try:
                 again = self._attempt(db, file, calls)
             finally:
+                for call in calls:
+                    call.context.run(file.void_block_reads)
                 db.rollback()
                 if file.level:  # a function has left a cursor open, which holds the connection in its old state
                     self._db, self._defined = None, {}

@@ -106,7 +106,7 @@ VFS: Final[tuple[Mutant, ...]] = (
         "sql-block-never-ends",
         "68: a task uses the read of a block that has ended",
         "sql/request_block.py:request",
-        "block.ended = True",
+        "block.process = 0",
         "pass",
         hunt=f"{_SAVED}test_a_block_shares_one_read",
     ),

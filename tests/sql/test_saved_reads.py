@@ -19,7 +19,7 @@ from paxos.sql import MayBeCommitted, Unavailable, file, request
 from paxos.sql.session import Session
 from process_cluster import DEADLINE, wait_until
 from sql_nodes import SqlNodes
-from sql_site import Site
+from sql_site import Site, in_child
 
 
 class Calls:
@@ -114,6 +114,23 @@ def test_a_block_shares_one_read(site: Site, calls: Calls) -> None:
             assert calls.of(db) == []
             task = contextvars.copy_context()
     assert task.run(calls.of, db) == calls.of(db) == calls.of(db) == ["barrier"]
+
+
+def test_a_forked_child_is_outside_the_block_of_its_parent(site: Site, calls: Calls) -> None:
+    def child() -> None:
+        assert calls.of(db) == calls.of(db) == ["barrier"]
+
+    db = connect(site, reads="request")
+    with request():
+        in_child(child)
+
+
+def test_a_block_sees_the_writes_of_its_functions(site: Site, calls: Calls) -> None:
+    db = connect(site, reads="request")
+    with request():
+        assert [calls.of(db), calls.of(db)] == [["barrier"], []]
+        connect(site).submit(lambda second: second.execute("insert into t values (1)").close()).result(DEADLINE)
+        assert calls.of(db) == ["barrier"]
 
 
 def test_a_block_sees_its_own_writes(site: Site, calls: Calls) -> None:
