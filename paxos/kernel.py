@@ -28,6 +28,7 @@ __all__ = [
     "clock_is_synchronized",
     "clock_name",
     "defer_accept",
+    "has_greenlets",
     "is_open_only_here",
     "keep_alive",
     "mounted",
@@ -245,3 +246,9 @@ def byte_is_locked(path: str, number: int) -> bool:
         return _lock_byte(descriptor, number, fcntl.F_WRLCK, True) != fcntl.F_UNLCK
     finally:
         os.close(descriptor)
+
+
+def has_greenlets() -> bool:
+    """Returns whether gevent has replaced the threads of this process. Does not import gevent."""
+    monkey = sys.modules.get("gevent.monkey")
+    return monkey is not None and bool(monkey.is_module_patched("threading"))

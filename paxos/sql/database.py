@@ -276,6 +276,8 @@ class Database(paxos.Replicated):
     def _lock_warning(self) -> str | None:
         if not (line := self._state.line) or self.paxos.steady < line[0].wanted_at + _ALARM_AFTER:
             return None
+        if not self._state.busy:
+            return f"{self.holder()}, and its node is silent. Other writers go on within {line[0].seconds:.0f} s"
         return (
             f"{self.holder()}, and its transaction keeps other writers waiting. If it hangs, end that process. Otherwise "
             f"it loses the transaction after its lock_timeout of {line[0].limit:g} s"
@@ -374,9 +376,10 @@ class Database(paxos.Replicated):
     @paxos.query
     def verify(self, number: int) -> None:
         """Makes the node repair itself if a page is damaged. -1 stands for the head of the store."""
-        self._opened().verify_heads()
-        if 0 <= number < self._state.size:
-            with contextlib.closing(self._store.reader()) as reader:  # the cache of the store would hide an inner block
+        # The descriptor of the store would hide a deleted or replaced file, and its cache an inner block.
+        with contextlib.closing(self._opened().reader()) as reader:
+            self._store.verify_heads(reader.source)
+            if 0 <= number < self._state.size:
                 reader.read(reader.pages, number, 1)
         self._seat.rest()
 
@@ -396,7 +399,7 @@ class Database(paxos.Replicated):
     # -- the files
 
     def open_files(self, directory: Path) -> None:
-        self._folder = str(directory)
+        self._folder = str(directory.parent)  # a repair replaces the directory itself
         for unfinished in directory.glob("*.new*"):
             unfinished.unlink()
         if not any(directory.iterdir()):

@@ -298,7 +298,8 @@ class File(Pages):
 
     def _wait_for_store(self, code: int, path: str, deadline: float) -> None:
         self._let_go()
-        if code in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_BUSY):  # the disk may have lost the write of a later head
+        # The disk may have lost the file, or the write of a later head.
+        if code in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_BUSY, sqlite3.SQLITE_CANTOPEN):
             self._report(-1)
         if time.monotonic() >= deadline:
             reason = {

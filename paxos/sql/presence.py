@@ -51,7 +51,7 @@ class Presence:
         self.site = ""
 
     def show(self, folder: str) -> None:
-        """Opens the folder anew, because a repair may have replaced it."""
+        """Opens the folder anew, because a node with a new disk has another one."""
         self.hide()
         _descriptors[self] = descriptor = os.open(folder, os.O_RDONLY)
         share_byte(descriptor, self._owner, True)

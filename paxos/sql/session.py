@@ -25,7 +25,7 @@ import msgspec
 
 import paxos
 from paxos.errors import ConfigError, NotAvailable, PaxosError, Refused, UnknownGroup, ValueTooLarge
-from paxos.kernel import boot_name
+from paxos.kernel import boot_name, has_greenlets
 from paxos.sql.commit_chain import Chain
 from paxos.sql.database import Database
 from paxos.sql.errors import MayBeCommitted, NotCommitted
@@ -66,7 +66,7 @@ _JOIN: Final = 5.0  # for a place in the queue
 _REFUSALS: Final = {
     Outcome.OUTDATED: (
         "the database has changed since this transaction has read it, or the write lock was lost halfway. "
-        "A transaction loses it if it keeps others waiting for its lock_timeout"
+        "A transaction loses it if its node is down, or if it keeps others waiting for its lock_timeout"
     ),
     Outcome.NO_WRITE_LOCK: "another process has the write lock. This one has exceeded lock_timeout, or its node was silent",
     Outcome.MISFIT: "its changes do not fit the stored pages",
@@ -126,7 +126,8 @@ class _Shared:
             raise ConfigError(f"the group {name!r}{kind} at {address} is no paxos.sql.Database: {error}") from error
         if len({machine, boot_name()} - {""}) > 1:
             raise ConfigError(f"{self.title} is on another machine. Run a node on this one, for example an observer")
-        self.locate(True)
+        with contextlib.suppress(NotAvailable):  # the node repairs its store, and the first statement waits for that
+            self.locate(True)
 
     @property
     def closed(self) -> bool:
@@ -135,7 +136,7 @@ class _Shared:
 
     @property
     def folder(self) -> str:
-        return os.path.dirname(self._last[1].path)
+        return os.path.dirname(os.path.dirname(self._last[1].path))
 
     def _ask(self, stale: bool, lease: bool = False) -> bytes:
         try:
@@ -172,8 +173,9 @@ class _Shared:
         for verb, pages, room in ("add", added, status.room_to_grow), ("rewrite", written - max(added, 0), writable):
             if pages * PAGE > room:
                 raise _full(
-                    f"the transaction must {verb} {pages * PAGE:,} more bytes, but the nodes have room for {room:,}, because "
-                    "they also need it for checkpoints. Delete rows in small transactions, or enlarge the volumes"
+                    f"the transaction has yet to {verb} {pages * PAGE:,} bytes, but the nodes have room for {room:,}, because "
+                    "they also need it for checkpoints. Enlarge the volumes, or delete rows in small transactions. "
+                    "After PRAGMA secure_delete=fast, a DELETE or a DROP needs little room"
                 )
 
     def _can_read(self, path: str) -> bool:
@@ -185,11 +187,12 @@ class _Shared:
                     return True
                 os.stat(path)  # it may have gone meanwhile
         except (FileNotFoundError, NotADirectoryError):
+            self.group.read(Database.verify(-1), consistency="stale")  # the node repairs a file that it has lost
             if _located(_LOCATE.method.result(self._ask(True)))[0] != os.fsencode(path):
                 return False
             raise ConfigError(
                 f"this process does not see the file {path} of {self.title}. If the node runs in another container, mount its "
-                "data directory here, under the same path. If the file was deleted, restart the node"
+                "data directory here, under the same path"
             ) from None
         raise ConfigError(
             f"this process may not read the file {path} of {self.title}. The data directory of a node is private, so run "
@@ -320,7 +323,8 @@ class _WriteLocks:
 
     def _join(self) -> None:
         begun, site = monotonic(), self._presence.site
-        command = Database.take(self.owner, max(_LEASE, self._limit / 30), self._limit, _process_name(), site)
+        seconds = min(max(_LEASE, self._limit / 30), PART_TIME)
+        command = Database.take(self.owner, seconds, self._limit, _process_name(), site)
         self.learn(self._shared.group.execute(command, timeout=_JOIN))
         took = monotonic() - begun
         self._quickest = min(self._quickest or took, took)
@@ -339,7 +343,7 @@ class _WriteLocks:
                     if has_come() or (left := until - monotonic()) <= 0:
                         return
                     if (events := self._events) is None or self._listener is not None or not self._queued():
-                        self._changed.wait(left)
+                        self._pause(left)
                         continue
                     self._listener, self._waited_at = who, until
                 if (event := events.get(left)) is not None:
@@ -353,6 +357,16 @@ class _WriteLocks:
                     if self._listener is who:
                         self._listener = None
                         self._changed.notify_all()
+
+    def _pause(self, seconds: float) -> None:
+        try:
+            self._changed.wait(seconds)
+        except BaseException:
+            try:
+                self._changed.notify(0)  # it raises unless this thread has the lock
+            except RuntimeError:  # a time limit of gevent has ended the wait for the lock
+                self._lock.acquire()
+            raise
 
     def _is_next(self, who: object) -> bool:
         return self.active is None and self._first() is who and not self._queued()
@@ -707,8 +721,11 @@ class Session:
             raise
 
     def allow_chains(self, allowed: bool) -> None:
-        """Only the first run of a lone write may begin or join a chain."""
-        self._lone = allowed
+        """Only the first run of a lone write may begin or join a chain.
+
+        Greenlets have no chains, because the time limit of the sender would leave the outcome of all its guests unknown.
+        """
+        self._lone = allowed and not has_greenlets()
 
     def build_on(self, chain: Chain | None) -> None:
         self.chain = chain

@@ -9,19 +9,13 @@ from __future__ import annotations
 import asyncio
 import functools
 import os
-import sys
 from asyncio import _enter_task, _get_running_loop, _leave_task, _set_running_loop  # exported for other event loops
 from typing import Any
 
 from paxos.errors import ConfigError
+from paxos.kernel import has_greenlets
 
-__all__ = ["greenlet_loop", "has_greenlets", "refuse_greenlets"]
-
-
-def has_greenlets() -> bool:
-    """Returns whether gevent has replaced the threads of this process. Does not import gevent."""
-    monkey = sys.modules.get("gevent.monkey")
-    return monkey is not None and bool(monkey.is_module_patched("threading"))
+__all__ = ["greenlet_loop", "refuse_greenlets"]
 
 
 def refuse_greenlets() -> None:

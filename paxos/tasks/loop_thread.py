@@ -8,7 +8,8 @@ import threading
 from collections.abc import Coroutine
 from typing import Any, TypeVar
 
-from paxos.tasks.greenlets import greenlet_loop, has_greenlets
+from paxos.kernel import has_greenlets
+from paxos.tasks.greenlets import greenlet_loop
 
 __all__ = ["LoopThread"]
 

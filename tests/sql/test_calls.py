@@ -218,7 +218,7 @@ def test_a_reader_goes_on_in_a_store_that_is_replaced_while_it_looks(stage: Stag
     db, bare = table(stage), stage.bare
     bare.restore(bare.snapshot())
     bare.machine.locate = replaced
-    assert (count(db), stage.sent()) == (0, "locate, stale locate, locate")
+    assert (count(db), stage.sent()) == (0, "locate, stale verify, stale locate, locate")
     db.execute(INSERT)
     assert count(stage.connect()) == 1
 

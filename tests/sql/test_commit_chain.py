@@ -170,3 +170,13 @@ def test_an_invitation_ends_with_its_statement(site: Site) -> None:
         host.execute("insert into u values (1)")
         futures[0].result(DEADLINE)
     assert host.execute("select v from u").fetchall() == [(1,), (2,)]
+
+
+def test_greenlets_share_no_commit(site: Site) -> None:
+    """A time limit of one greenlet would leave the outcome of all others unknown."""
+    db = site.connect()
+    db.executescript("create table t (v); insert into t values (0)")
+    site.patch.setattr(session._WriteLocks, "next_guest", lambda _, asked=None: object() if asked is None else None)
+    site.patch.setattr(Session, "commit_chain", lambda *_: pytest.fail("a chain has begun"))
+    site.patch.setattr(session, "has_greenlets", lambda: True)
+    assert db.execute(ADD).rowcount == 1

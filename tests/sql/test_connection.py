@@ -31,7 +31,8 @@ from marks import proofs
 from nodes import DEADLINE, book
 from paxos.offline import restore
 from paxos.sql import Database, MayBeCommitted, NotCommitted, Unavailable, file, session
-from paxos.sql.page_store import Reader
+from paxos.sql.open_stores import Seat
+from paxos.sql.page_store import Reader, Store
 from paxos.sql.session import Session
 from process_cluster import wait_until
 from sql_site import LONG, Site, in_child
@@ -437,6 +438,33 @@ def test_a_head_that_has_gone_back_is_repaired(site: Site) -> None:
     site.patch.setattr(file, "_PATIENCE", DEADLINE)
     assert values(site.connect()) == [1, 2]
     assert store(site) != path
+
+
+@pytest.mark.parametrize("fault", ["deleted", "replaced"])
+@pytest.mark.parametrize("process", [0, 1])
+def test_a_reader_makes_the_node_repair_a_store_that_only_its_descriptor_still_has(
+    site: Site, fault: str, process: int
+) -> None:
+    site.patch.setattr(Seat, "age", lambda _: None)  # an idle store would lose its descriptor
+    site.patch.setattr(Store, "scrub", lambda *_: None)
+    db, path = table(site, 1), Path(store(site))
+    old = path.read_bytes()
+    db.execute(INSERT)
+    path.unlink()
+    if fault == "replaced":
+        path.write_bytes(old)
+    assert values(site.connect(process)) == [1, 2]
+    assert store(site) != str(path)
+
+
+def test_a_holder_stays_present_while_its_node_repairs_the_store(site: Site) -> None:
+    db, path = table(site, 1), store(site)
+    db.execute("begin immediate")
+    write_slot(path, 0)
+    assert values(site.connect(1)) == [1]
+    with pytest.raises(sqlite3.OperationalError, match="locked"):
+        site.connect(1, timeout=0).execute("begin immediate")
+    assert site.write_lock().busy, "the node has spoken for the holder"
 
 
 # -- waits

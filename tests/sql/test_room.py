@@ -59,7 +59,7 @@ def test_the_last_room_is_for_deletions(site: Site) -> None:
     db = site.connect()
     db.executescript("pragma secure_delete=on; create table t as select randomblob(900000) x")
     site.patch.setattr(Room, "_own", lambda _: RoomLeft(0, MIB))
-    with pytest.raises(paxos.sql.NotCommitted, match="must rewrite"):
+    with pytest.raises(paxos.sql.NotCommitted, match="has yet to rewrite"):
         db.execute("update t set x = randomblob(length(x))")
     db.execute("drop table t")
 

@@ -317,9 +317,11 @@ def test_wrong_addresses_and_groups_are_named(site: Site, monkeypatch: pytest.Mo
         patch.setattr(os, "access", lambda *_, **__: False)
         with pytest.raises(paxos.ConfigError, match="as the user of the node"):
             site.session()
-    os.unlink(site.session().locate(False).path)
-    with pytest.raises(paxos.ConfigError, match="mount its data directory"):
-        site.session(1)
+    path, stat = site.session().locate(False).path, os.stat
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "stat", lambda name, **more: stat(f"{name}.elsewhere" if name == path else name, **more))
+        with pytest.raises(paxos.ConfigError, match="mount its data directory"):
+            site.session(1)
 
 
 def test_a_process_keeps_its_turns_if_its_node_has_not_heard_of_the_group(site: Site) -> None:

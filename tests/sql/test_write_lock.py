@@ -5,13 +5,14 @@ from __future__ import annotations
 import math
 import os
 import sqlite3
+import threading
 
 import pytest
 
 import paxos
 from bare_database import Stage
 from paxos.sql import database, file, session
-from paxos.sql.protocol import PAGE, ZEROS, pack
+from paxos.sql.protocol import PAGE, PART_TIME, ZEROS, pack
 from paxos.sql.session import Session
 
 OTHER = 7  # the owner of another process
@@ -112,6 +113,29 @@ def test_a_transaction_that_keeps_others_waiting_is_named_and_has_a_limit(stage:
     assert stage.bare.machine.local_status()[1] is None
     with pytest.raises(paxos.sql.NotCommitted, match="lock_timeout"):
         commit(stage, each)
+
+
+def test_a_long_limit_lets_a_silent_holder_delay_others_only_for_the_time_of_one_part(stage: Stage) -> None:
+    stage.run("take", OTHER, 5.0, 60.0, "a process")
+    (each,) = sessions(stage, lock_timeout=86400)
+    assert not take(stage, each)
+    assert stage.bare.machine._state.line[1].seconds == PART_TIME
+    stage.bare.machine.paxos.steady += 3.5
+    assert "its node is silent" in str(stage.bare.machine.local_status()[1])
+
+
+def test_a_wait_that_is_interrupted_without_its_lock_raises_the_interruption(stage: Stage) -> None:
+    def interrupted(_: float) -> None:
+        locks._lock.release()
+        raise TimeoutError
+
+    holder(stage)
+    (each,) = sessions(stage)
+    locks = each._shared.write_locks
+    locks._changed = threading.Condition(locks._lock)
+    locks._changed.wait = interrupted
+    with pytest.raises(TimeoutError):
+        each.wait_for_write_lock(1)
 
 
 def test_a_late_commit_names_the_limit_also_after_the_waiting_writer_has_committed(stage: Stage) -> None:
