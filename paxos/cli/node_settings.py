@@ -128,7 +128,7 @@ _FLAGS: Final = {
 _MEANT: Final = {"id": "node_id", "data": "path", "data_dir": "path", "app": "state_machine"}
 #: The variables that are no settings. Other commands log in with them, or they belong to the build or the tests.
 _OTHER_VARIABLES: Final = re.compile(
-    r"PAXOS_(USER|PASSWORD|PASSWORD_FILE|TLS_(CA|CERT|KEY)|PORTABLE|DEBUG|OPENSSL|PROOF|OTHER_PYTHONS"
+    r"PAXOS_(USER|PASSWORD|PASSWORD_FILE|TLS_(CA|CERT|KEY)|PORTABLE|DEBUG|OPENSSL|PROOF|OTHER_PYTHONS|REDIRECTED_FILES"
     r"|(BENCH|BUILD|MUTANT|TESTING)_\w+|\w+_(ROUNDS|SEEDS?))"
 )
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import click
 
-from paxos.cli import sql_files, sql_shell
+from paxos.cli import sql_exec, sql_files, sql_shell
 from paxos.cli.node_settings import SQL
 from paxos.cli.output import columns
 from paxos.cli.params import json_option
@@ -28,11 +28,12 @@ class _WithShell(click.Group):
 @click.group(
     "sql",
     cls=_WithShell,
-    commands=[sql_shell.command, sql_files.import_, sql_files.export],
+    commands=[sql_shell.command, sql_exec.command, sql_files.import_, sql_files.export],
     epilog="""\b
 Examples:
   paxos run --node-id 1 --cluster 1=127.0.0.1:7101 --path app --set databases=shop
   paxos sql import shop db.sqlite3 -c node.toml
+  paxos sql exec --file db.sqlite3=shop -c node.toml -- python app.py
   paxos sql shop -c node.toml                        # the same as: paxos sql shell shop ...
   paxos sql shop "select count(*) from orders" -c node.toml
   paxos sql export shop copy.sqlite3 -c node.toml

@@ -7,6 +7,7 @@ from paxos.sql.database import Database
 from paxos.sql.errors import MayBeCommitted, NotCommitted, Unavailable
 from paxos.sql.file import last_error
 from paxos.sql.orm import django_settings, sqlalchemy_url
+from paxos.sql.redirection import redirect
 from paxos.sql.request_block import request
 from paxos.sql.session import disconnect
 
@@ -20,6 +21,7 @@ __all__ = [
     "disconnect",
     "django_settings",
     "last_error",
+    "redirect",
     "request",
     "sqlalchemy_url",
     "uri",

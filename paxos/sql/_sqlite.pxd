@@ -31,6 +31,7 @@ cdef enum:
     FCNTL_SYNC = 21
     FCNTL_COMMIT_PHASETWO = 22
     FCNTL_PDB = 30
+    DBCONFIG_ENABLE_FKEY = 1002
     IOCAP_POWERSAFE_OVERWRITE = 0x1000
 
     MUTEX_STATIC_MAIN = 2
@@ -83,3 +84,4 @@ cdef struct Api:        # from sqlite3_api_routines; ROUTINES in _vfs.pyx has th
     const char *(*uri_parameter)(const char *name, const char *key) noexcept nogil
     int64_t (*last_insert_rowid)(void *db) noexcept nogil
     void (*set_last_insert_rowid)(void *db, int64_t rowid) noexcept nogil
+    int (*db_config)(void *db, int option, ...) noexcept nogil

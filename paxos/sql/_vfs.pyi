@@ -51,6 +51,8 @@ class Pages:
     @property
     def owner(self) -> int:
         """The same number for all files of one connection."""
+    def enforce_foreign_keys(self, enforced: bool) -> None:
+        """Is ``PRAGMA foreign_keys``, but also works in a transaction. Use it only while the connection is open."""
     def attach(self, store: Trees) -> None: ...
     def leased(self) -> int:
         """Returns the chosen watermark if the node holds the lease now, else 0."""

@@ -6,6 +6,7 @@ A connection sees one state of the node's store, and its own changes above it.
 import sqlite3
 import threading
 
+cimport cython
 from cpython.exc cimport PyErr_Fetch, PyErr_Restore
 from cpython.object cimport PyObject, PyTypeObject
 from cpython.pylifecycle cimport Py_IsInitialized
@@ -27,7 +28,7 @@ from paxos.sql._sqlite cimport (
     BUSY, CANTOPEN, CORRUPT, FCNTL_COMMIT_PHASETWO, FCNTL_PDB, FCNTL_PRAGMA, FCNTL_SYNC, FULL, IOCAP_POWERSAFE_OVERWRITE,
     IOERR, IOERR_SHORT_READ, LOCK_NONE, LOCK_RESERVED, LOCK_SHARED, MUTEX_STATIC_MAIN, MUTEX_STATIC_VFS1, MISMATCH,
     NOMEM, NOTFOUND, OK, OPEN_CREATE, OPEN_DELETEONCLOSE, OPEN_EXCLUSIVE, OPEN_MAIN_DB, OPEN_MAIN_JOURNAL,
-    OPEN_READWRITE, OPEN_SUPER_JOURNAL, OPEN_TEMP_JOURNAL, OPEN_WAL, Api, Methods, Vfs,
+    OPEN_READWRITE, OPEN_SUPER_JOURNAL, OPEN_TEMP_JOURNAL, OPEN_WAL, DBCONFIG_ENABLE_FKEY, Api, Methods, Vfs,
 )
 from paxos.sql._tree cimport BASE, DAMAGED, PAGE, Head, Root, Trees
 
@@ -36,6 +37,8 @@ cdef extern from *:
     #include <pthread.h>
     static void **paxos_routines;
     static __thread int paxos_depth, paxos_joint;
+    #define paxos_acquire(place) __atomic_load_n(place, __ATOMIC_ACQUIRE)
+    #define paxos_release(place, value) __atomic_store_n(place, value, __ATOMIC_RELEASE)
 
     /* SQLite calls this when it loads this module as an extension, or opens a connection while it is an automatic one. */
     __attribute__((visibility("default"))) int sqlite3_extension_init(void *db, char **error, void **routines) {
@@ -46,6 +49,8 @@ cdef extern from *:
     void **routines "paxos_routines"
     int depth "paxos_depth"     # of the calls from SQLite into Python on this thread
     bint joint "paxos_joint"    # this thread has made a super-journal after its last lock
+    void *acquire "paxos_acquire"(void **place) nogil
+    void release "paxos_release"(void **place, void *value) nogil
     int sqlite3_extension_init(void *db, char **error, void **routines)
     int pthread_atfork(void (*before)() noexcept nogil, void (*parent)() noexcept nogil, void (*child)() noexcept nogil)
     int Py_AddPendingCall(int (*function)(void *) except -1, void *argument)
@@ -65,6 +70,7 @@ cdef enum:
 ROUTINES = {
     "mprintf": 69, "mutex_alloc": 130, "mutex_leave": 133, "mutex_try": 134, "vfs_find": 141, "vfs_register": 142,
     "db_filename": 180, "errstr": 183, "uri_parameter": 189, "last_insert_rowid": 65, "set_last_insert_rowid": 216,
+    "db_config": 163,
 }
 
 cdef Api api
@@ -280,6 +286,9 @@ cdef class Pages:
     @plain.setter
     def plain(self, db):
         self.borrowed = <PyObject *>db
+
+    def enforce_foreign_keys(self, bint enforced):
+        api.db_config(self.connection[0], DBCONFIG_ENABLE_FKEY, <int>enforced, NULL)
 
     # -- the store
 
@@ -645,18 +654,50 @@ file_methods.size, file_methods.lock, file_methods.unlock = file_size, file_lock
 file_methods.control, file_methods.close = file_control, file_close
 
 
-cdef bint is_replicated(const char *name) noexcept nogil:
-    if name == NULL or strncmp(name, FOLDER, strlen(FOLDER)) != 0:
+# A redirected database has the name of its placeholder, so that a program finds its own path in PRAGMA database_list.
+cdef struct Redirected:
+    Redirected *next
+    char *name
+
+
+cdef void *redirected = NULL    # the list only grows, so readers need no lock
+cdef cython.pymutex adding
+
+
+cdef int add_redirected(const char *name) except -1:
+    cdef Redirected *new
+    with adding:
+        if not is_redirected(name, b""):
+            new = <Redirected *>calloc(1, sizeof(Redirected) + strlen(name) + 1)
+            if new == NULL:
+                raise MemoryError
+            new.next, new.name = <Redirected *>redirected, <char *>memcpy(new + 1, name, strlen(name))
+            release(&redirected, new)
+    return 0
+
+
+cdef bint is_redirected(const char *name, const char *end) noexcept nogil:
+    cdef Redirected *each = <Redirected *>acquire(&redirected)
+    while each != NULL:
+        if strncmp(name, each.name, strlen(each.name)) == 0 and strcmp(name + strlen(each.name), end) == 0:
+            return True
+        each = each.next
+    return False
+
+
+cdef bint has_scheme(const char *name) noexcept nogil:
+    return strncmp(name, FOLDER, strlen(FOLDER)) == 0 and strncmp(name + strlen(FOLDER), SCHEME, strlen(SCHEME)) == 0
+
+
+cdef bint is_replicated(const char *name, const char *end=b"") noexcept nogil:
+    """Whether the name is that of a replicated database, followed by `end`."""
+    if name == NULL or strlen(name) < strlen(end) or strcmp(name + strlen(name) - strlen(end), end) != 0:
         return False
-    return strncmp(name + strlen(FOLDER), SCHEME, strlen(SCHEME)) == 0
-
-
-cdef bint ends_with(const char *name, const char *end) noexcept nogil:
-    return strlen(name) >= strlen(end) and strcmp(name + strlen(name) - strlen(end), end) == 0
+    return has_scheme(name) or is_redirected(name, end)
 
 
 cdef bint is_journal(const char *name) noexcept nogil:
-    return is_replicated(name) and (ends_with(name, b"-journal") or ends_with(name, b"-wal"))
+    return is_replicated(name, b"-journal") or is_replicated(name, b"-wal")
 
 
 cdef int open_pages(const char *name, Handle *handle) noexcept with gil:
@@ -667,7 +708,12 @@ cdef int open_pages(const char *name, Handle *handle) noexcept with gil:
             value = api.uri_parameter(name, key.encode())
             if value != NULL:
                 parameters[key] = <bytes>value
-        if call(hooks, b"open", (<bytes>(name + strlen(FOLDER) + strlen(SCHEME)), parameters, opened)) != OK:
+        if has_scheme(name):
+            value = name + strlen(FOLDER) + strlen(SCHEME)
+        else:
+            value = api.uri_parameter(name, b"group")
+            add_redirected(name)
+        if call(hooks, b"open", (<bytes>value, parameters, opened)) != OK:
             return CANTOPEN
     except MemoryError:
         return NOMEM
@@ -681,7 +727,10 @@ cdef int layer_open(Vfs *vfs, const char *name, void *file, int flags, int *open
     global joint
     if flags & OPEN_SUPER_JOURNAL:
         joint = True
-    if not is_replicated(name) or not flags & (OPEN_MAIN_DB | OPEN_MAIN_JOURNAL | OPEN_WAL):
+    cdef bint ours = flags & (OPEN_MAIN_JOURNAL | OPEN_WAL) and is_journal(name)
+    if flags & OPEN_MAIN_DB and name != NULL:
+        ours = has_scheme(name) or api.uri_parameter(name, b"group") != NULL
+    if not ours:
         return usual.open(usual, name, file, flags, opened)     # temporary files, attached files, VACUUM INTO
     memset(file, 0, sizeof(Spool))
     if opened != NULL:

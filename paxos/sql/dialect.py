@@ -1,19 +1,112 @@
-"""The driver ``sqlite+paxos`` of SQLAlchemy: its dialect for SQLite, with replicated connections and whole transactions."""
+"""The driver ``sqlite+paxos`` of SQLAlchemy: its dialect for SQLite, with replicated connections and whole transactions.
+
+``sqlite3`` begins a transaction only at the first write. Another writer could change what was read before it. So the connections
+of this module begin *early*, at the first statement. Until the first write, pragmas still work as they do outside (rule 72).
+"""
 
 from __future__ import annotations
 
+import re
+import sqlite3
+from collections.abc import Callable
 from contextlib import closing
+from functools import partial
 from typing import Any, Final
 
 from sqlalchemy import URL
 from sqlalchemy.dialects.sqlite.aiosqlite import SQLiteDialect_aiosqlite
 from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
+from sqlalchemy.exc import ArgumentError
 
-from paxos.sql.connection import Connection, uri
+from paxos.sql.connection import Connection, Cursor, mixed, uri
 from paxos.sql.errors import Unavailable
 
 #: By the isolation level of SQLAlchemy: that of ``sqlite3``, which is the word after BEGIN.
-_LEVELS: Final = {"SERIALIZABLE": "IMMEDIATE", "DEFERRED": "DEFERRED", "AUTOCOMMIT": None}
+_LEVELS: Final = {"SERIALIZABLE": "", "READ UNCOMMITTED": "", "IMMEDIATE": "IMMEDIATE", "AUTOCOMMIT": None}
+#: The parameters of a URL that belong to ``sqlite3.connect``.
+_OF_SQLITE3: Final = {"timeout": float, "detect_types": int, "cached_statements": int}
+_FIRST_WORD: Final = re.compile(r"(?:[\s;]|--[^\n]*|/\*.*?\*/)*+(\w*)", re.DOTALL)
+#: These statements work only outside a transaction, or differently there.
+_OUTSIDE: Final = frozenset({"pragma", "begin", "attach", "detach"})
+_NEVER_BEGIN: Final = _OUTSIDE | {"vacuum", "commit", "end", "rollback"}
+#: From these statements on, a plain file has a transaction, too.
+_ALWAYS_BEGIN: Final = frozenset({"insert", "update", "delete", "replace", "savepoint", "begin"})
+#: Tells a connection that a transaction of SQLAlchemy begins. Only a statement passes through the adapters for asyncio.
+_ANNOUNCEMENT: Final = "-- a transaction begins"
+_READING: Final = 1  # the highest lock of SQLite for a transaction that has not written
+
+
+class _Cursor(Cursor):
+    connection: _Connection
+
+    def execute(self, sql: str, parameters: Any = (), /) -> Any:
+        return self.connection.run_statement(sql, partial(super().execute, sql, parameters))
+
+    def executemany(self, sql: str, parameters: Any, /) -> Any:
+        return self.connection.run_statement(sql, partial(super().executemany, sql, parameters))
+
+
+class _Connection(Connection):
+    #: Whether the open transaction is one that a plain file would not have begun yet.
+    _early = False
+    #: False in a handler of the event ``connect``, whose temporary tables must not be rolled back later.
+    _announced = False
+
+    def commit(self) -> None:
+        super().commit()
+        self._announced = False
+
+    def rollback(self) -> None:
+        super().rollback()
+        self._announced = False
+
+    def cursor(self, factory: Any = _Cursor) -> Any:
+        return super().cursor(mixed(factory, _Cursor))
+
+    def execute(self, sql: str, parameters: Any = (), /) -> Any:
+        return self.cursor().execute(sql, parameters)
+
+    def executemany(self, sql: str, parameters: Any, /) -> Any:
+        return self.cursor().executemany(sql, parameters)
+
+    def run_statement(self, sql: str, statement: Callable[[], object]) -> object:
+        if sql == _ANNOUNCEMENT:
+            self._announced = getattr(self, "autocommit", None) is not True
+            return statement()
+        word = match[1].lower() if isinstance(sql, str) and (match := _FIRST_WORD.match(sql)) else ""
+        if not self.in_transaction:
+            self._early = self._announced and self.isolation_level is not None and word not in _NEVER_BEGIN
+            if self._early:
+                Cursor(self).execute(f"BEGIN {self.isolation_level}")
+        early, file = self._early, self._paxos_gate.main
+        if word in _ALWAYS_BEGIN:
+            self._early = False
+        if not early or word not in _OUTSIDE or file is None:
+            return statement()
+        if file.level <= _READING:
+            return self._outside(statement)
+        result = statement()
+        if word == "pragma" and "foreign_keys" in sql.lower():  # SQLite has ignored it without a word
+            file.enforce_foreign_keys(self._foreign_keys_after(sql))
+        return result
+
+    def _outside(self, statement: Callable[[], object]) -> object:
+        """Leaves a transaction that has only read for one statement. An open query keeps its state meanwhile."""
+        with closing(Cursor(self).execute("SELECT count(*) FROM main.sqlite_master UNION ALL SELECT 0")):
+            Cursor(self).execute("COMMIT")
+            try:
+                return statement()
+            finally:
+                if not self.in_transaction:
+                    Cursor(self).execute("BEGIN")
+
+    def _foreign_keys_after(self, pragma: str) -> bool:
+        """Lets SQLite itself read the value, which has many spellings."""
+        (before,) = Cursor(self).execute("PRAGMA foreign_keys").fetchone()
+        with closing(sqlite3.connect(":memory:")) as trial:
+            trial.execute(f"PRAGMA foreign_keys={before}")
+            trial.execute(pragma)
+            return bool(trial.execute("PRAGMA foreign_keys").fetchone()[0])
 
 
 class Dialect(SQLiteDialect_pysqlite):
@@ -32,22 +125,33 @@ class Dialect(SQLiteDialect_pysqlite):
 
     def create_connect_args(self, url: URL) -> tuple[list[str], dict[str, Any]]:
         options = dict(url.query)
-        address, timeout = options.pop("address", None), float(options.pop("timeout", 5))
+        if url.host or url.port or "address" not in options:
+            raise ArgumentError(f"{url} must have the form sqlite+paxos:///DATABASE?address=unix:/path/of/the/socket")
+        if (level := options.pop("isolation_level", "SERIALIZABLE").upper()) not in _LEVELS:
+            raise ArgumentError(f"isolation_level must be one of {', '.join(_LEVELS)}, not {level!r}")
+        given = {key: kind(options.pop(key)) for key, kind in _OF_SQLITE3.items() if key in options}
+        options.pop("check_same_thread", None)  # many URLs of plain files have it, but a pool passes connections on
+        address = options.pop("address")
         name = uri(address, url.database or "", user=url.username or None, password=url.password, **options)
-        fixed = {"uri": True, "factory": Connection, "check_same_thread": False, "isolation_level": "IMMEDIATE"}
-        return [name], {**fixed, "timeout": timeout}
+        return [name], {**given, "uri": True, "check_same_thread": False, "isolation_level": _LEVELS[level]}
+
+    def connect(self, *arguments: Any, **keywords: Any) -> Any:
+        """``connect_args`` may name a factory, which must not switch the early transactions off."""
+        factory = mixed(keywords.get("factory", _Connection), _Connection)
+        if not isinstance(factory, type):
+            raise ArgumentError(f"the factory must be a subclass of sqlite3.Connection, not {factory!r}")
+        return super().connect(*arguments, **{**keywords, "factory": factory, "uri": True})
 
     def do_begin(self, dbapi_connection: Any) -> None:
-        """``sqlite3`` would begin only at the first write. Another writer could then change what was read before it."""
-        if dbapi_connection.isolation_level is not None:
-            with closing(dbapi_connection.cursor()) as cursor:
-                cursor.execute(f"BEGIN {dbapi_connection.isolation_level}")
+        with closing(dbapi_connection.cursor()) as cursor:
+            cursor.execute(_ANNOUNCEMENT)
 
     def get_isolation_level_values(self, dbapi_connection: Any) -> list[str]:
         return list(_LEVELS)
 
     def get_isolation_level(self, dbapi_connection: Any) -> str:
-        return {word: level for level, word in _LEVELS.items()}.get(dbapi_connection.isolation_level, "DEFERRED")
+        word = dbapi_connection.isolation_level
+        return "AUTOCOMMIT" if word is None else "SERIALIZABLE" if word in ("", "DEFERRED") else "IMMEDIATE"
 
     def set_isolation_level(self, dbapi_connection: Any, level: str) -> None:
         dbapi_connection.isolation_level = _LEVELS[level]

@@ -30,7 +30,7 @@ def django_settings(
     ``timeout`` is the time in seconds that a writer waits for the write lock. The other arguments are those of :func:`uri`.
     """
     return {
-        "ENGINE": "paxos.sql.django_backend",
+        "ENGINE": "paxos.sql.django_backend.sqlite3",
         "NAME": _checked_uri(address, group, **options),
         "PASSWORD": password or "",  # Django's error pages show NAME, but hide this
         "OPTIONS": {"transaction_mode": "IMMEDIATE", "timeout": timeout},
@@ -42,18 +42,15 @@ def sqlalchemy_url(
 ) -> URL:
     """Returns the URL for ``create_engine`` or ``create_async_engine`` of SQLAlchemy 2. The latter needs aiosqlite.
 
-    Each transaction takes the write lock at its beginning, even if it only reads. With ``isolation_level="DEFERRED"``, it
-    takes the lock at its first write. If a commit fails, the ``orig`` of SQLAlchemy's ``OperationalError`` is
-    :exc:`NotCommitted` or :exc:`MayBeCommitted`.
+    A transaction takes the write lock at its first write. If it has read before, and another writer has come first, that write
+    fails with "database is locked". With ``isolation_level="IMMEDIATE"``, it waits for the write lock at its first statement.
+    If a commit fails, the ``orig`` of SQLAlchemy's ``OperationalError`` is :exc:`NotCommitted` or :exc:`MayBeCommitted`.
 
-    The arguments are those of :func:`django_settings`. Call this function in each process that uses the URL, because it also
-    registers the driver ``sqlite+paxos``.
+    The arguments are those of :func:`django_settings`. The URL also works as text, in any program whose Python has this package.
     """
     from sqlalchemy import URL
-    from sqlalchemy.dialects import registry
 
     _checked_uri(address, group, **options)  # it refuses wrong options
-    registry.register("sqlite.paxos", "paxos.sql.dialect", "Dialect")
     given = {"address": address, "timeout": timeout, **options}
     query = {name: str(value) for name, value in given.items() if value is not None}
     return URL.create(

@@ -20,6 +20,7 @@ import pytest
 
 import paxos.sql
 from commands import DEADLINE
+from marks import proofs
 from ports import free_port
 from process_cluster import TOP, wait_until
 from sql_nodes import SqlNodes, environment
@@ -58,22 +59,152 @@ def engine_of(site: Site, **options: Any) -> Any:
     return engine
 
 
-def test_a_read_of_sqlalchemy_is_inside_its_transaction(site: Site) -> None:
+@pytest.mark.parametrize(
+    "between", ["select 1", "pragma foreign_keys=off", "/* */ PRAGMA table_info(t)", "attach '' as b", "begin"]
+)
+def test_a_write_after_an_outdated_read_is_refused(site: Site, between: str) -> None:
     from sqlalchemy.exc import OperationalError
 
     engine, other = engine_of(site), site.connect(timeout=0)
     other.executescript("create table t (a); insert into t values (1)")
-    with engine.execution_options(isolation_level="DEFERRED").connect() as connection:
-        connection.exec_driver_sql("select a from t").all()
+    with engine.connect() as connection, engine.connect() as second:
+        assert connection.exec_driver_sql("select a from t").scalar() == 1
+        assert second.exec_driver_sql("select a from t").scalar() == 1  # a reader blocks nobody
         other.execute("update t set a = 2")
+        connection.exec_driver_sql(between)
         with pytest.raises(OperationalError, match="locked"):
             connection.exec_driver_sql("update t set a = 1 + 1")
-    with engine.execution_options(isolation_level="AUTOCOMMIT").connect() as connection:
-        connection.exec_driver_sql("vacuum")
-    with engine.connect() as connection:  # the pool has reset the level
+        connection.rollback()
+        connection.exec_driver_sql("update t set a = a + 1")
+        connection.commit()
+    assert other.execute("select a from t").fetchall() == [(3,)]
+
+
+@pytest.mark.parametrize("way", ["url", "engine", "statement"])
+def test_an_immediate_transaction_keeps_other_writers_out_from_its_first_read(site: Site, way: str) -> None:
+    import sqlalchemy
+
+    engine, other = engine_of(site), site.connect(timeout=0)
+    if way == "url":
+        engine = sqlalchemy.create_engine(engine.url.update_query_dict({"isolation_level": "immediate"}))
+        site.stack.callback(engine.dispose)
+    elif way == "statement":  # the recipe in the manual of SQLAlchemy
+        sqlalchemy.event.listen(engine, "begin", lambda each: each.exec_driver_sql("BEGIN IMMEDIATE"))
+    other.executescript("create table t (a); insert into t values (1)")
+    with (engine.execution_options(isolation_level="IMMEDIATE") if way == "engine" else engine).begin() as connection:
         connection.exec_driver_sql("select a from t").all()
-        with pytest.raises(Exception, match="locked"):
+        connection.exec_driver_sql("pragma foreign_keys=on")
+        with pytest.raises(sqlite3.OperationalError, match="locked"):
             other.execute("update t set a = 3")
+    if way == "engine":
+        with engine.connect() as connection:  # the pool has reset the level
+            connection.exec_driver_sql("select a from t").all()
+            other.execute("update t set a = 3")
+
+
+def test_a_connection_begins_no_transaction_for_handlers_or_in_autocommit(site: Site) -> None:
+    import sqlalchemy
+
+    class Own(sqlite3.Connection): ...
+
+    engine = sqlalchemy.create_engine(engine_of(site).url, connect_args={"factory": Own}, pool_pre_ping=True)
+    site.stack.callback(engine.dispose)
+    sqlalchemy.event.listen(engine, "connect", lambda db, _: db.execute("create temp view v as select 7").close())
+    for _ in range(2):
+        with engine.connect() as connection:
+            db = connection.connection.driver_connection
+            assert (isinstance(db, Own), db.in_transaction) == (True, False)
+            connection.exec_driver_sql("vacuum")
+            assert (connection.exec_driver_sql("select * from v").scalar(), db.in_transaction) == (7, True)
+    with engine.execution_options(isolation_level="AUTOCOMMIT").connect() as connection:
+        connection.exec_driver_sql("create table t (a)")
+    assert site.connect().execute("select * from t").fetchall() == []
+
+
+#: The pragmas whose answer depends on the kind of file, on the process, or on the moment.
+INCOMPARABLE = {
+    "page_size", "locking_mode", "journal_mode", "mmap_size", "hard_heap_limit", "soft_heap_limit", "temp_store_directory",
+    "database_list", "data_version", "schema_version", "compile_options", "function_list", "defer_foreign_keys",
+}  # fmt: skip
+
+
+@pytest.mark.parametrize("level", ["SERIALIZABLE", *proofs("IMMEDIATE")])
+@pytest.mark.parametrize("before", ["", "select * from t", "create table u (a)", "insert into t values (1)"])
+def test_a_pragma_works_as_with_a_plain_file_or_raises(site: Site, tmp_path: Path, before: str, level: str) -> None:
+    import sqlalchemy
+
+    def outcome(engine: Any, name: str, value: str) -> object:
+        with engine.connect() as connection:
+            try:
+                connection.exec_driver_sql("pragma foreign_keys=" + ("on" if value == "'no'" else "off"))
+                connection.exec_driver_sql(before or "pragma encoding").close()
+                connection.exec_driver_sql(f"-- a note\nPragma {name} = {value}").close()
+                found = connection.exec_driver_sql(f"pragma {name}")
+                return found.all() if found.returns_rows else None
+            except sqlalchemy.exc.OperationalError:
+                return "an error"
+            finally:
+                connection.rollback()
+                connection.invalidate()
+
+    plain = sqlalchemy.create_engine(f"sqlite:///{tmp_path}/plain")
+    ours = engine_of(site).execution_options(isolation_level=level)
+    with closing(sqlite3.connect(tmp_path / "plain", isolation_level=None)) as db:
+        db.execute("pragma synchronous=off")
+        for each in db, site.connect():
+            each.execute("create table t (a)")
+        names = {name for (name,) in db.execute("pragma pragma_list")} - INCOMPARABLE
+        refused = set()
+        for name, value in [("foreign_keys", "'no'"), *[(name, "1") for name in sorted(names)]]:
+            wanted, found = outcome(plain, name, value), outcome(ours, name, value)
+            db.execute("drop table if exists u")
+            if found != wanted:
+                assert found == "an error", name
+                refused.add(name)
+    has_written = before.startswith("create") or (before and level == "IMMEDIATE")
+    assert refused <= {"wal_checkpoint", *["synchronous"] * bool(has_written)}
+
+
+def test_a_rebuilt_parent_table_keeps_its_children_in_one_transaction(site: Site) -> None:
+    """These are the steps of a batch migration of Alembic."""
+    other, engine = site.connect(), engine_of(site)
+    other.executescript("""
+        create table parent (id integer primary key); create table child (id references parent on delete cascade);
+        insert into parent values (1); insert into child values (1)
+    """)
+    script = """
+        pragma foreign_keys=on; select * from parent; create table version (a); pragma foreign_keys=off;
+        create table new (id integer primary key); insert into new select * from parent; drop table parent;
+        alter table new rename to parent
+    """
+    with engine.begin() as connection:
+        for statement in script.split(";"):
+            connection.exec_driver_sql(statement).close()
+        assert other.execute("select count(*) from sqlite_master").fetchall() == [(2,)]
+    assert other.execute("select * from child join parent using (id)").fetchall() == [(1,)]
+
+
+@pytest.mark.processes
+def test_a_url_alone_is_enough(site: Site, tmp_path: Path) -> None:
+    code = """if True:
+        import sys, sqlalchemy
+        with (engine := sqlalchemy.create_engine(sys.argv[1])).begin() as connection:
+            connection.exec_driver_sql("create table t as select 7")
+        print(engine.name, engine.url.get_backend_name())
+    """
+    assert succeeds("-c", code, f"sqlite+paxos:///shop?address={site.address}", cwd=tmp_path) == "sqlite sqlite\n"
+    assert site.connect().execute("select * from t").fetchall() == [(7,)]
+
+
+@pytest.mark.parametrize(
+    ("rest", "words"),
+    [("/shop", "the form"), ("host/shop?address=a:1", "the form"), ("/a?address=a:1&isolation_level=x", "one of")],
+)
+def test_a_wrong_url_is_explained(rest: str, words: str) -> None:
+    import sqlalchemy
+
+    with pytest.raises(sqlalchemy.exc.ArgumentError, match=words):
+        sqlalchemy.create_engine(f"sqlite+paxos://{rest}")
 
 
 def test_sqlalchemy_tells_what_has_become_of_a_commit(site: Site) -> None:
@@ -88,24 +219,33 @@ def test_sqlalchemy_tells_what_has_become_of_a_commit(site: Site) -> None:
     site.patch.undo()
     site.node.drop_group("shop", timeout=DEADLINE)
     site.node.create_group("shop", kind="sql", timeout=DEADLINE)
-    with pytest.raises(OperationalError), engine.begin():
-        pass
+    with pytest.raises(OperationalError), engine.begin() as connection:
+        connection.exec_driver_sql("create table t (a)")
     with engine.begin() as connection:  # the pool has new connections
         connection.exec_driver_sql("create table t (a)")
 
 
-def test_tasks_of_sqlalchemy_lose_no_update(site: Site) -> None:
+@pytest.mark.parametrize("level", ["SERIALIZABLE", "IMMEDIATE"])
+def test_tasks_of_sqlalchemy_lose_no_update(site: Site, level: str) -> None:
+    from sqlalchemy.exc import OperationalError
     from sqlalchemy.ext.asyncio import create_async_engine
 
     db = site.connect()
     db.executescript("create table t (a); insert into t values (0)")
-    engine = create_async_engine(paxos.sql.sqlalchemy_url(site.address, "shop", timeout=DEADLINE, lock_timeout=LONG))
+    url = paxos.sql.sqlalchemy_url(site.address, "shop", timeout=DEADLINE, lock_timeout=LONG)
+    engine = create_async_engine(url, isolation_level=level)
     threads = set(threading.enumerate())
 
     async def add() -> None:
-        async with engine.begin() as connection:
-            old = (await connection.exec_driver_sql("select a from t")).scalar()
-            await connection.exec_driver_sql("update t set a = ?", (old + 1,))
+        while True:
+            try:
+                async with engine.begin() as connection:
+                    old = (await connection.exec_driver_sql("select a from t")).scalar()
+                    await connection.exec_driver_sql("update t set a = ?", (old + 1,))
+                return
+            except OperationalError as error:
+                if level == "IMMEDIATE" or "locked" not in str(error):
+                    raise
 
     async def body() -> None:
         await asyncio.gather(*(add() for _ in range(8)))
@@ -132,7 +272,8 @@ def count():
             session.get(Counter, 1).value += 1
             session.commit()
 
-engine = sqlalchemy.create_engine(paxos.sql.sqlalchemy_url(sys.argv[1], "shop", timeout=60, lock_timeout=500))
+url = paxos.sql.sqlalchemy_url(sys.argv[1], "shop", timeout=60, lock_timeout=500)
+engine = sqlalchemy.create_engine(url, isolation_level="IMMEDIATE")
 Base.metadata.create_all(engine)
 with orm.Session(engine) as session, session.begin():
     session.add(Counter(id=1, value=0))
@@ -168,7 +309,7 @@ def test_the_engine_of_the_first_group_has_a_pool_a_cache_and_the_default_timeou
     assert "secret" in paxos.sql.sqlalchemy_url("localhost:1", "", password="secret").render_as_string(False)
     engine = sqlalchemy.create_engine("sqlite+paxos://@?address=localhost:1")
     dialect, ((name,), arguments) = engine.dialect, engine.dialect.create_connect_args(engine.url)
-    assert (name, arguments["timeout"], arguments["check_same_thread"]) == (paxos.sql.uri("localhost:1", ""), 5, False)
+    assert (name, arguments["check_same_thread"]) == (paxos.sql.uri("localhost:1", ""), False)
     assert isinstance(engine.pool, sqlalchemy.QueuePool)
     assert all(each.supports_statement_cache for each in (dialect, dialect.get_async_dialect_cls(url)))
     assert dialect.is_disconnect(sqlite3.ProgrammingError("Cannot operate on a closed database."), None, None)
@@ -193,6 +334,7 @@ def backend_of_django(site: Site) -> None:
     django.setup()
     given = paxos.sql.django_settings(site.address, "shop")
     db, secret, plain = backend(), backend(PASSWORD="a&b"), backend(NAME="plain.db")
+    assert (given["ENGINE"].rpartition(".")[2], db.vendor) == ("sqlite3", "sqlite")
     assert (given["PASSWORD"], given["OPTIONS"]["timeout"]) == ("", 5)
     assert paxos.sql.django_settings(site.address, "shop", password="a&b")["PASSWORD"] == "a&b"
     names = [each.get_connection_params()["database"] for each in (db, secret)]
