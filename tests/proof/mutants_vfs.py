@@ -15,6 +15,38 @@ _FILE: Final = "test sql/test_like_a_file.py::"
 
 VFS: Final[tuple[Mutant, ...]] = (
     Mutant(
+        "sql-placeholder-is-writable",
+        "71: a program that is not redirected can write the placeholder",
+        "sql/placeholder.py:put_placeholder",
+        "os.link(draft, path)",
+        "Path(path).write_bytes(Path(draft).read_bytes().replace(b'\\xff', b'\\x01', 1))",
+        hunt="test sql/test_redirection.py::test_no_way_around_reads_or_writes_a_local_file",
+    ),
+    Mutant(
+        "sql-replaced-file-is-hidden",
+        "71: a program restores a copy of its file, and goes on with the old rows",
+        "sql/redirected_connect.py:translate",
+        "if not is_placeholder(path):",
+        "if False:",
+        hunt="test sql/test_redirection.py::test_a_program_that_deletes_or_replaces_the_file_is_told",
+    ),
+    Mutant(
+        "sql-pragma-forgets-the-read",
+        "72: a transaction moves on to a newer state at a pragma",
+        "sql/dialect.py:_outside",
+        " FROM main.sqlite_master UNION ALL SELECT 0",
+        " WHERE 0 GROUP BY 'a'",
+        hunt="test sql/test_orm.py::test_a_write_after_an_outdated_read_is_refused",
+    ),
+    Mutant(
+        "sql-foreign-keys-stay-on",
+        "72: a migration cannot switch foreign keys off after a change of the schema",
+        "sql/dialect.py:run_statement",
+        "file.enforce_foreign_keys(self._foreign_keys_after(sql))",
+        "pass",
+        hunt="test sql/test_orm.py::test_a_rebuilt_parent_table_keeps_its_children_in_one_transaction",
+    ),
+    Mutant(
         "sql-guest-stays-invited",
         "70: the next statement joins a chain without its pages",
         "sql/file.py:_end_first_run",

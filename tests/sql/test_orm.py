@@ -48,7 +48,7 @@ def test_settings_need_no_node_and_load_no_orm(tmp_path: Path) -> None:
     assert succeeds("-c", code, cwd=tmp_path) == "[]\n"
 
 
-# -- SQLAlchemy
+# -- SQLAlchemy (rule 72)
 
 
 def engine_of(site: Site, **options: Any) -> Any:

@@ -3,6 +3,7 @@
 The process may be any Python, and may never use SQLite. So this file has only old syntax, and imports the library late.
 """
 
+import functools
 import os
 import sys
 
@@ -12,15 +13,15 @@ VARIABLE = "PAXOS_REDIRECTED_FILES"
 
 
 def _redirecting(plain, files):
+    @functools.wraps(plain)
     def connect(*arguments, **keywords):
         try:
-            from paxos.sql.redirection import translate
+            from paxos.sql.redirected_connect import translate
         except ImportError:  # other files must still work, and a placeholder says what is missing
             return plain(*arguments, **keywords)
         arguments, keywords = translate(files, arguments, keywords)
         return plain(*arguments, **keywords)
 
-    connect.__wrapped__, connect.__module__, connect.__doc__ = plain, plain.__module__, plain.__doc__
     return connect
 
 

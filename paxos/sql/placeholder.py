@@ -1,0 +1,65 @@
+"""The file at a redirected path. SQLite can neither read nor write it, and its error says why (rule 71)."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shlex
+import sqlite3
+import tempfile
+from pathlib import Path
+from typing import Final
+
+from paxos.errors import ConfigError
+from paxos.kernel import sync_data
+
+__all__ = ["is_placeholder", "put_placeholder", "refuse_real_file"]
+
+#: SQLite quotes this name of a table in its error, in each driver and each language.
+_NOTE: Final = (
+    "this file stands for a replicated database. Only sqlite3.connect reaches it, in a Python that has the package cypaxos "
+    "and runs under `paxos sql exec`, without -I, -E or -S. `paxos sql export` makes a real file"
+)
+_PLACEHOLDER_BYTES: Final = 512
+_WRITE_VERSION: Final = 18  # the place in the header. SQLite writes no file that has more than 2 there
+
+
+def is_placeholder(path: str) -> bool:
+    if not os.path.isfile(path) or os.path.getsize(path) != _PLACEHOLDER_BYTES:
+        return False
+    return b"stands for a replicated database" in Path(path).read_bytes()
+
+
+def refuse_real_file(path: str, group: str) -> None:
+    """Raises ConfigError if the database ``group`` would hide data at this path."""
+    if os.path.isdir(path):
+        raise ConfigError(f"{path} is a folder: name the SQLite file that the program opens")
+    if os.path.lexists(path) and not is_placeholder(path):
+        if not os.path.getsize(path):
+            raise ConfigError(f"{path} exists, and the database {group!r} would hide it. It is empty, so move it away")
+        raise ConfigError(
+            f"{path} exists, and the database {group!r} would hide it. Stop the programs that use the file, and copy its data "
+            f"with `paxos sql import {shlex.join([group, path])}`. Then move it away, with any -wal or -journal beside it"
+        )
+    for beside in (f"{path}-wal", f"{path}-journal"):
+        if os.path.lexists(beside) and os.path.getsize(beside):
+            raise ConfigError(
+                f"{beside} may have the last commits of the file that was there. Move it beside that file"
+            )
+
+
+def put_placeholder(path: str, group: str) -> None:
+    try:
+        os.makedirs(folder := os.path.dirname(path), exist_ok=True)
+        with tempfile.TemporaryDirectory(prefix=".paxos-", dir=folder) as scratch:
+            with contextlib.closing(sqlite3.connect(draft := os.path.join(scratch, "draft"))) as db, db:
+                db.executescript(f"PRAGMA page_size={_PLACEHOLDER_BYTES}; PRAGMA writable_schema=ON")
+                db.execute("INSERT INTO sqlite_master VALUES ('table', ?, '', 0, 'no SQL')", [_NOTE])
+            with open(draft, "r+b", 0) as file:
+                os.pwrite(file.fileno(), b"\xff", _WRITE_VERSION)
+                sync_data(file.fileno())  # after a loss of power, SQLite would take an empty file for a database
+            with contextlib.suppress(FileExistsError):
+                os.link(draft, path)  # unlike a rename, it replaces nothing
+    except (OSError, sqlite3.Error) as error:
+        raise ConfigError(f"cannot put a placeholder at {path}: {error}. Let this user write in that folder") from error
+    refuse_real_file(path, group)  # another process may have come first
