@@ -1,20 +1,23 @@
 """Python runs this file at its start, if the process has inherited redirected files; see :mod:`paxos.sql.redirection`.
 
-The process may be any Python, and may never use SQLite. So this file has only old syntax, and imports the library late.
+The process may be any Python from 3.7 on, and may never use SQLite. So this file has only old syntax, and imports the library late.
 """
+
+from __future__ import annotations
 
 import functools
 import os
 import sys
+from collections.abc import Callable
 
 FOLDER = os.path.dirname(os.path.abspath(__file__))
 #: Has the URI of a database for each path, as JSON.
 VARIABLE = "PAXOS_REDIRECTED_FILES"
 
 
-def _redirecting(plain, files):
+def _redirecting(plain: Callable[..., object], files: str) -> Callable[..., object]:
     @functools.wraps(plain)
-    def connect(*arguments, **keywords):
+    def connect(*arguments: object, **keywords: object) -> object:
         try:
             from paxos.sql.redirected_connect import translate
         except ImportError:  # other files must still work, and a placeholder says what is missing
@@ -25,14 +28,14 @@ def _redirecting(plain, files):
     return connect
 
 
-def install(files):
+def install(files: str) -> None:
     """Makes ``sqlite3.connect`` redirect these files. ``sqlite3`` takes its function from ``_sqlite3`` at its import."""
     __import__("_sqlite3")
     for module in filter(None, map(sys.modules.get, ("_sqlite3", "sqlite3.dbapi2", "sqlite3"))):
-        module.connect = _redirecting(module.connect, files)
+        vars(module)["connect"] = _redirecting(module.connect, files)
 
 
-def _run_hidden_module():
+def _run_hidden_module() -> None:
     """Runs the ``sitecustomize`` that Python would have found without this one."""
     sys.path[:] = [entry for entry in sys.path if os.path.abspath(entry) != FOLDER]
     own = sys.modules.pop("sitecustomize")
