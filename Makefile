@@ -17,7 +17,7 @@
 #   make corruption-rounds, kill-rounds, fault-rounds   damaged directories, kills, faults of real processes
 # And:
 #   make mutant-sample  generated bugs: which of them does `make test` miss?          ARGS="--seed 7", ARGS=--help
-#   make programs     tests that need other programs, such as Prometheus and Ray
+#   make programs     tests that need other programs, such as Prometheus and Ray          PART="not nightly" is shorter
 #   make newest       some tests on the newest Python, and a cluster of two Pythons; needs python3.15 or micromamba
 #   make lint         ruff, mypy --strict, stubs against the compiled modules
 #   make site         the documentation site, in build/site; a broken link fails it
@@ -34,7 +34,7 @@
 PYTHON ?= python3
 VENV   ?= .venv
 ARGS   ?=
-# `make check` and `make nightly` each take a part of the proofs and of the mutants, by this expression of markers.
+# `make check` and `make nightly` each take a part of the proofs, the mutants and the programs, by this expression of markers.
 PART   ?=
 BIN    := $(VENV)/bin
 PY     := $(BIN)/python
@@ -101,6 +101,13 @@ $(VENV)/.peers: $(VENV)/.made benchmarks/peers/requirements.txt
 	$(PY) -m pip install --quiet --disable-pip-version-check --requirement benchmarks/peers/requirements.txt
 	@touch $@
 
+# Other people's programs have folders of their own, so they change no version that the other tests use.
+$(VENV)/.programs-%: $(VENV)/.made tests/programs/%.txt
+	rm -rf $(VENV)/programs/$*
+	$(PY) -m pip install --quiet --disable-pip-version-check --no-deps --no-compile --target $(VENV)/programs/$* \
+	    --requirement tests/programs/$*.txt
+	@touch $@
+
 # setup.py holds the compiler directives, which Cython does not look at when it decides what is up to date.
 build/.directives: setup.py
 	@rm -rf build/cython-release
@@ -126,9 +133,9 @@ check:
 nightly:
 	bash .ci/run nightly
 
-programs: build $(VENV)/.dev $(VENV)/.peers
+programs: build $(VENV)/.dev $(VENV)/.peers $(VENV)/.programs-light $(if $(findstring not nightly,$(PART)),,$(VENV)/.programs-heavy)
 	@sh .ci/programs
-	$(PYTEST) tests -m programs $(ARGS)
+	$(PYTEST) tests -m "programs$(if $(PART), and $(PART))" $(ARGS)
 
 proofs: build
 	$(PYTEST) tests -m "proof$(if $(PART), and $(PART))" $(ARGS)

@@ -56,7 +56,7 @@ def has_test(command: str, folder: str, markers: set[str]) -> bool:
         ("check", "tests", ""),
         ("check", "tests", "nightly"),  # this marker alone moves no test
         ("check", "tests", "programs"),
-        ("check", "tests", "programs nightly"),
+        ("nightly", "tests", "programs nightly"),
         ("check", "tests", "proof"),
         ("nightly", "tests", "proof nightly"),
         ("check", "tests/proof", "mutants"),
