@@ -23,8 +23,8 @@ def _databases(pairs: Sequence[str]) -> dict[str, str]:
         path, _, database = pair.rpartition("=")
         if not (path and database):
             raise click.UsageError(f"--file {pair} is not PATH=DATABASE")
-        path = os.path.realpath(os.path.expanduser(path))  # no shell expands the ~ in --file=~/a
-        if path in databases or database in databases.values():
+        path = os.path.expanduser(path)  # no shell expands the ~ in --file=~/a
+        if os.path.realpath(path) in map(os.path.realpath, databases) or database in databases.values():
             raise click.UsageError(f"--file {pair} repeats a path or a database: each file needs a database of its own")
         databases[path] = database
     return databases

@@ -20,7 +20,7 @@ from paxos.sql.file import OPTIONS, READS, File, opening
 from paxos.sql.protocol import LEASES
 from paxos.sql.write_thread import Definitions, Runner
 
-__all__ = ["ARGUMENTS", "Connection", "Cursor", "connect", "mixed", "uri", "with_callbacks"]
+__all__ = ["Connection", "Cursor", "connect", "mixed", "uri", "with_callbacks"]
 
 T = TypeVar("T")
 Reads = Literal["linearizable", "lease", "request", "stale"]
@@ -31,7 +31,7 @@ _PRAGMAS = ("foreign_keys", "recursive_triggers")
 #: The connections whose statements may run code of the program that has effects.
 with_callbacks: WeakSet[Connection] = WeakSet()
 #: The positional parameters of sqlite3.connect.
-ARGUMENTS = (
+_ARGUMENTS = (
     "database",
     "timeout",
     "detect_types",
@@ -214,7 +214,7 @@ class Connection(sqlite3.Connection):
     def __init__(self, *arguments: Any, **keywords: Any) -> None:
         self._runners: dict[int, Runner] = {}  # by process, because a forked child lacks the thread
         self._definitions: Definitions = {}
-        self._arguments = {**dict(zip(ARGUMENTS, arguments, strict=False)), **keywords}
+        self._arguments = {**dict(zip(_ARGUMENTS, arguments, strict=False)), **keywords}
         token = opening.set(self._paxos_gate)
         try:
             super().__init__(*arguments, **keywords)

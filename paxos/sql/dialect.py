@@ -31,9 +31,15 @@ _OUTSIDE: Final = frozenset({"pragma", "begin", "attach", "detach"})
 _NEVER_BEGIN: Final = _OUTSIDE | {"vacuum", "commit", "end", "rollback"}
 #: From these statements on, a plain file has a transaction, too.
 _ALWAYS_BEGIN: Final = frozenset({"insert", "update", "delete", "replace", "savepoint", "begin"})
+#: These pragmas read data that a program writes back.
+_READS_HEADER: Final = re.compile(r"pragma\s+(\w+\.)?(user_version|application_id)[\s;]*$", re.IGNORECASE)
 #: Tells a connection that a transaction of SQLAlchemy begins. Only a statement passes through the adapters for asyncio.
 _ANNOUNCEMENT: Final = "-- a transaction begins"
 _READING: Final = 1  # the highest lock of SQLite for a transaction that has not written
+
+
+def _savepoint_of(sql: str) -> str:
+    return sql.rstrip("; \t\n").split()[-1].strip("\"'`[]").lower()
 
 
 class _Cursor(Cursor):
@@ -51,6 +57,8 @@ class _Connection(Connection):
     _early = False
     #: False in a handler of the event ``connect``, whose temporary tables must not be rolled back later.
     _announced = False
+    #: The savepoint whose release would end the transaction of a plain file.
+    _outermost = ""
 
     def commit(self) -> None:
         super().commit()
@@ -75,12 +83,17 @@ class _Connection(Connection):
             return statement()
         word = match[1].lower() if isinstance(sql, str) and (match := _FIRST_WORD.match(sql)) else ""
         if not self.in_transaction:
-            self._early = self._announced and self.isolation_level is not None and word not in _NEVER_BEGIN
+            begins = word not in _NEVER_BEGIN or _READS_HEADER.search(sql) is not None
+            self._early, self._outermost = begins and self._announced and self.isolation_level is not None, ""
             if self._early:
                 Cursor(self).execute(f"BEGIN {self.isolation_level}")
         early, file = self._early, self._paxos_gate.main
         if word in _ALWAYS_BEGIN:
             self._early = False
+        if word == "savepoint" and early:
+            self._outermost = _savepoint_of(sql)
+        elif word == "release" and _savepoint_of(sql) == self._outermost:
+            self._early, self._outermost = True, ""
         if not early or word not in _OUTSIDE or file is None:
             return statement()
         if file.level <= _READING:

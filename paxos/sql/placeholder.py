@@ -17,8 +17,8 @@ __all__ = ["is_placeholder", "put_placeholder", "refuse_real_file"]
 
 #: SQLite quotes this name of a table in its error, in each driver and each language.
 _NOTE: Final = (
-    "this file stands for a replicated database. Only sqlite3.connect reaches it, in a Python that has the package cypaxos "
-    "and runs under `paxos sql exec`, without -I, -E or -S. `paxos sql export` makes a real file"
+    "this file stands for a replicated database. Only sqlite3.connect reaches it, in a Python under `paxos sql exec`. "
+    "Put other wrappers before that command, keep PYTHONPATH, and avoid -I, -E and -S. `paxos sql export` makes a real file"
 )
 _PLACEHOLDER_BYTES: Final = 512
 _WRITE_VERSION: Final = 18  # the place in the header. SQLite writes no file that has more than 2 there

@@ -31,8 +31,9 @@ def redirect(path: str | os.PathLike[str], address: str, group: str, *, create: 
     :raises ConfigError: the path has a file of its own, or its folder takes no placeholder. Nothing was changed.
     :raises Unavailable: no node answers at the address, or the database does not exist.
     """
-    path = os.path.realpath(os.fsdecode(path))
     # The program may change its directory.
+    given = os.path.join(os.getcwd(), os.fsdecode(path))
+    path = os.path.realpath(given)
     address = f"unix:{os.path.abspath(address[5:])}" if address.startswith("unix:") else address
     options |= {key: os.path.abspath(file) for key, file in options.items() if key.startswith("tls_") and file}
     parameters = uri(address, group, **options).partition("?")[2]
@@ -47,7 +48,7 @@ def redirect(path: str | os.PathLike[str], address: str, group: str, *, create: 
             client.create_group(group, kind="sql")
     if not is_placeholder(path):
         put_placeholder(path, group)
-    files = {path: f"file:{quote(os.fsencode(path))}?{parameters}&group={quote(group, safe='')}"}
+    files = dict.fromkeys([path, given], f"file:{quote(os.fsencode(path))}?{parameters}&group={quote(group, safe='')}")
     install(json.dumps(files))
     os.environ[VARIABLE] = json.dumps(json.loads(os.environ.get(VARIABLE, "{}")) | files)
     others = [each for each in os.environ.get("PYTHONPATH", "").split(os.pathsep) if each != FOLDER]

@@ -505,6 +505,9 @@ class _WriteLocks:
             self._unsubscribe()
             if self._timer is not None:
                 self._timer.cancel()
+        self.give_back()
+
+    def give_back(self) -> None:
         if self._holds() and not self._shared.gone:
             with contextlib.suppress(PaxosError):  # this only saves time if the node ends, too
                 self._leave(_ATTEMPT + self._quickest)
@@ -521,6 +524,7 @@ class _Process:
         self._lock = threading.Lock()
         self._clients: dict[object, paxos.SyncClient] = {}
         self.databases: dict[object, _Shared] = {}
+        self.has_greenlets = has_greenlets()
 
     def database(self, address: str, name: str, limit: float, options: dict[str, Any]) -> _Shared:
         node = address, frozenset([each for each in options.items() if each[0] != "timeout"])
@@ -554,14 +558,22 @@ def disconnect() -> None:
     """Gives all turns of this process back, and ends its clients and threads. The next use of a database makes new ones.
 
     A process keeps its clients after its last connection, and they refuse an unrelated cluster at the same address. So call
-    this function if you have made a new cluster there, for example between two tests. The exit of the process calls it, too.
+    this function if you have made a new cluster there, for example between two tests.
     No other thread may use a database meanwhile.
     """
     if (process := _process.pop(os.getpid(), None)) is not None:
         process.close()
 
 
-atexit.register(disconnect)
+@atexit.register
+def _at_exit() -> None:
+    """Keeps the clients, because later exit handlers of the program may commit. Python 3.12 would start no new thread then."""
+    process = _process.get(os.getpid())
+    for shared in list(process.databases.values()) if process else ():
+        if shared.write_locks.active is None:
+            shared.write_locks.give_back()
+
+
 os.register_at_fork(after_in_child=_process.clear)
 
 
@@ -608,7 +620,10 @@ class Session:
         self._shared = self._find()
 
     def _find(self) -> _Shared:
-        return (_process.get(os.getpid()) or _process.setdefault(os.getpid(), _Process())).database(*self._arguments)
+        process = _process.get(os.getpid()) or _process.setdefault(os.getpid(), _Process())
+        if process.has_greenlets != has_greenlets():  # the locks from before gevent would stop all greenlets
+            process = _process[os.getpid()] = _Process()
+        return process.database(*self._arguments)
 
     def _live(self) -> _Shared:
         if self._shared.closed:

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import concurrent.futures  # its ThreadPoolExecutor cannot be loaded after the main thread has ended, but a client can
 import sqlite3
 from collections import deque
 from collections.abc import Callable
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from contextvars import Context, copy_context
 from dataclasses import dataclass, field
 from typing import Any
@@ -42,7 +43,7 @@ class Runner:
         self._defined: Definitions = {}
         self._db: sqlite3.Connection | None = None
         self._waiting: deque[_Call] = deque()
-        self._thread = ThreadPoolExecutor(1, "paxos-sql-run")
+        self._thread = concurrent.futures.ThreadPoolExecutor(1, "paxos-sql-run")
 
     def submit(self, function: Callable[..., object], arguments: tuple[object, ...]) -> Future[Any]:
         self._waiting.append(call := _Call(function, arguments, Future()))

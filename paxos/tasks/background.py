@@ -5,12 +5,12 @@ The simulator has its own version of the class ``Threads``.
 
 from __future__ import annotations
 
+import concurrent.futures  # its ThreadPoolExecutor cannot be loaded after the main thread has ended, but a client can
 import heapq
 import threading
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextvars import copy_context
 from functools import partial
 from typing import Final, Protocol, TypeVar
@@ -117,7 +117,7 @@ class Threads:
 
     def __init__(self, poke: Callable[[], None]) -> None:
         self._poke = poke
-        self._pool = ThreadPoolExecutor(max_workers=WORKERS, thread_name_prefix="paxos-files")
+        self._pool = concurrent.futures.ThreadPoolExecutor(max_workers=WORKERS, thread_name_prefix="paxos-files")
         self._due: deque[Callable[[], object]] = deque()
         self._changed = threading.Condition()  # protects the fields below
         self._timers: list[tuple[float, int, Callable[[], object]]] = []  # a heap of (time, number, callback)

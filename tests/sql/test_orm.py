@@ -165,15 +165,28 @@ def test_a_pragma_works_as_with_a_plain_file_or_raises(site: Site, tmp_path: Pat
     assert refused <= {"wal_checkpoint", *["synchronous"] * bool(has_written)}
 
 
-def test_a_rebuilt_parent_table_keeps_its_children_in_one_transaction(site: Site) -> None:
+def test_a_version_in_the_header_is_not_lost(site: Site) -> None:
+    from sqlalchemy.exc import OperationalError
+
+    with engine_of(site).connect() as connection:
+        assert connection.exec_driver_sql("pragma user_version").scalar() == 0
+        site.connect().execute("pragma user_version = 100")
+        with pytest.raises(OperationalError, match="locked"):
+            connection.exec_driver_sql("pragma user_version = 1")
+
+
+@pytest.mark.parametrize(
+    "first", ["", 'savepoint a; savepoint b; update child set id = 1; release b; release savepoint "A"']
+)
+def test_a_rebuilt_parent_table_keeps_its_children_in_one_transaction(site: Site, first: str) -> None:
     """These are the steps of a batch migration of Alembic."""
     other, engine = site.connect(), engine_of(site)
     other.executescript("""
         create table parent (id integer primary key); create table child (id references parent on delete cascade);
         insert into parent values (1); insert into child values (1)
     """)
-    script = """
-        pragma foreign_keys=on; select * from parent; create table version (a); pragma foreign_keys=off;
+    script = f"""
+        pragma foreign_keys=on; select * from parent; create table version (a); {first}; pragma foreign_keys=off;
         create table new (id integer primary key); insert into new select * from parent; drop table parent;
         alter table new rename to parent
     """

@@ -9,6 +9,7 @@ import signal
 import sqlite3
 import subprocess
 import sys
+import textwrap
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
@@ -123,6 +124,18 @@ def test_a_program_that_deletes_or_replaces_the_file_is_told(redirect: Redirect,
     assert (path.read_bytes() if path.exists() else None) == then
 
 
+def test_a_link_that_leads_elsewhere_later_gives_no_local_file(redirect: Redirect) -> None:
+    for release in ("1", "2"):
+        Path(release).mkdir()
+    (current := Path("current")).symlink_to("1")
+    path = redirect("current/app.db")
+    current.unlink()
+    current.symlink_to("2")
+    with pytest.raises(paxos.sql.Unavailable, match="deleted or replaced"):
+        sqlite3.connect(path)
+    assert os.listdir("2") == []
+
+
 @pytest.mark.parametrize(
     ("name", "data", "words"),
     [
@@ -175,8 +188,9 @@ if __name__ == "__main__":
         child.join()
     code = "import os, sqlite3; sqlite3.connect(os.environ['APP']).execute('delete from t')"
     assert "paxos sql exec" in subprocess.run([sys.executable, "-I", "-c", code], capture_output=True, text=True).stderr
-    assert "paxos sql exec" in subprocess.run([sys.executable, "-c", "import sys; sys.modules['paxos'] = None;" + code],
-                                              capture_output=True, text=True).stderr
+    code = "import sys, sqlite3; sys.modules['paxos'] = None; sqlite3.connect('/dev/null'); print('plain');" + code
+    without = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True)
+    assert without.stdout == "plain\\n" and "Install the package cypaxos" in without.stderr
     subprocess.run([sys.executable, "-m", "paxos", "sql", "list", "--set=serve=" + sys.argv[1]], check=True)
     sys.exit(7)
 """
@@ -205,6 +219,35 @@ def test_the_program_gets_the_signals(site: Site, number: int) -> None:
         assert process.stdout.readline() == b"\n"
         process.send_signal(number)
         assert process.wait(DEADLINE) == -number
+
+
+LATE = {
+    "a first connection after the main thread": """
+        threading.Thread(target=lambda: (threading.main_thread().join(), add())).start()
+    """,
+    "a commit in an exit handler": """
+        atexit.register(lambda: (db.commit(), db.close()))
+        db = sqlite3.connect("app.db")
+        db.execute("insert into t values (1)")
+    """,
+    "gevent after a connection": """
+        sqlite3.connect("app.db").close()
+        import gevent.monkey
+        gevent.monkey.patch_all(ssl=False)
+        gevent.joinall([gevent.spawn(add) for _ in range(4)], raise_error=True)
+    """,
+}
+
+
+@pytest.mark.processes
+@pytest.mark.proof
+@pytest.mark.parametrize("case", LATE)
+def test_a_program_may_use_its_database_late(site: Site, case: str) -> None:
+    site.connect().execute("create table t (a)")
+    add = "def add(): sqlite3.connect('app.db', timeout=60).executescript('insert into t values (1)')"
+    program = f"import atexit, sqlite3, threading\n{add}\n{textwrap.dedent(LATE[case])}"
+    assert start(site, sys.executable, "-c", program).wait(DEADLINE) == 0
+    assert rows(site.connect(), "select distinct a from t") == [(1,)]
 
 
 @pytest.mark.processes

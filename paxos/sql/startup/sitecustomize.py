@@ -1,6 +1,7 @@
 """Python runs this file at its start, if the process has inherited redirected files; see :mod:`paxos.sql.redirection`.
 
-The process may be any Python from 3.7 on, and may never use SQLite. So this file has only old syntax, and imports the library late.
+The process may be any Python from 3.7 on, and may never use SQLite. So this file has only old syntax, and imports
+the library late.
 """
 
 from __future__ import annotations
@@ -15,14 +16,35 @@ FOLDER = os.path.dirname(os.path.abspath(__file__))
 VARIABLE = "PAXOS_REDIRECTED_FILES"
 
 
+def _file_of(database: object) -> tuple[str, dict[str, str]]:
+    """Returns the real path that SQLite would open, or an empty one, and the parameters of the URI."""
+    from urllib.parse import parse_qsl, unquote_to_bytes, urlsplit
+
+    if not isinstance(database, (str, bytes, os.PathLike)):
+        return "", {}
+    name, query = os.fsdecode(database), {}
+    if name.startswith("file:"):  # many builds of SQLite read this as a URI even without uri=True
+        parts = urlsplit(name)
+        name, query = os.fsdecode(unquote_to_bytes(os.fsencode(parts.path))), dict(parse_qsl(parts.query))
+    in_memory = name in ("", ":memory:") or query.get("mode") == "memory" or query.get("vfs") == "memdb"
+    return "" if in_memory or "\0" in name or query.get("vfs") == "paxos" else os.path.realpath(name), query
+
+
 def _redirecting(plain: Callable[..., object], files: str) -> Callable[..., object]:
     @functools.wraps(plain)
     def connect(*arguments: object, **keywords: object) -> object:
-        try:
-            from paxos.sql.redirected_connect import translate
-        except ImportError:  # other files must still work, and a placeholder says what is missing
-            return plain(*arguments, **keywords)
-        arguments, keywords = translate(files, arguments, keywords)
+        import json
+
+        path, query = _file_of(arguments[0] if arguments else keywords.get("database"))
+        for file, name in json.loads(files).items():
+            if os.path.realpath(file) == path:  # each time, because a link on the way may have changed
+                try:
+                    from paxos.sql.redirected_connect import translate
+                except ImportError as error:
+                    advice = f"Install the package cypaxos for {sys.executable}"
+                    raise ImportError(f"{path} stands for a replicated database. {advice}") from error
+                arguments, keywords = translate(path, query, name, arguments, keywords)
+                break
         return plain(*arguments, **keywords)
 
     return connect
