@@ -220,11 +220,7 @@ def test_a_program_under_exec_survives_the_kill_of_a_node(name: str, nodes: SqlN
 @pytest.mark.programs
 @pytest.mark.parametrize("name", cases("Celery", "Optuna"))
 def test_a_program_needs_only_the_url_of_the_dialect(name: str, nodes: SqlNodes, tmp_path: Path) -> None:
-    urls = {"JOB_URL": url_of(nodes)}
-    if name == "Celery":  # its workers write what they have read, and its broker sends BEGIN itself
-        urls["JOB_URL"] += "&isolation_level=IMMEDIATE"
-        urls["CELERY_BROKER_URL"] = f"sqla+{url_of(nodes)}&isolation_level=AUTOCOMMIT"
-    with contextlib.closing(Job(name, tmp_path / "job", **urls)) as job:
+    with contextlib.closing(Job(name, tmp_path / "job", JOB_URL=url_of(nodes))) as job:
         kill_a_node_during(job, nodes)
         verify(job, nodes)
 

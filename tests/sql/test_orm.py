@@ -10,7 +10,7 @@ import sys
 import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
@@ -78,6 +78,51 @@ def test_a_write_after_an_outdated_read_is_refused(site: Site, between: str) -> 
         connection.exec_driver_sql("update t set a = a + 1")
         connection.commit()
     assert other.execute("select a from t").fetchall() == [(3,)]
+
+
+@pytest.mark.parametrize(
+    ("before", "fetch", "change", "refused"),
+    [
+        ("select a from t where a = 1", "fetchall", "insert into t values (7)", False),
+        ("select a from t where a = 7", "fetchall", "insert into t values (7)", True),
+        ("select a from t where a = 7", "fetchone", "insert into t values (7)", True),
+        ("select a from t where a = 1", "__next__", "insert into t values (1)", False),
+        ("select a from t where a = 1", "__next__", "update t set a = 7 where a = 1", True),
+        ("select a from t where a < 5", "fetchone", "insert into t values (7)", True),  # its cursor stays open
+        ("savepoint s; select count(*) from u", "fetchall", "insert into t values (7)", False),
+        ("select 1 from t; pragma table_info(u)", "fetchall", "alter table u add b", True),
+        ("select zeroblob(2000000) from t", "fetchall", "insert into u values (7)", True),
+        ("create temp table k (a); select a from t", "fetchall", "insert into u values (7)", True),
+        ("select a from t; select wrong", "fetchall", "insert into u values (7)", True),
+    ],
+)
+@pytest.mark.parametrize("write", ["insert into u (a) values (0)", "begin immediate"])
+def test_a_write_is_refused_only_if_a_result_has_changed(
+    site: Site, before: str, fetch: str, change: str, refused: bool, write: str
+) -> None:
+    other = site.connect(timeout=0)
+    other.executescript("create table t (a); insert into t values (1), (2); create table u (a)")
+    with engine_of(site).begin() as connection:
+        db = connection.connection.driver_connection
+        cursor = db.cursor()
+        for sql in before.split(";"):
+            with suppress(sqlite3.OperationalError):
+                getattr(cursor.execute(sql), fetch)()
+        other.execute(change)
+        if before.startswith("savepoint") and write.startswith("begin"):
+            write = "delete from u"  # a plain file would refuse BEGIN here
+        for _ in range(2 * refused):
+            with pytest.raises(sqlite3.OperationalError, match="database is locked"):
+                db.execute(write)
+        if not refused:
+            db.execute(write)
+            with pytest.raises(sqlite3.OperationalError, match="locked"):
+                other.execute(change)
+            db.execute("rollback to s" if before.startswith("savepoint") else "select 1")
+        cursor.close()
+    assert other.execute("select count(*) from u where a = 0").fetchone()[0] == (
+        not refused and "insert" in write and "savepoint" not in before
+    )
 
 
 @pytest.mark.parametrize("way", ["url", "engine", "statement"])

@@ -1,0 +1,254 @@
+"""The connections of our dialect for SQLAlchemy. Their transactions also cover reads (rule 72).
+
+``sqlite3`` begins a transaction only at the first write. Another writer could change what was read before it. So these
+connections begin *early*, at the first statement. They hide two things that this would change:
+
+- SQLite ignores or refuses some pragmas in a transaction. They work until a plain file would have begun, too.
+- SQLite refuses a write after any commit of another connection. Here, the transaction moves on to the newest state if its
+  queries have the same results there, like the read refresh of CockroachDB (Taft et al., SIGMOD 2020, section 3.4).
+"""
+
+from __future__ import annotations
+
+import copy
+import re
+import sqlite3
+import sys
+from collections.abc import Callable
+from contextlib import closing
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any, Final
+
+from paxos.sql.connection import Connection, Cursor, mixed
+
+__all__ = ["ANNOUNCEMENT", "EarlyConnection"]
+
+#: Tells a connection that a transaction of SQLAlchemy begins. Only a statement passes through the adapters for asyncio.
+ANNOUNCEMENT: Final = "-- a transaction begins"
+_FIRST_WORD: Final = re.compile(r"(?:[\s;]|--[^\n]*|/\*.*?\*/)*+(\w*)", re.DOTALL)
+#: These statements work only outside a transaction, or differently there.
+_OUTSIDE: Final = frozenset({"pragma", "begin", "attach", "detach"})
+_NEVER_BEGIN: Final = _OUTSIDE | {"vacuum", "commit", "end", "rollback"}
+#: These pragmas read data that a program writes back.
+_READS_HEADER: Final = re.compile(r"pragma\s+(\w+\.)?(user_version|application_id)[\s;]*$", re.IGNORECASE)
+#: From these statements on, a plain file has a transaction, too.
+_ALWAYS_BEGIN: Final = frozenset({"insert", "update", "delete", "replace", "savepoint", "begin"})
+_REPEATABLE: Final = frozenset({"select", "with", "values", "savepoint", "release", "rollback"})
+#: A transaction keeps about so many bytes of its reads for a refresh. After more, any other commit makes it outdated.
+_MOST_KEPT: Final = 1 << 20
+_EACH_READ: Final = 1000  # so a refresh repeats a bounded number of queries while it has the write lock
+_READING: Final = 1  # the lock of SQLite for a transaction that has read, but not written
+
+
+@dataclass(slots=True)
+class _Read:
+    """A statement, and what the program has seen of its result."""
+
+    sql: str
+    parameters: Any
+    rows: list[Any] = field(default_factory=list)
+    complete: bool = False
+
+
+@dataclass(slots=True)
+class _Transaction:
+    total_changes: int
+    #: Whether a plain file would have no transaction now.
+    early: bool = True
+    #: The savepoint whose release would end the transaction of a plain file.
+    outermost: str = ""
+    #: None if the transaction has done more than these.
+    reads: list[_Read] | None = field(default_factory=list)
+    room: int = _MOST_KEPT
+    outdated: bool = False
+
+    def keep(self, read: _Read, rows: list[Any], complete: bool) -> None:
+        if self.reads is None:
+            return
+        for row in rows:
+            self.room -= sum(map(sys.getsizeof, row if isinstance(row, tuple | sqlite3.Row) else [row]))
+            if self.room < 0:
+                self.reads = None
+                return
+        read.rows += rows
+        read.complete = complete
+
+    def follow_plain_file(self, word: str, sql: str) -> None:
+        if word == "savepoint" and self.early:
+            self.outermost = _last_name(sql)
+        if word in _ALWAYS_BEGIN:
+            self.early = False
+        elif word == "release" and _last_name(sql) == self.outermost:
+            self.early, self.outermost = True, ""
+
+
+def _last_name(sql: str) -> str:
+    return sql.rstrip("; \t\n").split()[-1].strip("\"'`[]").lower()
+
+
+def _outdated() -> sqlite3.OperationalError:
+    error = sqlite3.OperationalError(
+        "database is locked: another writer has changed what this transaction has read. Roll it back, and run it again"
+    )
+    error.sqlite_errorcode, error.sqlite_errorname = sqlite3.SQLITE_BUSY, "SQLITE_BUSY"
+    return error
+
+
+class _Cursor(Cursor):
+    connection: EarlyConnection
+    #: Takes the rows that the program fetches, and whether they are the last.
+    _paxos_keep: Callable[[list[Any], bool], None] | None = None
+
+    def execute(self, sql: str, parameters: Any = (), /) -> Any:
+        self._paxos_keep = None
+        self._paxos_keep = _run(self.connection, sql, parameters, partial(super().execute, sql, parameters))
+        return self
+
+    def executemany(self, sql: str, parameters: Any, /) -> Any:
+        self._paxos_keep, parameters = None, list(parameters)  # a refresh needs them again
+        _run(self.connection, sql, (), partial(super().executemany, sql, parameters))
+        return self
+
+    def executescript(self, script: str, /) -> Any:
+        self._paxos_keep = self.connection._paxos_transaction = None  # sqlite3 commits first
+        return super().executescript(script)
+
+    def fetchall(self) -> Any:
+        rows = super().fetchall()
+        if self._paxos_keep is not None:
+            self._paxos_keep(rows, True)
+        return rows
+
+    def fetchmany(self, size: int | None = None) -> Any:
+        rows = super().fetchmany(size := self.arraysize if size is None else size)
+        if self._paxos_keep is not None:
+            self._paxos_keep(rows, len(rows) < size)
+        return rows
+
+    def fetchone(self) -> Any:
+        return next(iter(self.fetchmany(1)), None)
+
+    def __next__(self) -> Any:
+        return next(iter(self.fetchmany(1)))
+
+
+class EarlyConnection(Connection):
+    """A connection that begins early after :data:`ANNOUNCEMENT`, until its next commit or rollback."""
+
+    #: False in a handler of the event ``connect``, whose temporary tables must not be rolled back later.
+    _paxos_announced = False
+    _paxos_transaction: _Transaction | None = None
+
+    def commit(self) -> None:
+        super().commit()
+        self._paxos_announced, self._paxos_transaction = False, None
+
+    def rollback(self) -> None:
+        super().rollback()
+        self._paxos_announced, self._paxos_transaction = False, None
+
+    def cursor(self, factory: Any = _Cursor) -> Any:
+        return super().cursor(mixed(factory, _Cursor))
+
+    def execute(self, sql: str, parameters: Any = (), /) -> Any:
+        return self.cursor().execute(sql, parameters)
+
+    def executemany(self, sql: str, parameters: Any, /) -> Any:
+        return self.cursor().executemany(sql, parameters)
+
+    def executescript(self, script: str, /) -> Any:
+        return self.cursor().executescript(script)
+
+
+def _run(
+    db: EarlyConnection, sql: str, parameters: Any, statement: Callable[[], sqlite3.Cursor]
+) -> Callable[[list[Any], bool], None] | None:
+    """Runs a statement. Returns the function that must get its rows, if there is one."""
+    word = match[1].lower() if isinstance(sql, str) and (match := _FIRST_WORD.match(sql)) else ""
+    if sql == ANNOUNCEMENT:
+        db._paxos_announced = getattr(db, "autocommit", None) is not True
+    if not word or (transaction := _transaction_for(db, word, sql)) is None:
+        statement()
+        return None
+    reads, transaction.reads = transaction.reads, None  # after an error, nobody knows what the program has learnt
+    outside = transaction.early and word in _OUTSIDE
+    transaction.follow_plain_file(word, sql)
+    try:
+        cursor = _as_outside(db, word, sql, statement) if outside else statement()
+    except sqlite3.OperationalError as error:
+        refused = getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_BUSY and _lock(db) == _READING
+        if not refused or reads is None or db.total_changes != transaction.total_changes:
+            raise
+        _refresh(db, transaction, reads)
+        cursor = Cursor(db) if word == "begin" else statement()
+    transaction.room -= _EACH_READ
+    if reads is None or transaction.room < 0 or _lock(db) > _READING or word not in _REPEATABLE | _OUTSIDE:
+        return None
+    transaction.reads = reads
+    if word in _OUTSIDE and not cursor.description:  # it has shown nothing, and its effect outlasts a rollback
+        return None
+    reads.append(read := _Read(sql, copy.copy(parameters)))
+    return partial(transaction.keep, read)
+
+
+def _transaction_for(db: EarlyConnection, word: str, sql: str) -> _Transaction | None:
+    """Begins early if the statement needs that. Returns None unless the open transaction has begun so."""
+    if db._paxos_transaction is not None and db._paxos_transaction.outdated:
+        raise _outdated()
+    if not db.in_transaction:
+        db._paxos_transaction = None
+        needed = word not in _NEVER_BEGIN or _READS_HEADER.search(sql)
+        if needed and db._paxos_announced and db.isolation_level is not None:
+            Cursor(db).execute(f"BEGIN {db.isolation_level}")
+            db._paxos_transaction = _Transaction(db.total_changes)
+    return db._paxos_transaction
+
+
+def _lock(db: Connection) -> int:
+    return 0 if (file := db._paxos_gate.main) is None else file.level
+
+
+def _refresh(db: Connection, transaction: _Transaction, reads: list[_Read]) -> None:
+    """Takes the write lock in the newest state, and raises an error unless the reads have the same results there."""
+    transaction.outdated = True  # the old state is gone, so a second attempt at the write must fail, too
+    Cursor(db).execute("ROLLBACK")
+    try:
+        Cursor(db).execute("BEGIN IMMEDIATE")
+        for read in reads:
+            with closing(Connection.cursor(db).execute(read.sql, read.parameters)) as cursor:
+                count = len(read.rows) + read.complete
+                if count and cursor.fetchmany(count) != read.rows:
+                    raise _outdated()
+    except BaseException:
+        Connection.rollback(db)
+        raise
+    transaction.outdated = False
+
+
+def _as_outside(db: Connection, word: str, sql: str, statement: Callable[[], sqlite3.Cursor]) -> sqlite3.Cursor:
+    """Gives a statement the effect that it has outside a transaction, or lets SQLite refuse it."""
+    if _lock(db) <= _READING:
+        # An open query keeps the state that the transaction has read.
+        with closing(Cursor(db).execute("SELECT count(*) FROM main.sqlite_master UNION ALL SELECT 0")):
+            Cursor(db).execute("COMMIT")
+            try:
+                return statement()
+            finally:
+                if not db.in_transaction:
+                    Cursor(db).execute("BEGIN")
+    if word == "begin":
+        return Cursor(db)  # the transaction has the write lock already
+    cursor = statement()
+    if word == "pragma" and "foreign_keys" in sql.lower() and (file := db._paxos_gate.main):
+        file.enforce_foreign_keys(_foreign_keys_after(db, sql))  # SQLite has ignored it without a word
+    return cursor
+
+
+def _foreign_keys_after(db: Connection, pragma: str) -> bool:
+    """Lets SQLite itself read the value, which has many spellings."""
+    (before,) = Cursor(db).execute("PRAGMA foreign_keys").fetchone()
+    with closing(sqlite3.connect(":memory:")) as trial:
+        trial.execute(f"PRAGMA foreign_keys={before}")
+        trial.execute(pragma)
+        return bool(trial.execute("PRAGMA foreign_keys").fetchone()[0])
