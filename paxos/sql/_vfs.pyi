@@ -83,6 +83,8 @@ class Gate:
 
     #: The main file of the connection, if it is a replicated one.
     main: Pages | None
+    def release(self, blob: sqlite3.Blob) -> None:
+        """Keeps a dying blob until the present call has ended, as :func:`finalize` keeps a cursor."""
 
 def finalize(cursor: sqlite3.Cursor) -> None:
     """Keeps a dying cursor until the present call of its connection has ended. Its reset could repeat a commit.

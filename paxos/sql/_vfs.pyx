@@ -3,8 +3,11 @@
 A connection sees one state of the node's store, and its own changes above it.
 """
 
+import functools
+import gc
 import sqlite3
 import threading
+import weakref
 
 cimport cython
 from cpython.exc cimport PyErr_Fetch, PyErr_Restore
@@ -25,10 +28,11 @@ from posix.unistd cimport pread, usleep
 from paxos._kernel cimport boottime
 from paxos.protocol._codec cimport crc32c
 from paxos.sql._sqlite cimport (
-    BUSY, CANTOPEN, CORRUPT, FCNTL_COMMIT_PHASETWO, FCNTL_PDB, FCNTL_PRAGMA, FCNTL_SYNC, FULL, IOCAP_POWERSAFE_OVERWRITE,
-    IOERR, IOERR_SHORT_READ, LOCK_NONE, LOCK_RESERVED, LOCK_SHARED, MUTEX_STATIC_MAIN, MUTEX_STATIC_VFS1, MISMATCH,
-    NOMEM, NOTFOUND, OK, OPEN_CREATE, OPEN_DELETEONCLOSE, OPEN_EXCLUSIVE, OPEN_MAIN_DB, OPEN_MAIN_JOURNAL,
-    OPEN_READWRITE, OPEN_SUPER_JOURNAL, OPEN_TEMP_JOURNAL, OPEN_WAL, DBCONFIG_ENABLE_FKEY, Api, Methods, Vfs,
+    BUSY, CANTOPEN, CORRUPT, FCNTL_COMMIT_PHASETWO, FCNTL_MMAP_SIZE, FCNTL_PDB, FCNTL_PRAGMA, FCNTL_SYNC, FULL,
+    IOCAP_POWERSAFE_OVERWRITE, IOERR, IOERR_SHORT_READ, LOCK_NONE, LOCK_RESERVED, LOCK_SHARED, MUTEX_STATIC_MAIN,
+    MUTEX_STATIC_VFS1, MISMATCH, NOMEM, NOTFOUND, OK, OPEN_CREATE, OPEN_DELETEONCLOSE, OPEN_EXCLUSIVE, OPEN_MAIN_DB,
+    OPEN_MAIN_JOURNAL, OPEN_READWRITE, OPEN_SUPER_JOURNAL, OPEN_TEMP_JOURNAL, OPEN_WAL, DBCONFIG_ENABLE_FKEY,
+    Api, Methods, Vfs,
 )
 from paxos.sql._tree cimport BASE, DAMAGED, PAGE, Head, Root, Trees
 
@@ -82,6 +86,8 @@ cdef object hooks = None    # see `register`
 # attached file, SQLite makes a real "super-journal" of a similar name, which a recovery of that file must find.
 cdef const char *FOLDER = b"/var/tmp/"
 cdef const char *SCHEME = b"paxos:"
+cdef const char *JOURNAL_MODES[6]
+JOURNAL_MODES[:] = [b"delete", b"persist", b"off", b"truncate", b"memory", b"wal"]
 
 
 # -- methods with nothing to do
@@ -123,7 +129,7 @@ cdef int short_read(char *into, int64_t got, int amount) noexcept nogil:
     return IOERR_SHORT_READ
 
 
-# -- A spool keeps bytes in memory up to a limit, and the rest in a temporary file. A journal is a spool.
+# -- A spool keeps bytes in memory up to a limit, and the rest in a temporary file. Journals and temporary files are spools.
 
 cdef struct UsualFile:
     const Methods *methods
@@ -260,8 +266,9 @@ cdef class Pages:
     # Python runs during a commit. If it resets a statement of this connection, SQLite commits once more (rule 60).
     cdef bint committing, repeated, broken
     # What SQLite has cached.
-    cdef bint cache_is_old
+    cdef bint cache_is_old, has_read
     cdef char version[16]   # the part of the header by which SQLite decides whether it keeps its cache
+    cdef int journal_mode   # what the program has asked for
 
     @property
     def base(self):
@@ -320,8 +327,9 @@ cdef class Pages:
             code = BUSY
         else:
             if memcmp(head.base, self.state, BASE) != 0:
-                self.cache_is_old = True
+                self.cache_is_old = self.has_read   # SQLite would ask at its second read, and then raise data_version
                 memcpy(self.state, head.base, BASE)
+            self.has_read = True
             self.position, self.root, self.size, self.old_size = head.position, head.root, head.root.size, head.root.size
             return OK
         self.unpin()
@@ -557,6 +565,8 @@ cdef class Pages:
         code = self.call(b"commit")
         # SQLite has taken the inner commit for done. So it can neither restore its schema nor go on with phase one.
         self.committing, self.broken = False, self.repeated and (code != OK or early)
+        if code != OK and not self.ahead:
+            self.call(b"commit_failed")
         return code
 
     cdef int control(self, int operation, void *argument) noexcept nogil:
@@ -577,27 +587,33 @@ cdef class Pages:
             # A rollback after that commit leaves a wrong cache. An error makes SQLite drop it.
             return self.call(b"rolled_back_late")
         if operation == FCNTL_PRAGMA:
-            return pragma(<char **>argument)
+            return self.pragma(<char **>argument)
+        if operation == FCNTL_MMAP_SIZE:
+            (<int64_t *>argument)[0] = 0
+            return OK
         if operation == FCNTL_PDB:
             self.connection = <void **>argument
         return NOTFOUND
 
-
-cdef int pragma(char **words) noexcept nogil:
-    """Some pragmas have no effect. They answer with the setting that stays, as SQLite does if it cannot change one."""
-    cdef const char *answer
-    if words[2] == NULL:
-        return NOTFOUND
-    if strcasecmp(words[1], b"journal_mode") == 0:
-        answer = b"delete"
-    elif strcasecmp(words[1], b"locking_mode") == 0:
-        answer = b"normal"
-    elif strcasecmp(words[1], b"page_size") == 0:
-        answer = b"4096"
-    else:
-        return NOTFOUND
-    words[0] = api.mprintf(b"%s", answer)
-    return OK if words[0] != NULL else NOMEM
+    cdef int pragma(self, char **words) noexcept nogil:
+        """Some pragmas have no effect. Programs insist on their journal mode, and none of the modes promises them more."""
+        cdef const char *answer
+        cdef int mode
+        if strcasecmp(words[1], b"journal_mode") == 0:
+            for mode in range(6 if words[2] != NULL else 0):
+                if strcasecmp(words[2], JOURNAL_MODES[mode]) == 0:
+                    self.journal_mode = mode
+            answer = JOURNAL_MODES[self.journal_mode]
+            if words[2] == NULL and self.journal_mode == 0:
+                return NOTFOUND
+        elif words[2] != NULL and strcasecmp(words[1], b"locking_mode") == 0:
+            answer = b"normal"
+        elif words[2] != NULL and strcasecmp(words[1], b"page_size") == 0:
+            answer = b"4096"
+        else:
+            return NOTFOUND
+        words[0] = api.mprintf(b"%s", answer)
+        return OK if words[0] != NULL else NOMEM
 
 
 # -- the layer "paxos"
@@ -730,12 +746,12 @@ cdef int layer_open(Vfs *vfs, const char *name, void *file, int flags, int *open
     cdef bint ours = flags & (OPEN_MAIN_JOURNAL | OPEN_WAL) and is_journal(name)
     if flags & OPEN_MAIN_DB and name != NULL:
         ours = has_scheme(name) or api.uri_parameter(name, b"group") != NULL
-    if not ours:
-        return usual.open(usual, name, file, flags, opened)     # temporary files, attached files, VACUUM INTO
+    if name != NULL and not ours:
+        return usual.open(usual, name, file, flags, opened)     # attached files, VACUUM INTO
     memset(file, 0, sizeof(Spool))
     if opened != NULL:
         opened[0] = flags
-    if flags & OPEN_MAIN_JOURNAL:
+    if name == NULL or flags & OPEN_MAIN_JOURNAL:   # a forked child must not write to a temporary file of its parent
         (<Spool *>file).methods, (<Spool *>file).forks = &spool_methods, forks
         return OK
     return open_pages(name, <Handle *>file) if flags & OPEN_MAIN_DB else CANTOPEN
@@ -822,25 +838,50 @@ cdef object reason_since(int64_t before):
 
 cdef class Gate:
     cdef object lock
-    cdef int calls
+    cdef int calls, forks
+    cdef int64_t failures   # at the last `recover`
     cdef list orphans
+    cdef object outdated    # the cursors that had rows left at a failed commit, or None
     cdef object missed      # the error of a commit in a finalizer
     cdef public Pages main
 
     def __cinit__(self):
-        self.lock, self.orphans = threading.RLock(), []
+        self.lock, self.orphans, self.forks, self.failures = threading.RLock(), [], forks, failures
+
+    def release(self, blob):
+        if self.calls:
+            self.orphans.append(blob)
+
+    cdef bint adopt(self) except -1:
+        """Takes the gate over in a forked child. If a call was under way, the mutex of SQLite stays locked for ever."""
+        lock = threading.RLock()
+        if self.forks != forks and not self.calls:
+            self.lock, self.forks = lock, forks
+        return self.forks == forks
 
     cdef object through(self, method, tuple arguments, dict keywords):
+        if self.forks != forks and not self.adopt():
+            if method.__name__ == "close":
+                return None
+            raise sqlite3.ProgrammingError("this connection was in use during a fork, so the child must make a new one")
         with self.lock:
             if self.main is not None and self.main.committing and method is not sqlite3.Cursor.close:
                 raise sqlite3.ProgrammingError("a signal handler or a finalizer cannot use a connection during its commit")
             self.calls += 1
             try:
+                if self.failures != failures and self.calls == 1:   # a subclass can commit without the gate
+                    recover(self, arguments[0])
+                if self.outdated is not None and arguments[0] in self.outdated:
+                    refuse_outdated(self, arguments[0], method.__name__)
                 return method(*arguments, **keywords)
             finally:
-                while self.orphans and self.calls == 1:
-                    self.orphans.pop()
-                self.calls -= 1
+                try:
+                    while self.orphans and self.calls == 1:
+                        self.orphans.pop()
+                    if self.failures != failures:
+                        recover(self, arguments[0])
+                finally:
+                    self.calls -= 1
 
 
 def finalize(cursor):
@@ -862,18 +903,50 @@ def finalize(cursor):
         gate.lock.release()
 
 
-cdef begin_again(db):
-    """With `autocommit=False`, sqlite3 relies on an open transaction. Without one, each later statement would commit alone."""
+cdef recover(Gate gate, user):
+    """Follows an error of the layer, before another thread passes the gate."""
+    if gate.main is None or gate.main.committing:
+        return
+    gate.failures = failures
+    db = user if isinstance(user, sqlite3.Connection) else user.connection
+    cdef Pages file = hooks.failed_commits.pop(gate.main.owner, None)
     try:
+        # sqlite3 relies on an open transaction. Without one, each later statement would commit alone.
         if getattr(db, "autocommit", None) is False and not db.in_transaction:
-            db.execute("BEGIN")
+            sqlite3.Cursor(db).execute("BEGIN")
     except sqlite3.ProgrammingError:    # it is not open
-        pass
+        return
+    if file is not None and file.level:
+        end_readers(db, gate)
+
+
+cdef end_readers(db, Gate gate):
+    """SQLite keeps the pages of a failed commit until its last cursor or blob has ended."""
+    for blob in list(db._paxos_blobs):
+        blob._blob.close()
+    sqlite3.Connection.interrupt(db)    # no open statement returns another row, not even that of a plain cursor
+    gate.outdated = gate.outdated or weakref.WeakSet()
+    for cursor in gc.get_referrers(db):     # a list of the cursors would slow each query down
+        if isinstance(cursor, sqlite3.Cursor) and hasattr(type(cursor), "_paxos_guarded") and cursor.connection is db:
+            try:
+                sqlite3.Cursor.fetchone(cursor)
+            except sqlite3.ProgrammingError:    # it is closed, or its own statement has called the program
+                pass
+            except Exception:
+                gate.outdated.add(cursor)
+
+
+cdef refuse_outdated(Gate gate, cursor, str method):
+    if method.startswith(("fetch", "__next__")):
+        raise sqlite3.OperationalError("a commit has failed while this cursor had rows left. Run its query again")
+    gate.outdated.discard(cursor)
 
 
 def guarded(method, gate_of):
     def wrapper(*arguments, **keywords):
         cdef int64_t before = failures
+        if not arguments:
+            raise TypeError(f"unbound method {method.__qualname__}() needs an argument")
         cdef Gate gate = gate_of(arguments[0])
         if gate.missed is not None:
             reason, gate.missed = gate.missed, None
@@ -895,14 +968,13 @@ def guarded(method, gate_of):
             reason = reason_since(before)
             if reason is None:
                 return result
-        begin_again(arguments[0].connection if isinstance(arguments[0], sqlite3.Cursor) else arguments[0])
         raise reason
 
-    wrapper.__name__, wrapper.__qualname__, wrapper.__doc__ = method.__name__, method.__qualname__, method.__doc__
-    return wrapper
+    return functools.wraps(method)(wrapper)
 
 
 def by_statement(query, other):
+    @functools.wraps(query)
     def execute(cursor, sql, parameters=(), /):
         if type(sql) is not str or (<str>sql).startswith(("s", "S")):
             return query(cursor, sql, parameters)

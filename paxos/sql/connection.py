@@ -25,6 +25,12 @@ __all__ = ["Connection", "Cursor", "connect", "mixed", "uri", "with_callbacks"]
 T = TypeVar("T")
 Reads = Literal["linearizable", "lease", "request", "stale"]
 _WRITES = re.compile(r"\s*(insert|update|delete|replace)\b", re.IGNORECASE).match
+_PRAGMA = re.compile(r"\s*pragma\b", re.IGNORECASE).match
+#: SQLite names the column after the answer if the layer answers a pragma. These statements give the usual result.
+_ANSWERS = {
+    mode: f"SELECT '{mode}' AS journal_mode" for mode in ("delete", "persist", "off", "truncate", "memory", "wal")
+}
+_ANSWERS |= {"normal": "SELECT 'normal' AS locking_mode", "4096": ""}
 #: Parameters of other types need an adapter, which may have effects.
 _VALUES = frozenset({type(None), bool, int, float, str, bytes})
 _PRAGMAS = ("foreign_keys", "recursive_triggers")
@@ -109,12 +115,19 @@ def connect(address: str, group: str, *, reads: Reads = "linearizable", **argume
     return db
 
 
-@functools.lru_cache(256)
 def mixed(factory: Any, ours: type) -> Any:
     """The program's own class of connections or cursors, with the errors of ours."""
-    if not isinstance(factory, type) or issubclass(factory, ours):
-        return factory
-    return ours if issubclass(ours, factory) else type(factory.__name__, (factory, ours), {})
+    if isinstance(factory, functools.partial):
+        return functools.partial(mixed(factory.func, ours), *factory.args, **factory.keywords)
+    if isinstance(factory, type) and issubclass(factory, ours.__bases__) and not issubclass(factory, ours):
+        return ours if issubclass(ours, factory) else _subclass(factory, ours)  # type: ignore[arg-type]
+    return factory
+
+
+@functools.lru_cache(256)
+def _subclass(factory: type, ours: type) -> type:
+    names = {name: getattr(factory, name) for name in ("__module__", "__qualname__", "__doc__")}
+    return type(factory.__name__, (factory, ours), names)
 
 
 def _guard(gate: str, names: str) -> Callable[[type[T]], type[T]]:
@@ -148,7 +161,10 @@ def _execute_ahead(cursor: Any, sql: str, parameters: Any) -> object:
     file = cursor.connection._paxos_gate.main
     if file and file.owner and not (file.level or file.stale) and _can_repeat(cursor.connection, sql, parameters):
         return file.run_ahead(functools.partial(_execute, cursor, sql, parameters))
-    return _execute(cursor, sql, parameters)
+    _execute(cursor, sql, parameters)
+    if cursor.description and _PRAGMA(sql) and cursor.description[0][0] in _ANSWERS:
+        _execute(cursor, _ANSWERS[cursor.description[0][0]])
+    return cursor
 
 
 _gate_of = attrgetter("connection._paxos_gate")
@@ -157,6 +173,7 @@ _execute = guarded(sqlite3.Cursor.execute, _gate_of)
 
 @_guard("connection._paxos_gate", "executemany executescript fetchone fetchmany fetchall __next__ close")
 class Cursor(sqlite3.Cursor):
+    _paxos_guarded = True
     __del__ = finalize
     execute = by_statement(_execute, guarded(_execute_ahead, _gate_of))
 
@@ -164,25 +181,34 @@ class Cursor(sqlite3.Cursor):
 class _Blob:
     """A ``sqlite3.Blob``, which allows no subclass. It drops the error of the commit at its close."""
 
-    def __init__(self, blob: sqlite3.Blob, gate: Gate) -> None:
-        self._blob, self._gate = blob, gate
+    __class__ = sqlite3.Blob  # type: ignore[assignment]  # for isinstance
+    __iter__ = None
+
+    def __init__(self, blob: sqlite3.Blob, connection: Connection) -> None:
+        self._blob, self.connection = blob, connection
+        connection._paxos_blobs.add(self)
 
     def __enter__(self) -> _Blob:
+        self._blob.__enter__()  # it refuses a closed blob
         return self
+
+    def __del__(self) -> None:
+        self.connection._paxos_gate.release(self._blob)
 
 
 def _forward(name: str) -> Callable[..., object]:
-    return guarded(lambda self, *arguments: getattr(self._blob, name)(*arguments), attrgetter("_gate"))
+    method = getattr(sqlite3.Blob, name)
+    return guarded(functools.wraps(method)(lambda self, *arguments: method(self._blob, *arguments)), _gate_of)
 
 
-for _name in ("read", "write", "seek", "tell", "close", "__exit__", "__len__", "__getitem__", "__setitem__"):
+for _name in "read write seek tell close __exit__ __len__ __getitem__ __setitem__ __delitem__ __reduce_ex__".split():  # noqa: SIM905
     setattr(_Blob, _name, _forward(_name))
 
 
 @_guard(
     "_paxos_gate",
-    "__init__ __exit__ __setattr__ commit rollback backup serialize deserialize blobopen _close set_progress_handler "
-    "set_trace_callback enable_load_extension load_extension getlimit setlimit getconfig setconfig",
+    "__init__ __exit__ __setattr__ commit rollback backup serialize deserialize blobopen _paxos_close "
+    "set_progress_handler set_trace_callback enable_load_extension load_extension getlimit setlimit getconfig setconfig",
 )
 class Connection(sqlite3.Connection):
     """A ``sqlite3.Connection`` to a replicated database. :func:`connect` returns it.
@@ -192,39 +218,52 @@ class Connection(sqlite3.Connection):
 
     Its methods block, so do not call them on the event loop of the node. Threads and greenlets may share it as with a
     plain file; their calls run one after the other. A signal handler cannot use it during its commit. In a forked child,
-    it connects again by itself, but a transaction of the parent can only be rolled back.
+    it connects again by itself, but a transaction of the parent can only be rolled back. If one of its calls was under way
+    during the fork, it raises ``sqlite3.ProgrammingError`` in the child.
 
-    The pragmas ``journal_mode``, ``locking_mode``, ``page_size``, ``mmap_size`` and ``synchronous`` have no effect. Changes
-    beyond 4 MiB wait for the commit in a temporary file, in the folder that ``SQLITE_TMPDIR`` names. A transaction may also
-    write to an attached plain file, but a failure can commit only one of the two.
+    A failed commit closes the open blobs. A cursor that had rows left raises ``sqlite3.OperationalError`` until its next
+    ``execute``, because these rows may be from the lost transaction.
+
+    Changes beyond 4 MiB wait for the commit in a temporary file, in the folder that ``SQLITE_TMPDIR`` names. A transaction may
+    also write to an attached plain file, but a failure can commit only one of the two.
 
     Outside a transaction, a statement with ``RETURNING`` commits when its last row is fetched or its cursor is closed. If the
     program does neither, it commits when its cursor dies. If that commit fails, the next call raises ``sqlite3.ProgrammingError``
     with the reason as its cause. That call does nothing else, unless it is ``close``.
     """
 
+    # A class of the program may be mixed in, so private names have a prefix.
     _paxos_gate: Gate
-    _close = sqlite3.Connection.close
+    _paxos_blobs: WeakSet[_Blob]
+    _paxos_runners: dict[int, Runner]  # by process, because a forked child lacks the thread
+    _paxos_definitions: Definitions
+    _paxos_close = sqlite3.Connection.close
 
     def __new__(cls, *arguments: Any, **keywords: Any) -> Self:
         self = super().__new__(cls)
-        vars(self)["_paxos_gate"] = Gate()  # a subclass may set attributes before it calls __init__
+        # A subclass may set attributes before it calls __init__, or may only call that of sqlite3.Connection.
+        vars(self).update(_paxos_gate=Gate(), _paxos_blobs=WeakSet(), _paxos_runners={}, _paxos_definitions={})
+        vars(self).update(_paxos_arguments=(arguments, keywords))
         return self
 
     def __init__(self, *arguments: Any, **keywords: Any) -> None:
-        self._runners: dict[int, Runner] = {}  # by process, because a forked child lacks the thread
-        self._definitions: Definitions = {}
-        self._arguments = {**dict(zip(_ARGUMENTS, arguments, strict=False)), **keywords}
-        token = opening.set(self._paxos_gate)
+        self._paxos_arguments = arguments, keywords
+        token, attributes = opening.set(self._paxos_gate), vars(self).copy()
         try:
             super().__init__(*arguments, **keywords)
         finally:
             opening.reset(token)
+            vars(self).update(attributes)  # sqlite3 clears them if __init__ runs again
 
     if not TYPE_CHECKING:  # the types are those of sqlite3
 
         def cursor(self, factory=Cursor):
-            return super().cursor(Cursor if factory is Cursor else mixed(factory, Cursor))
+            if factory is Cursor:
+                return super().cursor(Cursor)
+            cursor = super().cursor(mixed(factory, Cursor))
+            if not isinstance(cursor, Cursor) and type(cursor) is not sqlite3.Cursor:  # a function has made it
+                cursor.__class__ = mixed(type(cursor), Cursor)
+            return cursor
 
         def execute(self, sql, parameters=(), /):
             return _cursor(self, Cursor).execute(sql, parameters)
@@ -232,14 +271,14 @@ class Connection(sqlite3.Connection):
         def executemany(self, sql, parameters, /):
             return _cursor(self, Cursor).executemany(sql, parameters)
 
-        def executescript(self, script, /):
-            return _cursor(self, Cursor).executescript(script)
+        def executescript(self, sql_script, /):
+            return _cursor(self, Cursor).executescript(sql_script)
 
-        def blobopen(self, *arguments, **keywords):
-            return _Blob(super().blobopen(*arguments, **keywords), self._paxos_gate)
+        def blobopen(self, table, column, row, /, *, readonly=False, name="main"):
+            return _Blob(super().blobopen(table, column, row, readonly=readonly, name=name), self)
 
         def deserialize(self, data, /, *, name="main"):
-            if name.lower() == "main":
+            if str(name).lower() == "main":
                 raise sqlite3.NotSupportedError(
                     "this would leave a database in memory. Use source.backup(this) instead"
                 )
@@ -248,9 +287,9 @@ class Connection(sqlite3.Connection):
     def close(self) -> None:
         """Closes the connection, after the functions of :meth:`run` that are waiting. An open transaction is rolled back."""
         try:
-            self._close()
+            self._paxos_close()
         finally:
-            if runner := self._runners.pop(os.getpid(), None):
+            if runner := self._paxos_runners.pop(os.getpid(), None):
                 runner.close()
 
     async def run(self, function: Callable[..., T], /, *arguments: object) -> T:
@@ -278,17 +317,22 @@ class Connection(sqlite3.Connection):
 
         Call it from several threads only with ``check_same_thread=False``.
         """
-        if (runner := self._runners.get(os.getpid())) is None:
-            cursor = sqlite3.Cursor(self)  # it has no row factory
+        if (runner := self._paxos_runners.get(os.getpid())) is None:
+            cursor = Cursor(self)  # it has no row factory
             pragmas = [f"PRAGMA {name}={cursor.execute(f'PRAGMA {name}').fetchone()[0]}" for name in _PRAGMAS]
             settings = {"row_factory": self.row_factory, "text_factory": self.text_factory}
-            runner = Runner(functools.partial(_second, self._arguments, pragmas, settings), self._definitions)
-            runner = self._runners.setdefault(os.getpid(), runner)
+            runner = Runner(
+                functools.partial(_second, *self._paxos_arguments, pragmas, settings), self._paxos_definitions
+            )
+            runner = self._paxos_runners.setdefault(os.getpid(), runner)
         return runner.submit(function, arguments)
 
 
-def _second(arguments: dict[str, Any], pragmas: list[str], settings: dict[str, object]) -> Connection:
-    arguments = {name: value for name, value in arguments.items() if name != "autocommit"}
+def _second(
+    given: tuple[Any, ...], named: dict[str, Any], pragmas: list[str], settings: dict[str, object]
+) -> Connection:
+    arguments = dict(zip(_ARGUMENTS, given, strict=False)) | named
+    arguments.pop("autocommit", None)
     db = Connection(**{**arguments, "isolation_level": None, "check_same_thread": False})
     for pragma in pragmas:
         db.execute(pragma)
@@ -305,7 +349,7 @@ def _shared(name: str) -> Callable[..., None]:
     def define(self: Connection, *arguments: Any, **keywords: Any) -> None:
         method(self, *arguments, **keywords)
         key = (name, *(each for each in (*arguments, *keywords.values()) if isinstance(each, str | int)))
-        self._definitions[key] = lambda db: method(db, *arguments, **keywords)
+        self._paxos_definitions[key] = lambda db: method(db, *arguments, **keywords)
 
     return define
 

@@ -134,6 +134,8 @@ class File(Pages):
     parameters: Final = ("address", "reads", "nolock", "immutable", "cache", *OPTIONS)
     #: By connection: the file that it is writing.
     writing: ClassVar[dict[int, File]] = {}
+    #: By connection: the file whose commit has failed, until the gate has ended the open cursors.
+    failed_commits: ClassVar[dict[int, File]] = {}
 
     def __init__(self, group: str, parameters: dict[str, str]) -> None:
         for name, harmless in (("nolock", "0"), ("immutable", "0"), ("cache", "private")):
@@ -168,6 +170,9 @@ class File(Pages):
             except sqlite3.ProgrammingError as error:
                 refusals.append(str(error))
 
+        if (gate := getattr(db, "_paxos_gate", None)) is not None:  # a subclass has called sqlite3.Connection.__init__
+            gate.main = self
+            return
         refusals: list[str] = []
         (thread := threading.Thread(target=try_it)).start()
         thread.join()
@@ -209,6 +214,8 @@ class File(Pages):
     def close(self) -> None:
         if _plain.get(self.owner) is self:
             del _plain[self.owner]
+        if self.failed_commits.get(self.owner) is self:
+            del self.failed_commits[self.owner]
         self._refused = False
         self._let_go()
         self._session.release_write_lock()
@@ -432,6 +439,13 @@ class File(Pages):
             if isinstance(error, sqlite3.Error) and not self.ahead:
                 _logger.warning("a commit in the database %s has failed: %s", self._group, str(error))
             raise
+
+    def commit_failed(self) -> None:
+        """Open cursors would go on with the pages of the transaction."""
+        if (main := _plain.get(self.owner)) is not None and main.plain is not None:
+            sqlite3.Connection.interrupt(main.plain)
+        else:
+            self.failed_commits[self.owner] = self
 
     def void_block_reads(self) -> None:
         """Makes the present blocks of :func:`request` read again, because they may have a commit that they do not know."""

@@ -350,7 +350,7 @@ def test_the_connection_of_run_has_all_settings_again_after_it_was_replaced(stag
     assert db.submit(settings).result() == settings(db)
     db.create_function("g", 0, lambda: "defined again")
     assert db.submit(settings).result() == settings(db)
-    assert len(db._definitions) == 3
+    assert len(db._paxos_definitions) == 3
     cursor = db.submit(lambda db: db.execute("select v from t")).result()
     assert db.submit(settings).result() == settings(db)
     second = db.submit(lambda db: db).result()

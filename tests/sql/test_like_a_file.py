@@ -154,8 +154,8 @@ def test_pragmas_that_would_break_a_promise_have_no_effect(site: Site) -> None:
     db, other = site.closing(sqlite3.connect(site.uri(), uri=True, isolation_level=None)), site.connect()
     for pragma, answer in {
         "page_size = 512": [("4096",)],
-        "journal_mode = WAL": [("delete",)],
-        "main.JOURNAL_MODE = off": [("delete",)],
+        "journal_mode = WAL": [("wal",)],
+        "main.JOURNAL_MODE = off": [("off",)],
         "locking_mode = exclusive": [("normal",)],
         "synchronous = off": [],
     }.items():
