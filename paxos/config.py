@@ -89,6 +89,21 @@ def _is_id(node: object) -> bool:
     return isinstance(node, int) and not isinstance(node, bool) and 0 < node <= MAX_ID
 
 
+def _check_share(share: object) -> None:
+    if not isinstance(share, Mapping):
+        raise ConfigError(
+            f'option share={share!r} must name a Unix group for each database, as in {{"shop": "www-data"}}'
+        )
+    for name, group in share.items():
+        # The name becomes a folder, and the pattern for the rights of its user.
+        if not (isinstance(name, str) and re.fullmatch(r"\w[\w.-]*", name)):
+            raise ConfigError(
+                f"option share: the name {name!r} may have only letters, digits and _, and then also . and -"
+            )
+        if not (0 <= group < (1 << 32) - 1 if type(group) is int else isinstance(group, str) and group.isprintable()):
+            raise ConfigError(f"option share: {group!r} is neither the name nor the number of a Unix group")
+
+
 def _number(default: N, bounds: Bounds) -> N:
     return field(default=default, metadata={"bounds": bounds})
 
@@ -297,6 +312,10 @@ class Options:
     docs/how-to/other-processes.md."""
     access: Access | None = None
     """The passwords and certificates for the TCP address in ``serve``."""
+    share: Mapping[str, str | int] | None = None
+    """Gives databases to programs of other users, as in ``{"shop": "www-data"}``. Each value is the name or the number of a
+    Unix group. Its members can use that database, and nothing else, at the address ``unix:PATH.share/shop/sock``. ``PATH`` is
+    the data directory. A container needs only the folder of that socket. See docs/how-to/sqlite.md."""
     tuning: Tuning = field(default_factory=Tuning)
     """The options that few clusters need, as in ``tuning=paxos.Tuning(window=16)``."""
     on_alarm: Callable[[Alarm], object] | None = None
@@ -333,6 +352,8 @@ class Options:
                 f"option access= needs a TCP address in serve=, not {self.serve!r}. For unix:PATH, the mode of the "
                 "socket decides who may connect"
             )
+        if self.share is not None:
+            _check_share(self.share)
         if self.require_mount is not None and (not isinstance(self.require_mount, str) or not self.require_mount):
             raise ConfigError(f"option require_mount={self.require_mount!r} must be the path of a mount point")
         for name in ("metrics", "join"):
@@ -414,6 +435,7 @@ class NodeOptions(TypedDict, total=False):
     insecure: bool
     serve: str | None
     access: Access | None
+    share: Mapping[str, str | int] | None
     tuning: Tuning
     on_alarm: Callable[[Alarm], object] | None
 

@@ -68,6 +68,7 @@ spec:
             - {name: PAXOS_ACCESS_PASSWORD_FILE, value: /etc/paxos/secrets/password}
             - {name: PAXOS_ACCESS_TLS, value: /etc/paxos/tls}
             # Enable what the nodes shall run. Programs that use a database must run in this pod, with the volume "data".
+            # They may mount it read-only, at any path. PAXOS_SHARE=orders=GID gives them a socket for that database alone.
             #- {name: PAXOS_STATE_MACHINE, value: "shop:Shop"}
             #- {name: PAXOS_DATABASES, value: orders}
             #- {name: PAXOS_REDIS_BIND, value: "0.0.0.0:6379"}

@@ -12,13 +12,14 @@ from paxos.config import Options
 from paxos.network._engine import Engine
 from paxos.node.runtime import RUNTIMES, NodeRuntime
 from paxos.node.stopping import STOPS, Stop
+from paxos.system.shared_folders import shared_folders
 
 if TYPE_CHECKING:
     from paxos.metrics.server import MetricsServer
     from paxos.server.endpoint import Endpoint
     from paxos.server.server import Server
 
-__all__ = ["AnyNode", "Process", "metrics_server", "open_endpoint"]
+__all__ = ["AnyNode", "Endpoints", "Process", "metrics_server"]
 
 
 @contextmanager
@@ -37,14 +38,36 @@ def metrics_server(node_id: int, options: Options) -> Iterator[MetricsServer | N
         raise
 
 
-def open_endpoint(options: Options) -> Endpoint | None:
-    """Listens at the address of the option ``serve``. Other nodes need not load the server."""
-    if options.serve is None:
-        return None
-    import paxos.server.server  # noqa: F401  (an import may fail, so it comes before the node takes anything)
-    from paxos.server.endpoint import Endpoint, ServeGate
+class Endpoints:
+    """The sockets of the options ``serve`` and ``share``, for a block that opens a node. They close only if the block fails."""
 
-    return Endpoint(options.serve, ServeGate(options.access), options.insecure)
+    def __init__(self, path: str | os.PathLike[str], options: Options) -> None:
+        self._shared = shared_folders(path, options.share)
+        self.open: list[Endpoint] = []
+        #: The text of the alarm, if other machines need no proof of identity.
+        self.danger: str | None = None
+        if options.serve is not None or options.share:  # other nodes need not load the server
+            import paxos.server.server  # noqa: F401  (an import may fail, so it comes before the node takes anything)
+        if options.serve is not None:
+            from paxos.server.endpoint import Endpoint, ServeGate
+
+            self.open.append(Endpoint(options.serve, gate := ServeGate(options.access), options.insecure))
+            self.danger = gate.danger
+
+    def add_shared(self) -> None:
+        """Call this when the node is open, because it makes their folders."""
+        for name, folder in self._shared.items():
+            from paxos.server.endpoint import Endpoint, ShareGate
+
+            self.open.append(Endpoint(f"unix:{folder.socket}", ShareGate(name), False, folder.gid))
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        if kind is not None:
+            for endpoint in self.open:
+                endpoint.close()
 
 
 class Process(Protocol):

@@ -10,7 +10,7 @@ from concurrent.futures import Future
 from types import TracebackType
 from typing import TYPE_CHECKING, Self, Unpack
 
-from paxos.api.common import AnyNode, Process, metrics_server, open_endpoint
+from paxos.api.common import AnyNode, Endpoints, Process, metrics_server
 from paxos.api.group import FirstGroup
 from paxos.api.opening import opening
 from paxos.api.waiting import LoopWaiter
@@ -65,11 +65,11 @@ def end_killed(node: Node) -> None:
     node._runtime.close()
 
 
-def server_of(node: Node, endpoint: Endpoint) -> Server:
+def server_of(node: Node, endpoints: list[Endpoint]) -> Server:
     """Returns a server for the clients of a node."""
-    from paxos.server.server import Server  # open_endpoint has loaded it
+    from paxos.server.server import Server  # Endpoints has loaded it
 
-    return Server(endpoint, node._local, here=True)
+    return Server(endpoints, node._local, here=True)
 
 
 class Node(FirstGroup, AnyNode):
@@ -146,19 +146,16 @@ class Node(FirstGroup, AnyNode):
         """
         refuse_greenlets()
         checked = Options.make(**options)
-        with logs_as(node_id), metrics_server(node_id, checked) as metrics:
-            if (endpoint := open_endpoint(checked)) is None:
-                node = await cls._open(path, node_id, cluster, state_machine, bind, kinds, checked)
-                return node._opened(checked, metrics)
+        with logs_as(node_id), metrics_server(node_id, checked) as metrics, Endpoints(path, checked) as endpoints:
+            node = await cls._open(path, node_id, cluster, state_machine, bind, kinds, checked, endpoints.danger)
             try:
-                node = await cls._open(
-                    path, node_id, cluster, state_machine, bind, kinds, checked, endpoint.gate.danger
-                )
-                node._server = server_of(node, endpoint)
-                await node._server.start()
+                endpoints.add_shared()
             except BaseException:
-                endpoint.close()
+                await node.close()
                 raise
+            if endpoints.open:
+                node._server = server_of(node, endpoints.open)
+                await node._server.start()
             return node._opened(checked, metrics)
 
     @classmethod

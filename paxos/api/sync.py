@@ -11,7 +11,7 @@ from contextvars import copy_context
 from types import TracebackType
 from typing import Final, Self, Unpack
 
-from paxos.api.common import AnyNode, metrics_server, open_endpoint
+from paxos.api.common import AnyNode, Endpoints, metrics_server
 from paxos.api.group import SyncFirstGroup
 from paxos.calls.local import Applying, LocalNode
 from paxos.cluster.kinds import Kinds
@@ -81,36 +81,27 @@ class SyncNode(SyncFirstGroup, AnyNode):
         """Opens a node. Parameters and errors are those of :meth:`paxos.Node.open`."""
         refuse_greenlets()
         checked = Options.make(**options)
-        with logs_as(node_id), metrics_server(node_id, checked) as metrics:
-            endpoint = open_endpoint(checked)
-            exposed = None if endpoint is None else endpoint.gate.danger
+        with logs_as(node_id), metrics_server(node_id, checked) as metrics, Endpoints(path, checked) as endpoints:
+            known, waited = Kinds(state_machine, kinds), 0  # the cluster must not add a node that cannot start
+            while not may_open(path, node_id, cluster, bind, checked, waited):
+                time.sleep(1)
+                waited += 1
+            node = cls(*open_node(path, node_id, cluster, bind, known, checked, exposed=endpoints.danger))
             try:
-                known, waited = Kinds(state_machine, kinds), 0  # the cluster must not add a node that cannot start
-                while not may_open(path, node_id, cluster, bind, checked, waited):
-                    time.sleep(1)
-                    waited += 1
-                node = cls(*open_node(path, node_id, cluster, bind, known, checked, exposed=exposed))
-                node._wait_until_open()
+                while node._runtime.cluster.is_opening() and node._thread.is_alive():
+                    time.sleep(0.01)
+                endpoints.add_shared()
             except BaseException:
-                if endpoint is not None:
-                    endpoint.close()
+                node.close()
                 raise
-            if endpoint is not None:
-                from paxos.server.server import Server  # open_endpoint has loaded it
+            if endpoints.open:
+                from paxos.server.server import Server  # Endpoints has loaded it
 
-                node._server = Server(endpoint, node._local, here=False)
+                node._server = Server(endpoints.open, node._local, here=False)
                 node._serving = LoopThread(f"paxos-serve-{node_id}")
                 node._serving.run(node._server.start())
             _open.add(node)
             return node._opened(checked, metrics)
-
-    def _wait_until_open(self) -> None:
-        try:
-            while self._runtime.cluster.is_opening() and self._thread.is_alive():
-                time.sleep(0.01)
-        except BaseException:
-            self.close()
-            raise
 
     def _run(self) -> None:
         poll = select.poll()

@@ -174,7 +174,7 @@ def _typed(kind: Any, value: Any) -> Any:
         if not isinstance(items, list):
             raise ValueError(f"{value!r} is not a list")
         return tuple(_typed(inner[0], item) for item in items)
-    if origin is dict:
+    if origin in (dict, Mapping):
         items = [f"{name}={item}" for name, item in value.items()] if isinstance(value, dict) else value
         pairs = _typed(Sequence[str], items)
         return parse_cluster(",".join(pairs)) if inner[0] is int else dict(map(split_pair, pairs))

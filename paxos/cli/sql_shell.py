@@ -254,7 +254,7 @@ def command(database: str, statements: Sequence[str], at: Target, format_: str, 
     Each statement outside BEGIN and COMMIT is a transaction of its own. The arguments and stdin stop at the first error. Ctrl-C
     ends the running statement. ".help" lists the commands that begin with a dot.
 
-    Run the command on the machine of the node, as the user of the node.
+    Run the command on the machine of the node: as its user, or with --at and a socket of its option share.
 
     \b
     Exit status:

@@ -29,6 +29,7 @@ from paxos.config import AUTHORITIES, CATCH_UP, CERTIFICATE, address_text, parse
 from paxos.rpc.addresses import parse_endpoint
 from paxos.rpc.cluster_identity import ClusterIdentity
 from paxos.rpc.login import Login
+from paxos.rpc.obstacles import obstacle_to_socket
 from paxos.rpc.verbs import VERBS
 from paxos.server.acl_file import read_password
 
@@ -41,7 +42,6 @@ _WHICH_ADDRESS: Final = "Name the address that a running node has as serve, not 
 _ADVICE: Final = {
     "needs TLS": "Give --tls-ca FILE",
     "password": "Give the password with --password-file FILE or in PAXOS_PASSWORD, and its user with --user",
-    "Permission denied": "Run this command as the user of the node",
 }
 _TLS_ADVICE: Final = (
     "The node must have access.tls, with a certificate that names this host and comes from an authority in --tls-ca. If it "
@@ -127,6 +127,8 @@ class Target:
             # The advice of the link names the arguments of connect().
             why = made.all_reasons().partition(": give connect()")[0].partition(". Check tls_ca=")[0].rstrip(".")
             usual = _TLS_ADVICE if self.login.tls_ca else _WHICH_ADDRESS
+            if why.endswith(os.strerror(errno.EACCES)):
+                usual = obstacle_to_socket(self.address)
             advice = next((text for words, text in _ADVICE.items() if words in why.removeprefix(self.address)), usual)
             raise RequestFailed(f"{why}. {advice}") from error
 

@@ -29,6 +29,7 @@ __all__ = [
     "make_machines",
     "read_exactly",
     "scrub_hook",
+    "share_hook",
     "start_hook",
     "stores_state",
     "validates",
@@ -290,6 +291,10 @@ class StateMachine:
         """Returns a function that verifies a piece of the files on any thread, and returns its size. None: no more pieces."""
         return None
 
+    def _paxos_share(self, folder: Path) -> list[Path]:
+        """Returns the open files that the group of the option ``share`` may read. They get links in ``folder``."""
+        return []
+
     def _paxos_refuse(self, value: bytes) -> None:
         """Raises InvalidValue or VersionRefused if the class takes only commands, and ``value`` is none of them."""
 
@@ -417,6 +422,11 @@ def scrub_hook(machine: StateMachine) -> Callable[[int], Callable[[], int] | Non
     """Returns the function that the scrub calls between two instances."""
     machine = getattr(machine, "__wrapped__", machine)
     return machine._paxos_scrub
+
+
+def share_hook(machine: StateMachine) -> Callable[[Path], list[Path]]:
+    """Returns the function that a node calls after ``open_files``, if the group is in its option ``share``."""
+    return machine._paxos_share
 
 
 def command_check(machine: StateMachine) -> Callable[[bytes], None]:

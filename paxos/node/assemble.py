@@ -182,7 +182,8 @@ class _GroupBuilder:
         if not any([has_marks(machine) for machine in own.values()]):
             machines = Machines(*common)
         else:
-            machines = MarkedMachines(*common, engine, self._folders, alarms, platform.whole_after)
+            shared = platform.shared.get(name)
+            machines = MarkedMachines(*common, engine, self._folders, alarms, platform.whole_after, shared)
 
         # Time limits must hold during a slow `apply`. So proposals and reads use the background of the node.
         state = GroupState(engine, self._own[0], name, own)

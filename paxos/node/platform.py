@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Protocol
 
@@ -14,6 +14,7 @@ from paxos.checkpoints.policy import CheckpointPolicy
 from paxos.checkpoints.scrub import PAUSE
 from paxos.engine._node_engine import GroupEngine, NodeEngine
 from paxos.machine.statemachine import StateMachineFactory
+from paxos.system.shared_folders import SharedFolder
 from paxos.tasks.background import Background, NodeBackground, Workers
 
 __all__ = ["NewMaker", "Platform"]
@@ -54,6 +55,8 @@ class Platform:
     """Returns the free bytes on the volume of the data directory."""
     obstacles: Callable[[], dict[int, int]] = dict
     """Returns why nodes that answer have no connection; see :mod:`paxos.node.obstacles`."""
+    shared: Mapping[str, SharedFolder] = field(default_factory=dict)
+    """The folders of the option ``share``, by the name of the group."""
 
     # Only a simulation sets the following fields.
 

@@ -42,6 +42,7 @@ from paxos.node.certificates import NodeCertificates
 from paxos.node.joining import Sockets, has_place, joined_addresses, refuse_half_moved
 from paxos.node.platform import Platform
 from paxos.node.runtime import NodeRuntime
+from paxos.system.shared_folders import prepare_shared, shared_folders
 from paxos.tasks.background import Background, Threads
 
 __all__ = ["may_open", "open_node"]
@@ -96,6 +97,7 @@ def open_node(
     refuse_in_child()
     code = loaded_code() if options.mirror else None
     _check_surroundings(path, options)
+    shared = shared_folders(path, options.share)
     warn_of_volume(path)
     refuse_half_moved(path)
     book = joined_addresses(path) | parse_cluster(node_id, cluster)
@@ -130,10 +132,11 @@ def open_node(
         engine=engine, background=threads, workers=workers, wall_clock=time.time_ns,
         new_maker=new_maker, policy=CheckpointPolicy.of(options), directory=directory,
         addresses={node: address_text(*address) for node, address in book.items()},
-        free_space=lambda: shutil.disk_usage(directory).free, obstacles=engine.obstacles,
+        free_space=lambda: shutil.disk_usage(directory).free, obstacles=engine.obstacles, shared=shared,
     )  # fmt: skip
     alarms, runtime = Alarms(node_id, options.on_alarm, call, engine.now), None
     try:
+        prepare_shared(path, shared)
         runtime = assemble(platform, options, kinds, alarms)
         runtime.start()
         if credentials is not None:

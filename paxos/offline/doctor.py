@@ -29,6 +29,7 @@ from paxos.machine.statemachine import StateMachine
 from paxos.mounts import check_mount, file_system
 from paxos.network._join_request import ask
 from paxos.network.credentials import CLIENTS, Sources, read_for_clients
+from paxos.system.shared_folders import shared_folders
 
 #: Seconds of each measurement, unless it has its samples earlier. So a node on the same disk hardly notices it.
 SECONDS = 1.0
@@ -91,6 +92,7 @@ class Doctor:
                     f"this user cannot make files in {self._place}: run this command as the user of the node, and let "
                     f"that user own the directory {self._data}"
                 )
+            shared_folders(self._data, self._options.share)
         except PaxosError as error:
             self._may_write = False
             yield passed_on("file system", error)

@@ -20,9 +20,9 @@ from paxos.rpc.rights import CREATE, FOR_PROGRAMS, READ, STATUS, WRITE
 from paxos.rpc.verbs import VERBS
 from paxos.server.access import Gate
 from paxos.server.listener import Listener
-from paxos.server.users import Port, Right
+from paxos.server.users import DEFAULT, Port, Right, User
 
-__all__ = ["Endpoint", "ServeGate", "make_folder_above"]
+__all__ = ["Endpoint", "ServeGate", "ShareGate", "make_folder_above"]
 
 _FOR_ADMINS: Final = sorted({b"BACKUP", *(verb.right for verb in VERBS.values())} - FOR_PROGRAMS)
 _PORT: Final = Port(
@@ -54,14 +54,26 @@ class ServeGate(Gate):
     port = _PORT
 
 
+class ShareGate(ServeGate):
+    """The gate of a socket of the option ``share``. Its only user may read and write one group."""
+
+    def __init__(self, group: str) -> None:
+        super().__init__()
+        rights = frozenset({READ, WRITE, b"PING"})
+        name = f"of share.{group}".encode()  # no user of an ACL file has a space, so none has the same budgets
+        self.users = {DEFAULT: User(name, True, True, commands=rights, unchecked=rights, patterns=frozenset({group}))}
+        self.source = f"at this socket, which is only for the data of {group!r}"
+
+
 class Endpoint:
     """A socket that listens at an address. Clients can connect at once, and wait until they are accepted.
 
     Raises ConfigError if the address is not usable, if another process listens there, or if ``gate`` would let other
-    machines in without a proof of identity. ``insecure`` allows the latter.
+    machines in without a proof of identity. ``insecure`` allows the latter. The members of the Unix group ``gid`` may use a
+    socket in the file system, too.
     """
 
-    def __init__(self, address: str, gate: Gate, insecure: bool) -> None:
+    def __init__(self, address: str, gate: Gate, insecure: bool, gid: int | None = None) -> None:
         place = parse_endpoint(address)
         self.gate = gate
         self._path = ""
@@ -69,7 +81,7 @@ class Endpoint:
         try:
             if isinstance(place, str):
                 self._path = os.path.abspath(place)
-                self.socket = self._bind_path(address, place)
+                self.socket = self._bind_path(address, place, gid)
             else:
                 found = socket.getaddrinfo(*place, type=socket.SOCK_STREAM)[0]
                 self.socket = socket.create_server(found[4][:2], family=found[0])
@@ -81,7 +93,7 @@ class Endpoint:
             self.close()
             raise
 
-    def _bind_path(self, address: str, path: str) -> socket.socket:
+    def _bind_path(self, address: str, path: str, gid: int | None) -> socket.socket:
         # Processes that start at the same time take turns here. Otherwise a process could remove another's new socket.
         folder = os.open(os.path.dirname(self._path), os.O_RDONLY | os.O_DIRECTORY)
         try:
@@ -98,7 +110,9 @@ class Endpoint:
             sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
             try:
                 sock.bind(path)
-                os.chmod(path, 0o600)  # nobody can connect before listen()
+                if gid is not None:
+                    os.chown(path, -1, gid)
+                os.chmod(path, 0o600 if gid is None else 0o660)  # nobody can connect before listen()
                 sock.listen()
                 made = os.lstat(path)
                 self._file = made.st_dev, made.st_ino

@@ -7,6 +7,7 @@ number names an attempt that has stalled. Without that sign, the replies to othe
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable
 from functools import partial
 from typing import Final
@@ -37,8 +38,12 @@ class LifeSigns:
     def __init__(self, loop: asyncio.AbstractEventLoop, node: NodeRuntime, send: Callable[[bytes], None]) -> None:
         self._loop, self._node, self._send = loop, node, send
         self._attempts: dict[Completion, _Attempt] = {}  # `_tick` is due while there are any
-        self._next_at = 0.0
+        self._next_at = math.inf  # other clients, such as redis-cli, would take a sign for a reply
         self._received: int | None = None  # the bytes from other nodes at the last look
+
+    def greeted(self) -> None:
+        """Call this at HELLO, which shows that the client knows signs."""
+        self._next_at = 0.0
 
     def arriving(self) -> None:
         """Call this when a part of a request has arrived."""

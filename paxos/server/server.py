@@ -59,6 +59,7 @@ from paxos.rpc.tls_contexts import reason_of
 from paxos.rpc.verbs import VERBS, Scope, Verb
 from paxos.server import answering
 from paxos.server._requests import ProtocolError, RequestReader
+from paxos.server.access import Gate
 from paxos.server.backups import BackupSender
 from paxos.server.budgets import BYTE, MANY, Account, Share, budgets_of
 from paxos.server.endpoint import Endpoint
@@ -94,10 +95,10 @@ _EACH_CALL: Final = 1024
 class Server:
     """Serves one node. ``here`` says whether the event loop runs on the applying thread of the node.
 
-    The clients of ``endpoint`` wait until ``start`` is called, in the event loop that will serve them.
+    The clients of ``endpoints`` wait until ``start`` is called, in the event loop that will serve them.
     """
 
-    def __init__(self, endpoint: Endpoint, calls: LocalNode, here: bool) -> None:
+    def __init__(self, endpoints: Sequence[Endpoint], calls: LocalNode, here: bool) -> None:
         self.calls = calls
         self.runtime = calls.runtime
         self.here = here
@@ -106,19 +107,21 @@ class Server:
         self._tasks: set[asyncio.Task[None]] = set()
         # All connections receive into one buffer. A new buffer for each call would take longer than the call itself.
         self.buffer = memoryview(bytearray(_RECEIVED))
-        self.gate = endpoint.gate
         self.budgets = budgets_of(self.runtime)
         self.handshakes = Handshakes()
-        self._renewing: asyncio.Task[None] | None = None
-        self._endpoint = endpoint
-        self._listener: Listener | None = None
+        self._renewing: list[asyncio.Task[None]] = []
+        self._endpoints = endpoints
+        self._listeners: list[Listener] = []
         self._warn_at = 0.0  # time of the event loop from which on the next warning is logged
 
     async def start(self) -> None:
         """Begins to accept clients."""
         self.loop = asyncio.get_running_loop()
-        self._renewing = self.gate.watch(self.runtime)
-        self._listener = self._endpoint.listen(lambda: _Connection(self), self.budgets.full, self.warn)
+        for endpoint in self._endpoints:
+            if renewing := endpoint.gate.watch(self.runtime):
+                self._renewing.append(renewing)
+            if listener := endpoint.listen(partial(_Connection, self, endpoint.gate), self.budgets.full, self.warn):
+                self._listeners.append(listener)
 
     def spawn(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
         """Runs a coroutine until the server closes."""
@@ -146,12 +149,14 @@ class Server:
 
     async def stop(self) -> None:
         """Accepts no more clients. Calls under way still get their results."""
-        self._endpoint.remove()  # first, because another process may replace a socket that does not listen
-        if self._listener is not None:
-            self._listener.close()
-        self._endpoint.socket.close()
-        if self._renewing is not None:
-            self._renewing.cancel()
+        for endpoint in self._endpoints:
+            endpoint.remove()  # first, because another process may replace a socket that does not listen
+        for listener in self._listeners:
+            listener.close()
+        for endpoint in self._endpoints:
+            endpoint.socket.close()
+        for renewing in self._renewing:
+            renewing.cancel()
 
     async def close(self) -> None:
         """Sends the last replies, and ends all connections. Call this after the node has ended all calls."""
@@ -171,7 +176,8 @@ class Server:
 
     def after_fork(self) -> None:
         """Gives up all sockets in a forked child process. Otherwise clients would not notice the end of the parent."""
-        give_up([self._endpoint.socket, *[one.transport.get_extra_info("socket") for one in self.connections]])
+        give_up([endpoint.socket for endpoint in self._endpoints])
+        give_up([one.transport.get_extra_info("socket") for one in self.connections])
 
 
 class _Connection(asyncio.BufferedProtocol):
@@ -179,8 +185,8 @@ class _Connection(asyncio.BufferedProtocol):
 
     transport: asyncio.Transport
 
-    def __init__(self, server: Server) -> None:
-        self.server = server
+    def __init__(self, server: Server, gate: Gate) -> None:
+        self.server, self.gate = server, gate
         self._reader = RequestReader(LARGEST)
         self.owes_cluster = False  # whether the client has heard that the node has no cluster
         self._todo: deque[list[bytes]] = deque()  # calls that have arrived or were put off, and are not under way
@@ -189,9 +195,8 @@ class _Connection(asyncio.BufferedProtocol):
         self._reading = True
         self.backup = BackupSender(server.calls.open_backup)
         self.signs = LifeSigns(server.loop, server.runtime, self._send_sign)
-        self._greeted = False  # other clients, such as redis-cli, would take a sign for a reply
         self._loading_users = False  # whether ACL LOAD is under way
-        self.user = server.gate.first_user()
+        self.user = gate.first_user()
         self._digest = b""  # the hash of the password with which the client has logged in
         self._tunnel: Tunnel | None = None
         self._stranger: Stranger | None = None
@@ -212,7 +217,7 @@ class _Connection(asyncio.BufferedProtocol):
             server.runtime.tasks.background, server.here, server.budgets.subscriptions, self.account, self._count_soon
         )
         server.connections.add(self)
-        if (certificates := self.server.gate.certificates) is not None:
+        if (certificates := self.gate.certificates) is not None:
             self._tunnel = Tunnel(certificates.context, self.transport)
         self._limit_stranger(0)
 
@@ -296,7 +301,7 @@ class _Connection(asyncio.BufferedProtocol):
     def log_in(self, name: bytes, password: bytes) -> bool:
         """Changes the user, or returns False and keeps the user."""
         digest = digest_of(password)
-        if (user := self.server.gate.log_in(name, digest)) is None:
+        if (user := self.gate.log_in(name, digest)) is None:
             # The log does not get the name, because people type passwords in its place.
             self.server.warn(f"{self.address} has sent a wrong user name or password")
             return False
@@ -316,7 +321,7 @@ class _Connection(asyncio.BufferedProtocol):
         return self._lacks(f"the right {rule}")
 
     def _lacks(self, what: str) -> str:
-        why = f"the user {self.user.name.decode()} lacks {what} in the ACL file of the node"
+        why = f"the user {self.user.name.decode()} lacks {what} {self.gate.source}"
         self.server.warn(f"{self.address} was refused: {why}")
         return why
 
@@ -350,9 +355,9 @@ class _Connection(asyncio.BufferedProtocol):
     async def _load_users(self) -> None:
         """Runs ``ACL LOAD``. A connection ends if it has lost its password or a right."""
         self._log(b"ACL", b"LOAD")
-        await self.server.gate.reload()
-        for one in list(self.server.connections):
-            one.user = self.server.gate.renewed(one.user, one._digest) or NOBODY
+        await self.gate.reload()
+        for one in [one for one in self.server.connections if one.gate is self.gate]:
+            one.user = self.gate.renewed(one.user, one._digest) or NOBODY
             if one is self:  # it still gets the reply
                 if self.user is NOBODY:
                     self.channels.end_all()
@@ -381,7 +386,7 @@ class _Connection(asyncio.BufferedProtocol):
                 arrived = self._reader.commands(self._stranger.commands_left if self._stranger else most)
                 todo += arrived
                 partial = self._reader.held
-                if self._greeted and (partial or not arrived):
+                if partial or not arrived:
                     self.signs.arriving()
         except ProtocolError as error:
             self._refuse(str(error))
@@ -433,7 +438,7 @@ class _Connection(asyncio.BufferedProtocol):
 
     def greet(self) -> bytes:
         """Returns the result of HELLO."""
-        self._greeted = True
+        self.signs.greeted()
         identity = _identity(self.server)
         self.owes_cluster = not identity.signature
         return msgspec.json.encode(identity)

@@ -39,6 +39,7 @@ cdef class Trees:
     cdef uint64_t name
     cdef Cached *cache
     cdef int64_t wrong      # the first page below the last damage, or -1 for the head
+    cdef int64_t searched   # the microseconds that the last call of `pins` has taken
 
     cdef int check(self, int code) except -1
     cdef int through_file(self, bint writes, uint32_t slot, char *data, int size) noexcept with gil
@@ -50,3 +51,4 @@ cdef class Trees:
     cdef int read_head(self, Head *head) noexcept nogil
     cdef int pin_head(self, Head *head) noexcept nogil
     cdef void unpin(self) noexcept nogil
+    cdef any_lock(self, int64_t first, int64_t end)

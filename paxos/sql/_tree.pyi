@@ -24,10 +24,11 @@ class Trees:
         """Returns the slots from the root down to a page."""
     def beyond(self, root: _Root, first: int, limit: int) -> list[int]:
         """Returns the pages that must be written again, so that the 256 from ``first`` on use no slot from ``limit`` on."""
-    def pin(self, generation: int) -> None:
-        """Keeps the node from reusing the slots of a generation. 0 ends that."""
-    def pins(self) -> list[int]:
-        """Returns the generations that other descriptors have pinned."""
+    def release(self) -> None:
+        """Ends the pin of :meth:`look`."""
+    def pins(self, before: int = ...) -> list[int]:
+        """Returns the generations that other descriptors have pinned, the newest first. Ends early if they are many."""
+    def is_pinned_before(self, generation: int) -> bool: ...
     def look(self) -> tuple[bool, int, bytes, _Root]:
         """Pins the published state. Returns whether it is served, its position, its base and its root."""
 
@@ -44,6 +45,9 @@ class Slots(Trees):
     @property
     def end(self) -> int:
         """The slots of the file."""
+    @property
+    def own_pins(self) -> dict[object, int]:
+        """The generation of each reader of the node itself. Unlike other pins, these are never ignored."""
     def adopt(self, generation: int, end: int, roots: Sequence[_Root]) -> None:
         """Holds the trees of a durable head. Readers of earlier generations may still need all other slots."""
     def put(self, root: _Root, numbers: Sequence[int], pages: bytes, size: int) -> _Root:
@@ -55,7 +59,10 @@ class Slots(Trees):
     ) -> bytes:
         """Writes and returns the head of the next generation, which lacks the ``dropped`` trees. Empties that list."""
     def collect(self, durable: list[int]) -> None:
-        """Frees the dropped slots that are in no ``durable`` or pinned generation. ``publish`` does so now and then."""
+        """Frees the dropped slots that are in no ``durable`` or pinned generation. ``publish`` does so now and then.
+
+        Ignores the oldest pins of other processes if these together hold much more than one copy of the store.
+        """
     def first_free(self) -> int: ...
     def cut(self, most: int) -> int:
         """Forgets free slots at the end, and returns their number."""

@@ -4,6 +4,7 @@ Level 0 has the pages. A change copies the path to the root, so no slot of an ea
 """
 
 import os
+from time import thread_time
 
 from paxos._kernel import find_lock
 
@@ -58,6 +59,10 @@ cdef enum:
     CACHED = 61             # inner blocks
     FEW = 32                # dropped slots that are not worth asking for the pins
     MISFIT = 3
+    # The bounds for the pins of other processes (rule 59).
+    MOST_PINS = 1000
+    RESERVE = 8192          # slots that they may hold besides one copy of the store
+    SEARCH = 20_000         # microseconds for finding them
 
 cdef struct Entry:          # of a write, as it travels
     uint32_t number, checksum
@@ -295,10 +300,8 @@ cdef class Trees:
     cdef void unpin(self) noexcept nogil:
         lock_range(self.descriptor, F_UNLCK, 0, 0)
 
-    def pin(self, int64_t generation):
+    def release(self):
         self.unpin()
-        if generation and lock_range(self.descriptor, F_RDLCK, generation, 1) != 0:
-            self.check(FAILED)
 
     def look(self):
         cdef Head head
@@ -306,19 +309,46 @@ cdef class Trees:
         self.check(self.pin_head(&head))
         return head.serving != 0, head.position, head.base[:BASE], fields_of(head.root)
 
-    def pins(self):
-        found, ranges = [], [(0, INT64_MAX)]
-        while ranges:   # the kernel names any one lock of a range
-            first, end = ranges.pop()
-            if first < end and (lock := find_lock(self.descriptor, first, end - first)) is not None:
-                start, count = lock
-                found.append(start)
-                ranges += [(first, start), (start + count if count else end, end)]
+    def is_pinned_before(self, int64_t generation):
+        return generation > 0 and find_lock(self.descriptor, 0, generation) is not None
+
+    def pins(self, int64_t before=INT64_MAX):
+        found, ranges = [], [(0, before, False)]
+        self.searched = 0
+        while ranges and len(found) < MOST_PINS and self.searched < SEARCH:
+            first, end, locked = ranges.pop()
+            if locked:          # the kernel joins adjacent locks, and a long one hides the others
+                found += range(end - 1, first - 1, -1)[:MOST_PINS - len(found)]
+            elif first < end and (lock := self.any_lock(first, end)) is not None:
+                start, stop = max(lock[0], first), min(sum(lock), end) if lock[1] else end
+                ranges += [(first, start, False), (start, stop, True), (stop, end, False)]
         return found
+
+    cdef any_lock(self, int64_t first, int64_t end):
+        """The kernel walks its list of all locks on the file, which a reader can make long."""
+        begun = thread_time()
+        lock = find_lock(self.descriptor, first, end - first)
+        if self.direct:         # a simulation must not depend on a clock. Nor may one pause of the machine end a reader
+            self.searched += min(int((thread_time() - begun) * 1e6), SEARCH // 4)
+        return lock
+
+
+cdef int holder(const int64_t *generations, int count, int64_t born, int64_t died) noexcept nogil:
+    """Returns the index of the newest of these ascending generations that has a slot, or -1."""
+    cdef int middle, below = 0
+    while below < count:
+        middle = (below + count) // 2
+        if generations[middle] < died:
+            below = middle + 1
+        else:
+            count = middle
+    return below - 1 if below and generations[below - 1] >= born else -1
 
 
 cdef class Slots(Trees):
     cdef readonly int64_t generation, used, end
+    cdef readonly dict own_pins
+    cdef int64_t largest    # no generation that a reader still holds has more slots
     # These three have `room` entries.
     cdef char *taken        # by slot: whether it is held or dropped
     cdef Life *lives
@@ -354,7 +384,7 @@ cdef class Slots(Trees):
             self.check(code)
             self.generation = max(self.generation, head.generation)
         self.check(self.extend(max(end, HEADS)))
-        self.used = HEADS
+        self.used, self.largest, self.own_pins = HEADS, self.end, {}
         for root in roots:
             self.count_tree(root_of(root), 1)
         for slot in range(HEADS, self.end):
@@ -520,25 +550,48 @@ cdef class Slots(Trees):
             code = self.transfer(True, 0, &head, sizeof(Head))
         self.check(code)
         self.generation += 1
+        self.largest = max(self.largest, self.used)
         if self.dropped_count >= self.collect_at:
             self.collect(durable)
         return (<char *>&head)[:sizeof(Head)]
 
+    cdef bint is_needed(self, Dropped each, list own, list durable) except -1:
+        """Whether the node itself needs a dropped slot."""
+        cdef int64_t generation, born = self.lives[each.slot].born
+        for generation in own:
+            if born <= generation < each.died:
+                return True
+        for generation in durable:
+            if 0 <= born <= generation < each.died:     # -1: the start has not found the slot below the durable head
+                return True
+        return False
+
     def collect(self, list durable not None):
-        cdef int64_t at, generation, born, left = 0
+        cdef int64_t[MOST_PINS] pins, held
+        cdef int64_t at, left = 0, allowed = self.largest + self.largest // 8 + RESERVE
         cdef Dropped each
-        cdef list pinned = [self.generation, *self.pins()], needed = pinned + durable
+        cdef list own = [self.generation, *self.own_pins.copy().values()], found = self.pins(self.generation + 1)[::-1]
+        cdef int pin, count = len(found), oldest = count
+        for pin in range(count):
+            pins[pin], held[pin] = found[pin], 0
+        for at in range(self.dropped_count if count else 0):
+            each = self.dropped[at]
+            pin = holder(pins, count, self.lives[each.slot].born, each.died)
+            if pin >= 0 and not self.is_needed(each, own, durable):
+                held[pin] += 1
+        while oldest and held[oldest - 1] <= allowed:   # the pins before `oldest` are ignored
+            oldest -= 1
+            allowed -= held[oldest]
         for at in range(self.dropped_count):
             each = self.dropped[at]
-            born = self.lives[each.slot].born
-            for generation in pinned if born < 0 else needed:   # -1: the start has not found it below the durable head
-                if born <= generation < each.died:
-                    self.dropped[left] = each
-                    left += 1
-                    break
+            if holder(pins, count, self.lives[each.slot].born, each.died) >= oldest or self.is_needed(each, own, durable):
+                self.dropped[left] = each
+                left += 1
             else:
                 self.taken[each.slot], self.lowest = False, min(self.lowest, each.slot)
-        self.dropped_count, self.collect_at = left, left + left // 16 + FEW
+        self.dropped_count, self.largest = left, min(self.largest, self.used + left)
+        # After a slow search, more commits share the cost of the next one.
+        self.collect_at = left + left // 16 + FEW + self.searched // 1000 * FAN
 
     def cut(self, int64_t most):
         cdef int64_t before = self.end

@@ -127,7 +127,7 @@ class Database(paxos.Replicated):
         self._opener: Opener = StoreFile  # the simulator has its own
         self._closed_at = Path(), 0  # the last store, and its durable generation
         self._watcher: Watcher | None = None
-        self._folder = ""
+        self._folders: list[str] = []  # those in which processes show their presence
         self._forget()
 
     def _forget(self) -> None:
@@ -253,14 +253,14 @@ class Database(paxos.Replicated):
         self._watcher = Watcher(self._watched, later, report)
         self._watch()
 
-    def _watched(self) -> tuple[str, list[Watched]]:
+    def _watched(self) -> tuple[list[str], list[Watched]]:
         state, watched = self._state, []
         for at, lease in enumerate(state.line):
             if lease.until < math.inf:
                 grace = LINGER if at or lease.lingers else GRACE
                 awaited = not at and len(state.line) > 1 and not state.busy
                 watched.append(Watched(lease.owner, lease.serial, lease.site, lease.seconds, grace, awaited))
-        return self._folder, watched
+        return self._folders, watched
 
     def _watch(self) -> None:
         if self._watcher is not None and self._state.line and self._state.line[0].until < math.inf:
@@ -399,7 +399,7 @@ class Database(paxos.Replicated):
     # -- the files
 
     def open_files(self, directory: Path) -> None:
-        self._folder = str(directory.parent)  # a repair replaces the directory itself
+        self._folders[:1] = [str(directory.parent)]  # a repair replaces the directory itself
         for unfinished in directory.glob("*.new*"):
             unfinished.unlink()
         if not any(directory.iterdir()):
@@ -416,6 +416,10 @@ class Database(paxos.Replicated):
         if store.state:
             self._state = _decoded(store.state, f"the store {store.path}")
         self._seat.rest()
+
+    def _paxos_share(self, folder: Path) -> list[Path]:
+        self._folders[1:] = [str(folder)]
+        return [self._store.path]
 
     def close_files(self) -> None:
         if (seat := vars(self).pop("_seat", None)) is not None:

@@ -20,6 +20,7 @@ from typing import Any, ClassVar, Final, NamedTuple
 
 from paxos.errors import AccessDenied, NotAvailable, PaxosError, UnknownGroup
 from paxos.kernel import clock_name
+from paxos.rpc.obstacles import obstacle_to_socket
 from paxos.sql._tree import Trees
 from paxos.sql._vfs import Gate, Pages, describe
 from paxos.sql.commit_chain import Chain
@@ -73,7 +74,7 @@ def last_writer() -> File:
     return _writer.get()
 
 
-def _sql_error(what: str, error: Exception) -> sqlite3.DatabaseError:
+def _sql_error(what: str, error: Exception, address: str = "") -> sqlite3.DatabaseError:
     """Adds the advice for a user of SQL to an error of the library."""
     message = f"{what}: {error}".replace("consistency='stale'", "reads='stale'")
     message = message.replace("make a new client", "call paxos.sql.disconnect() and connect again")
@@ -83,8 +84,8 @@ def _sql_error(what: str, error: Exception) -> sqlite3.DatabaseError:
         return denied
     if isinstance(error, UnknownGroup):
         message += ". `paxos sql list` names the databases, and `paxos sql create` makes one"
-    elif os.strerror(errno.EACCES) in message:
-        message += ". Run this process as the user of the node"
+    elif address.startswith("unix:") and any(os.strerror(code) in message for code in (errno.EACCES, errno.ENOENT)):
+        message += f". {obstacle_to_socket(address)}"
     elif isinstance(error, NotAvailable) and _get_running_loop() is not None:
         message += ". This call has blocked an event loop. If the node runs on it, use a thread"
     return Unavailable(message)
@@ -161,7 +162,7 @@ class File(Pages):
         try:
             self._session = Session(self._address, group, **options)
         except PaxosError as error:
-            raise _sql_error(f"cannot open the database {group!r} at {self._address}", error) from error
+            raise _sql_error(f"cannot open the database {group!r} at {self._address}", error, self._address) from error
 
     def admit_plain(self, db: sqlite3.Connection) -> None:
         def try_it() -> None:  # no attribute tells check_same_thread. With gevent, this runs in a greenlet.
@@ -258,7 +259,7 @@ class File(Pages):
                 raise Unavailable(f"the database {self._group!r} was dropped or restored. {_AGAIN}") from error
             except (PaxosError, OSError) as error:
                 if not isinstance(error, NotAvailable) or time.monotonic() >= now + _PATIENCE:
-                    raise _sql_error(f"cannot read the database {self._group!r}", error) from error
+                    raise _sql_error(f"cannot read the database {self._group!r}", error, self._address) from error
                 time.sleep(_PAUSE)  # the node is starting, or repairing itself
                 continue
             # A node that has lost its disk catches up from an older state.
@@ -316,14 +317,18 @@ class File(Pages):
             raise Unavailable(f"cannot read the database {self._group!r} from {path}: {reason}")
         time.sleep(_PAUSE)
 
-    def _report(self, number: int) -> None:
+    def _report(self, number: int) -> bool:
         self.trusted_until = 0
-        self._session.report_damage(number)
+        return self._session.report_damage(number)
 
     def _unreadable(self, number: int, code: int) -> str:
         if code != sqlite3.SQLITE_CORRUPT:
             return f"page {number} of the database {self._group!r} cannot be read: {describe(code)}"
-        self._report(number)
+        if self._report(number) and self._session.is_outdated(Location(self._path, self.position)):
+            return (
+                f"this read transaction is too old: the node no longer has its page {number} of the database {self._group!r}. "
+                "All readers together can keep about one copy of a database. Run the transaction again"
+            )
         return (
             f"page {number} of the database {self._group!r} is damaged in {self._path}. The node repairs it; try again"
         )

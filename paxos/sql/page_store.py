@@ -70,14 +70,18 @@ class Reader(Trees):
 
     def __init__(self, path: Path, opener: Opener = StoreFile) -> None:
         self.source = opener(path, os.O_RDONLY)
+        self._pins: dict[object, int] = {}
         super().__init__(self.source)
 
-    def hold(self, generation: int, pages: Root, upload: Root, notes: Root) -> None:
+    def hold(self, slots: Slots, pages: Root, upload: Root, notes: Root) -> None:
+        """Pins the present generation for the node itself. Any reader could forge a lock, so this pin is in memory."""
         self.pages, self.upload, self.notes = pages, upload, notes
-        self.pin(generation)
+        self._pins = slots.own_pins
+        self._pins[self] = slots.generation
 
     def close(self) -> None:
-        self.pin(0)  # a forked child may share the descriptor
+        self._pins.pop(self, None)
+        self.release()  # a forked child may share the descriptor
         self.use(None)
         self.source.close()
 
@@ -212,7 +216,7 @@ class Store:
             raise self.damaged("it is gone") from None
         with self._lock:
             pages, upload = self._committed if committed else (self.pages, self.upload)
-            reader.hold(self._slots.generation, pages, upload, self._notes)
+            reader.hold(self._slots, pages, upload, self._notes)
         return reader
 
     def scrub(self, first: int) -> Callable[[], int] | None:
@@ -326,7 +330,8 @@ class Store:
         # A busy store soon needs the slots again that it frees between two syncs.
         elif self._work is None and self.upload == EMPTY and (idle or self._rounds or self._waste() > 2 * _DUE):
             open_it()
-            if min(self._slots.pins(), default=before) >= before:  # else a long reader holds the slots
+            oldest = min(self._slots.own_pins.copy().values(), default=before)
+            if oldest >= before and not self._slots.is_pinned_before(before):  # else a long reader holds the slots
                 self._rounds = max(self._rounds - 1, 0)
                 _shrinking.add(work := self._shrinking())
                 self._begin(work)

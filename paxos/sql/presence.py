@@ -2,6 +2,7 @@
 
 A process locks one byte of the database's folder while it writes or waits. The number of the byte is its owner. The kernel
 keeps that lock while the interpreter is busy, and ends it with the process. It needs no process id and no right to write.
+Processes that see only a shared folder lock a byte there.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ import math
 import os
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from time import monotonic
+from time import monotonic, thread_time
 from typing import Final, NamedTuple
 
 from paxos.kernel import boot_name, byte_is_locked, share_byte
@@ -22,6 +23,7 @@ __all__ = ["GRACE", "LINGER", "LONG", "Presence", "Watched", "Watcher"]
 GRACE: Final = 0.002  # a holder may be absent so long
 LINGER: Final = 0.02  # a waiter may be absent so long, and so may a holder whose commit has announced another one
 LONG: Final = 0.05  # after this time, those who wait hear that a transaction is long
+_MOST_WORK: Final = 0.02  # for one look. Only a process with a flood of locks makes it so slow
 
 _BOOT: Final = boot_name()[:13]
 _descriptors: Final[dict[Presence, int]] = {}
@@ -91,7 +93,7 @@ class Watcher:
 
     def __init__(
         self,
-        line: Callable[[], tuple[str, Iterable[Watched]]],
+        line: Callable[[], tuple[Iterable[str], Iterable[Watched]]],
         later: Callable[[float, Callable[[], None]], object],
         report: Callable[[Watched, bool], Callable[[], bool]],
     ) -> None:
@@ -105,16 +107,22 @@ class Watcher:
             self._look()
 
     def _look(self) -> None:
-        (folder, line), pause, self._due = self._line(), math.inf, False
-        before, self._seen = self._seen, {}
+        (folders, line), pause, self._due = self._line(), math.inf, False
+        before, self._seen, work = self._seen, {}, 0.0
         with contextlib.suppress(OSError):  # the owners then expire, like those of a dead node
-            site = _site(folder)
+            sites = {_site(folder): folder for folder in folders}
             for each in line:
-                if each.site == site:
+                if each.site in sites:
                     key, now = (each.owner, each.serial), monotonic()
                     seen = self._seen[key] = before.get(key) or _Seen(now, now)
                     pause = min(pause, each.grace if now < seen.since + LONG else LINGER)
-                    self._judge(each, seen, now, byte_is_locked(folder, each.owner))
+                    begun = thread_time()
+                    present = byte_is_locked(sites[each.site], each.owner)
+                    work += thread_time() - begun
+                    self._judge(each, seen, now, present)
+                    if work > _MOST_WORK:  # this thread also applies the values of all groups
+                        pause = 10 * work
+                        break
         if pause < math.inf:
             self._due = True
             self._later(pause, self._look)

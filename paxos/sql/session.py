@@ -26,6 +26,7 @@ import msgspec
 import paxos
 from paxos.errors import ConfigError, NotAvailable, PaxosError, Refused, UnknownGroup, ValueTooLarge
 from paxos.kernel import boot_name, has_greenlets
+from paxos.rpc.obstacles import SHARE, missing_right
 from paxos.sql.commit_chain import Chain
 from paxos.sql.database import Database
 from paxos.sql.errors import MayBeCommitted, NotCommitted
@@ -84,6 +85,24 @@ def _full(why: str) -> NotCommitted:
     return error
 
 
+def _places(path: str, socket: str) -> list[str]:
+    """Returns where a store may be for this process: at a tail of its path below the folder of the socket, or at that path.
+
+    The socket is that of the running node, so its folder comes first. The path itself may lead to an old copy.
+    """
+    parts, places = path.split(os.sep), []
+    for start in range(1, len(parts) - 1):
+        place = os.path.join(os.path.dirname(socket), *parts[start:])
+        with contextlib.suppress(OSError):
+            if os.stat(place).st_uid == os.stat(socket).st_uid:  # others may write in a folder such as /tmp
+                places.append(place)
+    return [*places, path]
+
+
+def _seen_at(path: str, socket: str) -> str | None:
+    return next((each for each in _places(path, socket) if os.access(each, os.R_OK, effective_ids=True)), None)
+
+
 class Location(NamedTuple):
     """The store of the node, and the number of commits that a reader must find in it."""
 
@@ -115,7 +134,9 @@ class _Shared:
         #: Whether the group was dropped. New sessions then need another object.
         self.gone = False
         self.most_pages = MOST_PAGES
+        self._socket = os.path.realpath(address.removeprefix("unix:")) if address.startswith("unix:") else ""
         self._last = b"", Location("", 0)
+        self._found = b"", ""  # the path of the store for the node, and for this process
         try:
             try:
                 machine = self.group.read(Database.machine(), consistency="stale")  # a stale reader needs no majority
@@ -136,7 +157,10 @@ class _Shared:
 
     @property
     def folder(self) -> str:
-        return os.path.dirname(os.path.dirname(self._last[1].path))
+        """The folder for the presence. In a shared folder, only the folder of the store can be opened."""
+        inner = os.path.dirname(self._last[1].path)
+        outer = os.path.dirname(inner)
+        return inner if outer == os.path.dirname(self._socket) else outer
 
     def _ask(self, stale: bool, lease: bool = False) -> bytes:
         try:
@@ -156,8 +180,11 @@ class _Shared:
         known, location = self._last
         if answer != known:
             name, write_lock = _located(_LOCATE.method.result(answer))
-            if (path := os.fsdecode(name)) != location.path and not self._can_read(path):
-                return self.locate(stale)
+            known_name, path = self._found
+            if name != known_name:
+                if (found := self._find(os.fsdecode(name))) is None:
+                    return self.locate(stale)
+                self._found, path = (name, found), found
             self.write_locks.learn(write_lock)
             location = Location(path, write_lock.position)
             self._last = answer, location
@@ -178,25 +205,21 @@ class _Shared:
                     "After PRAGMA secure_delete=fast, a DELETE or a DROP needs little room"
                 )
 
-    def _can_read(self, path: str) -> bool:
-        """Returns False if the node has just replaced the file."""
-        try:
-            with contextlib.suppress(PermissionError):
-                os.stat(path)
-                if os.access(path, os.R_OK, effective_ids=True):
-                    return True
-                os.stat(path)  # it may have gone meanwhile
-        except (FileNotFoundError, NotADirectoryError):
-            self.group.read(Database.verify(-1), consistency="stale")  # the node repairs a file that it has lost
-            if _located(_LOCATE.method.result(self._ask(True)))[0] != os.fsencode(path):
-                return False
-            raise ConfigError(
-                f"this process does not see the file {path} of {self.title}. If the node runs in another container, mount its "
-                "data directory here, under the same path"
-            ) from None
+    def _find(self, path: str) -> str | None:
+        """Returns the path at which this process can read a file of the node, or None if the node has just replaced it."""
+        if found := _seen_at(path, self._socket):
+            return found
+        self.group.read(Database.verify(-1), consistency="stale")  # the node repairs a file that it has lost
+        if _located(_LOCATE.method.result(self._ask(True)))[0] != os.fsencode(path):
+            return None
+        if found := _seen_at(path, self._socket):  # a file has no link while the node opens it again
+            return found
+        for each in _places(path, self._socket):
+            if missing := missing_right(each, os.R_OK):
+                raise ConfigError(f"cannot read the file {path} of {self.title}. {missing}. {SHARE}")
         raise ConfigError(
-            f"this process may not read the file {path} of {self.title}. The data directory of a node is private, so run "
-            "this process as the user of the node"
+            f"this process does not see the file {path} of {self.title}. In a container, mount the whole folder of the "
+            "socket: PATH.share/DATABASE of the node's option `share`, or a folder that also has the data directory"
         )
 
 
@@ -773,9 +796,19 @@ class Session:
                 error.add_note("the transaction may be committed")
             raise
 
-    def report_damage(self, number: int) -> None:
-        """Makes the node verify a page, and repair itself. -1 stands for the head, or for the whole file."""
+    def is_outdated(self, read: Location) -> bool:
+        """Whether the node still has this store, but a later state."""
+        try:
+            now = self._live().locate(True)
+        except PaxosError:
+            return False
+        return now.path == read.path and now.position > read.position
+
+    def report_damage(self, number: int) -> bool:
+        """Makes the node verify a page, and repair itself. Returns whether it is sound. -1 stands for the head, or the file."""
         try:
             self._live().group.read(Database.verify(number), consistency="stale")
         except PaxosError as error:
             logger.warning("%s: the node has checked page %d: %s", self._shared.title, number, error)
+            return False
+        return True

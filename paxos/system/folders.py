@@ -114,13 +114,14 @@ class Folders:
             _flag(folder, "ahead").unlink(missing_ok=True)
         self.sync(folder.parent)
 
-    def share_lease(self, folder: Path, share: Callable[[int], None]) -> None:
-        """Makes the file for the lease. ``share`` gets its descriptor."""
+    def share_lease(self, folder: Path, share: Callable[[int], None]) -> Path:
+        """Makes the file for the lease, and returns it. ``share`` gets its descriptor."""
         _flag(folder, "lease").touch(0o600)
         with _flag(folder, "lease").open("r+b") as file:
             file.write(_NO_LEASE + clock_name())
             file.flush()
             share(file.fileno())
+        return _flag(folder, "lease")
 
     def revoke_lease(self, folder: Path) -> None:
         """Ends the lease that an earlier process has shown, also for readers that have the file open."""

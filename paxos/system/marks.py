@@ -28,7 +28,7 @@ from paxos.engine._node_engine import GroupEngine
 from paxos.errors import ConfigError, DamagedState, NodeClosed, caught_damage, error_repr, error_text
 from paxos.machine._checksums import Tally
 from paxos.machine.replicated import emit_into
-from paxos.machine.statemachine import StateMachine, has_marks, stores_state
+from paxos.machine.statemachine import StateMachine, has_marks, share_hook, stores_state
 from paxos.protocol._codec import checksum
 from paxos.system.answers import MAX_RESULT, Runs, packed
 from paxos.system.folders import Folders
@@ -36,6 +36,7 @@ from paxos.system.group_table import GroupTable
 from paxos.system.machines import Machines
 from paxos.system.records import SYSTEM
 from paxos.system.results import Results
+from paxos.system.shared_folders import SharedFolder
 from paxos.system.skip_list import SkipList
 
 __all__ = ["NEVER_COMPARED", "REPAIRS", "MarkedMachines", "apply_watched", "computed", "watched"]
@@ -103,9 +104,11 @@ class _Bounded(io.BytesIO):
 class _Files:
     """One state machine with marks, and its folder."""
 
-    def __init__(self, machine: StateMachine, folder: Path) -> None:
-        self.machine, self.folder = machine, folder
-        self.is_open = self.shows_lease = False
+    def __init__(self, machine: StateMachine, folder: Path, shared: SharedFolder | None) -> None:
+        self.machine, self.folder, self._shared = machine, folder, shared
+        self.is_open = False
+        #: The file that shows the lease.
+        self.lease: Path | None = None
         self.openings = 0
         #: The marks that a new state has got. None: the state is not new, or has given enough marks back.
         self.given: dict[int, bytes] | None = None
@@ -123,10 +126,19 @@ class _Files:
         self.given = None
         self.is_open = True  # it may have opened a part of its files when it raises
         self.machine.open_files(self.folder)
+        if self._shared is not None:
+            self._shared.show(self.folder, share_hook(self.machine))
+            self.link_lease()
+
+    def link_lease(self) -> None:
+        if self._shared is not None and self.lease is not None:
+            self._shared.show_lease(self.folder, self.lease)
 
     def close(self) -> None:
         if self.is_open:
             self.is_open = False
+            if self._shared is not None:
+                self._shared.hide(self.folder)
             self.machine.close_files()
 
     def marks(self) -> dict[int, bytes]:
@@ -179,11 +191,12 @@ class MarkedMachines(Machines):
         folders: Folders,
         alarms: Alarms,
         whole_after: int | None = None,
+        shared: SharedFolder | None = None,
     ) -> None:
         super().__init__(machines, last, skips, results, table, first_epoch)
         self._engine, self._folders, self._alarms = engine, folders, alarms
         self._files = {
-            id_: _Files(each, folders.of(engine.id, id_)) for id_, each in machines.items() if has_marks(each)
+            id_: _Files(each, folders.of(engine.id, id_), shared) for id_, each in machines.items() if has_marks(each)
         }
         self._signature, self._incarnation = b"", bytes.fromhex(engine.node.incarnation)
         self._stored: dict[int, dict[int, Mark]] = {
@@ -217,7 +230,7 @@ class MarkedMachines(Machines):
         self._signature = bytes.fromhex(log.signature) if log.formed else b""
         for id_, files in self._files.items():
             self._folders.prepare(files.folder)
-            if not files.shows_lease:  # this node may be elected again before its old lease is over
+            if files.lease is None:  # this node may be elected again before its old lease is over
                 self._folders.revoke_lease(files.folder)
             files.ahead |= self._folders.is_ahead(files.folder)  # a full disk may have refused the note
             try:
@@ -243,9 +256,9 @@ class MarkedMachines(Machines):
         """Shows the lease beside the first folder. Another thread may apply meanwhile."""
         files = self._files[min(self._files)]
         try:
-            if not files.shows_lease:
-                self._folders.share_lease(files.folder, self._engine.share_lease)
-                files.shows_lease = True
+            if files.lease is None:
+                files.lease = self._folders.share_lease(files.folder, self._engine.share_lease)
+                files.link_lease()
         except OSError as error:
             self._alarms.log(logging.WARNING, "no file can show the lease, so readers must ask for it: %s", error)
 

@@ -70,7 +70,7 @@ class _Port(Endpoint):
     async def accept(self) -> asyncio.BaseProtocol:
         """Returns the protocol for a new connection. The first connection starts the server."""
         if self._server is None:
-            self._server = server_of(self._node, self)
+            self._server = server_of(self._node, [self])
             await self._server.start()
         return self.make()
 

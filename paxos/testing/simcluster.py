@@ -111,7 +111,7 @@ def _options(options: NodeOptions, defaults: Tuning) -> Options:
             f"option require_mount={options['require_mount']!r}: simulated disks are no volumes that can be mounted, so "
             "omit this option in a simulation"
         )
-    for name in ("serve", "access", "metrics", "stop_delay", "tls", "secret", "insecure"):
+    for name in ("serve", "access", "share", "metrics", "stop_delay", "tls", "secret", "insecure"):
         if options.get(name):
             raise ConfigError(
                 f"option {name}=: other processes cannot reach a simulated node, so omit this option in a simulation. "

@@ -10,6 +10,7 @@ __all__ = ["PAGES"]
 
 _MACHINE: Final = "test sql/test_database.py::"
 _STORE: Final = "test sql/test_page_store.py::"
+_HOSTILE: Final = "test sql/test_hostile_readers.py::"
 
 PAGES: Final[tuple[Mutant, ...]] = (
     Mutant(
@@ -80,7 +81,7 @@ PAGES: Final[tuple[Mutant, ...]] = (
         "sql-snapshot-is-not-pinned",
         "55: later commits overwrite the pages that a checkpoint is copying",
         "sql/page_store.py:hold",
-        "self.pin(generation)",
+        "self._pins[self] = slots.generation",
         "pass",
         hunt=f"{_MACHINE}test_a_snapshot_keeps_its_state_while_writes_go_on",
     ),
@@ -88,9 +89,33 @@ PAGES: Final[tuple[Mutant, ...]] = (
         "sql-pins-are-ignored",
         "59: the node overwrites the state of a reader",
         "sql/_tree.pyx:collect",
-        ", *self.pins()",
-        "",
+        "self.pins(self.generation + 1)[::-1]",
+        "[]",
         hunt=f"{_STORE}test_each_long_reader_costs_one_copy_and_outlasts_a_restart",
+    ),
+    Mutant(
+        "sql-pins-fill-the-disk",
+        "59: a reader that pins each generation lets the store grow without a bound",
+        "sql/_tree.pyx:collect",
+        "allowed -= held[oldest]",
+        "pass",
+        hunt=f"{_HOSTILE}test_pins_hold_a_bounded_room_and_the_oldest_lose_it",
+    ),
+    Mutant(
+        "sql-pins-hold-up-the-node",
+        "59: the node looks at each lock of a flood",
+        "sql/_tree.pyx:pins",
+        " and self.searched < SEARCH",
+        "",
+        hunt=f"{_HOSTILE}test_a_flood_of_locks_costs_a_commit_few_calls",
+    ),
+    Mutant(
+        "sql-own-pin-is-ignored",
+        "59: the pins of other processes displace that of a checkpoint",
+        "sql/_tree.pyx:collect",
+        ", *self.own_pins.copy().values()], found = self.pins(self.generation + 1)[::-1]",
+        "], found = sorted([*self.pins(self.generation + 1), *self.own_pins.values()])",
+        hunt=f"{_HOSTILE}test_the_pins_of_the_node_outlast_all_others",
     ),
     Mutant(
         "sql-pin-comes-late",

@@ -250,8 +250,8 @@ VFS: Final[tuple[Mutant, ...]] = (
         "sql-old-head-is-not-reported",
         "59: nobody tells the node that its head has gone back",
         "sql/file.py:_wait_for_store",
-        "(sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_BUSY)",
-        "(sqlite3.SQLITE_CORRUPT,)",
+        "sqlite3.SQLITE_BUSY, sqlite3.SQLITE_CANTOPEN",
+        "sqlite3.SQLITE_CANTOPEN",
         hunt="test sql/test_calls.py::test_a_reader_waits_five_seconds_for_its_node_or_its_store",
     ),
     Mutant(
@@ -259,7 +259,7 @@ VFS: Final[tuple[Mutant, ...]] = (
         "59: a forked child releases the locks under which its parent reads",
         "sql/file.py:_close_inherited",
         "store.close()",
-        "Trees(store).pin(0)",
+        "Trees(store).release()",
         hunt=f"{_CONNECTION}test_a_child_has_its_own_locks_and_leaves_those_of_its_parent",
     ),
     Mutant(

@@ -139,7 +139,7 @@ class Ports:
 
     def __init__(self, node: Any, redis: KvServer, stack: AsyncExitStack) -> None:
         self.node, self.budgets, self._stack = node, node._server.budgets, stack
-        self._at = {"serve": node._server._listener.address, "redis": redis.address}
+        self._at = {"serve": node._server._listeners[0].address, "redis": redis.address}
 
     async def bare(self, port: str, user: str) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         reader, writer = await asyncio.open_connection(*self._at[port])

@@ -229,7 +229,7 @@ def test_an_attached_file_that_fails_after_the_commit_is_named(site: Site, tmp_p
     ],
 )
 def test_an_error_of_the_library_gets_advice_for_sql(error: Exception, advice: str) -> None:
-    assert advice in str(file._sql_error("cannot open", error))
+    assert advice in str(file._sql_error("cannot open", error, "unix:/"))
 
 
 @pytest.mark.proof

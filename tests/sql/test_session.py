@@ -313,14 +313,10 @@ def test_wrong_addresses_and_groups_are_named(site: Site, monkeypatch: pytest.Mo
         patch.setattr(session, "boot_name", lambda: "another")
         with pytest.raises(paxos.ConfigError, match="on another machine"):
             site.session()
+    path, access = site.session().locate(False).path, os.access
     with monkeypatch.context() as patch:
-        patch.setattr(os, "access", lambda *_, **__: False)
-        with pytest.raises(paxos.ConfigError, match="as the user of the node"):
-            site.session()
-    path, stat = site.session().locate(False).path, os.stat
-    with monkeypatch.context() as patch:
-        patch.setattr(os, "stat", lambda name, **more: stat(f"{name}.elsewhere" if name == path else name, **more))
-        with pytest.raises(paxos.ConfigError, match="mount its data directory"):
+        patch.setattr(os, "access", lambda name, mode, **more: str(name) != path and access(name, mode, **more))
+        with pytest.raises(paxos.ConfigError, match=f"may not use {path}, .* as the user of the node"):
             site.session(1)
 
 

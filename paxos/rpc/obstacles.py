@@ -1,0 +1,50 @@
+"""Says which mount or right a process lacks for the socket or the files of a node."""
+
+from __future__ import annotations
+
+import grp
+import os
+import stat
+from pathlib import Path
+from typing import Final
+
+__all__ = ["SHARE", "missing_right", "obstacle_to_socket"]
+
+SHARE: Final = (
+    "Run this process as the user of the node, or in the group that the node's option `share` names for the database. "
+    "That group uses the socket PATH.share/DATABASE/sock"
+)
+
+
+def missing_right(path: str, mode: int) -> str | None:
+    """Names the first folder or file on the way that this process may not use. ``mode`` is that of ``os.access``."""
+    file = Path(os.path.realpath(path))
+    for each in [*reversed(file.parents), file]:
+        try:
+            status = each.stat()
+        except OSError:
+            return None
+        if not os.access(each, mode if each == file else os.X_OK, effective_ids=True):
+            return (
+                f"This process (user {os.geteuid()}, groups {sorted({os.getegid(), *os.getgroups()})}) may not "
+                f"{'use' if each == file else 'enter'} {each}, which has the mode {stat.S_IMODE(status.st_mode):04o}, "
+                f"the owner {status.st_uid} and the group {_group(status.st_gid)}"
+            )
+    return None
+
+
+def _group(gid: int) -> str:
+    try:
+        return f"{gid} ({grp.getgrgid(gid).gr_name})"
+    except KeyError:  # a container has its own list of groups
+        return str(gid)
+
+
+def obstacle_to_socket(address: str) -> str:
+    """Returns the advice for a ``unix:PATH`` that is missing or forbidden."""
+    path = address.removeprefix("unix:")
+    if missing := missing_right(path, os.W_OK):
+        return f"{missing}. {SHARE}"
+    if os.path.exists(path):
+        return SHARE
+    return f"Start the node. If it runs, and this is a container, mount the folder of its socket at {Path(path).parent}"
