@@ -29,7 +29,7 @@ from paxos.config import AUTHORITIES, CATCH_UP, CERTIFICATE, address_text, parse
 from paxos.rpc.addresses import parse_endpoint
 from paxos.rpc.cluster_identity import ClusterIdentity
 from paxos.rpc.login import Login
-from paxos.rpc.obstacles import obstacle_to_socket
+from paxos.rpc.missing_rights import obstacle_to_socket
 from paxos.rpc.verbs import VERBS
 from paxos.server.acl_file import read_password
 

@@ -66,6 +66,8 @@ def test_the_pins_of_the_node_outlast_all_others(bare: Bare) -> None:
         for seed in range(70):
             rewrite(bare, seed)
             pin_newest(hostile)
+            if seed == 1:
+                bare.machine._store.sync()  # the durable head would keep the pages, too
         write()
     assert written.getvalue() == expected
 
