@@ -225,6 +225,7 @@ def test_every_option_of_a_node_is_honoured_or_refused(
         "metrics": "127.0.0.1:9464",
         "tuning": paxos.Tuning(spin=0.001),
         "stop_delay": 1.0,
+        "share": {"shop": 0},
         "join": "127.0.0.1:1",
         "auto_init": False,
     }
