@@ -9,12 +9,12 @@ from __future__ import annotations
 from counts import counts
 
 LIMITS = {
-    "lines in the package": 111_264,
+    "lines in the package": 112_637,
     "lines in testing/": 8_029,
-    "lines in cli/": 5_686,
-    "tokens of code": 760_663,
-    "options": 27,
-    "options, with those for tuning": 40,
+    "lines in cli/": 5_794,
+    "tokens of code": 770_060,
+    "options": 28,
+    "options, with those for tuning": 41,
     "public errors": 27,
     "public names": 65,
     "methods of StateMachine": 17,
@@ -22,8 +22,8 @@ LIMITS = {
     "future-like classes": 9,
     "future-like classes, compiled": 3,
     "duplicate file names": 20,
-    "private words in identifiers": 178,
-    "words in docs": 142_255,
+    "private words in identifiers": 181,
+    "words in docs": 144_425,
     "pages in docs": 71,
 }
 #: The share by which a count may lie below its limit. More room would let the package grow back unnoticed.

@@ -36,7 +36,7 @@ _READS_HEADER: Final = re.compile(r"pragma\s+(\w+\.)?(user_version|application_i
 _ALWAYS_BEGIN: Final = frozenset({"insert", "update", "delete", "replace", "savepoint", "begin"})
 _REPEATABLE: Final = frozenset({"select", "with", "values", "savepoint", "release", "rollback"})
 #: A transaction keeps about so many bytes of its reads for a refresh. After more, any other commit makes it outdated.
-_MOST_KEPT: Final = 1 << 20
+_MOST_BYTES: Final = 1 << 20
 _EACH_READ: Final = 1000  # so a refresh repeats a bounded number of queries while it has the write lock
 _READING: Final = 1  # the lock of SQLite for a transaction that has read, but not written
 
@@ -60,7 +60,7 @@ class _Transaction:
     outermost: str = ""
     #: None if the transaction has done more than these.
     reads: list[_Read] | None = field(default_factory=list)
-    room: int = _MOST_KEPT
+    room: int = _MOST_BYTES
     outdated: bool = False
 
     def keep(self, read: _Read, rows: list[Any], complete: bool) -> None:
@@ -74,7 +74,7 @@ class _Transaction:
         read.rows += rows
         read.complete = complete
 
-    def follow_plain_file(self, word: str, sql: str) -> None:
+    def follow_sqlite3(self, word: str, sql: str) -> None:
         if word == "savepoint" and self.early:
             self.outermost = _last_name(sql)
         if word in _ALWAYS_BEGIN:
@@ -173,7 +173,7 @@ def _run(
         return None
     reads, transaction.reads = transaction.reads, None  # after an error, nobody knows what the program has learnt
     outside = transaction.early and word in _OUTSIDE
-    transaction.follow_plain_file(word, sql)
+    transaction.follow_sqlite3(word, sql)
     try:
         cursor = _as_outside(db, word, sql, statement) if outside else statement()
     except sqlite3.OperationalError as error:

@@ -30,8 +30,8 @@ def _file_of(database: object) -> tuple[str, dict[str, str]]:
     return "" if in_memory or "\0" in name or query.get("vfs") == "paxos" else os.path.realpath(name), query
 
 
-def _redirecting(plain: Callable[..., object], files: str) -> Callable[..., object]:
-    @functools.wraps(plain)
+def _redirecting(original: Callable[..., object], files: str) -> Callable[..., object]:
+    @functools.wraps(original)
     def connect(*arguments: object, **keywords: object) -> object:
         import json
 
@@ -45,7 +45,7 @@ def _redirecting(plain: Callable[..., object], files: str) -> Callable[..., obje
                     raise ImportError(f"{path} stands for a replicated database. {advice}") from error
                 arguments, keywords = translate(path, query, name, arguments, keywords)
                 break
-        return plain(*arguments, **keywords)
+        return original(*arguments, **keywords)
 
     return connect
 
