@@ -88,6 +88,8 @@ async def _get_ready(node: paxos.Node, settings: Settings, missing: dict[str, st
                 logger.warning("the group %r is not made yet. This node tries again: %s", name, error)
             missing[name] = missing.pop(name)  # a name that is taken must not hold up the other groups
             await asyncio.sleep(_AGAIN)
+    for name in (settings.options.get("share") or {}).keys() - {group.name for group in await node.groups()}:
+        logger.warning("the setting share names %r, but this node knows no such database yet", name)
     redis = f", and for Redis clients at {settings.redis.bind}" if settings.redis else ""
     # A class may fail only in the replay. But a long replay must not keep the operator from the address.
     status, give_up_at = await node.status(), loop.time() + _TELL_EVERY

@@ -166,7 +166,7 @@ def export(database: str, file: Path, at: Target, reads: str) -> None:
     disk. Only its owner can read it. An existing file is never overwritten.
     """
     for old in (f"{file}-wal", f"{file}-journal"):
-        if os.path.lexists(old):
+        if os.path.exists(old) and os.path.getsize(old):  # an import leaves an empty one
             raise RequestFailed(f"{old} exists, and SQLite would apply it to the new file: choose another name")
     with (
         exit_on_sigterm(),

@@ -114,7 +114,9 @@ class Target:
                 raise self._denied(error) from error
 
     def _denied(self, error: AccessDenied) -> RequestFailed:
-        return RequestFailed(f"{self.address}: {error}. Give another --user, or add the right")
+        local = self.address.startswith("unix:")  # only a socket of the option share refuses a call
+        advice = "Use the node's own socket, as its user" if local else "Give another --user, or add the right"
+        return RequestFailed(f"{self.address}: {error}. {advice}")
 
     async def _connect(self) -> link.Link:
         made = link.Link(self.address, ClusterIdentity(), self.login, PATIENCE)

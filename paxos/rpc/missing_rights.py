@@ -44,7 +44,8 @@ def obstacle_to_socket(address: str) -> str:
     """Returns the advice for a ``unix:PATH`` that is missing or forbidden."""
     path = address.removeprefix("unix:")
     if missing := missing_right(path, os.W_OK):
-        return f"{missing}. {SHARE}"
+        above = ".share/" in path and not os.path.exists(path.rpartition(".share/")[0] + ".share")
+        return f"{missing}. {'Let this user enter that folder, as with chmod o+x' if above else SHARE}"
     if os.path.exists(path):
         return SHARE
     return f"Start the node. If it runs, and this is a container, mount the folder of its socket at {Path(path).parent}"

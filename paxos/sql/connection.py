@@ -119,7 +119,8 @@ def mixed(factory: Any, ours: type) -> Any:
     """The program's own class of connections or cursors, with the errors of ours."""
     if isinstance(factory, functools.partial):
         return functools.partial(mixed(factory.func, ours), *factory.args, **factory.keywords)
-    if isinstance(factory, type) and issubclass(factory, ours.__bases__) and not issubclass(factory, ours):
+    of_sqlite3 = ours.__mro__[-2]
+    if isinstance(factory, type) and issubclass(factory, of_sqlite3) and not issubclass(factory, ours):
         return ours if issubclass(ours, factory) else _subclass(factory, ours)  # type: ignore[arg-type]
     return factory
 

@@ -31,13 +31,15 @@ _FIRST_WORD: Final = re.compile(r"(?:[\s;]|--[^\n]*|/\*.*?\*/)*+(\w*)", re.DOTAL
 _OUTSIDE: Final = frozenset({"pragma", "begin", "attach", "detach"})
 _NEVER_BEGIN: Final = _OUTSIDE | {"vacuum", "commit", "end", "rollback"}
 #: These pragmas read data that a program writes back.
-_READS_HEADER: Final = re.compile(r"pragma\s+(\w+\.)?(user_version|application_id)[\s;]*$", re.IGNORECASE)
+_READS_HEADER: Final = re.compile(r"(user_version|application_id)[^=(]*$", re.IGNORECASE)
 #: From these statements on, a plain file has a transaction, too.
 _ALWAYS_BEGIN: Final = frozenset({"insert", "update", "delete", "replace", "savepoint", "begin"})
 _REPEATABLE: Final = frozenset({"select", "with", "values", "savepoint", "release", "rollback"})
 #: A transaction keeps about so many bytes of its reads for a refresh. After more, any other commit makes it outdated.
 _MOST_BYTES: Final = 1 << 20
 _EACH_READ: Final = 1000  # so a refresh repeats a bounded number of queries while it has the write lock
+#: The program could change a value of another type, and the refresh would then compare the changed one.
+_IMMUTABLE: Final = frozenset({type(None), int, float, str, bytes})
 _READING: Final = 1  # the lock of SQLite for a transaction that has read, but not written
 
 
@@ -47,6 +49,7 @@ class _Read:
 
     sql: str
     parameters: Any
+    columns: object
     rows: list[Any] = field(default_factory=list)
     complete: bool = False
 
@@ -61,14 +64,16 @@ class _Transaction:
     #: None if the transaction has done more than these.
     reads: list[_Read] | None = field(default_factory=list)
     room: int = _MOST_BYTES
+    #: Whether SQLite has left the state that it has read, although the program has not ended it.
     outdated: bool = False
 
     def keep(self, read: _Read, rows: list[Any], complete: bool) -> None:
         if self.reads is None:
             return
         for row in rows:
-            self.room -= sum(map(sys.getsizeof, row if isinstance(row, tuple | sqlite3.Row) else [row]))
-            if self.room < 0:
+            values = row if isinstance(row, tuple | sqlite3.Row) else [row]
+            self.room -= sum(map(sys.getsizeof, values))
+            if self.room < 0 or not _IMMUTABLE.issuperset(map(type, values)):
                 self.reads = None
                 return
         read.rows += rows
@@ -89,7 +94,8 @@ def _last_name(sql: str) -> str:
 
 def _outdated() -> sqlite3.OperationalError:
     error = sqlite3.OperationalError(
-        "database is locked: another writer has changed what this transaction has read. Roll it back, and run it again"
+        "database is locked: another writer has changed what this transaction has read, or an error has ended it. "
+        "Roll it back, and run it again"
     )
     error.sqlite_errorcode, error.sqlite_errorname = sqlite3.SQLITE_BUSY, "SQLITE_BUSY"
     return error
@@ -115,13 +121,18 @@ class _Cursor(Cursor):
         return super().executescript(script)
 
     def fetchall(self) -> Any:
-        rows = super().fetchall()
-        if self._paxos_keep is not None:
-            self._paxos_keep(rows, True)
-        return rows
+        return self._paxos_fetch(super().fetchall, sys.maxsize)
 
     def fetchmany(self, size: int | None = None) -> Any:
-        rows = super().fetchmany(size := self.arraysize if size is None else size)
+        size = self.arraysize if size is None else size
+        return self._paxos_fetch(partial(super().fetchmany, size), size)
+
+    def _paxos_fetch(self, fetch: Callable[[], list[Any]], size: int) -> list[Any]:
+        try:
+            rows = fetch()
+        except BaseException:
+            _forget_reads(self.connection)
+            raise
         if self._paxos_keep is not None:
             self._paxos_keep(rows, len(rows) < size)
         return rows
@@ -160,6 +171,24 @@ class EarlyConnection(Connection):
     def executescript(self, script: str, /) -> Any:
         return self.cursor().executescript(script)
 
+    def blobopen(self, *arguments: Any, **keywords: Any) -> Any:
+        _forget_reads(self)
+        return super().blobopen(*arguments, **keywords)
+
+    def backup(self, *arguments: Any, **keywords: Any) -> None:
+        _forget_reads(self)
+        super().backup(*arguments, **keywords)
+
+    def serialize(self, **keywords: Any) -> bytes:
+        _forget_reads(self)
+        return super().serialize(**keywords)
+
+
+def _forget_reads(db: EarlyConnection) -> None:
+    """Call this when the program reads something that no refresh can compare."""
+    if db._paxos_transaction is not None:
+        db._paxos_transaction.reads = None
+
 
 def _run(
     db: EarlyConnection, sql: str, parameters: Any, statement: Callable[[], sqlite3.Cursor]
@@ -168,34 +197,41 @@ def _run(
     word = match[1].lower() if isinstance(sql, str) and (match := _FIRST_WORD.match(sql)) else ""
     if sql == ANNOUNCEMENT:
         db._paxos_announced = getattr(db, "autocommit", None) is not True
+    if db._paxos_transaction is not None and db._paxos_transaction.outdated:
+        if word in ("rollback", "release"):  # SQLAlchemy ends its savepoints first
+            return None
+        raise _outdated()
     if not word or (transaction := _transaction_for(db, word, sql)) is None:
         statement()
         return None
     reads, transaction.reads = transaction.reads, None  # after an error, nobody knows what the program has learnt
-    outside = transaction.early and word in _OUTSIDE
+    outside, room = transaction.early and word in _OUTSIDE, transaction.room
     transaction.follow_sqlite3(word, sql)
     try:
-        cursor = _as_outside(db, word, sql, statement) if outside else statement()
-    except sqlite3.OperationalError as error:
-        refused = getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_BUSY and _lock(db) == _READING
-        if not refused or reads is None or db.total_changes != transaction.total_changes:
-            raise
-        _refresh(db, transaction, reads)
-        cursor = Cursor(db) if word == "begin" else statement()
+        try:
+            cursor = _as_outside(db, word, sql, statement) if outside else statement()
+        except sqlite3.OperationalError as error:
+            refused = getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_BUSY and _lock(db) == _READING
+            if not refused or reads is None or db.total_changes != transaction.total_changes:
+                raise
+            _refresh(db, reads)
+            cursor = Cursor(db) if word == "begin" else statement()
+    except BaseException:
+        transaction.outdated = not db.in_transaction  # a new one would not protect the earlier reads
+        raise
+    nested = transaction.room != room  # a function of the program has run statements
     transaction.room -= _EACH_READ
-    if reads is None or transaction.room < 0 or _lock(db) > _READING or word not in _REPEATABLE | _OUTSIDE:
+    if reads is None or nested or transaction.room < 0 or _lock(db) > _READING or word not in _REPEATABLE | _OUTSIDE:
         return None
     transaction.reads = reads
     if word in _OUTSIDE and not cursor.description:  # it has shown nothing, and its effect outlasts a rollback
         return None
-    reads.append(read := _Read(sql, copy.copy(parameters)))
+    reads.append(read := _Read(sql, copy.copy(parameters), cursor.description))
     return partial(transaction.keep, read)
 
 
 def _transaction_for(db: EarlyConnection, word: str, sql: str) -> _Transaction | None:
     """Begins early if the statement needs that. Returns None unless the open transaction has begun so."""
-    if db._paxos_transaction is not None and db._paxos_transaction.outdated:
-        raise _outdated()
     if not db.in_transaction:
         db._paxos_transaction = None
         needed = word not in _NEVER_BEGIN or _READS_HEADER.search(sql)
@@ -209,21 +245,21 @@ def _lock(db: Connection) -> int:
     return 0 if (file := db._paxos_gate.main) is None else file.level
 
 
-def _refresh(db: Connection, transaction: _Transaction, reads: list[_Read]) -> None:
-    """Takes the write lock in the newest state, and raises an error unless the reads have the same results there."""
-    transaction.outdated = True  # the old state is gone, so a second attempt at the write must fail, too
+def _refresh(db: Connection, reads: list[_Read]) -> None:
+    """Takes the write lock in the newest state. Ends the transaction, and raises an error, if a result differs there."""
+    (deferred,) = Cursor(db).execute("PRAGMA defer_foreign_keys").fetchone()  # a rollback ends this setting
     Cursor(db).execute("ROLLBACK")
     try:
         Cursor(db).execute("BEGIN IMMEDIATE")
         for read in reads:
             with closing(Connection.cursor(db).execute(read.sql, read.parameters)) as cursor:
                 count = len(read.rows) + read.complete
-                if count and cursor.fetchmany(count) != read.rows:
+                if cursor.description != read.columns or (count and cursor.fetchmany(count) != read.rows):
                     raise _outdated()
+        Cursor(db).execute(f"PRAGMA defer_foreign_keys={deferred}")
     except BaseException:
         Connection.rollback(db)
         raise
-    transaction.outdated = False
 
 
 def _as_outside(db: Connection, word: str, sql: str, statement: Callable[[], sqlite3.Cursor]) -> sqlite3.Cursor:

@@ -57,6 +57,7 @@ def put_placeholder(path: str, group: str) -> None:
                 db.execute("INSERT INTO sqlite_master VALUES ('table', ?, '', 0, 'no SQL')", [_NOTE])
             with open(draft, "r+b", 0) as file:
                 os.pwrite(file.fileno(), b"\xff", _WRITE_VERSION)
+                os.fchmod(file.fileno(), 0o644)  # programs of other users check it, too
                 sync_data(file.fileno())  # after a loss of power, SQLite would take an empty file for a database
             with contextlib.suppress(FileExistsError):
                 os.link(draft, path)  # unlike a rename, it replaces nothing

@@ -85,6 +85,10 @@ def _top(data: str | os.PathLike[str]) -> Path:
     return Path(f"{os.path.abspath(data)}.share")
 
 
+def _is_own_folder(path: Path) -> bool:
+    return path.is_dir() and not path.is_symlink() and path.stat().st_uid == os.geteuid()
+
+
 def shared_folders(data: str | os.PathLike[str], share: Mapping[str, str | int] | None) -> dict[str, SharedFolder]:
     """Returns the folders by name, and touches no file. Raises ConfigError if this machine cannot have them."""
     folders = {}
@@ -111,15 +115,20 @@ def prepare_shared(data: str | os.PathLike[str], folders: Mapping[str, SharedFol
     """Makes the folders, and removes what an earlier process has left. The caller must have locked the data directory."""
     top = _top(data)
     try:
+        if folders:
+            top.mkdir(exist_ok=True)
+        if not _is_own_folder(top):  # another user may have put links there, whose targets the node would give away
+            if folders:
+                raise ConfigError(f"option share: {top} is a link, or belongs to another user. Move it away")
+            return
         for old in [each for each in top.glob("*") if each.is_dir()]:
             _remove_links(old)
             if old.name not in folders:
                 (old / "sock").unlink(missing_ok=True)
-                for empty in (*old.glob("[0-9]*"), old, top):
+                for empty in (*old.glob("[0-9]*"), old, *[top] * (not folders)):
                     with contextlib.suppress(OSError):  # the files of other programs stay
                         empty.rmdir()
         if folders:
-            top.mkdir(exist_ok=True)
             top.chmod(0o711)
             # Two mounts of one file system have the same device, so only a trial shows whether links work.
             (trial := top / ".trial").unlink(missing_ok=True)

@@ -92,6 +92,9 @@ def test_the_level_may_change_while_the_node_runs(tmp_path: Path, caplog: pytest
 
 
 def test_lines_that_python_does_not_take_are_lost_and_counted(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    def lost() -> int:
+        return sum(int(n) for n in re.findall(r"\((\d+) lines of this log were lost here\)", "\n".join(told(c, 1))))
+
     caplog.set_level(logging.DEBUG, "paxos")
     c = Engines(tmp_path)
     c.start()
@@ -112,10 +115,8 @@ def test_lines_that_python_does_not_take_are_lost_and_counted(tmp_path: Path, ca
             c.until(lambda: c.running[1].group(0).status().frames_received >= received + sent, silent=[1])
             c.pump()
             s.sendall(question)
-            c.until(lambda: any("were lost" in line for line in told(c, 1)))
-        lost = sum(int(n) for n in re.findall(r"\((\d+) lines of this log were lost here\)", "\n".join(told(c, 1))))
-        answers = sum("agree to ballot 1.2 of node 2" in line for line in told(c, 1))
-        assert 0 < lost < sent
-        assert lost + answers >= sent
+            # The frames of node 3 have counted, too. So some questions may still be on their way.
+            c.until(lambda: lost() + sum("agree to ballot 1.2 of node 2" in line for line in told(c, 1)) >= sent)
+        assert 0 < lost() < sent
     finally:
         c.stop()

@@ -49,8 +49,8 @@ VFS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "sql-refused-write-may-try-again",
         "72: a write succeeds at its second attempt, although its reads are outdated",
-        "sql/early_begin.py:_refresh",
-        "transaction.outdated = True",
+        "sql/early_begin.py:_run",
+        "transaction.outdated = not db.in_transaction",
         "pass",
         hunt="test sql/test_orm.py::test_a_write_is_refused_only_if_a_result_has_changed",
     ),

@@ -202,7 +202,9 @@ def test_an_export_has_one_state_and_overwrites_nothing(site: Site, sql: Sql, tm
     site.patch.setattr(sql_files, "sync_data", write_meanwhile)
     assert sql("export", "shop", tmp_path / "copy")[0] == 0
     assert content(site.closing(sqlite3.connect(tmp_path / "copy"))) == before != content(db)
-    (tmp_path / "old-wal").touch()
+    (tmp_path / "imported-wal").touch()
+    assert sql("export", "shop", tmp_path / "imported")[0] == 0
+    (tmp_path / "old-wal").write_text("frames")
     for name in ("copy", "old"):
         status, _, err = sql("export", "shop", tmp_path / name)
         assert (status, "exists" in one_line(err)) == (1, True)

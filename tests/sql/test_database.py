@@ -246,6 +246,8 @@ def test_an_instance_does_a_bounded_amount_of_work(bare: Bare) -> None:
 def test_the_queue_is_bounded_and_takes_only_sound_numbers(bare: Bare) -> None:
     for owner, seconds in ((0, 2.0), (-1, 2.0), (1 << 80, 2.0), (1, math.nan), (1, math.inf), (1, 0.0), (1, 10**400)):
         assert bare.run("take", owner, seconds).holder == 0
+    for name, site in (("\ud800", ""), ("", "\ud800")):  # an exception would stop the group at all nodes
+        assert bare.run("take", 1, 2.0, 2.0, name, site).holder == 0
     for owner in range(1, 2 * MOST_WAITERS):
         bare.machine.take((1 << 62) + owner, 2.0)
     assert len(bare.write_lock.queue) == MOST_WAITERS

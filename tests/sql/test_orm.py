@@ -10,7 +10,7 @@ import sys
 import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, closing, nullcontext, suppress
 from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
@@ -93,6 +93,9 @@ def test_a_write_after_an_outdated_read_is_refused(site: Site, between: str) -> 
         ("select 1 from t; pragma table_info(u)", "fetchall", "alter table u add b", True),
         ("select zeroblob(2000000) from t", "fetchall", "insert into u values (7)", True),
         ("create temp table k (a); select a from t", "fetchall", "insert into u values (7)", True),
+        ("select * from u", "fetchall", "alter table u add b", True),
+        ('pragma "main".user_version -- a note', "fetchall", "pragma user_version = 1", True),
+        ("select abs(-9223372036854775806 - a) from t", "fetchall", "insert into u values (7)", True),
         ("select a from t; select wrong", "fetchall", "insert into u values (7)", True),
     ],
 )
@@ -123,6 +126,57 @@ def test_a_write_is_refused_only_if_a_result_has_changed(
     assert other.execute("select count(*) from u where a = 0").fetchone()[0] == (
         not refused and "insert" in write and "savepoint" not in before
     )
+
+
+def test_a_session_goes_on_after_a_refused_write_in_a_savepoint(site: Site) -> None:
+    from sqlalchemy import exc, orm, text
+
+    other = site.connect()
+    other.executescript("create table t (a); insert into t values (1)")
+    with orm.Session(engine_of(site)) as session:
+        session.scalar(text("select a from t"))
+        other.execute("update t set a = 2")
+        session.begin_nested()
+        with pytest.raises(exc.OperationalError, match="another writer"):
+            session.execute(text("update t set a = 1 + 1"))
+        session.rollback()
+        session.execute(text("update t set a = a + 1"))
+        session.commit()
+    assert other.execute("select a from t").fetchall() == [(3,)]
+
+
+def test_a_transaction_that_sqlite_has_rolled_back_takes_no_write(site: Site) -> None:
+    from sqlalchemy import exc
+
+    site.connect().executescript("create table t (a unique); insert into t values (1)")
+    with engine_of(site).connect() as connection:
+        connection.exec_driver_sql("select a from t").all()
+        with pytest.raises(exc.IntegrityError):
+            connection.exec_driver_sql("insert or rollback into t values (1)")
+        with pytest.raises(exc.OperationalError, match="an error has ended it"):
+            connection.exec_driver_sql("update t set a = 1 + 1")
+
+
+@pytest.mark.parametrize("read", ["a blob", "a copy", "a function", "a list", "nothing"])
+def test_a_read_that_no_refresh_can_compare_makes_any_commit_a_conflict(site: Site, read: str) -> None:
+    other = site.connect()
+    other.executescript("create table t (a); insert into t values (x'01')")
+    with engine_of(site).begin() as connection:
+        db = connection.connection.driver_connection
+        db.create_function("f", 0, lambda: db.execute("select a from t").fetchall() and None)
+        db.execute("select count(*) from t").fetchall()
+        db.execute("pragma defer_foreign_keys=on")
+        if read == "a blob":
+            db.blobopen("t", "a", 1, readonly=True).close()
+        elif read == "a copy":
+            db.backup(site.closing(sqlite3.connect(":memory:")))
+        elif read != "nothing":
+            db.text_factory = list
+            db.execute("select f()" if read == "a function" else "select 'a'").fetchall()
+        other.execute("update t set a = x'02'")
+        with nullcontext() if read == "nothing" else pytest.raises(sqlite3.OperationalError, match="locked"):
+            db.execute("delete from t")
+            assert db.execute("pragma defer_foreign_keys").fetchall() == [(1,)]
 
 
 @pytest.mark.parametrize("way", ["url", "engine", "statement"])

@@ -27,6 +27,7 @@ from paxos.cli.app import cli
 from paxos.cli.node_settings import load
 from paxos.sql import Database, Unavailable, presence, session
 from paxos.sql.session import Session
+from paxos.system.shared_folders import SharedFolder, prepare_shared
 from process_cluster import wait_until
 from sql_nodes import SqlNodes
 from sql_site import Site, in_child
@@ -139,6 +140,22 @@ def test_a_start_keeps_the_folders_and_removes_what_has_left_the_option(site: Si
     site._options["share"] = None
     site.start()
     assert sorted(folder.parent.rglob("*")) == [notes.parent, notes]
+
+
+@pytest.mark.parametrize("planted", ["a link", "a folder"])
+def test_a_folder_that_another_user_has_planted_is_refused(
+    top: Path, planted: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (victim := top / "victim").mkdir(0o700)
+    if planted == "a link":
+        (top / "data.share").symlink_to(victim)
+    else:
+        (top / "data.share").mkdir()
+        (top / "data.share" / "shop").symlink_to(victim)
+        monkeypatch.setattr(os, "geteuid", lambda: USER)
+    with pytest.raises(paxos.ConfigError, match="belongs to another user"):
+        prepare_shared(top / "data", {"shop": SharedFolder(top / "data.share" / "shop", GID)})
+    assert (stat.S_IMODE(victim.stat().st_mode), os.listdir(victim)) == (0o700, [])
 
 
 def test_a_second_process_leaves_the_folder_of_the_running_node(site: Site) -> None:
@@ -342,7 +359,7 @@ def test_another_user_is_told_which_right_it_lacks(site: Site) -> None:
     folder = folder_of(site)
     as_other([], refused(folder, f"user {USER}, groups .* may not enter {folder}, .* 0710, .* the group {GROUP}"))
     site.path.chmod(0o700)
-    as_other([GROUP], refused(folder, f"may not enter {site.path}, which has the mode 0700"))
+    as_other([GROUP], refused(folder, f"may not enter {site.path}, which has the mode 0700.*chmod"))
 
 
 @pytest.mark.mounts
