@@ -9,10 +9,10 @@ from __future__ import annotations
 from counts import counts
 
 LIMITS = {
-    "lines in the package": 112_637,
+    "lines in the package": 112_693,
     "lines in testing/": 8_029,
-    "lines in cli/": 5_794,
-    "tokens of code": 770_060,
+    "lines in cli/": 5_798,
+    "tokens of code": 770_538,
     "options": 28,
     "options, with those for tuning": 41,
     "public errors": 27,
@@ -23,7 +23,7 @@ LIMITS = {
     "future-like classes, compiled": 3,
     "duplicate file names": 20,
     "private words in identifiers": 181,
-    "words in docs": 144_425,
+    "words in docs": 144_473,
     "pages in docs": 71,
 }
 #: The share by which a count may lie below its limit. More room would let the package grow back unnoticed.
