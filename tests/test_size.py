@@ -9,10 +9,10 @@ from __future__ import annotations
 from counts import counts
 
 LIMITS = {
-    "lines in the package": 112_693,
+    "lines in the package": 112_708,
     "lines in testing/": 8_029,
     "lines in cli/": 5_798,
-    "tokens of code": 770_538,
+    "tokens of code": 770_673,
     "options": 28,
     "options, with those for tuning": 41,
     "public errors": 27,

@@ -155,7 +155,8 @@ class Database(paxos.Replicated):
         """
         with self._changing(owner) as state:
             sound = 0 < owner < 1 << 63 and all([LEASES[0] <= each <= LEASES[1] for each in (seconds, limit)])
-            if sound and (name + site).isprintable() and len((name + site).encode()) <= 140:  # see _LONGEST_STATE
+            # Each has its own limit, because a later call replaces only the site. See _LONGEST_STATE.
+            if sound and (name + site).isprintable() and len(name.encode()) <= 90 and len(site.encode()) <= 50:
                 if not self._renew(owner, False) and len(state.line) <= MOST_WAITERS:
                     # True passes for an int.
                     state.line.append(_Lease(int(owner), float(seconds), math.inf, float(limit), name))

@@ -21,11 +21,13 @@ from functools import partial
 from typing import Any, Final
 
 from paxos.sql.connection import Connection, Cursor, mixed
+from paxos.sql.errors import NotCommitted
 
 __all__ = ["ANNOUNCEMENT", "EarlyConnection"]
 
 #: Tells a connection that a transaction of SQLAlchemy begins. Only a statement passes through the adapters for asyncio.
 ANNOUNCEMENT: Final = "-- a transaction begins"
+_COMMENT: Final = re.compile(r"--[^\n]*|/\*.*?\*/", re.DOTALL)
 _FIRST_WORD: Final = re.compile(r"(?:[\s;]|--[^\n]*|/\*.*?\*/)*+(\w*)", re.DOTALL)
 #: These statements work only outside a transaction, or differently there.
 _OUTSIDE: Final = frozenset({"pragma", "begin", "attach", "detach"})
@@ -66,6 +68,7 @@ class _Transaction:
     room: int = _MOST_BYTES
     #: Whether SQLite has left the state that it has read, although the program has not ended it.
     outdated: bool = False
+    has_written: bool = False
 
     def keep(self, read: _Read, rows: list[Any], complete: bool) -> None:
         if self.reads is None:
@@ -152,6 +155,8 @@ class EarlyConnection(Connection):
     _paxos_transaction: _Transaction | None = None
 
     def commit(self) -> None:
+        if (transaction := self._paxos_transaction) is not None and transaction.outdated and transaction.has_written:
+            raise NotCommitted("not committed: an earlier error has rolled this transaction back")
         super().commit()
         self._paxos_announced, self._paxos_transaction = False, None
 
@@ -198,21 +203,24 @@ def _run(
     if sql == ANNOUNCEMENT:
         db._paxos_announced = getattr(db, "autocommit", None) is not True
     if db._paxos_transaction is not None and db._paxos_transaction.outdated:
-        if word in ("rollback", "release"):  # SQLAlchemy ends its savepoints first
-            return None
-        raise _outdated()
+        if word not in ("rollback", "release"):  # SQLAlchemy ends its savepoints first
+            raise _outdated()
+        if word == "rollback" and "to" not in _COMMENT.sub(" ", sql).lower().split():
+            db._paxos_transaction = None
+        return None
     if not word or (transaction := _transaction_for(db, word, sql)) is None:
         statement()
         return None
     reads, transaction.reads = transaction.reads, None  # after an error, nobody knows what the program has learnt
     outside, room = transaction.early and word in _OUTSIDE, transaction.room
     transaction.follow_sqlite3(word, sql)
+    transaction.has_written = _lock(db) > _READING or db.total_changes != transaction.total_changes
     try:
         try:
             cursor = _as_outside(db, word, sql, statement) if outside else statement()
         except sqlite3.OperationalError as error:
             refused = getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_BUSY and _lock(db) == _READING
-            if not refused or reads is None or db.total_changes != transaction.total_changes:
+            if not refused or reads is None or transaction.has_written:
                 raise
             _refresh(db, reads)
             cursor = Cursor(db) if word == "begin" else statement()
@@ -234,7 +242,7 @@ def _transaction_for(db: EarlyConnection, word: str, sql: str) -> _Transaction |
     """Begins early if the statement needs that. Returns None unless the open transaction has begun so."""
     if not db.in_transaction:
         db._paxos_transaction = None
-        needed = word not in _NEVER_BEGIN or _READS_HEADER.search(sql)
+        needed = word not in _NEVER_BEGIN or (word == "pragma" and _READS_HEADER.search(_COMMENT.sub(" ", sql)))
         if needed and db._paxos_announced and db.isolation_level is not None:
             Cursor(db).execute(f"BEGIN {db.isolation_level}")
             db._paxos_transaction = _Transaction(db.total_changes)
@@ -245,10 +253,17 @@ def _lock(db: Connection) -> int:
     return 0 if (file := db._paxos_gate.main) is None else file.level
 
 
+def _end(db: Connection, how: str) -> None:
+    """Ends the transaction of SQLite, but keeps the one setting that ends with it."""
+    (deferred,) = Cursor(db).execute("PRAGMA defer_foreign_keys").fetchone()
+    Cursor(db).execute(how)
+    if deferred:
+        Cursor(db).execute("PRAGMA defer_foreign_keys=ON")
+
+
 def _refresh(db: Connection, reads: list[_Read]) -> None:
     """Takes the write lock in the newest state. Ends the transaction, and raises an error, if a result differs there."""
-    (deferred,) = Cursor(db).execute("PRAGMA defer_foreign_keys").fetchone()  # a rollback ends this setting
-    Cursor(db).execute("ROLLBACK")
+    _end(db, "ROLLBACK")
     try:
         Cursor(db).execute("BEGIN IMMEDIATE")
         for read in reads:
@@ -256,7 +271,6 @@ def _refresh(db: Connection, reads: list[_Read]) -> None:
                 count = len(read.rows) + read.complete
                 if cursor.description != read.columns or (count and cursor.fetchmany(count) != read.rows):
                     raise _outdated()
-        Cursor(db).execute(f"PRAGMA defer_foreign_keys={deferred}")
     except BaseException:
         Connection.rollback(db)
         raise
@@ -267,7 +281,7 @@ def _as_outside(db: Connection, word: str, sql: str, statement: Callable[[], sql
     if _lock(db) <= _READING:
         # An open query keeps the state that the transaction has read.
         with closing(Cursor(db).execute("SELECT count(*) FROM main.sqlite_master UNION ALL SELECT 0")):
-            Cursor(db).execute("COMMIT")
+            _end(db, "COMMIT")
             try:
                 return statement()
             finally:

@@ -249,7 +249,8 @@ def test_the_queue_is_bounded_and_takes_only_sound_numbers(bare: Bare) -> None:
     for name, site in (("\ud800", ""), ("", "\ud800")):  # an exception would stop the group at all nodes
         assert bare.run("take", 1, 2.0, 2.0, name, site).holder == 0
     for owner in range(1, 2 * MOST_WAITERS):
-        bare.machine.take((1 << 62) + owner, 2.0)
+        for name, site in (("n" * 140, ""), ("n" * 90, ""), ("", "s" * 50), ("", "s" * 140)):
+            bare.machine.take((1 << 62) + owner, 2.0, 2.0, name, site)
     assert len(bare.write_lock.queue) == MOST_WAITERS
     bare.commit()
     bare.restore(bare.snapshot())

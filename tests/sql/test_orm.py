@@ -94,7 +94,7 @@ def test_a_write_after_an_outdated_read_is_refused(site: Site, between: str) -> 
         ("select zeroblob(2000000) from t", "fetchall", "insert into u values (7)", True),
         ("create temp table k (a); select a from t", "fetchall", "insert into u values (7)", True),
         ("select * from u", "fetchall", "alter table u add b", True),
-        ('pragma "main".user_version -- a note', "fetchall", "pragma user_version = 1", True),
+        ('pragma "main".user_version /* a=b */', "fetchall", "pragma user_version = 1", True),
         ("select abs(-9223372036854775806 - a) from t", "fetchall", "insert into u values (7)", True),
         ("select a from t; select wrong", "fetchall", "insert into u values (7)", True),
     ],
@@ -155,6 +155,12 @@ def test_a_transaction_that_sqlite_has_rolled_back_takes_no_write(site: Site) ->
             connection.exec_driver_sql("insert or rollback into t values (1)")
         with pytest.raises(exc.OperationalError, match="an error has ended it"):
             connection.exec_driver_sql("update t set a = 1 + 1")
+        connection.exec_driver_sql("rollback")
+        connection.exec_driver_sql("insert into t values (2)")
+        with pytest.raises(exc.IntegrityError), connection.begin_nested():
+            connection.exec_driver_sql("insert or rollback into t values (1)")
+        with pytest.raises(exc.OperationalError, match="not committed"):
+            connection.commit()
 
 
 @pytest.mark.parametrize("read", ["a blob", "a copy", "a function", "a list", "nothing"])
@@ -166,6 +172,7 @@ def test_a_read_that_no_refresh_can_compare_makes_any_commit_a_conflict(site: Si
         db.create_function("f", 0, lambda: db.execute("select a from t").fetchall() and None)
         db.execute("select count(*) from t").fetchall()
         db.execute("pragma defer_foreign_keys=on")
+        db.execute("pragma cache_size=100")
         if read == "a blob":
             db.blobopen("t", "a", 1, readonly=True).close()
         elif read == "a copy":
