@@ -12,7 +12,7 @@ LIMITS = {
     "lines in the package": 112_708,
     "lines in testing/": 8_029,
     "lines in cli/": 5_798,
-    "tokens of code": 770_673,
+    "tokens of code": 770_672,
     "options": 28,
     "options, with those for tuning": 41,
     "public errors": 27,

@@ -97,8 +97,6 @@ class Group:
     recovery: Recovery
     publisher: Publisher
     verdicts: Verdicts
-    #: The chosen watermark of the log at the start. The status of the engine has none before its first step.
-    chosen_at_start: int = field(default=0, init=False)
     #: The events that the engine has delivered, but that are not handled yet.
     _events: deque[Event] = field(default_factory=deque, init=False)
     #: Notified when a leader has taken over, or the group has failed.
@@ -154,7 +152,6 @@ class Group:
         applier = self.applier
         self.recovery.open_files()
         log = self.engine.recovered()
-        self.chosen_at_start = log.chosen
         applier.begin_replay(log.chosen)
         restores_later = applier.restores_apart and self.id != 0
         manifest = self.recovery.open_checkpoints(restore=not restores_later)

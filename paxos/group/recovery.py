@@ -70,6 +70,8 @@ class Recovery:
         self._next = 0  # the instance after the last one that was taken from `_values`
         #: The version whose schema this named group waits for, because it is ahead of the first group. 0: none.
         self.awaited = 0
+        #: The chosen watermark of the log at the start. The status of the engine has none before its first step.
+        self.chosen_at_start = 0
         self._warns_at: int | None = None
         self._unopened_at: int | None = None  # where the log began when a full disk broke off the start
 
@@ -91,6 +93,7 @@ class Recovery:
             else:
                 self._applier.go_to_marks(at_start=True)
                 self._load_system()
+        self.chosen_at_start = self._engine.recovered().chosen
         self._machines.skips.begin(self._applier.last())
         if self._machines.stored():
             refuse_if_wrong(self._engine.files(), self._machines.last)
