@@ -99,7 +99,7 @@ def test_a_write_after_an_outdated_read_is_refused(site: Site, between: str) -> 
         ("select a from t; select wrong", "fetchall", "insert into u values (7)", True),
     ],
 )
-@pytest.mark.parametrize("write", ["insert into u (a) values (0)", "begin immediate"])
+@pytest.mark.parametrize("write", ["insert into u (a) values (0)", *proofs("begin immediate")])
 def test_a_write_is_refused_only_if_a_result_has_changed(
     site: Site, before: str, fetch: str, change: str, refused: bool, write: str
 ) -> None:
@@ -344,7 +344,7 @@ def test_sqlalchemy_tells_what_has_become_of_a_commit(site: Site) -> None:
         connection.exec_driver_sql("create table t (a)")
 
 
-@pytest.mark.parametrize("level", ["SERIALIZABLE", "IMMEDIATE"])
+@pytest.mark.parametrize("level", ["SERIALIZABLE", *proofs("IMMEDIATE")])
 def test_tasks_of_sqlalchemy_lose_no_update(site: Site, level: str) -> None:
     from sqlalchemy.exc import OperationalError
     from sqlalchemy.ext.asyncio import create_async_engine

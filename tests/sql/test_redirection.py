@@ -251,6 +251,7 @@ def test_a_program_may_use_its_database_late(site: Site, case: str) -> None:
 
 
 @pytest.mark.processes
+@pytest.mark.proof
 def test_a_missing_program_has_the_status_of_a_shell(site: Site) -> None:
     assert start(site, "no such program").wait(DEADLINE) == 127
 
