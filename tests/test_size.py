@@ -23,7 +23,7 @@ LIMITS = {
     "future-like classes, compiled": 3,
     "duplicate file names": 20,
     "private words in identifiers": 181,
-    "words in docs": 144_489,
+    "words in docs": 144_475,
     "pages in docs": 71,
 }
 #: The share by which a count may lie below its limit. More room would let the package grow back unnoticed.
