@@ -196,6 +196,8 @@ class NodeStatus:
     node has no certificate. Only the status of the node has this time."""
     hangs: bool = False
     """Whether a method of a state machine with ``own_thread`` has run for more than ``stuck_limit``, and still runs."""
+    paused: bool = False
+    """Whether the timers, the outbox and the queues of the group wait for :meth:`Admin.resume`."""
 
 
 @dataclass(frozen=True, slots=True)

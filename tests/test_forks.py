@@ -36,6 +36,7 @@ def calls(node):
         "on_members_change": lambda: admin.on_members_change(print), "checkpoint": admin.checkpoint,
         "group_changes": admin.group_changes,
         "skip": lambda: admin.skip(0, 0, "00000000"), "upgrade": admin.upgrade, "reset_time": admin.reset_time,
+        "resume": admin.resume,
         "set_key_limit": lambda: admin.set_key_limit(5), "set_key_lifetime": lambda: admin.set_key_lifetime(5),
         "set_quota": lambda: admin.set_quota(0),
         "set_event_limit": lambda: admin.set_event_limit(1 << 20), "events": lambda: node.events().get(),

@@ -177,6 +177,16 @@ class Admin(_Admin):
         self._group.set_quota(done, size, timeout)
         await done
 
+    async def resume(self, *, timeout: float = 5.0) -> None:
+        """Lets a paused group act on the world: its timers run, and its outbox and its queues hand out their jobs.
+
+        A group that is restored as a copy is paused, because the original may have done this work already. The call does
+        nothing in any other group. The errors are those of :meth:`Group.propose`. You may repeat the call.
+        """
+        done = self._waiter.expect(timeout)
+        self._group.resume(done, timeout)
+        await done
+
     async def reset_time(self, *, timeout: float = 5.0) -> None:
         """Sets the agreed time of this group back to the wall clocks of a majority, after the alarm ``clock-wrong``.
 
@@ -377,6 +387,7 @@ class SyncAdmin(_Admin):
     set_quota = blocking(Admin.set_quota)
     set_key_limit = blocking(Admin.set_key_limit)
     set_key_lifetime = blocking(Admin.set_key_lifetime)
+    resume = blocking(Admin.resume)
     reset_time = blocking(Admin.reset_time)
     add = blocking(Admin.add)
     remove = blocking(Admin.remove)

@@ -9,12 +9,21 @@ from paxos.group.group import Group
 from paxos.group.numbers import MARGIN
 from paxos.node.runtime import NodeRuntime
 from paxos.system.answers import Answer
-from paxos.system.records import EMPTY, EVENT_LIMITS, EventLimit, KeyLimit, Lifetime, Quota, ResetTime
+from paxos.system.records import EMPTY, EVENT_LIMITS, EventLimit, KeyLimit, Lifetime, Quota, ResetTime, Resume
 from paxos.tasks.completion import Completion
 from paxos.tasks.retry import Retry
 from paxos.tasks.runner import Future
 
-__all__ = ["Expiry", "Proposing", "reset_time", "set_event_limit", "set_key_lifetime", "set_key_limit", "set_quota"]
+__all__ = [
+    "Expiry",
+    "Proposing",
+    "reset_time",
+    "resume",
+    "set_event_limit",
+    "set_key_lifetime",
+    "set_key_limit",
+    "set_quota",
+]
 
 YEAR: Final = 365 * 86400
 MOST_KEYS: Final = 10**9
@@ -149,6 +158,11 @@ def _set(
         advice = no_cluster_advice(node.engine.knows_cluster())
         raise NotAvailable(f"the cluster has not been formed yet: call this after wait_ready() has returned. {advice}")
     group.proposals.submit_record(completion, record.encode(), timeout)
+
+
+def resume(group: Group, completion: Completion, timeout: float) -> None:
+    """Ends the pause of a group; see :meth:`paxos.Admin.resume`."""
+    group.proposals.submit_record(completion, Resume().encode(), timeout)
 
 
 def reset_time(group: Group, completion: Completion, timeout: float) -> None:

@@ -11,7 +11,7 @@ from typing import Any, ClassVar, Final, NoReturn, cast
 
 from paxos.calls import execute, keyed
 from paxos.calls.backup_stream import BackupStream
-from paxos.calls.expiry import reset_time, set_event_limit, set_key_lifetime, set_key_limit, set_quota
+from paxos.calls.expiry import reset_time, resume, set_event_limit, set_key_lifetime, set_key_limit, set_quota
 from paxos.cluster.lookups import Absent, Reference
 from paxos.engine._receiver import raw_size
 from paxos.errors import NodeClosed, PaxosError, UnknownGroup
@@ -339,6 +339,9 @@ class LocalGroup:
 
     def set_key_lifetime(self, done: Completion, seconds: float, timeout: float) -> None:
         self._call(done, timeout, lambda group, done, left: set_key_lifetime(self._runtime, group, done, seconds, left))
+
+    def resume(self, done: Completion, timeout: float) -> None:
+        self._call(done, timeout, resume)
 
     def reset_time(self, done: Completion, timeout: float) -> None:
         self._call(done, timeout, reset_time)

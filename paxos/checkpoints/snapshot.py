@@ -24,7 +24,7 @@ from paxos.machine.replicated import Replicated, storing
 from paxos.machine.statemachine import StateMachine, has_snapshot
 from paxos.system.group_table import GroupTable
 from paxos.system.records import SYSTEM
-from paxos.system.system_machine import SystemMachine
+from paxos.system.system_machine import SystemMachine, position_in
 
 __all__ = [
     "TABLE_FILE",
@@ -35,6 +35,7 @@ __all__ = [
     "bytes_below",
     "can_be_held",
     "has_checkpoints",
+    "position_of",
     "restore_machines",
     "table_in",
 ]
@@ -237,6 +238,15 @@ def table_in(store: CheckpointStore, manifest: Manifest) -> GroupTable:
         with store.open_stream(manifest, SYSTEM, TABLE_FILE) as stream:
             table.restore(stream)
     return table
+
+
+def position_of(store: CheckpointStore, manifest: Manifest) -> tuple[int, int]:
+    """Returns the version in force in a checkpoint, and the wall time of its last timestamp in ns. Reads only a head.
+
+    The version is 0 if the typed code has not begun. The time is 0 if the group has had no timestamp.
+    """
+    with store.open_stream(manifest, SYSTEM) as stream:
+        return position_in(stream)
 
 
 def bytes_below(directory: Path) -> int:

@@ -30,7 +30,7 @@ from paxos.cli.params import Commands, json_option
 from paxos.cli.target import Operator, RequestFailed, Target, at_option
 from paxos.errors import group_title, kind_title, listed
 
-#: The time limit of upgrade, skip and reset-time, in seconds.
+#: The time limit of upgrade, skip, resume and reset-time, in seconds.
 TIMEOUT: Final = 30.0
 #: Number of groups that are asked at the same time. One slow group then delays no other group.
 AT_ONCE: Final = 4
@@ -361,3 +361,42 @@ def reset_time(group: str, at: Target) -> None:
     """
     at.run(lambda client: _group(client, group).admin.reset_time(timeout=TIMEOUT), late=". You may repeat the command")
     click.echo(f"{group_title(group)}: the agreed time is set to the wall clocks of a majority")
+
+
+@command.command(
+    "resume",
+    epilog="""\b
+Examples:
+  paxos admin resume --all -c node.toml
+  paxos admin resume --group shop --at unix:/run/app/paxos.sock
+""",
+)
+@click.option("--group", metavar="NAME", help="Only this group. '' is the first group.")
+@click.option("--all", "every", is_flag=True, help="All groups.")
+@at_option
+def resume(group: str | None, every: bool, at: Target) -> None:
+    """Allow the timers, outbox and queues of a restored copy.
+
+    A copy is paused, because the original may have done this work already. After this command, the copy does all work that
+    is due. For example, it sends the mails in its outbox. Ask a node that holds the group.
+    """
+    if every == (group is not None):
+        raise click.UsageError("give exactly one of --group, --all")
+
+    async def work(client: Operator) -> list[str]:
+        failed = []
+        if every:
+            await client.ask("CATCHUP")  # a node that still replays its log does not know all groups
+        for name in [group] if group is not None else ["", *(info.name for info in await client.groups())]:
+            try:
+                await _group(client, name).admin.resume(timeout=TIMEOUT)
+            except PaxosError as error:
+                if not every or isinstance(error, AccessDenied | NodeClosed):
+                    raise
+                failed.append(f"{group_title(name)} may still be paused: {error}")
+            else:
+                click.echo(f"{group_title(name)}: timers, outbox and queues are allowed")
+        return failed
+
+    if failed := at.run(work, late=". You may repeat the command"):
+        raise RequestFailed("\n".join([*failed, "Repeat the command at a node that runs these groups"]))

@@ -106,8 +106,8 @@ def create(file: str, at: Target, partial: bool, rate: float | None, timeout: fl
     "restore",
     epilog="""\b
 Examples:
-  paxos backup restore monday.paxos --cluster 1=10.0.1.1:7101,2=10.0.1.2:7101,3=10.0.1.3:7101 --to /srv/new
-  gpg --decrypt monday.paxos.gpg | paxos backup restore - --cluster 1=127.0.0.1:7101 --to trial
+  paxos backup restore monday.paxos --replace --cluster 1=10.0.1.1:7101,2=10.0.1.2:7101,3=10.0.1.3:7101 --to /srv/new
+  gpg --decrypt monday.paxos.gpg | paxos backup restore - --copy --cluster 1=127.0.0.1:7101 --to trial
 """,
 )
 @click.argument("files", metavar="FILE...", nargs=-1, required=True,
@@ -117,13 +117,17 @@ Examples:
 @config_options
 @click.option("--to", metavar="DIR", type=click.Path(path_type=Path), required=True,
               help="A new directory. DIR/ID becomes the data directory of the new node ID.")  # fmt: skip
+@click.option("--replace", is_flag=True, help="The old cluster is gone. Its clients move to the new one.")
+@click.option("--copy", is_flag=True,
+              help="The old cluster lives on. No client moves, and side effects wait for `paxos admin resume`.")  # fmt: skip
 @click.option(
     "--accept-loss", is_flag=True, help="Make the new cluster even if some groups are in none of the backups."
 )
 @json_option
 def restore_(
-    files: tuple[str, ...], cluster: dict[int, str] | None, to: Path, accept_loss: bool, as_json: bool
-) -> None:
+    files: tuple[str, ...], cluster: dict[int, str] | None, to: Path, replace: bool, copy: bool, accept_loss: bool,
+    as_json: bool,
+) -> None:  # fmt: skip
     """Make a new cluster from a backup. With - the backup comes from stdin.
 
     Run the command once, and move each new data directory to its machine. Old nodes cannot join the new cluster. Existing
@@ -135,18 +139,22 @@ def restore_(
       1  a backup is damaged, groups are missing, or the disk is full
       2  FILE cannot be opened, or DIR cannot be used
     """
+    if replace == copy:
+        raise click.UsageError("give exactly one of --replace (the old cluster is gone) and --copy (it lives on)")
     if "-" in files and (sys.stdin.isatty() or files.count("-") > 1):
         raise click.UsageError("- stands for one backup in a pipe: use a pipe, or name a file")
     cluster = cluster or setting("cluster", "--cluster")
     backups = [sys.stdin.buffer if file == "-" else file for file in files]
     with exit_on_sigterm(), refusing(), showing_progress() as progress:
-        made = restore(*backups, to=to, nodes=list(cluster), accept_loss=accept_loss, progress=progress)
+        made = restore(*backups, to=to, nodes=list(cluster), copy=copy, accept_loss=accept_loss, progress=progress)
     if as_json:
         click.echo(json.dumps(asdict(made)))
         return
     click.echo(f"A new cluster was made, id {id_of(made.signature)}:")
     for node, path in made.directories.items():
         click.echo(f"  node {node} at {cluster[node]}: {path}")
+    if copy:
+        click.echo("It is a copy. Its timers, outbox and queues wait for: paxos admin resume --all")
     if made.lost_groups:
         click.echo(f"LOST groups: {', '.join(map(repr, made.lost_groups))}", err=True)
     addresses = ",".join(f"{node}={address}" for node, address in cluster.items())

@@ -181,7 +181,7 @@ def command(at: Target, every: bool, watch: bool, as_json: bool) -> int:
 
     One address is enough, because this node asks the others. The command needs no majority, and changes nothing. "lag" counts
     chosen instances that are not applied, and "leads" counts named groups. Lines that begin with "waiting" say what a change
-    of the members, or a new version of your code, waits for.
+    of the members, a new version of your code, or a paused group waits for.
 
     \b
     Roles:

@@ -256,6 +256,9 @@ class RemoteGroup:
     def set_key_lifetime(self, done: Completion, seconds: float, timeout: float) -> None:
         self._ask(done, "SETKEYLIFETIME", timeout, seconds=seconds)
 
+    def resume(self, done: Completion, timeout: float) -> None:
+        self._ask(done, "RESUME", timeout)
+
     def reset_time(self, done: Completion, timeout: float) -> None:
         self._ask(done, "RESETTIME", timeout)
 

@@ -285,6 +285,8 @@ class KvStateMachine(StateMachine):
 
     # -- expiry
 
+    _paxos_upkeep = True  # a paused group hides expired keys anyway, so it may free them
+
     def wake_at(self) -> float | None:
         """Returns the steady time at which the first deadline is due, or at which the dates must be compared again."""
         if not self._deadlines or (first := self._by_deadline.first()) is None:

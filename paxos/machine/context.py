@@ -15,7 +15,7 @@ __all__ = ["COUNTER_BITS", "Context", "GroupContext", "attach", "context_of", "r
 
 #: The numbers of an epoch begin at ``epoch << COUNTER_BITS``. No group gives out so many numbers in a millisecond.
 COUNTER_BITS: Final = 22
-_FACTS: Final = "emitted", "epoch", "instance", "now", "quota", "steady", "version"
+_FACTS: Final = "emitted", "epoch", "instance", "now", "paused", "quota", "steady", "version"
 
 
 class Context:
@@ -42,6 +42,8 @@ class Context:
     epoch: int
     """A number below 2**41 that rises when the group is restored, recovered, or made again after a drop. It follows the wall
     clock in milliseconds, so two restores of one backup differ. The first group of a new cluster has the epoch 0."""
+    paused: bool
+    """Whether the group is a copy of an earlier state that must not act on the world yet; see :meth:`Admin.resume`."""
     quota: int
     """The bytes that an operator allows the state, or 0; see :meth:`Admin.set_quota`. The state machine must enforce it."""
     emitted: list[tuple[str, Any]]
@@ -53,6 +55,7 @@ class Context:
         self.now = self.steady = 0.0
         self.version = version
         self.epoch = epoch
+        self.paused = False
         self.quota = 0
         self.emitted = []
         self._random: AgreedRandom | None = None

@@ -5,6 +5,7 @@ docs/how-to/status.md describes their form in JSON. All texts are printable, but
 
 from __future__ import annotations
 
+import shlex
 from collections import defaultdict
 from collections.abc import Collection, Iterator
 from typing import Final, Literal
@@ -13,7 +14,7 @@ from msgspec import Struct
 
 from paxos.alarm import ADVICE, kind_of
 from paxos.cluster.groups import Groups
-from paxos.errors import NodeClosed, no_cluster_advice
+from paxos.errors import NodeClosed, group_title, no_cluster_advice
 from paxos.group.slow import CAUSES
 from paxos.members.member_table import Member, node_names
 from paxos.members.wait_reasons import waits_for
@@ -104,7 +105,7 @@ class Overview(Struct, frozen=True):
     members: list[MemberView]
     problems: list[Problem]
     alarms: list[AlarmView]  #: the active ones come first
-    waiting: list[str]  #: what changes of the members and new versions of the rules wait for
+    waiting: list[str]  #: what changes of the members, new versions of the rules and paused groups wait for
     group_count: int  #: the number of named groups
     attention: int  #: at least this number of them has problems or changes
     groups: list[GroupView]  #: up to 100 of these, the worst first
@@ -156,6 +157,7 @@ def _take(runtime: NodeRuntime, wait: float, every_group: bool) -> Overview:
     kinds = {row.kind for row in runtime.groups.table.rows.copy().values()}  # a kind without groups needs no upgrade
     waiting = list(waits_for(members, infos, reached)) if members.members else []
     waiting += runtime.cluster.versions.waits_for({"", *kinds})
+    waiting += _paused(runtime.groups.table.rows.copy(), facts)
     return Overview(
         "down" if outages else "degraded" if degraded else "healthy", own, leader, members.version, members.pending,
         views, problems, alarms, [*map(printable, waiting)],
@@ -163,6 +165,14 @@ def _take(runtime: NodeRuntime, wait: float, every_group: bool) -> Overview:
         cluster_id=id_of(status.signature) if status.formed else None,
         cluster_age=age_of(status.signature) if status.formed else None,
     )  # fmt: skip
+
+
+def _paused(rows: dict[int, GroupRow], facts: dict[int, Facts]) -> Iterator[str]:
+    ids = sorted({id_ for told in facts.values() for id_ in told.paused})
+    if names := [rows[id_].name if id_ else "" for id_ in ids if not id_ or id_ in rows]:
+        titles = ", ".join(map(group_title, names[:10])) + " and others" * (len(names) > 10)
+        option = "--all" if len(names) > 1 else f"--group {shlex.quote(names[0])}"
+        yield f"timers, outbox and queues are paused in {titles}. To allow them: paxos admin resume {option}"
 
 
 def _slow(facts: dict[int, Facts]) -> list[Problem]:

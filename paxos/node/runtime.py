@@ -315,7 +315,7 @@ class NodeRuntime:
             event_bytes=events.size, event_limit=events.limit, quota=agreed.context.quota,
             stored_bytes=checkpoints.stored_bytes(), room_to_grow=grow, room_to_change=change,
             subscribers=len(group.publisher.feeds), epoch=agreed.epoch, hangs=group.state.hangs,
-            certificate_expires=0 if group.id else self.survey.certificates.expires,
+            certificate_expires=0 if group.id else self.survey.certificates.expires, paused=agreed.context.paused,
         )  # fmt: skip
 
     # -- the end: `settle`, `refuse_calls`, `note_shutdown_checksums`, `stop`, then the owner stops the engine, then `close`

@@ -150,12 +150,15 @@ class Survey:
         engine, own = self._engine, self._engine.node_id
         troubles = dict.fromkeys(self._groups.failed.copy(), FAILED)
         most_lag = leads = 0
+        paused = []
         for id_, group in self._groups.snapshot().items():  # this loop must be fast enough for 10,000 groups
             state, leadership = group.state, group.leadership
             if state.outside is not None or state.tombstoned:
                 continue
             lag = group.engine.backlog()[0] - group.applier.applied - 1
             most_lag = max(most_lag, lag)
+            if group.agreed.context.paused:
+                paused.append(id_)
             leads += id_ != 0 and leadership.leader_id == own
             if state.error is not None or state.hangs:
                 troubles[id_] = HANGS if state.hangs else FAILED
@@ -171,7 +174,7 @@ class Survey:
             sorted(node for node, up in engine.peers().items() if not up), self._alarms(troubles),
             {id_: troubles[id_] for id_ in worst}, len(troubles), self._slow(), self._code(),
             [LinkFact(to, link.round_trip / 1e9 or None, link.queued) for to, link in links if link.connected],
-            self._obstacles(),
+            self._obstacles(), sorted(paused)[:MOST_FACTS],
         )  # fmt: skip
 
     def _code(self) -> list[str] | None:

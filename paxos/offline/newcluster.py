@@ -150,6 +150,8 @@ class Origin:
     """The version of the new membership."""
     table_in_log: bool = False
     """Whether ``first.values`` has records for the table. These records must never be applied to the new table."""
+    copy: bool = False
+    """Whether the old cluster lives on. Then no client moves to the new one, and all its groups are paused (rules 43 and 47)."""
 
 
 def check_place(recovery: Recovery, to: str | os.PathLike[str], nodes: Sequence[int]) -> Path:
@@ -417,7 +419,8 @@ class _Maker:
             before = self.origin.table.newest
             epoch = epoch_at(time.time_ns())
             records, table, groups = renewed_groups(self.origin, self.incarnations, epoch)
-            raised = [NewEpoch(epoch, self.origin.signature).encode()]
+            parent = "" if self.origin.copy else self.origin.signature
+            raised = [NewEpoch(epoch, parent, self.origin.copy, self.signature.hex()).encode()]
             recovered = self.origin.first
             if records and not self.origin.table_in_log:
                 # With the old table in the checkpoint, a node would hand out the old groups until it applies the records.
@@ -434,7 +437,7 @@ class _Maker:
                     recovered,
                     there,
                     self._members_of(row, recovered),
-                    group_values([NewEpoch(row.epoch).encode()]),
+                    group_values([NewEpoch(row.epoch, paused=self.origin.copy).encode()]),
                 )
             self._write_formation(logs)
         for node in self.nodes:

@@ -62,6 +62,7 @@ def restore(
     *backups: Backup,
     to: str | os.PathLike[str],
     nodes: Sequence[int],
+    copy: bool,
     accept_loss: bool = False,
     progress: Progress = silent,
 ) -> NewCluster:
@@ -70,6 +71,8 @@ def restore(
     A backup is a path, or a stream that is read to its end. From several backups of one cluster, each group gets its newest
     state. The directory ``to`` appears only after the new cluster is complete and verified. May be called on any thread.
 
+    :param copy: False: the new cluster replaces the old one, whose clients move to it. True: no client moves to it, and its
+        groups are paused until :meth:`paxos.Admin.resume`.
     :param accept_loss: leave out the groups that are in none of the backups. ``lost_groups`` of the result names them.
     :raises ConfigError: a file cannot be opened, ``to`` is not empty, or the node ids cannot be used.
     :raises StorageError: a backup is damaged or incomplete. Or groups are missing, or the backups belong to different clusters.
@@ -98,7 +101,8 @@ def restore(
                 lost = unpacked.lost()
                 if lost and not accept_loss:
                     raise _groups_missing(lost)
-                made = write_nodes(unpacked.origin(readers[0].head.signature), folder, place, nodes, progress)
+                origin = replace(unpacked.origin(readers[0].head.signature), copy=copy)
+                made = write_nodes(origin, folder, place, nodes, progress)
             shutil.rmtree(directory.path)
     return replace(made, lost_groups=tuple(row.name for row in lost))
 

@@ -42,7 +42,7 @@ Ticket: TypeAlias = Annotated[str, msgspec.Meta(min_length=32, max_length=32)]
 Delay: TypeAlias = Annotated[float, msgspec.Meta(ge=0, le=365 * 86400)]
 Visibility: TypeAlias = Annotated[float, msgspec.Meta(ge=0.1, le=365 * 86400)]
 _Timer: TypeAlias = tuple[int, Any]
-_JOB, _TICKET, _LINE = range(3)  # the kinds of timers
+_JOB, _TICKET, _LINE, _RESUME = range(4)  # the kinds of timers
 
 
 @dataclass(frozen=True)
@@ -176,15 +176,18 @@ class JobMachine(Recipe, Generic[T]):
     ) -> Job[T] | None:
         """Returns the next job of a queue, and hides it for ``visibility`` seconds. It has at most ``attempts`` attempts.
 
-        Returns None if there is no job. With ``wait``, the ticket then joins the line.
+        Returns None if there is no job, or if the group is paused. With ``wait``, the ticket then joins the line.
         """
         store, now = self._jobs, self.paxos.steady
         self._leave_line(ticket)
         if ticket in store.holders or (_TICKET, ticket) in store.timers:
             return None
-        self._handle_timers(2)  # an instance may bring more timers than its `wake` handles
+        if self.paxos.paused:
+            store.plan((_RESUME, name), now)  # this timer runs as soon as the pause ends
+        else:
+            self._handle_timers(2)  # an instance may bring more timers than its `wake` handles
         queue, found = store.queue(name), None
-        if queue.ready:
+        if queue.ready and not self.paxos.paused:
             id_, _ = queue.ready.popitem(last=False)
             job = store.jobs[id_]
             job.attempts += 1
@@ -390,6 +393,9 @@ class JobMachine(Recipe, Generic[T]):
                 store.queues[key].calls = calls = min(2 * store.queues[key].calls, AT_ONCE)
                 self._call(key, calls)
                 most -= calls
+            elif kind == _RESUME:
+                store.plan(timer, None)
+                self._became_ready()
             elif kind == _TICKET:
                 if self._leave_line(key):
                     self.emit(CALLS + key, JobReady())

@@ -115,6 +115,7 @@ class Lock(Recipe):
     """A state machine with any number of locks. :meth:`on` returns one of them."""
 
     emits: ClassVar[Any] = Grant
+    _paxos_upkeep = True  # the holders in a copy never release their locks
 
     _lines: dict[str, _Line]
     _entries: dict[tuple[str, bytes], _Entry]

@@ -364,8 +364,8 @@ class _Delivery:
         """Takes effects. If there are none, makes sure of another look at the right time."""
         try:
             ready = 0 if tenant.gone else await self._count_ready(tenant)
-            if ready and (worker := await self._worker_of(tenant)) is not None:
-                jobs = await worker.take_many(min(ready, self._concurrency - len(tenant.running), _MOST_TAKEN))
+            worker = await self._worker_of(tenant) if ready else None
+            if worker is not None and (jobs := await self._take(tenant, worker, ready)) is not None:
                 self._post(partial(self._took, tenant, worker, jobs))
             else:
                 if tenant.events is not None:
@@ -386,6 +386,11 @@ class _Delivery:
         finally:
             if tenant.gone and (events := tenant.events) is not None:
                 events.close()
+
+    async def _take(self, tenant: _Tenant, worker: Worker, ready: int) -> list[Job[Any]] | None:
+        """Returns None if the group is paused. The group has then noted the request, and sends an event when it is resumed."""
+        jobs = await worker.take_many(min(ready, self._concurrency - len(tenant.running), _MOST_TAKEN))
+        return None if not jobs and (await self._runner.result(tenant.group.status())).paused else jobs
 
     async def _count_ready(self, tenant: _Tenant) -> int:
         """Returns how many effects are ready. If none is, the subscription of the group gets an event when one is."""

@@ -20,7 +20,7 @@ class Identity(msgspec.Struct, frozen=True):
     """Empty while the node belongs to no cluster."""
     epoch: int = 0
     ancestors: tuple[str, ...] = ()
-    """The signatures of the clusters from which this one was restored or recovered, directly or not.
+    """The signatures of the clusters from which this one was restored or recovered, directly or not. A copy has none.
 
     A node that has not caught up may tell a lower epoch and fewer ancestors than its cluster has, but never more.
     """
@@ -57,8 +57,8 @@ class ClusterIdentity:
             return ""
         return (
             f"the node belongs to the cluster {node.signature} (epoch {node.epoch}), which is not known to be restored or "
-            f"recovered from the cluster {self.signature} (epoch {self.epoch}) of this client. Correct the address, or make "
-            "a new client if you want to use that cluster"
+            f"recovered from the cluster {self.signature} (epoch {self.epoch}) of this client, or is only a copy. "
+            "Correct the address, or make a new client if you want to use that cluster"
         )
 
     def enter(self, node: Identity, address: str) -> None:

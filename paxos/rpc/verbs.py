@@ -120,6 +120,7 @@ VERBS: Final[dict[str, Verb]] = {
     "SETQUOTA": Verb("set_quota", b"PAXOS.QUOTA", _GROUP, Effect.CLUSTER, {"size": int}),
     "SETKEYLIMIT": Verb("set_key_limit", b"PAXOS.KEYS", _GROUP, Effect.CLUSTER, {"keys": int}),
     "SETKEYLIFETIME": Verb("set_key_lifetime", b"PAXOS.KEYS", _GROUP, Effect.CLUSTER, {"seconds": float}),
+    "RESUME": Verb("resume", b"PAXOS.RESUME", _GROUP, Effect.CLUSTER),
     "RESETTIME": Verb("reset_time", b"PAXOS.RESETTIME", _GROUP, Effect.CLUSTER),
     "CHECKPOINT": Verb("checkpoint", b"PAXOS.CHECKPOINT", _GROUP, Effect.NODE, {}, int, math.inf),
     "SKIP": Verb("skip", b"PAXOS.SKIP", _KNOWN, Effect.NODE, {"instance": int, "index": int, "checksum": str}),

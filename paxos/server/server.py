@@ -737,7 +737,8 @@ def _identity(server: Server) -> Identity:
     if not (node := first.engine.node).formed():
         return Identity("")
     crowded = connections.used > connections.total // 8
-    return Identity(node.signature(), first.agreed.epoch, first.agreed.ancestors, first.node_id, crowded)
+    signature = node.signature()
+    return Identity(signature, first.agreed.epoch, first.agreed.ancestors(signature), first.node_id, crowded)
 
 
 # ---- the calls ----

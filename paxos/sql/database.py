@@ -118,6 +118,7 @@ class Database(paxos.Replicated):
     """
 
     emits = WriteLock
+    _paxos_upkeep = True  # a dead writer must lose the write lock in a paused group, too
 
     # Both exist only between `open_files` and `close_files`.
     _store: Store

@@ -30,16 +30,18 @@ from paxos.system.records import (
     KeyLimit,
     Knows,
     Lifetime,
+    NewEpoch,
     Quota,
     Raise,
     ResetTime,
+    Resume,
     Stamp,
 )
 from paxos.system.schemas import FIRST, NO_SCHEMAS, SchemaPending, Schemas, Version, code_of
 from paxos.system.timers import NEVER, Pauses, Timers
 from paxos.system.version_table import VersionTable
 
-__all__ = ["FIRST", "PAUSED", "Agreed", "is_stamp"]
+__all__ = ["FIRST", "PAUSED", "Agreed", "is_stamp", "saved_position"]
 
 #: A timestamp with this version wakes no state machine. Its leader lacks the code in force, and waits for the upgrade.
 PAUSED: Final = NEWEST
@@ -63,6 +65,22 @@ class _Saved(msgspec.Struct, omit_defaults=True):
     due: int | None = None
     pauses: Pauses = {}
     quota: int = 0
+    paused: bool = False
+    cluster: str = ""
+
+
+def _read_saved(take: Callable[[int], bytes]) -> _Saved:
+    (size,) = _SIZE.unpack(take(_SIZE.size))
+    if size > _LONGEST:
+        raise ValueError(f"the versions in the checkpoint have {size} bytes; the limit is {_LONGEST}")
+    return msgspec.json.decode(take(size), type=_Saved)
+
+
+def saved_position(take: Callable[[int], bytes]) -> tuple[int, int]:
+    """Returns the version in force and ``times.wall`` from the head of a snapshot. The version is 0 if no code has begun."""
+    saved, times = _read_saved(take), Timeline(Context())
+    times.restore(take(SAVED_BYTES))
+    return saved.in_force if saved.begun and saved.instance >= 0 else 0, times.wall
 
 
 def is_stamp(record: bytes) -> bool:
@@ -111,8 +129,8 @@ class Agreed:
         self._resets_time = False
         self.keys = KeyTable()
         self.versions = VersionTable(lambda: self.in_force)
-        #: In the first group: the signatures of the clusters from which this one was restored or recovered (rule 47).
-        self.ancestors: tuple[str, ...] = ()
+        # The signature of a cluster, and those of its ancestors. Other threads must see both change together.
+        self._descent: tuple[str, tuple[str, ...]] = "", ()
         #: Whether this is a first group with typed state machines that has no schema yet. It must get no values.
         self.unbound = first and bool(self.code.name)
         self._refusal: SchemaDiffers | None = None  # why the state machines of the first group must apply nothing more
@@ -141,11 +159,21 @@ class Agreed:
         """The epoch of the last applied instance (rule 43)."""
         return self._context.epoch
 
-    def raise_epoch(self, least: int, parent: str = "") -> None:
+    def raise_epoch(self, least: int) -> None:
         """Begins a new epoch. A named group also gets its first epoch in this way, before its first instance."""
         self._context.epoch = max(least, self.epoch + 1)
-        if parent:
-            self.ancestors += (parent,)
+
+    def begin_again(self, record: NewEpoch) -> None:
+        """Applies the record that follows the kept instances of a restored or recovered group."""
+        self.raise_epoch(record.least)
+        self._context.paused |= record.paused
+        self._descent = record.cluster, (*self._descent[1], record.parent) if record.parent else ()
+
+    def ancestors(self, signature: str) -> tuple[str, ...]:
+        """In the first group: returns the clusters that the cluster with this signature replaces (rule 47)."""
+        cluster, ancestors = self._descent
+        # Before its own record, a new cluster has the state of the old one. It does not know yet whether it is a copy.
+        return ancestors if cluster == signature else ()
 
     def follow(self, kind: str, schemas: Callable[[], Schemas]) -> None:
         """Tells the group its kind, and the versions that the node has heard of. Call this before anything else."""
@@ -257,7 +285,7 @@ class Agreed:
         """Gives the values of a batch to their state machine, except for those whose keys have an outcome already."""
         return self.keys.take(record, self.times.steady, self.in_force, step, self.applies, values)
 
-    def change(self, change: Knows | Raise | Lifetime | KeyLimit | Quota | ResetTime) -> None:
+    def change(self, change: Knows | Raise | Lifetime | KeyLimit | Quota | ResetTime | Resume) -> None:
         """Applies a record. Raises UnknownVersion if the record names a format that this build does not know."""
         self.news = True
         if isinstance(change, Knows):
@@ -270,6 +298,10 @@ class Agreed:
                     self._next = max(self._next, number)
         elif isinstance(change, ResetTime):
             self._resets_time = True  # all values of an instance have the same time
+        elif isinstance(change, Resume):
+            if self._context.paused and self.typed.lacking:
+                self.due = 0  # only the missing code knows the timers that have waited
+            self._context.paused = False
         elif isinstance(change, Quota):
             self._context.quota = change.size
         elif isinstance(change, KeyLimit):
@@ -377,11 +409,13 @@ class Agreed:
             self._context.instance,
             self.versions.schemas,
             self.unbound,
-            self.ancestors,
+            self._descent[1],
             self.typed.begun,
             self.due if self.code.name else None,
             self._timers.pauses,
             self._context.quota,
+            self._context.paused,
+            self._descent[0],
         )
         text = msgspec.json.encode(saved)
         write(_SIZE.pack(len(text)) + text + self.times.save())
@@ -392,10 +426,7 @@ class Agreed:
 
         Raises SchemaPending, and changes nothing, if the node must first hear of the schema.
         """
-        (size,) = _SIZE.unpack(take(_SIZE.size))
-        if size > _LONGEST:
-            raise ValueError(f"the versions in the checkpoint have {size} bytes; the limit is {_LONGEST}")
-        saved = msgspec.json.decode(take(size), type=_Saved)
+        saved = _read_saved(take)
         if self.typed.heard is not None and self.typed.heard() < saved.in_force:
             raise SchemaPending(saved.in_force)
         self._raise_format(saved.format)
@@ -408,7 +439,8 @@ class Agreed:
         self.times.restore(take(SAVED_BYTES))
         self._context.epoch = saved.epoch
         self._context.quota = saved.quota
-        self.ancestors = saved.ancestors
+        self._context.paused = saved.paused
+        self._descent = saved.cluster, saved.ancestors
         self._timers = Timers(self._context, self.check_values, saved.pauses)
         self._context.instance = saved.instance
         self._context.rewind()

@@ -56,6 +56,7 @@ __all__ = [
     "Record",
     "ReportVoters",
     "ResetTime",
+    "Resume",
     "Samples",
     "SetHosts",
     "SetVoters",
@@ -340,7 +341,15 @@ class NewEpoch(_Tagged, frozen=True, omit_defaults=True):
 
     least: _Epoch
     parent: Annotated[str, msgspec.Meta(max_length=32)] = ""
-    """In the first group: the signature of the old cluster (rule 47)."""
+    """In the first group: the signature of the old cluster (rule 47). Empty in a copy, which has no ancestors."""
+    paused: bool = False
+    """Whether the group is paused from now on. A group that is paused already stays so."""
+    cluster: Annotated[str, msgspec.Meta(max_length=32)] = ""
+    """In the first group: the signature of the new cluster."""
+
+
+class Resume(_Tagged, frozen=True):
+    """Ends the pause of a group."""
 
 
 class ResetTime(_Tagged, frozen=True):
@@ -490,7 +499,7 @@ class ReportVoters(TableRecord, frozen=True):
 _Rare = (
     Knows | Raise | Lifetime | ResetTime | Skip | Tombstone | BeginDrop | NewEpoch
     | CreateGroup | DropGroup | KnownKinds | NodeLeaving | SetHosts | SetVoters | NodeJoining | ReportVoters | Check
-    | Bind | KeyLimit | EventLimit | Quota | NodeRemoved | Verdict
+    | Bind | KeyLimit | EventLimit | Quota | NodeRemoved | Verdict | Resume
 )  # fmt: skip
 Record = Stamp | KeyedCalls | Calls | ValuePart | JoinParts | AbandonKey | _Rare
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import struct
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Final
 
@@ -16,7 +16,7 @@ from paxos.errors import UnknownVersion
 from paxos.machine.replicated import emit_into
 from paxos.machine.statemachine import RESERVED, SnapshotReader, SnapshotWriter, StateMachine, read_exactly
 from paxos.system import records as r
-from paxos.system.agreed import Agreed, is_stamp
+from paxos.system.agreed import Agreed, is_stamp, saved_position
 from paxos.system.answers import DONE, LOST, MALFORMED, TAKEN, Answer, Given, GivenMany, Runs, Step
 from paxos.system.callers import CallerTable
 from paxos.system.event_log import EventLog
@@ -26,13 +26,30 @@ from paxos.system.parts import PartTable
 from paxos.system.results import Results
 from paxos.system.skip_list import ValueId
 
-__all__ = ["SystemMachine"]
+__all__ = ["SystemMachine", "position_in"]
 
 #: The version of the snapshot.
 VERSION: Final = 8
 _VERSION: Final = struct.Struct("<I")
 _COUNT: Final = struct.Struct("<I")
 _SKIPPED: Final = struct.Struct("<QIIQ")  # instance, index, checksum, instance of the record
+
+
+def _opened(reader: SnapshotReader) -> Callable[[int], bytes]:
+    """Checks the version of a snapshot. Returns a function that reads its next bytes."""
+
+    def take(size: int) -> bytes:
+        return read_exactly(reader, size, "the versions, keys and callers")
+
+    (version,) = _VERSION.unpack(take(_VERSION.size))
+    if version != VERSION:
+        raise ValueError(f"the system state in the checkpoint has format {version}; this release knows {VERSION}")
+    return take
+
+
+def position_in(reader: SnapshotReader) -> tuple[int, int]:
+    """Returns :func:`saved_position` for a snapshot of the system state."""
+    return saved_position(_opened(reader))
 
 
 class SystemMachine(StateMachine):
@@ -140,7 +157,7 @@ class SystemMachine(StateMachine):
                 return TAKEN if self.parts.add(instance, record) else LOST
             case r.JoinParts():
                 return self._join(instance, record, step)
-            case r.Knows() | r.Raise() | r.Lifetime() | r.KeyLimit() | r.Quota() | r.ResetTime():
+            case r.Knows() | r.Raise() | r.Lifetime() | r.KeyLimit() | r.Quota() | r.ResetTime() | r.Resume():
                 self.agreed.change(record)
                 return DONE
             case r.EventLimit():
@@ -152,7 +169,7 @@ class SystemMachine(StateMachine):
                 self.agreed.bind(instance, record)
                 return DONE
             case r.NewEpoch():
-                self.agreed.raise_epoch(record.least, record.parent)
+                self.agreed.begin_again(record)
                 return DONE
             case r.TableRecord() if self.table is not None:
                 if not isinstance(record, r.NodeRemoved):  # a removal does not wait for the schemas
@@ -185,13 +202,7 @@ class SystemMachine(StateMachine):
 
     def restore(self, reader: SnapshotReader) -> None:
         """Restores what :meth:`snapshot` has written. Raises ValueError if the data is not valid."""
-
-        def take(size: int) -> bytes:
-            return read_exactly(reader, size, "the versions, keys and callers")
-
-        (version,) = _VERSION.unpack(take(_VERSION.size))
-        if version != VERSION:
-            raise ValueError(f"the system state in the checkpoint has format {version}; this release knows {VERSION}")
+        take = _opened(reader)
         self.agreed.restore(take)
         self.skipped = {}
         for _ in range(_COUNT.unpack(take(_COUNT.size))[0]):

@@ -37,6 +37,11 @@ def _recipes(machine: StateMachine) -> tuple[type, ...]:
     return getattr(serving(machine), "_paxos_timers", ())
 
 
+def _upkeep(machine: StateMachine) -> list[type]:
+    """Returns the bases whose timers also run in a paused group. They only free what has expired, such as a lock (rule 43)."""
+    return [each for each in type(serving(machine)).__mro__ if "_paxos_upkeep" in vars(each)]
+
+
 class Timers:
     """The timers of one group. ``check(ids)`` raises an error if these state machines must not change now."""
 
@@ -49,10 +54,16 @@ class Timers:
 
     def due(self, id_: int, root: StateMachine) -> float:
         """Returns the steady time at which a state machine needs :meth:`run`. Changes nothing."""
-        if (pauses := self.pauses.get(id_)) is None:
+        timers: dict[str, type | None]
+        if self._context.paused:
+            timers = {each.__name__: each for each in _upkeep(root)}
+        elif id_ in self.pauses:
+            timers = {"": None} | {each.__name__: each for each in _recipes(root)}
+        else:
             return self._planned(root, None)
-        timers = {"": None} | {each.__name__: each for each in _recipes(root)}
-        return min([max(self._planned(root, each), pauses.get(name, _NO_PAUSE)[0]) for name, each in timers.items()])
+        pauses = self.pauses.get(id_, {})
+        times = [max(self._planned(root, each), pauses.get(name, _NO_PAUSE)[0]) for name, each in timers.items()]
+        return min(times, default=NEVER)
 
     @staticmethod
     def _planned(root: StateMachine, recipe: type | None) -> float:
@@ -66,6 +77,10 @@ class Timers:
 
     def run(self, id_: int, root: StateMachine) -> None:
         """Wakes a state machine if its time has come. Call this with each timestamp."""
+        if self._context.paused:
+            for base in _upkeep(root):
+                self._run(id_, root, base.__name__, base)
+            return
         if self._run(id_, root, "", None):
             self.pauses.pop(id_, None)
             return

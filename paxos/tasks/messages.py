@@ -324,6 +324,7 @@ class Facts(Message, frozen=True):
     code: Annotated[list[Text], Meta(max_length=MOST_FACTS)] | None
     links: Annotated[list[LinkFact], Meta(max_length=1 << 8)]  # to the connected members
     obstacles: Annotated[dict[U32, U32], Meta(max_length=1 << 8)]  # by node; see paxos.node.obstacles
+    paused: Annotated[list[U64], Meta(max_length=MOST_FACTS)] = []  # the ids of its first paused groups
 
 
 class RoomLeft(Message, frozen=True):

@@ -108,7 +108,9 @@ def _restore(
 ) -> None:
     """Restores to ``count`` nodes. ``acknowledged`` has the length of each ledger before the first backup began."""
     with tempfile.TemporaryDirectory(prefix="paxos-sim-") as folder:
-        made = restore(*map(io.BytesIO, backups), to=Path(folder, "new"), nodes=range(1, count + 1), accept_loss=True)
+        made = restore(
+            *map(io.BytesIO, backups), to=Path(folder, "new"), nodes=range(1, count + 1), copy=False, accept_loss=True
+        )
         disks = {node: _files(Path(directory)) for node, directory in made.directories.items()}
     kept = {group: n for group, n in acknowledged.items() if group in service.groups and group not in made.lost_groups}
     schedule = [replace(fault, target=min(fault.target, 4)) for fault in old.schedule if fault.kind in AGAIN]

@@ -75,7 +75,17 @@ def test_the_service_is_saved_and_restored_through_pipes(tmp_path: Path) -> None
             await client.execute_command("SET", "expires", "v", "PX", "1500")
             due = time.monotonic() + 1.5
             data = await asyncio.to_thread(piped, "backup", "create", "--at", at, "-")
-        piped("backup", "restore", "-", "--cluster", "1=127.0.0.1:7101", "--to", str(tmp_path / "new"), data=data)
+        piped(
+            "backup",
+            "restore",
+            "--replace",
+            "-",
+            "--cluster",
+            "1=127.0.0.1:7101",
+            "--to",
+            str(tmp_path / "new"),
+            data=data,
+        )
         async with service(tmp_path / "new/1") as (at, client):
             assert {key: await client.execute_command("GET", key) for key in DATA} == DATA
             await asyncio.sleep(due + 0.01 - time.monotonic())
@@ -121,7 +131,7 @@ def test_a_damaged_file_is_refused_with_the_place(tmp_path: Path, capsys: pytest
     file.write_bytes(good.replace(b"content", b"contend"))
     for command in (
         ["inspect", "verify"],
-        ["backup", "restore", "--cluster", "1=127.0.0.1:7101", "--to", str(tmp_path / "new")],
+        ["backup", "restore", "--replace", "--cluster", "1=127.0.0.1:7101", "--to", str(tmp_path / "new")],
     ):
         assert main([*command, str(file)]) == 1
         assert (
@@ -216,7 +226,12 @@ def test_only_a_far_client_gets_larger_parts(monkeypatch: pytest.MonkeyPatch) ->
 
 def test_a_restore_reminds_of_secret_and_tls(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (file := tmp_path / "backup").write_bytes(framed(bodies()))
-    assert main(["backup", "restore", str(file), "--cluster", "1=10.0.0.1:7101", "--to", str(tmp_path / "new")]) == 0
+    assert (
+        main(
+            ["backup", "restore", "--replace", str(file), "--cluster", "1=10.0.0.1:7101", "--to", str(tmp_path / "new")]
+        )
+        == 0
+    )
     out = capsys.readouterr().out
     assert "the setting secret or tls" in out
     assert len(out.split("was made, id ")[1].split(":")[0]) == 16, "as in the status"

@@ -85,7 +85,7 @@ def test_one_file_serves_all_commands(run: Run, monkeypatch: pytest.MonkeyPatch)
     assert "watermark" in run(f"inspect log {CONFIG}")
     assert "PASSED" in run(f"inspect rehearse {CONFIG} --kind bank")
     assert "PASSED" in run(f"inspect rehearse --path etc/1 -c {FILE} --kind bank")
-    assert list(json.loads(run(f"backup restore saved -c {FILE} --to new --json"))["directories"]) == ["1"]
+    assert list(json.loads(run(f"backup restore saved --replace -c {FILE} --to new --json"))["directories"]) == ["1"]
 
 
 def test_the_advice_for_a_new_member_is_a_whole_command(run: Run) -> None:

@@ -41,6 +41,7 @@ CHANGES: list[Callable[[paxos.Client], Any]] = [
     lambda client: client.admin.set_key_limit(5),
     lambda client: client.admin.set_key_lifetime(5),
     lambda client: client.admin.reset_time(),
+    lambda client: client.admin.resume(),
 ]
 AT_ONE_NODE: list[Callable[[paxos.Client], Any]] = [
     lambda client: client.admin.checkpoint(),

@@ -78,7 +78,7 @@ def test_a_client_follows_only_the_descendants_of_its_cluster(
         node.close()
         for name in new:
             if how == "restore":
-                restore(tmp_path / f"{old}.backup", to=tmp_path / name, nodes=[1])
+                restore(tmp_path / f"{old}.backup", to=tmp_path / name, nodes=[1], copy=False)
             else:
                 shutil.copytree(tmp_path / old / "1", tmp_path / f"{name}.copy")
                 with Recovery([tmp_path / f"{name}.copy"], copies=True) as recovery:

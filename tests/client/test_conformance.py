@@ -71,7 +71,9 @@ USUAL: dict[str, dict[str, Any]] = {
     "propose_many": {"values": [Bank.pay(0)], "machine": None},
     "read": {"query": TOTAL, "consistency": "stale", "max_staleness": DEADLINE, "machine": None},
     "read_many": {"queries": [TOTAL], "consistency": "stale", "max_staleness": DEADLINE, "machine": None},
-    **{name: {} for name in ("wait_ready", "status", "leader", "members", "groups", "admin.reset_time")},
+    **{
+        name: {} for name in ("wait_ready", "status", "leader", "members", "groups", "admin.reset_time", "admin.resume")
+    },
     "create_group": {"name": "kept", "kind": "bank", "voters": [1]},
     "drop_group": {"name": "missing"},
     "admin.skip": {"instance": 1, "index": 0, "checksum": "1a2b3c4d"},
@@ -213,6 +215,7 @@ async def use_group(script: Script, group: Any, peer: paxos.Group) -> None:
     assert status.event_limit == 1 << 21 > status.event_bytes > 0
     await expect(None, group, "admin.set_lease", 0)
     await expect(None, group, "admin.reset_time")
+    await expect(None, group, "admin.resume")
     assert await expect(int, group, "admin.checkpoint") >= status.applied
     await expect(paxos.ConfigError, group, "admin.skip", 1, 0, "1a2b3c4d")
 

@@ -397,7 +397,7 @@ def test_an_old_handle_of_a_client_says_that_the_cluster_may_be_restored(tmp_pat
                 old = client.group("a")
                 assert await old.propose(b"1", timeout=DEADLINE) == 1
                 await node.admin.backup(tmp_path / "backup", timeout=DEADLINE)
-            await asyncio.to_thread(restore, tmp_path / "backup", to=tmp_path / "new", nodes=[1])
+            await asyncio.to_thread(restore, tmp_path / "backup", to=tmp_path / "new", nodes=[1], copy=False)
             async with await paxos.Node.open(tmp_path / "new" / "1", **options):
                 assert await client.group("a").execute(b"1", timeout=DEADLINE) == 2
                 with pytest.raises(paxos.UnknownGroup, match=r"the cluster was restored.* Call group\('a'\)"):

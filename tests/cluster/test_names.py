@@ -395,6 +395,7 @@ CALLS: dict[str, Callable[[paxos.Group], object]] = {
     "set_quota": lambda group: group.admin.set_quota(1 << 20),
     "set_key_limit": lambda group: group.admin.set_key_limit(1000),
     "abandon": lambda group: group.abandon("key"),
+    "resume": lambda group: group.admin.resume(),
     "reset_time": lambda group: group.admin.reset_time(),
     "wait_ready": lambda group: group.wait_ready(5),
     "set_lease": lambda group: group.admin.set_lease(0),

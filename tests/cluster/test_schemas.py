@@ -190,7 +190,7 @@ def test_a_restored_or_recovered_cluster_keeps_its_schemas(tmp_path: Path, how: 
         node.create_group("a", kind="shop", timeout=DEADLINE).execute(Shop.add(1), timeout=DEADLINE)
         node.admin.backup(tmp_path / "backup")
     if how == "restore":
-        restore(tmp_path / "backup", to=tmp_path / "new", nodes=[1])
+        restore(tmp_path / "backup", to=tmp_path / "new", nodes=[1], copy=False)
     else:
         with Recovery([tmp_path / "old"], copies=True) as recovery:
             make_cluster(recovery, tmp_path / "new", [1])

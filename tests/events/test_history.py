@@ -311,7 +311,7 @@ def test_a_new_cluster_ends_all_cursors(how: str, tmp_path: Path) -> None:
         if how == "restore":
             groups[0].admin.backup(tmp_path / "backup")
     if how == "restore":
-        restore(tmp_path / "backup", to=tmp_path / "new", nodes=[1])
+        restore(tmp_path / "backup", to=tmp_path / "new", nodes=[1], copy=False)
     else:
         with Recovery([tmp_path / "old"], copies=True) as recovery:
             make_cluster(recovery, tmp_path / "new", [1])

@@ -354,7 +354,7 @@ def test_a_backup_has_the_layout_of_its_version(tmp_path: Path, upgraded: bool) 
         if upgraded:
             node.admin.upgrade(timeout=DEADLINE)
         node.admin.backup(tmp_path / "backup")
-    restore(tmp_path / "backup", to=tmp_path / "new", nodes=[1])
+    restore(tmp_path / "backup", to=tmp_path / "new", nodes=[1], copy=False)
     only: Any = Venue if upgraded else OldVenue
     with without_copies(), opened(tmp_path / "new" / "1", only) as node:
         assert node.read(only.emails()) == ADA

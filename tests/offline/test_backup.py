@@ -92,7 +92,7 @@ def test_a_backup_under_writes_is_restored_with_equal_state(tmp_path: Path) -> N
             writer.result()
         old, leader = state(nodes[0]), nodes[0].leader()
     assert info == verify_backup(tmp_path / "backup")
-    assert restore(tmp_path / "backup", to=tmp_path / "new", nodes=[1, 2]).signature != info.signature
+    assert restore(tmp_path / "backup", to=tmp_path / "new", nodes=[1, 2], copy=False).signature != info.signature
     with running(tmp_path / "new", 2) as nodes:
         new = state(nodes[1])
         assert new == state(nodes[0]) == {name: values[: len(new[name])] for name, values in old.items()}
@@ -113,7 +113,7 @@ def test_keys_time_and_versions_are_restored(tmp_path: Path) -> None:
             known.append((group.execute(b"1", key="j"), group.execute(b"2", key="k"), agreed(group)))
         assert [node.create_group(kind, kind=kind).execute(Bank.deposit(10)) for kind in ("old", "new")] == [10, 9]
         node.admin.backup(out := io.BytesIO())
-    restore(io.BytesIO(out.getvalue()), to=tmp_path / "new", nodes=[1])
+    restore(io.BytesIO(out.getvalue()), to=tmp_path / "new", nodes=[1], copy=False)
     with running(tmp_path / "new", kinds={"listed": Listed, "old": FeeBank, "new": FeeBank}) as (node,):
         for group, (one, two, (time, lifetime)) in zip((node, node.group("a")), known, strict=True):
             assert agreed(group)[0] >= time > 0
@@ -160,11 +160,11 @@ def test_groups_on_other_nodes_are_never_left_out_silently(tmp_path: Path) -> No
         with pytest.raises(paxos.PaxosError, match="the first group: no majority"):
             nodes[0].admin.backup(io.BytesIO(), partial=True, timeout=0.1)
     with pytest.raises(RecoveryRefused, match="would lack these groups: 'on 2'"):
-        restore(one, to=tmp_path / "part", nodes=[1])
-    assert restore(one, to=tmp_path / "part", nodes=[1], accept_loss=True).lost_groups == ("on 2",)
+        restore(one, to=tmp_path / "part", nodes=[1], copy=False)
+    assert restore(one, to=tmp_path / "part", nodes=[1], copy=False, accept_loss=True).lost_groups == ("on 2",)
     with running(tmp_path / "part") as (node,):
         assert state(node) == {"": [], "on 1": [b"1"]}
-    restore(one, two, one, to=tmp_path / "all", nodes=[1])
+    restore(one, two, one, to=tmp_path / "all", nodes=[1], copy=False)
     with running(tmp_path / "all") as (node,):
         assert state(node) == {"": [b"newer"], "on 1": [b"1"], "on 2": [b"2"]}
 
@@ -175,7 +175,7 @@ def test_a_group_that_is_dropped_meanwhile_is_not_confused_with_its_successor(tm
         head = stream.read(20)
         node.drop_group("a")
         node.create_group("a", kind="files").execute(b"new")
-        restore(io.BytesIO(head + stream.read()), to=tmp_path / "new", nodes=[1])
+        restore(io.BytesIO(head + stream.read()), to=tmp_path / "new", nodes=[1], copy=False)
     with running(tmp_path / "new") as (node,):
         assert state(node) == {"": []}
 
@@ -201,7 +201,7 @@ def test_memory_does_not_grow_with_the_state(tmp_path: Path) -> None:
         tracemalloc.start()
         try:
             assert node.admin.backup(tmp_path / "backup").bytes > 16 << 20
-            restore(tmp_path / "backup", to=tmp_path / "new", nodes=[1])
+            restore(tmp_path / "backup", to=tmp_path / "new", nodes=[1], copy=False)
             assert tracemalloc.get_traced_memory()[1] < 10 << 20
         finally:
             tracemalloc.stop()
@@ -270,7 +270,7 @@ def test_a_large_value_under_way_is_restored(tmp_path: Path, monkeypatch: pytest
         group._calls.group.proposals.large.add(Future(), half, node._runtime.engine.now() + 10**12, 0)
         assert parts_chosen.wait(DEADLINE)
         assert node.admin.backup(tmp_path / "backup").bytes > len(whole) + 1_000_000
-    restore(tmp_path / "backup", to=tmp_path / "new", nodes=[1, 2])
+    restore(tmp_path / "backup", to=tmp_path / "new", nodes=[1, 2], copy=False)
     with running(tmp_path / "new", 2, **options) as nodes:
         assert state(nodes[1])["a"] == [whole]
         nodes[0].group("a").execute(later, timeout=DEADLINE)

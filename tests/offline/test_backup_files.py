@@ -69,7 +69,7 @@ HOSTILE = {
 @pytest.mark.parametrize("why", HOSTILE)
 def test_a_hostile_backup_is_refused_and_leaves_nothing(tmp_path: Path, why: str) -> None:
     with pytest.raises(paxos.StorageError, match=why):
-        restore(io.BytesIO(HOSTILE[why]), to=tmp_path / "new", nodes=[1])
+        restore(io.BytesIO(HOSTILE[why]), to=tmp_path / "new", nodes=[1], copy=False)
     assert not list(tmp_path.iterdir())
 
 
@@ -82,9 +82,15 @@ def test_verify_refuses_what_a_restore_refuses(why: str) -> None:
 def test_a_restore_touches_no_data_and_mixes_no_clusters(tmp_path: Path) -> None:
     (tmp_path / "data").write_text("mine")
     with pytest.raises(paxos.ConfigError, match="exists already"):
-        restore(io.BytesIO(GOOD), to=tmp_path, nodes=[1])
+        restore(io.BytesIO(GOOD), to=tmp_path, nodes=[1], copy=False)
     with pytest.raises(RecoveryRefused, match="one cluster only"):
-        restore(io.BytesIO(GOOD), io.BytesIO(framed(bodies(signature=b"x" * 16))), to=tmp_path / "new", nodes=[1])
+        restore(
+            io.BytesIO(GOOD),
+            io.BytesIO(framed(bodies(signature=b"x" * 16))),
+            to=tmp_path / "new",
+            nodes=[1],
+            copy=False,
+        )
     assert [path.read_text() for path in tmp_path.iterdir()] == ["mine"]
 
 
@@ -98,20 +104,20 @@ def test_an_interrupted_restore_leaves_nothing_that_starts(tmp_path: Path, kille
         if killed:
             patch.setattr("paxos.offline.newcluster._remove", lambda folder: None)
         with pytest.raises(KeyboardInterrupt):
-            restore(io.BytesIO(GOOD), to=tmp_path / "new", nodes=[1], progress=interrupt)
+            restore(io.BytesIO(GOOD), to=tmp_path / "new", nodes=[1], copy=False, progress=interrupt)
     assert os.listdir(tmp_path) == ["new.unfinished"] * killed
     if killed:
         with pytest.raises(paxos.StorageError):
             paxos.SyncNode.open(tmp_path / "new.unfinished/1", node_id=1, cluster=book(1), state_machine=Journal)
-    restore(io.BytesIO(GOOD), to=tmp_path / "new", nodes=[1])
+    restore(io.BytesIO(GOOD), to=tmp_path / "new", nodes=[1], copy=False)
     assert (os.listdir(tmp_path), os.listdir(tmp_path / "new")) == (["new"], ["1"])
     assert stat.S_IMODE((tmp_path / "new/1").stat().st_mode) == 0o700
 
 
 def test_a_restore_does_not_write_into_a_data_directory(tmp_path: Path) -> None:
-    restore(io.BytesIO(GOOD), to=tmp_path / "old", nodes=[1])
+    restore(io.BytesIO(GOOD), to=tmp_path / "old", nodes=[1], copy=False)
     with pytest.raises(paxos.ConfigError, match="overlap"):
-        restore(io.BytesIO(GOOD), to=tmp_path / "old/1/log/new", nodes=[1])
+        restore(io.BytesIO(GOOD), to=tmp_path / "old/1/log/new", nodes=[1], copy=False)
 
 
 def test_the_file_is_private_and_gets_its_name_after_it_is_durable(

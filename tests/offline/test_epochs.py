@@ -78,7 +78,7 @@ def test_numbers_do_not_repeat_in_a_new_cluster(how: str, tmp_path: Path, monkey
                 with Recovery([tmp_path / "copy"], copies=True) as recovery:
                     make_cluster(recovery, tmp_path / to, [1])
             else:
-                restore(tmp_path / "backup", to=tmp_path / to, nodes=[1])
+                restore(tmp_path / "backup", to=tmp_path / to, nodes=[1], copy=False)
         with opened(tmp_path / to / "1") as node:
             new = use(node)
             for group in (node, node.group("a")):
@@ -155,6 +155,6 @@ def test_a_mirror_begins_with_the_first_epoch_of_its_group(tmp_path: Path, caplo
         group.propose_many([Queue.put("q", 0)] * 2000, machine=2, timeout=LIMIT)
         node.admin.backup(tmp_path / "backup")
     assert "was discarded" not in caplog.text, "the node has made the checkpoint in place of a mirror that differs"
-    restore(tmp_path / "backup", to=tmp_path / "new", nodes=[1])
+    restore(tmp_path / "backup", to=tmp_path / "new", nodes=[1], copy=False)
     with opened(tmp_path / "new" / "1") as node:
         assert node.group("a").execute(Epochs.note(), timeout=LIMIT)[0] == epoch > 0

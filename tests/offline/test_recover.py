@@ -480,7 +480,7 @@ def test_new_logs_belong_to_a_new_cluster_and_hold_all_values(
         report = recovery.report
     assert sorted(path.name for path in (tmp_path / "new").iterdir()) == sorted(["recovered.json", *map(str, nodes)])
     last = {10: (3, 0, takeover(0, above=1 << 32)), 11: (3, 0, lasting(0, 0))}
-    epoch = batch_value(SYSTEM, [NewEpoch(77, report.signature).encode()])
+    epoch = batch_value(SYSTEM, [NewEpoch(77, report.signature, cluster=made.signature).encode()])
     assert made.chain == epoch.chained(chain_behind({**old.chosen, **last}, 12), 12)
     assert made.directories == {node: str(tmp_path / "new" / str(node)) for node in nodes}
     told = json.loads((tmp_path / "new" / "recovered.json").read_text())

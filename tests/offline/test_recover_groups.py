@@ -149,7 +149,7 @@ def test_groups_get_their_voters_back_when_a_smaller_cluster_grows(tmp_path: Pat
 
     run(tmp_path / "old", live, **OPTIONS)
     if how == "restore":
-        restore(tmp_path / "backup", to=tmp_path / "new", nodes=[7])
+        restore(tmp_path / "backup", to=tmp_path / "new", nodes=[7], copy=False)
     else:
         with Recovery([tmp_path / "old" / "1"]) as recovery:
             make_cluster(recovery, tmp_path / "new", [7], accept_loss=True)
@@ -347,6 +347,6 @@ def test_a_new_cluster_finishes_a_drop_that_has_begun(tmp_path: Path) -> None:
 
     (tmp_path / "old").mkdir()
     run(tmp_path / "old", story, **OPTIONS)
-    assert restore(tmp_path / "backup", to=tmp_path / "restored", nodes=[1]).lost_groups == ()
+    assert restore(tmp_path / "backup", to=tmp_path / "restored", nodes=[1], copy=False).lost_groups == ()
     with Recovery([tmp_path / "old" / "1"]) as recovery:
         assert (recovery.groups, recovery.report.lost_groups) == ({}, [])

@@ -95,6 +95,6 @@ def test_the_directory_is_recovered(directory: Path, noted: dict[str, Any], tmp_
 def test_the_backup_is_verified_and_restored(release: Path, noted: dict[str, Any], tmp_path: Path) -> None:
     info = verify_backup(release / "backup.paxos")
     assert (set(info.instances), info.missing) == ({"", *KINDS}, {})
-    restore(release / "backup.paxos", to=tmp_path / "new", nodes=[7])
+    restore(release / "backup.paxos", to=tmp_path / "new", nodes=[7], copy=False)
     with running(tmp_path / "new" / "7", 7, {7: address()}) as (node, serve):
         check(node, serve, noted, restored=True)

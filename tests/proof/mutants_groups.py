@@ -197,7 +197,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "restore-keeps-the-epoch",
         "43: a named group has its old epoch after a restore",
         "offline/newcluster.py:make",
-        "[NewEpoch(row.epoch).encode()]",
+        "[NewEpoch(row.epoch, paused=self.origin.copy).encode()]",
         "[]",
         hunt="service",
     ),

@@ -101,7 +101,7 @@ def test_each_call_and_command_needs_its_right() -> None:
     }
     admin = set(
         b"BACKUP CHANGEMEMBERS CHECKPOINT DROPGROUP RESETTIME SETEVENTLIMIT SETKEYLIFETIME SETKEYLIMIT SETLEASE SETQUOTA "
-        b"SETVOTERS SKIP TRANSFER TRANSFERALL UPGRADE OVERVIEW".split()
+        b"RESUME SETVOTERS SKIP TRANSFER TRANSFERALL UPGRADE OVERVIEW".split()
     )
     calls = set(server._CALLS) - {b"PING", b"AUTH"}
     writes = calls - harmless - admin - {b"READ", b"EVENTS"}

@@ -292,7 +292,16 @@ def test_nodes_without_code_are_replaced_backed_up_and_restored(tmp_path: Path) 
         assert main(["inspect", "verify", str(tmp_path / "3")]) == 0
     assert (
         main(
-            ["backup", "restore", str(tmp_path / "backup"), "--cluster", "1=127.0.0.1:1", "--to", str(tmp_path / "new")]
+            [
+                "backup",
+                "restore",
+                "--replace",
+                str(tmp_path / "backup"),
+                "--cluster",
+                "1=127.0.0.1:1",
+                "--to",
+                str(tmp_path / "new"),
+            ]
         )
         == 0
     )

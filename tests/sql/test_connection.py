@@ -374,7 +374,7 @@ def test_a_connection_does_not_follow_a_restore(site: Site, tmp_path: Path) -> N
     assert values(forked) == ["lost"]
     site.node.close()
     shutil.rmtree(site.path / "data")
-    restore(tmp_path / "backup", to=tmp_path / "new", nodes=[1])
+    restore(tmp_path / "backup", to=tmp_path / "new", nodes=[1], copy=False)
     (tmp_path / "new" / "1").rename(site.path / "data")
     site.start()
     other = site.connect()

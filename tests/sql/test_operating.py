@@ -128,7 +128,7 @@ def test_a_restored_database_has_the_writes_before_the_backup(fleet: Fleet) -> N
     fleet.nodes[2].admin.backup(fleet.folder / "backup", timeout=DEADLINE)
     db.execute("rollback")
     add(db, "after")
-    restore(fleet.folder / "backup", to=fleet.folder / "new", nodes=[7, 8])
+    restore(fleet.folder / "backup", to=fleet.folder / "new", nodes=[7, 8], copy=False)
     cluster = dict(zip((7, 8), book(2).values(), strict=True))
     for number in cluster:
         fleet.open(number, cluster, fleet.folder / "new" / str(number))

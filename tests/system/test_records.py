@@ -54,6 +54,8 @@ WRITTEN: list[tuple[r.Record, bytes]] = [
     (r.Verdict(1, 3, [r.Failure(2, 7, "x")]), tagged('{"type":"Verdict","first":1,"end":3,"failures":[[2,7,"x"]]}')),
     (r.SetHosts(1, [2]), tagged('{"type":"SetHosts","group":1,"hosts":[2],"placement":0}')),
     (r.SetVoters(1, None), tagged('{"type":"SetVoters","group":1,"voters":null}')),
+    (r.NewEpoch(7, "", True, "cd"), tagged('{"type":"NewEpoch","least":7,"paused":true,"cluster":"cd"}')),
+    (r.Resume(), tagged('{"type":"Resume"}')),
     (r.ResetTime(), tagged('{"type":"ResetTime"}')),
     (r.NodeJoining(1, 2, 3), tagged('{"type":"NodeJoining","group":1,"version":2,"node":3}')),
     (r.ReportVoters(1, 2, [3], [4]), tagged('{"type":"ReportVoters","group":1,"version":2,"voters":[3],"learners":[4]}')),
