@@ -82,9 +82,9 @@ class BackupStream(io.RawIOBase):
         """Returns True."""
         return True
 
-    def excerpt(self, name: str, first: int | None, end: int | None) -> BackupStream:
+    def excerpt(self, name: str, first: int | None, end: int | None, wall: int | None = None) -> BackupStream:
         """Makes this stream an excerpt of one group; see :mod:`paxos.calls.excerpt`. Call it before the first read."""
-        self._parts = excerpt_of(self._groups, name, first, end, self._stop)
+        self._parts = excerpt_of(self._groups, name, first, end, wall, self._stop)
         return self
 
     def progress(self) -> tuple[int, int] | None:

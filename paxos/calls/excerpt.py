@@ -12,7 +12,8 @@ from __future__ import annotations
 import time
 from collections.abc import Generator, Iterator
 from concurrent import futures
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
+from itertools import islice
 from pathlib import Path
 from typing import Final
 
@@ -20,16 +21,18 @@ import msgspec
 
 from paxos.checkpoints.checkpoint import CheckpointStore, Manifest
 from paxos.checkpoints.chosen import ChosenLog, usable_checkpoints
+from paxos.checkpoints.snapshot import position_of
 from paxos.cluster.groups import Groups
-from paxos.errors import NotAvailable, StorageError, group_title
+from paxos.errors import DamagedCheckpoint, NotAvailable, StorageError, group_title
 from paxos.group.group import Group
 from paxos.log._files import Files
+from paxos.system.agreed import wall_of
 from paxos.system.answers import Runs
 from paxos.system.group_table import GroupRow
 from paxos.system.schemas import Schemas
 from paxos.system.skip_list import SkipList, ValueId
 
-__all__ = ["Head", "excerpt_of", "with_leave"]
+__all__ = ["Head", "earliest_state", "excerpt_of", "with_leave"]
 
 #: The thread shares the GIL with the node. After this many seconds of processor time it rests so many times as long.
 WORK, REST = 0.001, 9
@@ -46,6 +49,7 @@ class Head(msgspec.Struct, frozen=True):
     end: int
     kinds: dict[str, str]
     held: set[str]
+    earliest: tuple[int, int] | None
 
 
 _encode: Final = msgspec.msgpack.encode
@@ -69,17 +73,29 @@ def with_leave(schemas: Schemas, files: Files, signature: str) -> Schemas:
     return msgspec.structs.replace(schemas, accepted=Schemas.read(files, signature).accepted)
 
 
+def earliest_state(store: CheckpointStore, checkpoints: list[Manifest], oldest: int) -> tuple[int, int] | None:
+    """Returns the instance and the wall time from which on each state can be built, if the log begins at ``oldest``."""
+    if oldest == 0:
+        return 0, 0
+    for each in reversed(checkpoints):
+        if each.instance >= oldest:
+            with suppress(DamagedCheckpoint):  # the caller may not need this checkpoint at all
+                return each.instance, position_of(store, each)[1]
+    return None
+
+
 def excerpt_of(
-    groups: Groups, name: str, first: int | None, end: int | None, stop: futures.Future[None]
+    groups: Groups, name: str, first: int | None, end: int | None, wall: int | None, stop: futures.Future[None]
 ) -> Generator[bytes]:
     """Yields the bytes of an excerpt with the instances ``first`` to ``end - 1``, as far as the node has them.
 
     Without ``first``, the excerpt has a checkpoint, and the instances after it. Without ``end``, too, it has all
-    checkpoints that the log continues, and the instances from the earliest start on. Raises PaxosError.
+    checkpoints that the log continues, and the instances from the earliest start on. With ``wall``, the checkpoint is from
+    before this time in ns, and the last instance is the first one that has reached it. Raises PaxosError.
     """
     try:
         with ExitStack() as pins:
-            for record in _records(groups, name, first, end, pins, _Pace(stop)):
+            for record in _records(groups, name, first, end, wall, pins, _Pace(stop)):
                 yield len(record).to_bytes(4, "little")
                 yield record
     except OSError as error:
@@ -88,7 +104,7 @@ def excerpt_of(
 
 
 def _records(
-    groups: Groups, name: str, first: int | None, end: int | None, pins: ExitStack, pace: _Pace
+    groups: Groups, name: str, first: int | None, end: int | None, wall: int | None, pins: ExitStack, pace: _Pace
 ) -> Iterator[bytes]:
     group = groups.get(name) if name else groups.first
     engine, node, row = group.engine, group.engine.node, groups.table.rows.get(group.id)
@@ -98,20 +114,25 @@ def _records(
     store, skips = CheckpointStore(engine.files()), SkipList(engine.files())
     with group.checkpoints.store.pinned(range(1 << 64)):
         checkpoints = usable_checkpoints(store, skips, node.signature())
+        status, directory = engine.status(), str(Path(groups.first.engine.files().path).parent)
+        log = ChosenLog(
+            directory, node.node_id, node.incarnation, group.id, store.files, status.chosen, status.chain, pace
+        )
+        oldest = log.oldest(status.first_instance)
+        earliest = earliest_state(store, checkpoints, oldest)
         if end is None:
             starts = checkpoints[:1] + [each for each in checkpoints[1:] if each.instance >= engine.first_instance()]
         else:
-            starts = [each for each in checkpoints if each.instance <= end and first is None][:1]
+            fit = [each for each in checkpoints if first is None and min(oldest, end) <= each.instance <= end]
+            starts = list(islice((each for each in fit if wall is None or position_of(store, each)[1] < wall), 1))
         for start in starts:
             pins.enter_context(group.checkpoints.store.pinned(range(start.instance, start.instance + 1)))
-    status, directory = engine.status(), str(Path(groups.first.engine.files().path).parent)
-    log = ChosenLog(directory, node.node_id, node.incarnation, group.id, store.files, status.chosen, status.chain, pace)
     skipped = [pair for each in skips.instances.values() for pair in each.items()]
     schemas = with_leave(groups.first.agreed.versions.schemas, groups.first.engine.files(), node.signature())
     rows = [] if name else list(groups.table.rows.values())
     kinds, held = {each.name: each.kind for each in rows}, {each.name for each in rows if each.id in groups.running}
-    oldest = log.oldest(status.first_instance)
-    yield _encode(Head(row, schemas, skipped, [each.encode() for each in starts], oldest, status.chosen, kinds, held))
+    manifests = [each.encode() for each in starts]
+    yield _encode(Head(row, schemas, skipped, manifests, oldest, status.chosen, kinds, held, earliest))
     for start in starts:
         for index, entry in enumerate(start.entries):
             for piece in range(len(entry.pieces)):
@@ -128,7 +149,7 @@ def _records(
         pace()
         if instance[0] < end:
             yield _encode(instance)
-        if instance[0] + 1 >= end:
+        if instance[0] + 1 >= end or (wall is not None and wall_of(instance[1]) >= wall):
             return
 
 

@@ -5,23 +5,22 @@ from __future__ import annotations
 import json
 import re
 import sys
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, nullcontext, redirect_stdout
-from dataclasses import asdict
-from datetime import UTC, datetime
+from contextlib import nullcontext, redirect_stdout
+from dataclasses import asdict, replace
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any, Final
 
 import click
 
-from paxos import ConfigError, SchemaDiffers, StateMachine, StateMachineFailed, UnknownVersion
+from paxos import ConfigError, StateMachine, StateMachineFailed
 from paxos.cli import log_listing, rehearse
 from paxos.cli.app_option import app_option, revision_option
 from paxos.cli.backup import print_backup
 from paxos.cli.config_option import app_of, config_options, data_directory, revision_of
 from paxos.cli.files import refusing, showing_progress
-from paxos.cli.params import Commands, json_option
-from paxos.cli.places import backup_option, group_at, node_options
+from paxos.cli.params import NO_END, Commands, before_option, json_option, parse_moment, parsed
+from paxos.cli.places import advising_on_code, backup_option, group_before, node_options
 from paxos.errors import group_title, listed
 from paxos.kv import KvStateMachine
 from paxos.kv.values import MalformedValue, described
@@ -29,7 +28,6 @@ from paxos.offline import (
     DEEPEST,
     Entry,
     Finding,
-    GroupSource,
     Report,
     history,
     machines_of,
@@ -39,10 +37,9 @@ from paxos.offline import (
     verify,
     verify_backup,
 )
+from paxos.offline.moments import Moment, position_text, time_text
 from paxos.offline.rehearsal import OtherResults, Rehearsal, replayed
 
-#: No instance has this number.
-NO_END: Final = 1 << 62
 #: Without ``--json``, a line has at most this many characters of a command.
 SHOWN: Final = 300
 
@@ -53,22 +50,6 @@ def command() -> None:
 
 
 _group_option = click.option("--group", metavar="NAME", default="", help="A named group.  [default: the first group]")
-
-
-@contextmanager
-def _opened(
-    places: dict[str, Any], words: list[str], progress: Callable[[str, int, int], None]
-) -> Iterator[GroupSource]:
-    """Is :func:`group_at`, with advice for code that does not fit."""
-    try:
-        with group_at(places, words, progress) as source:
-            yield source
-    except (
-        SchemaDiffers,
-        UnknownVersion,
-    ) as error:  # the advice after the first sentence is for a node that does not start
-        hint = "" if words[1] else ". If --app is the class of a named group, add --group NAME"
-        raise ConfigError(f"{str(error).partition('. ')[0]}. Give --app the code that was in force{hint}") from error
 
 
 def _json_text(data: object, indent: int | None = None) -> str:
@@ -86,15 +67,14 @@ def _json_text(data: object, indent: int | None = None) -> str:
 Examples:
   paxos inspect state -c node.toml
   paxos inspect state --app bank:Bank --at 10.0.0.1:7201 --group europe accounts alice   # only accounts["alice"]
-  paxos inspect state --app bank:Bank --path /var/lib/paxos --instance 1002 --depth 1
+  paxos inspect state --app bank:Bank --path /var/lib/paxos --before 1003 --depth 1
   paxos inspect state --app bank:Bank --backup monday.paxos
   paxos inspect state -c node.toml --group redis keys user:7
 """,
 )
 @click.argument("part", nargs=-1)
 @app_option
-@click.option("--instance", type=click.IntRange(0, NO_END - 1),
-              help="Print the state after this instance.  [default: the last one]")  # fmt: skip
+@before_option
 @click.option("--depth", type=click.IntRange(0, DEEPEST), default=DEEPEST, show_default=True,
               help="Print this many levels, and only count the items below them.")  # fmt: skip
 @backup_option
@@ -104,7 +84,7 @@ Examples:
 def state(
     part: tuple[str, ...],
     app: Any,
-    instance: int | None,
+    before: Moment | None,
     depth: int,
     results_revision: int | None,
     group: str,
@@ -118,15 +98,15 @@ def state(
     report, results_revision = Rehearsal(group), revision_of(results_revision)
     try:
         with redirect_stdout(sys.stderr):  # the user's code may print
-            shown, next_ = _read(app, results_revision, report, places, instance, part, depth)
+            shown, position = _read(app, results_revision, report, places, before, part, depth)
     except OtherResults as error:
         raise ConfigError(
             f"with this --app, {error.what} differ from those at the nodes. Give --app the code that the nodes run. If they "
             f"have the option results_revision, or to print this other state, give --results-revision {results_revision + 1}"
         ) from error
     except StateMachineFailed as error:
-        raise StateMachineFailed(f"{error}. For the state before a failure, give an earlier --instance") from error
-    line = f"{group_title(group)} " + (f"after instance {next_ - 1}" if next_ else "is new")
+        raise StateMachineFailed(f"{error}. For the state before a failure, give its instance to --before") from error
+    line = f"{group_title(group)} {position}"
     if unsure := report.replayed - report.compared:
         line += f", if the nodes run the code of --app (instances whose results no checksum confirms: {unsure:,})"
     click.echo(f"{line}. {report.problem}" if report.problem else line, err=True)
@@ -138,7 +118,7 @@ def _refuse_files(app: Any) -> None:
         if type(machine).open_files is not StateMachine.open_files:
             raise ConfigError(
                 f"{type(machine).__name__} keeps its state in files, so its attributes are not its state. For a SQL database, "
-                "use `paxos sql`. For a class of your own, call one of its queries with paxos.connect()"
+                "use `paxos sql` or `paxos sql export`. For a class of your own, call one of its queries with paxos.connect()"
             )
 
 
@@ -147,26 +127,29 @@ def _read(
     revision: int,
     report: Rehearsal,
     places: dict[str, Any],
-    instance: int | None,
+    before: Moment | None,
     part: tuple[str, ...],
     depth: int,
-) -> tuple[object, int]:
-    """Returns the part of the state, and the number of the instances that made it."""
+) -> tuple[object, str]:
+    """Returns the part of the state, and a text with its instance and its time."""
     if app is not None:
         _refuse_files(app)  # before a large state is fetched
-    group, end = report.group, None if instance is None else instance + 1
-    with showing_progress() as progress, _opened(places, ["STATE", group, str(end or NO_END)], progress) as source:
+    group = report.group
+    with (
+        showing_progress() as progress,
+        advising_on_code(group),
+        group_before(places, group, before, progress) as source,
+    ):
         if app is None:
             _refuse_files(app := app_of(source.kind))
-        if end is not None and end > (known := max([source.end, *(each.instance for each in source.checkpoints)])):
-            raise ConfigError(f"--instance {instance}: the last instance of {group_title(group)} here is {known - 1}")
-        with replayed(source, app, revision, end, report) as copy:
+        with replayed(source, app, revision, None if before is None else source.end, report) as copy:
             copy.require_code()
             states = {
                 id_: each.contents() if isinstance(each, KvStateMachine) else state_of(each)
                 for id_, each in copy.machines.items()
             }
-            return to_json(part_of(states if len(states) > 1 else next(iter(states.values())), part), depth), copy.next
+            position = position_text(copy.next, copy.state.agreed.times.wall)
+            return to_json(part_of(states if len(states) > 1 else next(iter(states.values())), part), depth), position
 
 
 # -- history
@@ -197,8 +180,26 @@ def _line(entry: Entry, call: str, as_json: bool) -> str:
     return f"{entry.instance}.{entry.index}  {time.replace('+00:00', 'Z') if time else '-'}  {machine}{shown}{notes}"
 
 
-def _gap(first: int, last: int) -> None:
-    click.echo(f"the log no longer has the instances {first} to {last}", err=True)
+def _gap(first: int, last: int, wall: int) -> None:
+    more = f". It goes on at {time_text(wall)}" if wall else ""
+    click.echo(f"the log no longer has the instances {first} to {last}{more}", err=True)
+
+
+def _after(first: Moment, last: Moment | None) -> Moment | None:
+    """Returns the moment that follows ``--to``. The lines show whole milliseconds."""
+    if type(first) is type(last) and first > last:  # type: ignore[operator]
+        raise click.UsageError(f"--from {first} is above --to {last}")
+    return last + 1 if isinstance(last, int) else last and last + timedelta(milliseconds=1)
+
+
+def _without_pages(entry: Entry) -> Entry:
+    """Replaces the bytes in a write of a database with the numbers that tell a large change from a small one."""
+    match entry.command, entry.arguments:
+        case "write", {"onto": bytes(), "packed": bytes(packed), "size": size, "owner": owner}:
+            # For the count, see paxos.sql.protocol.unpack. An import of it would load SQLite.
+            shown = {"pages_changed": int.from_bytes(packed[:4], "little"), "pages_after": size, "owner": owner}
+            return replace(entry, arguments=shown, notes=entry.notes + ["its transaction goes on"] * (size is None))
+    return entry
 
 
 @command.command(
@@ -209,21 +210,23 @@ Examples:
   paxos inspect history --app bank:Bank --at 10.0.0.1:7201 --group europe --command transfer --text alice
   paxos inspect history --app bank:Bank --path /var/lib/paxos --from 1003 --to 1003 --json
   paxos inspect history -c node.toml --group redis --command set
+  paxos inspect history -c node.toml --group shop --command write --from '2h ago'   # the commits of a database
 """,
 )
 @app_option
 @click.option("--command", "names", metavar="NAME", multiple=True,
               help="Only commands with this name, such as pay or Shop.pay, in any case. You may repeat this.")  # fmt: skip
 @click.option("--text", default="", help="Only commands that contain this text, as they are printed.")
-@click.option("--from", "first", type=click.IntRange(0, NO_END - 1), default=0, help="The first instance.")
-@click.option("--to", "last", type=click.IntRange(0, NO_END - 1), help="The last instance.")
+@click.option("--from", "first", metavar="MOMENT", callback=parsed(parse_moment),
+              help="The first instance, or a time such as 2026-12-27T09:14:03Z or '90m ago'.")  # fmt: skip
+@click.option("--to", "last", metavar="MOMENT", callback=parsed(parse_moment), help="The last instance, or a time.")
 @click.option("--limit", type=click.IntRange(min=1), help="Stop after this many commands.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object in each line, with whole arguments.")
 @_group_option
 @node_options
 def history_(
-    app: Any, names: tuple[str, ...], text: str, first: int, last: int | None, limit: int | None, as_json: bool,
-    group: str, **places: Any,
+    app: Any, names: tuple[str, ...], text: str, first: Moment | None, last: Moment | None, limit: int | None,
+    as_json: bool, group: str, **places: Any,
 ) -> None:  # fmt: skip
     """Print the commands that the log of a group still has, oldest first.
 
@@ -231,9 +234,8 @@ def history_(
     are decoded. A command may have raised an exception, or may have been refused: the log does not say so. This command changes
     nothing. At a running node, the user needs the right +backup. See docs/how-to/inspect.md.
     """
-    if last is not None and first > last:
-        raise click.UsageError(f"--from {first} is above --to {last}")
-    end, count = NO_END if last is None else last + 1, 0
+    first, count = first or 0, 0
+    end = _after(first, last)
     wanted = {name.rpartition(".")[2].lower() for name in names}  # the line of a slow call and the metrics say Shop.pay
     seen: set[str | None] = set()
     # A bar would be torn by lines on the same terminal.
@@ -242,10 +244,11 @@ def history_(
     with (
         redirect_stdout(sys.stderr),
         bar as progress,
-        _opened(places, ["LOG", group, str(first), str(end)], progress) as source,
+        advising_on_code(group),
+        group_before(places, group, end, progress, since=first) as source,
     ):
         app = app or app_of(source.kind, required=False)
-        for entry in history(source, first, end, app, _describe, _gap):
+        for entry in map(_without_pages, history(source, first, end or NO_END, app, _describe, _gap)):
             seen.add(entry.command)
             if wanted and (entry.command or "").lower() not in wanted:
                 continue

@@ -3,13 +3,19 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
-from typing import Any
+from datetime import UTC, datetime, timedelta
+from typing import Any, Final
 
 import click
 
 from paxos import ConfigError
 from paxos.config import BOUNDS, DEFAULTS, MAX_ID, parse_address
+
+#: No instance has this number.
+NO_END: Final = 1 << 62
+_SECONDS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 
 
 def parse_cluster(text: str) -> dict[int, str]:
@@ -46,6 +52,26 @@ def parse_nodes(text: str) -> tuple[int, ...]:
     return tuple(map(int, items))
 
 
+def parse_moment(text: str) -> int | datetime:
+    """Parses an instance, an ISO time, or a text such as ``90m ago``. Says on stderr what a time without a zone means."""
+    if text.isascii() and text.isdigit() and int(text) < NO_END:
+        return int(text)
+    try:
+        if ago := re.fullmatch(r"(\d+(?:\.\d+)?) ?(d|days?|h|hours?|m|min|minutes?|s|seconds?) ago", text):
+            time = datetime.now(UTC) - timedelta(seconds=float(ago[1]) * _SECONDS[ago[2][0]])
+        elif text[4:5] != "-":  # 20261227.10 is a line of the history, but Python would read a time
+            raise ValueError(text)
+        elif (time := datetime.fromisoformat(text)).tzinfo is not None:
+            return time
+        local, time = time.astimezone(), time.astimezone(UTC)
+    except (ValueError, OverflowError):
+        raise ValueError(f"{text!r} is no instance or time, such as 1003, 2026-12-27T09:14:03Z or '90m ago'") from None
+    click.echo(
+        f"{text!r} is taken as {local:%Y-%m-%d %H:%M:%S} local time, which is {time:%Y-%m-%dT%H:%M:%S}Z", err=True
+    )
+    return time
+
+
 def parsed(parse: Callable[[Any], object]) -> Callable[[click.Context, click.Parameter, Any], object]:
     """Returns a callback for click that parses the value of an option with ``parse``. Click reports a ``ValueError`` as
     wrong usage."""
@@ -73,3 +99,6 @@ window_option = click.option("--window", type=click.IntRange(int(BOUNDS["window"
                              default=DEFAULTS.tuning.window, show_default=True,
                              help="Number of instances that are proposed at the same time.")  # fmt: skip
 json_option = click.option("--json", "as_json", is_flag=True, help="Print only one JSON object.")
+before_option = click.option("--before", metavar="MOMENT", callback=parsed(parse_moment),
+                             help="Take the state before an instance or a time: 1003, 2026-12-27T09:14:03Z or '90m ago'. A "
+                             "time without a zone is local.  [default: the newest state]")  # fmt: skip

@@ -10,12 +10,14 @@ from typing import Any, Final
 
 import click
 
-from paxos import ConfigError
+from paxos import ConfigError, SchemaDiffers, UnknownVersion
 from paxos.cli.config_option import data_directory, settings
 from paxos.cli.files import exit_on_sigterm
+from paxos.cli.params import NO_END
 from paxos.cli.target import NotRunning, at_option
 from paxos.errors import DamagedCheckpoint, DirectoryInUse
 from paxos.offline import GroupSource, StoppedNode, StoredGroup, fetched_group, group_in_backup
+from paxos.offline.moments import Moment, cut, wall_at
 from paxos.offline.stopped_node import Progress
 
 #: Seconds for one answer. The node may have to read its whole log for it.
@@ -55,10 +57,47 @@ def group_at(places: dict[str, Any], words: list[str], progress: Progress) -> It
             if path is not None:
                 yield StoredGroup(stack.enter_context(StoppedNode(path)), group, progress)
             elif places["at"] is not None:
-                yield stack.enter_context(fetched_group(io.BufferedReader(stream), group, progress))
+                again = words[0] == "BEFORE"  # the first pass finds the instance of the time
+                yield stack.enter_context(fetched_group(io.BufferedReader(stream), group, progress, again=again))
             else:
                 yield stack.enter_context(group_in_backup(places["backup"], group, progress))
     except DirectoryInUse as error:
         raise ConfigError(f"a node is running on {path}: ask that node, with --at ADDRESS") from error
     except DamagedCheckpoint as error:
         raise ConfigError(f"a checkpoint is damaged, so use another node or a backup: {error}") from error
+
+
+@contextmanager
+def group_before(
+    places: dict[str, Any], group: str, before: Moment | None, progress: Progress, *, since: Moment | None = None
+) -> Iterator[GroupSource]:
+    """Yields a group that ends at the moment ``before``. For ``places``, see :func:`group_at`.
+
+    With ``since``, it is only good for a history, and may have more instances than those between the two moments.
+    """
+    with group_at(places, _words(group, before, since), progress) as source:
+        if before is not None and since is None:
+            cut(source, before)
+        yield source
+
+
+def _words(group: str, before: Moment | None, since: Moment | None) -> list[str]:
+    end = str(before if isinstance(before, int) else NO_END)
+    if since is not None:
+        return ["LOG", group, str(since if isinstance(since, int) else 0), end]
+    return (
+        ["STATE", group, end] if before is None or isinstance(before, int) else ["BEFORE", group, str(wall_at(before))]
+    )
+
+
+@contextmanager
+def advising_on_code(group: str) -> Iterator[None]:
+    """Gives the errors about code that does not fit the advice for a tool. Their own advice is for a node."""
+    try:
+        yield
+    except (SchemaDiffers, UnknownVersion) as error:
+        hint = "" if group else ". If --app is the class of a named group, add --group NAME"
+        raise ConfigError(
+            f"{str(error).partition('. ')[0]}. Give --app the code that was in force: run this command in a checkout of "
+            f"that time, or get its frozen copy back from your version control{hint}"
+        ) from error

@@ -9,16 +9,25 @@ import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
-from typing import Final, TypeAlias
+from typing import Any, Final, TypeAlias
 
 import click
 
 import paxos.sql
+from paxos.cli.app_option import app_option
+from paxos.cli.config_option import app_of, revision_of
 from paxos.cli.files import exit_on_sigterm, showing_progress
+from paxos.cli.node_settings import SQL
+from paxos.cli.params import before_option
+from paxos.cli.places import advising_on_code, backup_option, group_before, node_options
 from paxos.cli.sql_shell import connected, interruptible, reads_option, timeout_option
 from paxos.cli.target import RequestFailed, Target, at_option
 from paxos.kernel import sync_data
+from paxos.machine.replicated import serving
 from paxos.offline import new_file
+from paxos.offline.moments import Moment, position_text
+from paxos.offline.rehearsal import Rehearsal, replayed
+from paxos.sql.database import Database, pages_of
 from paxos.sql.file import last_writer
 from paxos.sql.protocol import PAGE
 
@@ -154,20 +163,78 @@ def import_(database: str, file: Path, at: Target, replace: bool, timeout: float
     click.echo(f"{file} is imported into the database {database!r}: {pages * PAGE:,} bytes")
 
 
-@click.command("export", epilog="\b\nExample:\n  paxos sql export shop monday.sqlite3 -c node.toml")
+@click.command(
+    "export",
+    epilog="""\b
+Examples:
+  paxos sql export shop monday.sqlite3 -c node.toml
+  paxos sql export shop old.sqlite3 --before '90m ago' -c node.toml
+  paxos sql export shop old.sqlite3 --backup monday.paxos
+""",
+)
 @click.argument("database")
 @click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
-@at_option
+@before_option
+@backup_option
+@app_option
+@node_options
 @reads_option
-def export(database: str, file: Path, at: Target, reads: str) -> None:
+def export(database: str, file: Path, before: Moment | None, app: Any, reads: str, **places: Any) -> None:
     """Copy a database into a new, plain SQLite FILE.
 
     FILE has the database as it was at one moment, and writers go on meanwhile. FILE appears only after it is complete and on
     disk. Only its owner can read it. An existing file is never overwritten.
+
+    With --before, --backup or --path, the command builds the database from a checkpoint and the log, in $TMPDIR. At a running
+    node, the user then needs the right +backup. Only a subclass of Database needs --app.
     """
     for old in (f"{file}-wal", f"{file}-journal"):
         if os.path.exists(old) and os.path.getsize(old):  # an import leaves an empty one
             raise RequestFailed(f"{old} exists, and SQLite would apply it to the new file: choose another name")
+    if before is None and [name for name, place in places.items() if place is not None] == ["at"]:
+        size = _export_live(database, file, places["at"], reads)
+    else:
+        size = _export_replayed(database, file, places, before, app)
+    click.echo(f"the database {database!r} is exported to {file}: {size:,} bytes")
+
+
+def _export_replayed(database: str, file: Path, places: dict[str, Any], before: Moment | None, app: Any) -> int:
+    if file.exists():  # `new_file` would say so only after a long replay
+        raise RequestFailed(f"{file} exists: choose another name")
+    with (
+        showing_progress() as progress,
+        advising_on_code(database),
+        group_before(places, database, before, progress) as source,
+    ):
+        app = app or (source.kind != SQL and app_of(source.kind, required=False)) or Database
+        with replayed(
+            source, app, revision_of(None), None if before is None else source.end, Rehearsal(database)
+        ) as copy:
+            copy.require_code()
+            if not isinstance(machine := serving(next(iter(copy.machines.values()))), Database):
+                raise RequestFailed(f"the group {database!r} is no database. `paxos inspect state` prints its state")
+            _write_pages(machine, file, progress)
+            click.echo(f"this is the database {position_text(copy.next, copy.state.agreed.times.wall)}", err=True)
+    return file.stat().st_size
+
+
+def _write_pages(database: Database, file: Path, progress: _Progress) -> None:
+    with new_file(file) as unfinished:
+        for pages in pages_of(database):
+            unfinished.write(pages)
+            if unfinished.tell() % (_STEP * PAGE) < len(pages):
+                sync_data(unfinished.fileno())  # one large sync at the end would delay the log of a node
+                progress("copying", unfinished.tell(), database.stored_bytes())
+        unfinished.flush()
+        progress("checking the file", 0, 1)
+        try:
+            with closing(sqlite3.connect(unfinished.name)) as copy, interruptible(copy):
+                _check(copy, file)
+        except sqlite3.Error as error:
+            raise RequestFailed(f"{file} was not made: {error}. Try an earlier moment") from error
+
+
+def _export_live(database: str, file: Path, at: Target, reads: str) -> int:
     with (
         exit_on_sigterm(),
         showing_progress() as progress,
@@ -183,4 +250,4 @@ def export(database: str, file: Path, at: Target, reads: str) -> None:
         copy.executescript("pragma journal_mode=off; pragma synchronous=off")  # `new_file` syncs, or removes the file
         pages = _begin_reading(db)
         db.backup(copy, pages=_STEP, progress=step)
-    click.echo(f"the database {database!r} is exported to {file}: {pages * PAGE:,} bytes")
+    return pages * PAGE

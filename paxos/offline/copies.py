@@ -32,9 +32,14 @@ class _Copy(GroupSource):
         self.name, self.progress, self.skips, self.checkpoints = name, progress, SkipList(), []
         self.store = CheckpointStore(stack.enter_context(scratch_files()))
         self._log: IO[bytes] = io.BytesIO(bytes(4))  # the records with the instances
+        self._stored = True  # whether they can be read again
+        self._head: Head | None = None
+
+    def earliest(self) -> tuple[int, int] | None:
+        return super().earliest() if self._head is None else self._head.earliest  # the node has more than it has sent
 
     def _chosen(self, first: int) -> Iterator[tuple[int, Runs]]:
-        if self.checkpoints:
+        if self._stored:
             self._log.seek(0)
         return (each for each in map(_instance, _records(self._log)) if each[0] >= first)
 
@@ -45,16 +50,17 @@ class _Copy(GroupSource):
                 incoming.put(*piece)
             incoming.finish()
 
-    def read_excerpt(self, stream: IO[bytes], stack: ExitStack) -> None:
+    def read_excerpt(self, stream: IO[bytes], stack: ExitStack, again: bool) -> None:
         self._log, records = stream, _records(stream)
-        head = msgspec.msgpack.decode(next(records), type=Head)
+        head = self._head = msgspec.msgpack.decode(next(records), type=Head)
         self.row, self.schemas, self.first, self.end = head.row, head.schemas, head.first, head.end
         self.kinds, self.held = head.kinds, head.held
         for value, decided in head.skips:
             self.skips.add(value, decided)
         for manifest in map(Manifest.decode, head.manifests):
             self.take(manifest, self._pieces(manifest, records))
-        if head.manifests:  # a restore may take long, and the node would delete its log meanwhile
+        self._stored = again or bool(head.manifests)
+        if self._stored:  # a restore may take long, and the node would delete its log meanwhile
             self._log = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115
             shutil.copyfileobj(stream, self._log)
 
@@ -105,11 +111,13 @@ def group_in_backup(backup: Backup, name: str, progress: Progress = silent) -> I
 
 
 @contextmanager
-def fetched_group(stream: IO[bytes], name: str, progress: Progress = silent) -> Iterator[GroupSource]:
+def fetched_group(
+    stream: IO[bytes], name: str, progress: Progress = silent, *, again: bool = False
+) -> Iterator[GroupSource]:
     """Yields the group in the buffered ``stream`` of an excerpt. Its instances may have gaps.
 
-    If the excerpt has no checkpoint, they can be read only once.
+    If the excerpt has no checkpoint, they can be read only once, unless ``again`` is set.
     """
     with ExitStack() as stack:
-        (copy := _Copy(name, progress, stack)).read_excerpt(stream, stack)
+        (copy := _Copy(name, progress, stack)).read_excerpt(stream, stack, again)
         yield copy

@@ -12,8 +12,9 @@ from paxos.machine.commands import Command
 from paxos.machine.methods import parsed_head
 from paxos.machine.statemachine import RESERVED, StateMachine, StateMachineFactory
 from paxos.offline.log_records import value_checksum
+from paxos.offline.moments import Moment, has_reached
 from paxos.offline.replay import GroupSource, machines_of
-from paxos.system.agreed import FIRST, is_stamp
+from paxos.system.agreed import FIRST, wall_of
 from paxos.system.answers import Runs
 from paxos.system.callers import NODES, WINDOW
 from paxos.system.parts import PartTable
@@ -26,7 +27,6 @@ from paxos.system.records import (
     JoinParts,
     KeyedCalls,
     Record,
-    Stamp,
     ValuePart,
     decode,
 )
@@ -60,13 +60,15 @@ class Entry:
 
 def history(
     source: GroupSource,
-    first: int,
-    end: int,
+    since: Moment,
+    before: Moment,
     factory: StateMachineFactory | None,
     describe: Describe,
-    gap: Callable[[int, int], object],
+    gap: Callable[[int, int, int], object],
 ) -> Iterator[Entry]:
-    """Yields the commands in the instances ``first`` to ``end - 1``. ``gap(first, last)`` gets the instances that are gone.
+    """Yields the commands from one moment up to another.
+
+    ``gap(first, last, wall)`` gets the instances that are gone, and the time of the next one in ns, or 0.
 
     :raises SchemaDiffers: the state machines of ``factory`` are not those of the group.
     """
@@ -76,21 +78,26 @@ def history(
         raise refusal
     typed = set(schemas.schema(kind, schemas.newest(kind)))
     values, decoder = _Values(), _Decoder(machines, typed, describe)
+    first, begun = since if isinstance(since, int) else 0, False
+    end = before if isinstance(before, int) else source.end
     for instance, runs in source.instances(max(first, source.first)):
         if instance >= end:
             break
-        if instance > first:
-            gap(first, instance - 1)
+        wall = wall_of(runs)
+        begun = begun or has_reached(since, instance, wall)
+        if instance > first and (begun or not wall):
+            gap(first, instance - 1, wall)
+        if has_reached(before, instance, wall):
+            return
         first = instance + 1
-        stamp = decode(runs[-1][1][-1]) if runs and runs[-1][0] == SYSTEM and is_stamp(runs[-1][1][-1]) else None
-        time = stamp.time / 1e9 if isinstance(stamp, Stamp) and stamp.time else None
-        for index, logged, machine, value, notes in values.of(instance, runs):
+        time = wall // 1000 / 1e6 or None  # never rounded up, because users give it to --before
+        for index, logged, machine, value, notes in values.of(instance, runs) if begun else ():
             id_ = ValueId(instance, index, value_checksum(logged))
             if source.skips.decided(id_) is not None:
                 notes.append("skipped" if source.skips.undecided(instance) != id_ else "to be skipped")
             yield Entry(*id_, time, machine, *decoder.decode(machine, value, notes), value, notes)
     if first < min(end, source.end):
-        gap(first, min(end, source.end) - 1)
+        gap(first, min(end, source.end) - 1, 0)
 
 
 @dataclass(slots=True)

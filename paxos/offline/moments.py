@@ -2,9 +2,84 @@
 
 from __future__ import annotations
 
-from datetime import datetime
+from datetime import UTC, datetime, timedelta
+from typing import Final
 
-__all__ = ["Moment"]
+from paxos.checkpoints.snapshot import position_of
+from paxos.errors import ConfigError, StorageError, group_title
+from paxos.offline.replay import GroupSource
+from paxos.system.agreed import wall_of
+
+__all__ = ["Moment", "TooEarly", "cut", "has_reached", "position_text", "time_text", "wall_at"]
 
 #: An instance, or a time with a zone. The state before a time ends before the first instance whose timestamp has reached it.
 Moment = int | datetime
+
+_1970: Final = datetime.fromtimestamp(0, UTC)
+
+
+class TooEarly(StorageError):
+    """A place does not reach back to a moment."""
+
+
+def wall_at(time: datetime) -> int:
+    """Returns a time in ns since 1970. It is above 0, which stands for no timestamp. A float would not be exact."""
+    return max((time - _1970) // timedelta(microseconds=1) * 1000, 1)
+
+
+def time_text(wall: int) -> str:
+    """Returns a time in ns for people. It is rounded down, so the state before the time of an instance lacks that instance."""
+    return (_1970 + timedelta(microseconds=wall // 1000)).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+
+
+def position_text(end: int, wall: int) -> str:
+    """Names the state after the instances below ``end``, whose last timestamp has the time ``wall``."""
+    return (f"as of {time_text(wall)}, " if wall else "") + (f"after instance {end - 1}" if end else "as it was made")
+
+
+def has_reached(moment: Moment, instance: int, wall: int) -> bool:
+    """Returns whether an instance with this wall time is at a moment, or after it."""
+    return instance >= moment if isinstance(moment, int) else wall >= wall_at(moment)
+
+
+def cut(source: GroupSource, before: Moment) -> None:
+    """Makes a source end at a moment. It keeps all skips, because the record of a skip may come after the moment.
+
+    :raises TooEarly: the checkpoints and the log do not reach back so far.
+    :raises ConfigError: the group has not come to this instance.
+    """
+    start = wall = 0
+    for each in source.checkpoints:
+        time = 0 if isinstance(before, int) else position_of(source.store, each)[1]
+        if not has_reached(before, each.instance - 1, time):
+            start, wall = each.instance, time
+            break
+    if start < min(source.first, source.end) and not (start and start == before):
+        raise _gone(source)
+    end = before if isinstance(before, int) else _end_at(source, start, wall, wall_at(before))
+    if end > (known := max(source.end, start)):
+        raise ConfigError(f"the last instance of {group_title(source.name)} here is {known - 1}, so {end} is too high")
+    source.end, source.checkpoints = end, [each for each in source.checkpoints if each.instance == start]
+
+
+def _end_at(source: GroupSource, end: int, last: int, limit: int) -> int:
+    """Returns the first instance from ``end`` on that has reached the time ``limit``. ``last`` is the time before ``end``."""
+    for instance, runs in source.instances(end):
+        if instance != end:
+            break
+        if (wall := wall_of(runs)) >= limit:
+            if last:
+                return end
+            # An empty state would mislead, because a dropped group may have had this name at that time.
+            raise TooEarly(f"{group_title(source.name)} begins only with instance {end}, at {time_text(wall)}")
+        end, last = end + 1, wall or last
+    if end < source.end:
+        raise TooEarly(f"the node has deleted instance {end} from its log meanwhile")
+    return end
+
+
+def _gone(source: GroupSource) -> TooEarly:
+    text = f"the values of {group_title(source.name)} for this moment are gone"
+    if (earliest := source.earliest()) is not None:
+        text += f". The earliest state here is {position_text(*earliest)}: --before {earliest[0]}"
+    return TooEarly(f"{text}. Another node, an older backup or an archive may reach further back")

@@ -11,7 +11,7 @@ from collections.abc import Collection, Container, Iterator, Mapping
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
 from pathlib import Path
 
-from paxos.calls.excerpt import with_leave
+from paxos.calls.excerpt import earliest_state, with_leave
 from paxos.checkpoints.checkpoint import CheckpointStore, Manifest
 from paxos.checkpoints.chosen import ChosenLog, usable_checkpoints
 from paxos.checkpoints.snapshot import Cut, Writing, restore_machines, table_in
@@ -247,6 +247,10 @@ class GroupSource(ABC):
         """Empty for the first group."""
         return "" if self.row is None else self.row.kind
 
+    def earliest(self) -> tuple[int, int] | None:
+        """Returns the instance and the wall time in ns from which on this place has each state. None: it has no state."""
+        return earliest_state(self.store, self.checkpoints, self.first)
+
     @abstractmethod
     def _chosen(self, first: int) -> Iterator[tuple[int, Runs]]: ...
 
@@ -259,6 +263,8 @@ class GroupSource(ABC):
             )
         tombstone = Tombstone(0 if self.row is None else self.row.id)
         for instance, runs in self._chosen(first):
+            if instance >= self.end:  # the source was cut at a moment
+                return
             if any(id_ == SKIPS and tombstone in map(decode, values) for id_, values in runs):
                 self.end = instance  # no node applies this instance, or a later one (rule 41)
                 return

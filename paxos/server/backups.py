@@ -2,6 +2,7 @@
 
     BEGIN [PARTIAL]      begins a backup, and returns its first bytes
     STATE name end       begins an excerpt of a group instead; see paxos.calls.excerpt
+    BEFORE name time
     LOG name first end
     ALL name
     NEXT                 returns the next bytes, and none at the end
@@ -82,11 +83,15 @@ class BackupSender:
                 return self._begin(len(words) == 2, timeout)
             case [b"STATE", name, end] if end.isdigit():
                 return self._begin(False, timeout).excerpt(name.decode(), None, int(end))
+            case [b"BEFORE", name, wall] if wall.isdigit():
+                return self._begin(False, timeout).excerpt(name.decode(), None, 1 << 62, int(wall))
             case [b"LOG", name, first, end] if first.isdigit() and end.isdigit():
                 return self._begin(False, timeout).excerpt(name.decode(), int(first), int(end))
             case [b"ALL", name]:
                 return self._begin(False, timeout).excerpt(name.decode(), None, None)
-        raise ConfigError("BACKUP takes BEGIN [PARTIAL], STATE name end, LOG name first end, ALL name, or NEXT")
+        raise ConfigError(
+            "BACKUP takes BEGIN [PARTIAL], STATE name end, BEFORE name time, LOG name first end, ALL name, or NEXT"
+        )
 
     async def _next(self, stream: BackupStream, thread: ThreadPoolExecutor) -> bytes | list[int]:
         now = asyncio.get_running_loop().time

@@ -33,7 +33,7 @@ from paxos.sql.protocol import (
 )
 from paxos.sql.store_file import StoreFile
 
-__all__ = ["Database"]
+__all__ = ["Database", "pages_of"]
 
 _FORMAT: Final = 1  # of the store and of snapshots
 _LENGTH: Final = struct.Struct("<I")
@@ -489,3 +489,11 @@ class Database(paxos.Replicated):
         if (store.pages[0], store.upload[0]) != (state.root, upload.root):
             raise ValueError("the pages in the checkpoint do not fit the hash of its state")
         self._state, self._restored = state, True
+
+
+def pages_of(database: Database) -> Iterator[bytes]:
+    """Yields the committed pages, which together are a plain SQLite file. The store verifies each against its tree of hashes."""
+    with contextlib.closing(database._opened().reader()) as reader:
+        database._seat.rest()
+        for first in range(0, reader.pages[2], AT_ONCE):
+            yield reader.read(reader.pages, first, AT_ONCE)

@@ -41,7 +41,7 @@ from paxos.system.schemas import FIRST, NO_SCHEMAS, SchemaPending, Schemas, Vers
 from paxos.system.timers import NEVER, Pauses, Timers
 from paxos.system.version_table import VersionTable
 
-__all__ = ["FIRST", "PAUSED", "Agreed", "is_stamp", "saved_position"]
+__all__ = ["FIRST", "PAUSED", "Agreed", "is_stamp", "saved_position", "wall_of"]
 
 #: A timestamp with this version wakes no state machine. Its leader lacks the code in force, and waits for the upgrade.
 PAUSED: Final = NEWEST
@@ -86,6 +86,13 @@ def saved_position(take: Callable[[int], bytes]) -> tuple[int, int]:
 def is_stamp(record: bytes) -> bool:
     """Returns whether a record for the system state machine is a timestamp."""
     return len(record) == Stamp.LAYOUT.size and record.startswith(Stamp.PREFIX)
+
+
+def wall_of(runs: Runs) -> int:
+    """Returns the wall time in the timestamp of an instance, in ns since 1970. 0: the instance has none."""
+    if not runs or runs[-1][0] != SYSTEM or not is_stamp(stamp := runs[-1][1][-1]):
+        return 0
+    return int(Stamp.LAYOUT.unpack(stamp)[2])
 
 
 def _has_timers(machine: StateMachine) -> bool:

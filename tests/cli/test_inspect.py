@@ -181,7 +181,7 @@ def test_each_place_shows_the_same(tmp_path: Path, tool: Tool, name: str, caplog
         repeats = "repeats the key of {instance}.{index}".format(**found[1])
         assert [each["notes"] for each in found if each["notes"]] == [[repeats]]
         assert datetime.datetime.fromisoformat(found[0]["time"]).year >= 2024
-        assert await tool.state(*shop, *place, "--instance", found[0]["instance"], "stock") == {"a": 1}
+        assert await tool.state(*shop, *place, "--before", found[0]["instance"] + 1, "stock") == {"a": 1}
         assert await tool.calls(*shop, *place, "--command", "ADD", "--text", "ä") == calls[3:]
         assert await tool.calls(*shop, *place, "--command", "Shop.offer") == [offer]
         assert await tool.calls("--group", name, *place, "--command", "ofer") == []
@@ -220,8 +220,8 @@ def test_each_place_shows_the_same(tmp_path: Path, tool: Tool, name: str, caplog
         assert await tool.state(*shop, "--backup", tmp_path / "backup", "items", 0, "price") == "1.50"
         assert await tool.state(*shop, "--path", data, "--depth", 1) == {"stock": "<3 items>", "items": "<1 item>"}
         assert "stock has no 'c'. It has 'a'" in await tool("state", *shop, "--path", data, "stock", "c", status=1)
-        assert "the last instance" in await tool("state", *shop, "--path", data, "--instance", 999, status=1)
-        assert "are gone" in await tool("state", *shop, "--backup", tmp_path / "backup", "--instance", 0, status=1)
+        assert "the last instance" in await tool("state", *shop, "--path", data, "--before", 999, status=1)
+        assert "are gone" in await tool("state", *shop, "--backup", tmp_path / "backup", "--before", 1, status=1)
 
         segment = min(shutil.copytree(data, tmp_path / "damaged").glob("log/*.seg"))
         with segment.open("r+b") as file:
@@ -250,13 +250,15 @@ def test_commands_and_states_of_an_older_version(tmp_path: Path, tool: Tool, mon
             await nodes[1].execute(Shop.deliver(1))
         assert await tool.state(*shop) == {"total": 5}
         assert await tool.calls(*shop) == [("add", {"name": "a", "count": 4}), ("deliver", {"count": 1})]
-        assert await tool.state(*shop, "--instance", closed_at, "stock") == {"a": 4}
+        assert await tool.state(*shop, "--before", closed_at + 1, "stock") == {"a": 4}
         monkeypatch.setitem(EARLIER_CLASSES, Shop, ())  # the frozen copy is pruned
-        assert "the state needs the code of version 1" in await tool("state", *shop, "--instance", closed_at, status=1)
+        assert "the state needs the code of version 1" in await tool(
+            "state", *shop, "--before", closed_at + 1, status=1
+        )
         assert await tool.state(*shop) == {"total": 5}
         old, new = await tool.history(*shop)
         assert (old["arguments"], old["notes"], new["notes"]) == ({"name": "a", "count": 4}, ["does not fit --app"], [])
-        assert await tool.state(*shop, "--instance", new["instance"] - 1) == {"total": 4}
+        assert await tool.state(*shop, "--before", new["instance"]) == {"total": 4}
         assert "version 2" in await tool("state", *app("OldShop"), *shop[2:], status=1)
 
     asyncio.run(story())
@@ -291,10 +293,13 @@ def test_recipes_bytes_large_values_and_a_failed_group(tmp_path: Path, tool: Too
             assert "(400,003 bytes)" in await tool("history", *words, "--text", "xend")
             assert f"cannot apply instance {alarm.instance}" in await tool("state", *words, status=1)
             assert f"RuntimeError('cannot apply this') at {__file__}:" in tool.err
-            assert "give an earlier --instance" in tool.err
-            assert await tool.state(*words, "--instance", numbers[0] - 1) == {"sizes": [2, len(large)]}
+            assert "give its instance to --before" in tool.err
+            assert await tool.state(*words, "--before", numbers[0]) == {"sizes": [2, len(large)]}
             await group.admin.skip(*numbers, timeout=DEADLINE)
             assert (await tool.history(*words, "--text", "poison"))[0]["notes"] == ["skipped"]
+            assert await tool.state(*words, "--before", numbers[0] + 1) == {
+                "sizes": [2, len(large)]
+            }  # before the record
             assert await tool.state(*words) == {"sizes": [2, len(large)]}
 
     asyncio.run(story())

@@ -205,7 +205,7 @@ def test_an_exception_without_a_verdict_is_named(
         node.execute(OldBank.deposit(1), timeout=DEADLINE)
     place = "--path", str(tmp_path)
     assert "KeyError('zone') at" in rehearse(1, "Bank fails", place=place)["groups"][0]["problem"]
-    assert main(["inspect", "state", *place, "--app", f"{__name__}:Bank", "--instance", str(end - 1)]) == 0
+    assert main(["inspect", "state", *place, "--app", f"{__name__}:Bank", "--before", str(end)]) == 0
     assert "KeyError('zone') at" in capsys.readouterr().err
 
 

@@ -90,10 +90,10 @@ def test_a_copy_waits_for_its_operator(tmp_path: Path, capsys: pytest.CaptureFix
             assert not sent
             assert "group 'a'. To allow them: paxos admin resume --all" in await tool("status")
             await tool("admin", "resume", "--group", "")
-            await until(lambda: sent == ["first"])
+            await until(lambda: sent == ["first"], "the mail")
             assert "paxos admin resume --group a" in await tool("status")
             await tool("admin", "resume", "--all")
-            await until(lambda: sent == ["first", "named"])
+            await until(lambda: sent == ["first", "named"], "both mails")
             await reads(node.group("a"), Office.has_rung(), True)
             assert "paused" not in await tool("status")
         await delivery
@@ -112,12 +112,12 @@ def test_a_paused_database_frees_its_write_lock_and_a_queue_waits(tmp_path: Path
             await descend(node, tmp_path, "again", copy=False)  # only the operator ends a pause
         async with opened(tmp_path, "again") as node:
             db, queue = node.group("db"), node.group("q")
-            assert await queue.execute(Queue.take_job("q", "t", 60, None, True), timeout=DEADLINE) is None
+            assert await queue.execute(Queue.take_job("q", "t" * 32, 60, None, True), timeout=DEADLINE) is None
             await db.execute_many([Database.take(1, 1.0), Database.take(2, 1.0)], timeout=DEADLINE)
             await reads(db, Database.holder(), "")
             await queue.admin.resume()
-            await reads(queue, Queue.ticket_waits("t"), False)
-            assert await queue.execute(Queue.take_job("q", "t", 60, None, True)) is not None
+            await reads(queue, Queue.ticket_waits("t" * 32), False)
+            assert await queue.execute(Queue.take_job("q", "t" * 32, 60, None, True)) is not None
 
     asyncio.run(run())
 
@@ -132,7 +132,8 @@ def test_no_client_moves_to_a_copy(tmp_path: Path) -> None:
             reading = asyncio.ensure_future(client.read(Office.has_rung(), timeout=DEADLINE))
             await node.execute(Office.send(""), timeout=DEADLINE)
             await until(
-                lambda: reading.done() or f"(epoch {node._runtime.first.agreed.epoch})" in client._link.all_reasons()
+                lambda: reading.done() or f"(epoch {node._runtime.first.agreed.epoch})" in client._link.all_reasons(),
+                "the refusal",
             )
             assert reading.cancel()
 
