@@ -18,6 +18,7 @@ __all__ = ["ADVICE", "Alarm", "Alarms", "Kind", "Raised", "ends_process", "kind_
 #: The kinds of alarms. docs/how-to/monitor.md explains each kind and what to do about it.
 Kind = Literal[
     "apply-failed",
+    "archive-failed",
     "bug",
     "callback-failed",
     "certificate",
@@ -47,6 +48,9 @@ Kind = Literal[
 _KIND_OF: Final[dict[str, Kind]] = {
     "group-failed": "apply-failed",
     "state-damaged": "apply-failed",
+    "archive-behind": "archive-failed",
+    "archive-gap": "archive-failed",
+    "archive-unpruned": "archive-failed",
     "value-too-large": "bug",  # each log that a node makes has room for any value
     "log-too-long": "checkpoint-failed",
     "time-ahead": "clock-wrong",
@@ -68,6 +72,7 @@ _KIND_OF: Final[dict[str, Kind]] = {
 #: The short advice for each kind. ``paxos status`` shows this below the text of an alarm.
 ADVICE: Final = {
     "apply-failed": "Remove the cause and restart the node, or skip the value if the alarm names one; see docs/how-to/repair.md",
+    "archive-failed": "Remove the cause. The archive then catches up by itself; see docs/how-to/backup.md",
     "bug": "Report the bug, with the log of the node",
     "callback-failed": "Correct the function that has raised the exception",
     "certificate": "Replace the files that the alarm names; see docs/how-to/security.md",

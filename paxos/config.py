@@ -24,6 +24,7 @@ __all__ = [
     "KEY",
     "SECRET_BYTES",
     "Access",
+    "ArchiveUrl",
     "Bounds",
     "NodeOptions",
     "Options",
@@ -211,6 +212,50 @@ class Access:
 
 
 @dataclass(frozen=True, slots=True)
+class ArchiveUrl:
+    """The parts of the option ``archive``."""
+
+    place: str
+    days: float = 7.0
+    key: str | None = None
+
+    @classmethod
+    def parse(cls, url: object) -> Self:
+        """Raises ConfigError. No message shows the URL, because somebody may have put credentials into it."""
+        if not (isinstance(url, str | os.PathLike) and _is_path(url)):
+            raise ConfigError("option archive= must be a folder, or a URL such as s3://bucket/path")
+        place, _, query = str(os.fspath(url)).partition("?")
+        place = re.sub("^file://(?=/)", "", place)
+        given = {name: value for name, _, value in [each.partition("=") for each in query.split("&") if each]}
+        is_url = re.match(r"\w+:/", place)
+        if (
+            not place
+            or (is_url and not re.fullmatch(r"(s3|gs|az)://[\w.-]+(/.*)?", place))
+            or given.keys() - {"days", "key"}
+        ):
+            raise ConfigError(
+                "an archive is a folder, s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH, and only ?days=N&key=FILE may "
+                "follow. Credentials and endpoints come from the environment, such as AWS_ACCESS_KEY_ID and AWS_ENDPOINT_URL"
+            )
+        if "key" in given and not _is_secret(given["key"]):
+            raise ConfigError(
+                "the key of an archive must be the path of a file that `paxos certs --secret FILE` has made"
+            )
+        days = given.get("days", "7")
+        Bounds(0.0001, 36500, "days").check("archive: days", float(days) if re.fullmatch(r"\d*\.?\d+", days) else days)
+        return cls(place, float(days), given.get("key"))
+
+    @property
+    def is_folder(self) -> bool:
+        return "://" not in self.place
+
+    def with_paths(self, absolute: Callable[[str], str]) -> str:
+        """Returns the URL after ``absolute`` has changed its paths."""
+        place = absolute(self.place) if self.is_folder else self.place
+        return f"{place}?days={self.days}" + (f"&key={absolute(self.key)}" if self.key else "")
+
+
+@dataclass(frozen=True, slots=True)
 class Options:
     """The options of a node. Times are in seconds and sizes in bytes.
 
@@ -316,6 +361,10 @@ class Options:
     """Gives databases to programs of other users, as in ``{"shop": "www-data"}``. Each value is the name or the number of a
     Unix group. Its members can use that database, and nothing else, at the address ``unix:PATH.share/shop/sock``. ``PATH`` is
     the data directory. A container needs only the folder of that socket. See docs/how-to/sqlite.md."""
+    archive: str | os.PathLike[str] | None = None
+    """Keeps a backup current, from which you can restore any moment of the last 7 days. It is a folder, ``s3://BUCKET/PATH``,
+    ``gs://BUCKET/PATH`` or ``az://CONTAINER/PATH``. ``?days=30&key=FILE`` at its end keeps more days, and encrypts the files.
+    Buckets and keys need the extra ``cypaxos[archive]``. See docs/how-to/backup.md."""
     tuning: Tuning = field(default_factory=Tuning)
     """The options that few clusters need, as in ``tuning=paxos.Tuning(window=16)``."""
     on_alarm: Callable[[Alarm], object] | None = None
@@ -352,6 +401,8 @@ class Options:
                 f"option access= needs a TCP address in serve=, not {self.serve!r}. For unix:PATH, the mode of the "
                 "socket decides who may connect"
             )
+        if self.archive is not None:
+            ArchiveUrl.parse(self.archive)
         if self.share is not None:
             _check_share(self.share)
         if self.require_mount is not None and (not isinstance(self.require_mount, str) or not self.require_mount):
@@ -436,6 +487,7 @@ class NodeOptions(TypedDict, total=False):
     serve: str | None
     access: Access | None
     share: Mapping[str, str | int] | None
+    archive: str | os.PathLike[str] | None
     tuning: Tuning
     on_alarm: Callable[[Alarm], object] | None
 

@@ -194,6 +194,9 @@ class NodeStatus:
     certificate_expires: float = 0.0
     """The time when the first certificate of a port of this node expires, or an authority, in seconds since the epoch. 0: the
     node has no certificate. Only the status of the node has this time."""
+    archive_lag: float | None = None
+    """The age in seconds of the oldest write that the archive could not restore, in any group of this node. It counts at most
+    from the start of the node. None: the node has no archive."""
     hangs: bool = False
     """Whether a method of a state machine with ``own_thread`` has run for more than ``stuck_limit``, and still runs."""
     paused: bool = False

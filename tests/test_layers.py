@@ -24,6 +24,7 @@ LAYERS = (
     "checkpoints",
     "group",
     "cluster",
+    "archive",
     "node",
     "calls",
     "rpc",
@@ -55,9 +56,9 @@ WORDS = {
 }
 #: The layers that a folder must not import, although they are above it.
 APART = {
-    **{name: {"network"} for name in ("tasks", "members", "system", "checkpoints", "group", "cluster")},
+    **{name: {"network"} for name in ("tasks", "members", "system", "checkpoints", "group", "cluster", "archive")},
     "rpc": {*LAYERS[: LAYERS.index("rpc")]} - {"words", "codec", "machine", "tasks", "members"},
-    "client": {"protocol", "_core", "log", "engine", "network", "checkpoints", "cluster", "node", "calls"},
+    "client": {"protocol", "_core", "log", "engine", "network", "checkpoints", "cluster", "archive", "node", "calls"},
     "server": {"client"},
 }
 #: Modules for the operating system, time and random numbers, which pure functions do not use.

@@ -19,7 +19,7 @@ import msgspec
 from typing_extensions import Buffer
 
 from paxos.calls.excerpt import excerpt_of
-from paxos.checkpoints.backup_format import END, MAGIC, BackupHead, Framer, GroupHead
+from paxos.checkpoints.backup_format import BackupHead, GroupHead, framed, saved_group
 from paxos.checkpoints.files import MANIFEST, file_name, read_manifest
 from paxos.checkpoints.manifest import Manifest
 from paxos.checkpoints.snapshot import table_in
@@ -141,12 +141,8 @@ class _Taking:
 
     def parts(self) -> Generator[bytes]:
         """Yields the bytes of the backup. No part is empty."""
-        framer = Framer()
         with self._pins:
-            yield MAGIC
-            for body in self._bodies():
-                yield framer.frame(body)
-                yield body
+            yield from framed(self._bodies())
 
     def _bodies(self) -> Iterator[bytes]:
         first, began = self._groups.first, time.time()
@@ -171,7 +167,6 @@ class _Taking:
                 if 0 < schemas.newest(row.kind) < group.agreed.in_force:  # the restored group would wait for its schema
                     raise PaxosError(f"the kind {row.kind!r} was upgraded during the backup. Make the backup again")
                 yield from self._saved(row.id, group, manifest)
-        yield END
 
     def _check_all_here(self) -> None:
         """Raises PaxosError if this node lacks groups, so that the caller need not wait for a useless copy."""
@@ -233,13 +228,10 @@ class _Taking:
         return self._read(group, instance, partial(read_manifest, store.files, file_name(instance, MANIFEST)))
 
     def _saved(self, id_: int, group: Group, manifest: Manifest) -> Iterator[bytes]:
-        yield msgspec.json.encode(GroupHead(id_, group.name, "saved"))
-        yield manifest.encode()
-        for index, entry in enumerate(manifest.entries):
-            for piece in range(len(entry.pieces)):
-                yield self._read(
-                    group, manifest.instance, partial(group.checkpoints.store.piece, manifest, index, piece)
-                )
+        def read(entry: int, piece: int) -> bytes:
+            return self._read(group, manifest.instance, partial(group.checkpoints.store.piece, manifest, entry, piece))
+
+        return saved_group(id_, group.name, manifest, read)
 
     def _read(self, group: Group, instance: int, read: Callable[[], T]) -> T:
         try:

@@ -25,14 +25,13 @@ from paxos.checkpoints.snapshot import position_of
 from paxos.cluster.groups import Groups
 from paxos.errors import DamagedCheckpoint, NotAvailable, StorageError, group_title
 from paxos.group.group import Group
-from paxos.log._files import Files
 from paxos.system.agreed import wall_of
 from paxos.system.answers import Runs
 from paxos.system.group_table import GroupRow
-from paxos.system.schemas import Schemas
+from paxos.system.schemas import Schemas, with_leave
 from paxos.system.skip_list import SkipList, ValueId
 
-__all__ = ["Head", "earliest_state", "excerpt_of", "with_leave"]
+__all__ = ["Head", "earliest_state", "excerpt_of"]
 
 #: The thread shares the GIL with the node. After this many seconds of processor time it rests so many times as long.
 WORK, REST = 0.001, 9
@@ -66,11 +65,6 @@ class _Pace:
             if futures.wait([self._stop], used * REST).done:
                 raise NotAvailable("the excerpt was given up")
             self._since = time.thread_time()
-
-
-def with_leave(schemas: Schemas, files: Files, signature: str) -> Schemas:
-    """Adds what ``paxos admin accept-code`` has allowed at a node. A replay must choose the same code as that node."""
-    return msgspec.structs.replace(schemas, accepted=Schemas.read(files, signature).accepted)
 
 
 def earliest_state(store: CheckpointStore, checkpoints: list[Manifest], oldest: int) -> tuple[int, int] | None:

@@ -5,12 +5,14 @@ A backup is a series of records, so it can be written and read in one pass. The 
 
 from __future__ import annotations
 
+import itertools
 import struct
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Annotated, Final, Literal, TypeVar
 
 import msgspec
 
+from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.checkpoints.manifest import MAX_MANIFEST, Manifest
 from paxos.errors import DamagedBackup, DamagedCheckpoint, group_title
 from paxos.log.disk_formats import unknown_version
@@ -19,7 +21,19 @@ from paxos.protocol._codec import checksum
 from paxos.status import BackupInfo
 from paxos.system.group_table import MAX_GROUPS
 
-__all__ = ["END", "MAGIC", "BackupHead", "BackupReader", "Framer", "GroupHead", "Section"]
+__all__ = [
+    "END",
+    "FRAME",
+    "MAGIC",
+    "VERSION",
+    "BackupHead",
+    "BackupReader",
+    "Framer",
+    "GroupHead",
+    "Section",
+    "framed",
+    "saved_group",
+]
 
 T = TypeVar("T")
 
@@ -28,7 +42,7 @@ MAGIC: Final = b"PXBACKUP"
 #: The body of the last record.
 END: Final = b"end"
 #: Before each body: its size, and the checksum of all bodies up to this one. So the order of records is checked, too.
-_FRAME: Final = struct.Struct("<II")
+FRAME: Final = struct.Struct("<II")
 #: The largest body with JSON, in bytes.
 _MAX_TEXT: Final = 1 << 16
 
@@ -63,30 +77,63 @@ class Section(msgspec.Struct, frozen=True):
     manifest: Manifest | None
     pieces: Iterator[tuple[int, int, bytes]]
 
+    def unpack(self, store: CheckpointStore) -> Manifest:
+        """Writes the checkpoint of a saved group to a store."""
+        assert self.manifest is not None
+        with store.incoming(self.manifest) as incoming:
+            for piece in self.pieces:
+                incoming.put(*piece)
+            incoming.finish()
+        return self.manifest
+
 
 class Framer:
-    """Frames the records of one backup."""
+    """Frames the records of one backup, or of one object of an archive. The checksums also cover ``context``."""
 
-    def __init__(self) -> None:
-        self._crc = 0
+    def __init__(self, context: bytes = b"") -> None:
+        self._crc = checksum(context)
 
     def frame(self, body: bytes) -> bytes:
         """Returns the bytes that stand before the next body."""
         self._crc = checksum(body, self._crc)
-        return _FRAME.pack(len(body), self._crc)
+        return FRAME.pack(len(body), self._crc)
+
+
+def framed(bodies: Iterable[bytes]) -> Iterator[bytes]:
+    """Yields the bytes of a backup with these records, and its end. No part is empty."""
+    framer = Framer()
+    yield MAGIC
+    for body in itertools.chain(bodies, [END]):
+        yield framer.frame(body)
+        yield body
+
+
+def saved_group(id_: int, name: str, manifest: Manifest, read: Callable[[int, int], bytes]) -> Iterator[bytes]:
+    """Yields the records of one group. ``read(entry, piece)`` returns a piece of its checkpoint."""
+    yield msgspec.json.encode(GroupHead(id_, name, "saved"))
+    yield manifest.encode()
+    for index, entry in enumerate(manifest.entries):
+        for piece in range(len(entry.pieces)):
+            yield read(index, piece)
 
 
 class BackupReader:
     """Reads and verifies a backup. ``read(size)`` returns up to ``size`` bytes, and none at the end.
 
     ``name`` stands for the backup in errors. ``progress(what, done, total)`` counts groups and bytes. The constructor and
-    the methods raise DamagedBackup, or StorageError if the backup has a format that this build does not know.
+    the methods raise DamagedBackup, or StorageError if the backup has a format that this build does not know. ``first`` is
+    the id of the group that comes first. It is not 0 only in an archive.
     """
 
     def __init__(
-        self, read: Callable[[int], bytes], name: str, progress: Callable[[str, int, int], object] | None = None
+        self,
+        read: Callable[[int], bytes],
+        name: str,
+        progress: Callable[[str, int, int], object] | None = None,
+        first: int = 0,
     ) -> None:
         self._read = read
+        self._first = first
         self.name = name
         self._progress = progress or (lambda what, done, total: None)
         self._at = self._begin = 0  # offsets of the next byte, and of the present record
@@ -108,7 +155,8 @@ class BackupReader:
         last = -1
         for done in range(self.head.groups + 1):
             head = self._decode(self._record("the head of a group", _MAX_TEXT), GroupHead)
-            if head.id <= last or (not done and head != GroupHead(0, "", "saved")) or not head.why.isprintable():
+            first = GroupHead(self._first, head.name if self._first else "", "saved")
+            if head.id <= last or (not done and head != first) or not head.why.isprintable():
                 raise self.damaged(f"group {head.id} is not valid here")
             last = head.id
             if head.state == "saved":
@@ -174,13 +222,13 @@ class BackupReader:
 
     def _record(self, what: str, most: int) -> bytes:
         self._begin, self._what = self._at, what
-        frame = self._take(_FRAME.size)
-        size, _ = _FRAME.unpack(frame)
+        frame = self._take(FRAME.size)
+        size, _ = FRAME.unpack(frame)
         if size > most:
             raise self.damaged(f"the record announces {size} bytes, but it can have at most {most}")
         body = self._take(size)
         if self._framer.frame(body) != frame:
-            raise self.damaged(f"the checksum of this record of {_FRAME.size + size} bytes is wrong")
+            raise self.damaged(f"the checksum of this record of {FRAME.size + size} bytes is wrong")
         return body
 
     def _decode(self, body: bytes, kind: type[T]) -> T:

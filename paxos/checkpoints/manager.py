@@ -82,7 +82,7 @@ class CheckpointManager:
         server = Server(peers, tasks.background, store, engine.now, self.on_damage)
         self.retention = Retention(engine, store, server, tasks, self._schedule, alarms)
         #: The values that are neither in a checkpoint nor in the log, because no checkpoint was possible.
-        self.unapplied = Unapplied(engine, store.files, tasks.background, alarms)
+        self.unapplied = Unapplied(engine, store.files, tasks.background, alarms, self.retention.trim_log)
         self._progress = Progress()  # of the checkpoint that is being made
         self.failures = Failures(alarms)
         self._waiting: list[Made] = []
@@ -239,7 +239,7 @@ class CheckpointManager:
             self._progress.measure(now / 1e9, self._maker.progress())
             self._give_up_if_hanging()
         self.start_postponed()
-        if long_log := self._schedule.must_free_log():
+        if long_log := not self.retention.holds_log() and self._schedule.must_free_log():
             self._free_log_without_checkpoint()
         new = self._state.applied + 1 - self.newest
         if new <= 0 or not (long_log or self.unapplied.size or self._schedule.timed_is_due(new)) or not self.may_make():

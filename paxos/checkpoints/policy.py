@@ -162,6 +162,15 @@ class Schedule:
             )  # fmt: skip
         return min(self.policy.budget, max(room, 1))
 
+    def has_room_to_hold(self) -> bool:
+        """Returns whether the log may keep values for the archive. Writes begin to wait only for a longer log."""
+        node, budget = self._engine.node, self.budget()
+        try:
+            roomy = node.log_room() - self._sizes.total >= 4 * budget
+        except OSError:
+            roomy = False  # the next write to the volume reports the problem
+        return node.log_used() * 4 < budget * (5 if roomy else 3)
+
     def _lateness(self) -> float:
         """Returns the factor for the limits of this node.
 

@@ -39,7 +39,9 @@ class Retention:
 
     __slots__ = (
         "_alarms",
+        "_archived",
         "_engine",
+        "_held",
         "_removals",
         "_schedule",
         "_tasks",
@@ -67,6 +69,8 @@ class Retention:
         self._schedule = schedule
         self._alarms = alarms
         self._removals = 0  # of old checkpoints, that are under way
+        self._archived: int | None = None  # the archive needs the log from this instance on
+        self._held = 0  # without the archive, the log could be deleted below this instance. 0: nothing waits for it
         self.newest: Manifest | None = None
         #: The checkpoints that the start has not read completely, newest first. They replace no log yet (rule 26).
         self.unverified: list[Manifest] = []
@@ -196,7 +200,24 @@ class Retention:
         fetched = self.server.under_way(self._engine.now())
         if fetched and self._engine.node.log_used() < self._schedule.budget():
             instance = min(*fetched, instance)
+        self._held = max(self._held, instance)
+        self.holds_log()
+
+    def hold_from(self, instance: int) -> None:
+        """Keeps the log from this instance on for the archive, up to a limit (rule 74)."""
+        self._archived = instance
+        self.holds_log()
+
+    def holds_log(self) -> bool:
+        """Frees the log that need not wait for the archive any more. Returns whether some still waits."""
+        if not self._held:
+            return False
+        if self._archived is not None and self._archived < self._held and self._schedule.has_room_to_hold():
+            self._engine.trim_log_below(self._archived)
+            return True
+        instance, self._held = self._held, 0
         self._engine.trim_log_below(instance)
+        return False
 
     def discard(self, manifest: Manifest) -> None:
         """Deletes a fetched checkpoint that this node refuses."""

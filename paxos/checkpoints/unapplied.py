@@ -140,10 +140,18 @@ class Unapplied:
 
     __slots__ = (
         "_alarms", "_background", "_covered", "_end", "_engine", "_file", "_files", "_finishing", "_first", "_moves", "_next",
-        "_parts", "_read_to", "_sizes", "_there", "_unwritten", "excused", "size",
+        "_parts", "_read_to", "_sizes", "_there", "_trim_log", "_unwritten", "excused", "size",
     )  # fmt: skip
 
-    def __init__(self, engine: GroupEngine, files: Files, background: Background, alarms: Alarms) -> None:
+    def __init__(
+        self,
+        engine: GroupEngine,
+        files: Files,
+        background: Background,
+        alarms: Alarms,
+        trim_log: Callable[[int], object],
+    ) -> None:
+        self._trim_log = trim_log
         self._engine = engine
         self._files = files
         self._background = background
@@ -313,7 +321,7 @@ class Unapplied:
                 "no checkpoint has the instances %d to %d. This node has copied them to the file %s, so that the "
                 "log can get shorter", first, end - 1, where,
             )  # fmt: skip
-            self._engine.trim_log_below(end)  # rule 26: only now
+            self._trim_log(end)  # rule 26: only now
             self.covered(self._covered)
 
         self._background.run(partial(self.commit, file, first, end), done)

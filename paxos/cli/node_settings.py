@@ -218,6 +218,8 @@ class _Given:
             typed = _typed(str if KEYS[key] is Path else KEYS[key], value)
             if key == "secret":
                 Options(secret=typed)  # the text of a secret must not become a path, which an error would show
+            elif key == "archive":
+                return config.ArchiveUrl.parse(typed).with_paths(self._absolute)
             elif key == "node_id":
                 config.member_id(typed)
             elif key in ("bind", "redis.bind"):

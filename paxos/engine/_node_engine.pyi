@@ -8,7 +8,7 @@ latest round. Unless their description says otherwise, these methods raise the e
 for a dropped group.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NoReturn, final
 
 from typing_extensions import disjoint_base
@@ -18,6 +18,7 @@ from paxos.engine._receiver import Callers, Receiver
 from paxos.engine.engine_events import Event
 from paxos.engine.engine_status import EngineLink, EngineStatus, Recovered
 from paxos.log._files import Files
+from paxos.log._log_tail import LogTail
 from paxos.log._scrub import SegmentScrub
 from paxos.log.quarantine_mark import NONE_WRONG as NONE_WRONG
 
@@ -118,6 +119,8 @@ class NodeEngine:
         """
     def scrub(self, segment: int) -> SegmentScrub:
         """Returns an object that searches a segment of the log for damage. It reads the segment piece by piece."""
+    def tail(self, start_of: Callable[[int], tuple[int, int] | None]) -> LogTail:
+        """Returns an object that finds the chosen values in the log, from its oldest segment on."""
     def report_damaged_segment(self, segment: int) -> None:
         """Reports that a segment is damaged on the disk.
 

@@ -42,6 +42,7 @@ from paxos.engine.engine_status import EngineLink, EngineStatus, Recovered
 from paxos.engine._replay import voters_in
 from paxos.engine.known_members import Others, decide, newest, others_of, save
 from paxos.log.quarantine_mark import NONE_WRONG, distrusted, mark, set_aside
+from paxos.log._log_tail import LogTail
 from paxos.log._scrub import SegmentScrub
 from paxos.errors import ConfigError, DamagedLog, DiskFull, NodeClosed, NotAvailable, StorageError
 
@@ -469,6 +470,11 @@ cdef class NodeEngine:
     def scrub(self, uint64_t segment):
         cdef LogStore log = self.log
         return SegmentScrub(log._folder, segment, self.host.options.node, (log.incarnation_hi, log.incarnation_lo))
+
+    def tail(self, start_of):
+        cdef LogStore log = self.log
+        incarnation = log.incarnation_hi, log.incarnation_lo
+        return LogTail(log._folder, self.log_span()[0], self.host.options.node, incarnation, start_of)
 
     def report_damaged_segment(self, uint64_t segment):
         if not self.stopped:

@@ -35,6 +35,7 @@ from paxos.log._log cimport RecordRef
 from paxos.log._recovery cimport CONTRADICTION
 from paxos.log._segment_reader cimport (
     BAD_DISK, BAD_HEADER, BAD_WRITE, SegmentReader, TAKEN, reader_enter, reader_free, reader_init, reader_next,
+    watermark_in,
 )
 from paxos.protocol._types cimport (
     Ballot, RECORD_ACCEPT, RECORD_LEARN, RECORD_WATERMARK, RING, RecordWatermark, Value, ValueHead, ballot_compare,
@@ -300,11 +301,3 @@ cdef class LogReader:
         while self.chained and chain == self.end_chain and self.chosen < self.end:
             self._choose()
         return 0
-
-
-cdef const RecordWatermark *watermark_in(const RecordRef *ref) noexcept nogil:
-    """Returns the watermark in a record, or NULL if the record has none. A value may follow the watermark."""
-    cdef size_t at = sizeof(Ballot) if ref.type == RECORD_ACCEPT else 0
-    if ref.type not in (RECORD_ACCEPT, RECORD_LEARN, RECORD_WATERMARK) or ref.size < at + sizeof(RecordWatermark):
-        return NULL
-    return <const RecordWatermark *>(ref.body + at)

@@ -2,7 +2,9 @@
 """Reads the segments of a log that a node may be writing. Verifies the writes in the same way as recovery."""
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from paxos.log._disk cimport Disk
+from paxos.log._log cimport RecordRef
 from paxos.log._recovery cimport Walk
+from paxos.protocol._types cimport RECORD_ACCEPT, RECORD_LEARN, RECORD_WATERMARK, Ballot, RecordWatermark
 
 cdef enum Outcome:
     TAKEN = 0
@@ -30,3 +32,11 @@ cdef void reader_free(SegmentReader *s) noexcept nogil
 cdef int reader_enter(SegmentReader *s, uint64_t number, bint following) noexcept nogil
 # Verifies the next write and puts its records into walk.table. They are valid until the next call. Returns an Outcome.
 cdef int reader_next(SegmentReader *s) noexcept nogil
+
+
+cdef inline const RecordWatermark *watermark_in(const RecordRef *ref) noexcept nogil:
+    """Returns the watermark in a record, or NULL if the record has none. A value may follow the watermark."""
+    cdef size_t at = sizeof(Ballot) if ref.type == RECORD_ACCEPT else 0
+    if ref.type not in (RECORD_ACCEPT, RECORD_LEARN, RECORD_WATERMARK) or ref.size < at + sizeof(RecordWatermark):
+        return NULL
+    return <const RecordWatermark *>(ref.body + at)

@@ -8,6 +8,11 @@ from functools import partial
 from operator import call
 
 from paxos.alarm import Alarms
+from paxos.archive.archiver import Archiver
+from paxos.archive.backlog import Backlog
+from paxos.archive.checkpoint_uploads import CheckpointUploads
+from paxos.archive.requests import Requests
+from paxos.archive.uploaders import Uploaders
 from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.checkpoints.policy import StoredSizes
 from paxos.checkpoints.scrub import Scrub
@@ -68,9 +73,10 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
     scheduler = CheckpointScheduler(engine, running)
     shutdown_checksums = ShutdownChecksums(engine.group(0).files(), engine.incarnation, background)
     slow = SlowCalls(engine, options.slow_call, alarms)
-    builder = _GroupBuilder(platform, options, kinds, alarms, scheduler, running, shutdown_checksums, slow)
     changes = TableChanges()
     table = GroupTable(changes)
+    backlog = None if platform.archive is None else Backlog(table, engine.now)
+    builder = _GroupBuilder(platform, options, kinds, alarms, scheduler, running, shutdown_checksums, slow, backlog)
     kinds.learn_all()
     first = running[0] = builder.first(table)
     tasks = Tasks(background, engine.now, first.guard.report)
@@ -95,6 +101,7 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
         free_space,
         platform.obstacles,
         platform.policy,
+        lambda: backlog and backlog.age(),
     )
     scrub = Scrub(
         first.engine, first.tasks, first.checkpoints, options.tuning.scrub_rate, alarms,
@@ -115,7 +122,16 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
         log_budget,
         hangs,
         shutdown_checksums,
+        backlog and _archiver(platform, groups, tasks, backlog, survey),
     )
+
+
+def _archiver(platform: Platform, groups: Groups, tasks: Tasks, backlog: Backlog, survey: Survey) -> Archiver:
+    assert platform.archive is not None
+    uploaders = Uploaders(groups.first, backlog, platform.wall_clock)
+    requests = Requests(*platform.archive, groups.first, tasks, uploaders, platform.salt)
+    checkpoints = CheckpointUploads(backlog, uploaders, requests, tasks, survey.disk_free)
+    return Archiver(groups, tasks, backlog, uploaders, requests, checkpoints)
 
 
 class _GroupBuilder:
@@ -131,7 +147,9 @@ class _GroupBuilder:
         running: Mapping[int, Group],
         shutdown_checksums: ShutdownChecksums,
         slow: SlowCalls,
+        backlog: Backlog | None,
     ) -> None:
+        self._backlog = backlog
         self._slow = slow
         self._shutdown_checksums = shutdown_checksums
         self._platform = platform
@@ -234,4 +252,6 @@ class _GroupBuilder:
             publisher, Verdicts(engine, peers, tasks.background, alarms, applier, proposals, reads, leadership, released),
         )  # fmt: skip
         self._shutdown_checksums.watch(group)
+        if self._backlog is not None:
+            self._backlog.watch(group)
         return group

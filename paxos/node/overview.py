@@ -59,6 +59,7 @@ class MemberView(Struct, frozen=True):
     certificate_expires: int | None = None  #: seconds since the epoch; also None without a certificate
     code: list[str] | None = None  #: checksums of the code that its next start may need; also None if it cannot tell
     links: list[LinkFact] | None = None  #: to the members that it reaches
+    archive_lag: float | None = None  #: seconds; also None without an archive
 
 
 class GroupView(Struct, frozen=True):
@@ -191,7 +192,7 @@ def _member(member: Member, configured: str, connected: bool, facts: Facts | Non
         return MemberView(*known, False)
     return MemberView(
         *known, True, printable(facts.release), facts.lag, facts.leads, facts.disk_free, facts.log_write,
-        facts.certificate_expires or None, facts.code and [*map(printable, facts.code)], facts.links,
+        facts.certificate_expires or None, facts.code and [*map(printable, facts.code)], facts.links, facts.archive_lag,
     )  # fmt: skip
 
 

@@ -7,6 +7,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Protocol
 
+from paxos.archive.objects import Archive
+from paxos.archive.requests import RunApart
 from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.checkpoints.maker import AppliedState, Maker
 from paxos.checkpoints.manager import CheckpointManager
@@ -57,6 +59,10 @@ class Platform:
     """Returns why nodes that answer have no connection; see :mod:`paxos.node.obstacles`."""
     shared: Mapping[str, SharedFolder] = field(default_factory=dict)
     """The folders of the option ``share``, by the name of the group."""
+    salt: bytes = b""
+    """Makes the ids of callers and the names in the archive random, so that they differ even if the data directory was copied."""
+    archive: tuple[Archive, RunApart] | None = None
+    """The archive, and the function that runs the requests to it."""
 
     # Only a simulation sets the following fields.
 

@@ -12,6 +12,8 @@ from pathlib import Path
 from typing import Final
 
 from paxos.alarm import Alarm, Alarms
+from paxos.archive.objects import Archive
+from paxos.archive.stores import RequestThreads
 from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.checkpoints.maker import AppliedState, Maker
 from paxos.checkpoints.mirror import refuse_in_child
@@ -21,6 +23,7 @@ from paxos.children import open_standard_streams
 from paxos.cluster.kinds import Kinds
 from paxos.config import (
     BOUNDS,
+    ArchiveUrl,
     Options,
     address_text,
     all_loopback,
@@ -98,6 +101,7 @@ def open_node(
     code = loaded_code() if options.mirror else None
     _check_surroundings(path, options)
     shared = shared_folders(path, options.share)
+    archive = None if options.archive is None else _archive_beside(path, options.archive)
     warn_of_volume(path)
     refuse_half_moved(path)
     book = joined_addresses(path) | parse_cluster(node_id, cluster)
@@ -133,6 +137,7 @@ def open_node(
         new_maker=new_maker, policy=CheckpointPolicy.of(options), directory=directory,
         addresses={node: address_text(*address) for node, address in book.items()},
         free_space=lambda: shutil.disk_usage(directory).free, obstacles=engine.obstacles, shared=shared,
+        salt=os.urandom(16), archive=archive and (archive, RequestThreads(threads)),
     )  # fmt: skip
     alarms, runtime = Alarms(node_id, options.on_alarm, call, engine.now), None
     try:
@@ -153,6 +158,16 @@ def open_node(
             runtime.close()
         raise
     return engine, runtime
+
+
+def _archive_beside(path: str | os.PathLike[str], url: str | os.PathLike[str]) -> Archive:
+    if (parsed := ArchiveUrl.parse(url)).is_folder and Path(parsed.place).resolve().is_relative_to(
+        Path(path).resolve()
+    ):
+        raise ConfigError(
+            f"option archive: {parsed.place} would be lost with the data directory: name a place outside it"
+        )
+    return Archive.at(url)
 
 
 def _check_surroundings(path: str | os.PathLike[str], options: Options) -> None:

@@ -7,13 +7,13 @@ from __future__ import annotations
 
 import logging
 import math
-import os
 from collections import deque
 from collections.abc import Hashable
 from functools import partial
 from typing import Final
 from weakref import WeakKeyDictionary, ref
 
+from paxos.archive.archiver import Archiver
 from paxos.checkpoints.scrub import Scrub
 from paxos.cluster.balancing import Balancer
 from paxos.cluster.cluster import Cluster
@@ -101,10 +101,11 @@ class NodeRuntime:
         log_budget: LogBudget,
         hangs: Hangs,
         shutdown_checksums: ShutdownChecksums,
+        archiver: Archiver | None,
     ) -> None:
+        self.archiver = archiver
         self.engine = platform.engine
-        #: Makes the ids of callers random, so that they differ even if the data directory was copied.
-        self.salt = b"" if platform.simulated else os.urandom(16)
+        self.salt = platform.salt
         self._platform = platform
         #: The tasks of the node. Their steps also run while the state machine of a group runs on its own thread.
         self.tasks = tasks
@@ -259,6 +260,8 @@ class NodeRuntime:
             self._key_alarms.check(self._active | self._written)
             self.reports.check(self._active | self._written)
             self._scheduler.trials.check(self._active | self._written)
+            if self.archiver is not None:
+                self.first.guard(self.archiver.step, self._active | self._written)
             self.survey.note_log_writes()
             self.survey.check_other_clusters()
             self.first.guard(self.survey.room.report)
@@ -315,16 +318,18 @@ class NodeRuntime:
             event_bytes=events.size, event_limit=events.limit, quota=agreed.context.quota,
             stored_bytes=checkpoints.stored_bytes(), room_to_grow=grow, room_to_change=change,
             subscribers=len(group.publisher.feeds), epoch=agreed.epoch, hangs=group.state.hangs,
-            certificate_expires=0 if group.id else self.survey.certificates.expires, paused=agreed.context.paused,
+            certificate_expires=0 if group.id else self.survey.certificates.expires,
+            archive_lag=self.survey.archive_lag(), paused=agreed.context.paused,
         )  # fmt: skip
 
     # -- the end: `settle`, `refuse_calls`, `note_shutdown_checksums`, `stop`, then the owner stops the engine, then `close`
 
     def settle(self) -> bool:
         """Refuses new proposals. Call this on the applying thread, between calls of ``drain``, until it returns True."""
-        return self.first.closed or self._closing.settle(
-            self.first, self.groups.running.values(), self.cluster.versions.timestamps
-        )
+        if self.first.closed:
+            return True
+        settled = self._closing.settle(self.first, self.groups.running.values(), self.cluster.versions.timestamps)
+        return settled and (self.archiver is None or self.archiver.flushed())
 
     def refuse_calls(self) -> None:
         """Makes all groups refuse new calls. May be called on any thread."""

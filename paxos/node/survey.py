@@ -43,7 +43,7 @@ FAILED, HANGS, NO_VOTE = "has failed", "hangs", "has no leader and no vote"
 #: These alarms are active until ``Alarms.end`` is called, or the node restarts. Only the overview can end ``clock-wrong``.
 _UNTIL_ENDED: Final = {
     "certificate", "clock-wrong", "insecure", "log-too-long", "many-keys", "newer-members", "old-copy", "state-warning",
-    "upgrade-overdue", "value-too-large",
+    "upgrade-overdue", "value-too-large", "archive-behind", "archive-failed", "archive-unpruned",
 }  # fmt: skip
 #: These alarms are active as long as their group is failed.
 _WHILE_FAILED: Final = {
@@ -68,7 +68,9 @@ class Survey:
         free_space: Callable[[], int],
         obstacles: Callable[[], dict[int, int]],
         policy: CheckpointPolicy,
+        archive_lag: Callable[[], float | None],
     ) -> None:
+        self.archive_lag = archive_lag
         self._engine = groups.first.engine.node
         self._free_space = free_space
         self.room = Room(groups.running, policy, self.disk_free)
@@ -174,7 +176,7 @@ class Survey:
             sorted(node for node, up in engine.peers().items() if not up), self._alarms(troubles),
             {id_: troubles[id_] for id_ in worst}, len(troubles), self._slow(), self._code(),
             [LinkFact(to, link.round_trip / 1e9 or None, link.queued) for to, link in links if link.connected],
-            self._obstacles(), sorted(paused)[:MOST_FACTS],
+            self._obstacles(), sorted(paused)[:MOST_FACTS], archive_lag=self.archive_lag(),
         )  # fmt: skip
 
     def _code(self) -> list[str] | None:

@@ -3,6 +3,8 @@ cluster that has lost its majority. They never change these directories. They al
 and show the state and the history of a group."""
 
 from paxos.checkpoints.backup_file import new_file, save_backup
+from paxos.offline.archive_catalog import ArchivedGroup, ArchiveInfo, Period, is_archive, list_archive
+from paxos.offline.archive_reader import group_in_archive
 from paxos.offline.copies import fetched_group, group_in_backup
 from paxos.offline.history import Entry, history
 from paxos.offline.json_data import DEEPEST, part_of, state_of, to_json
@@ -20,6 +22,8 @@ __all__ = [
     "DEEPEST",
     "TYPES",
     "WITH_INSTANCE",
+    "ArchiveInfo",
+    "ArchivedGroup",
     "Checked",
     "Electorate",
     "Entry",
@@ -29,6 +33,7 @@ __all__ = [
     "LostGroup",
     "Member",
     "NewCluster",
+    "Period",
     "Place",
     "Record",
     "Recovery",
@@ -44,9 +49,12 @@ __all__ = [
     "Write",
     "check_place",
     "fetched_group",
+    "group_in_archive",
     "group_in_backup",
     "history",
     "id_of",
+    "is_archive",
+    "list_archive",
     "machines_of",
     "make_cluster",
     "new_file",

@@ -20,7 +20,7 @@ import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
 
@@ -101,6 +101,12 @@ class NewCluster:
     chain: int
     lost_groups: tuple[str, ...] = ()
     """The names of the groups whose loss was accepted."""
+    cut_short: dict[str, int] = field(default_factory=dict)
+    """The groups that end at a gap of the archive, each with the time of its last write in ns since 1970."""
+    time: int = 0
+    """From an archive: the time of the last write, in ns since 1970."""
+    code: dict[str, dict[int, str]] = field(default_factory=dict)
+    """From an archive: the checksums of the code that the nodes need, by kind and version."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,7 +11,7 @@ from collections.abc import Collection, Container, Iterator, Mapping
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
 from pathlib import Path
 
-from paxos.calls.excerpt import earliest_state, with_leave
+from paxos.calls.excerpt import earliest_state
 from paxos.checkpoints.checkpoint import CheckpointStore, Manifest
 from paxos.checkpoints.chosen import ChosenLog, usable_checkpoints
 from paxos.checkpoints.snapshot import Cut, Writing, restore_machines, table_in
@@ -41,7 +41,7 @@ from paxos.system.group_table import GroupRow, GroupTable
 from paxos.system.machines import Machines
 from paxos.system.records import SKIPS, SYSTEM, Check, Tombstone, decode
 from paxos.system.results import Results
-from paxos.system.schemas import Schemas
+from paxos.system.schemas import Schemas, with_leave
 from paxos.system.skip_list import SkipList
 from paxos.system.system_machine import SystemMachine
 

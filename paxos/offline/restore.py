@@ -1,4 +1,4 @@
-"""Checks backups, and makes a new cluster from them.
+"""Checks backups, and makes a new cluster from them or from an archive.
 
 A stream can be read only once. So the checkpoints are first unpacked into the unfinished directory of the new cluster.
 :mod:`paxos.offline.newcluster` then copies them to each node.
@@ -10,12 +10,13 @@ import io
 import os
 import shutil
 import struct
+import tempfile
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import BinaryIO, Final
+from typing import BinaryIO, Final, cast
 
 import msgspec
 
@@ -27,8 +28,11 @@ from paxos.checkpoints.snapshot import TABLE_FILE, table_in
 from paxos.errors import ConfigError, DamagedBackup, RecoveryRefused, StorageError, listed
 from paxos.log._data_dir import DataDir, segment_number
 from paxos.log._files import Files
+from paxos.offline.archive_catalog import ArchivePlace, Catalog, is_archive
+from paxos.offline.archive_origin import ArchivedCluster, CodeOf
 from paxos.offline.judgement import beyond_lost_nodes
 from paxos.offline.log_records import membership_fields
+from paxos.offline.moments import Moment
 from paxos.offline.newcluster import NewCluster, Origin, Recovered, building, free_place, write_nodes
 from paxos.offline.stopped_node import Progress, silent
 from paxos.offline.survivors import Checkpoint
@@ -59,21 +63,30 @@ def verify_backup(backup: Backup, progress: Progress = silent) -> BackupInfo:
 
 
 def restore(
-    *backups: Backup,
+    *backups: Backup | ArchivePlace,
     to: str | os.PathLike[str],
     nodes: Sequence[int],
     copy: bool,
+    before: Moment | None = None,
+    group: str = "",
+    cluster_id: str | None = None,
+    code: CodeOf = lambda kind: None,
     accept_loss: bool = False,
     progress: Progress = silent,
 ) -> NewCluster:
-    """Makes a new cluster from a backup, with a data directory ``to``/<id> for each node id.
+    """Makes a new cluster from an archive or a backup, with a data directory ``to``/<id> for each node id.
 
     A backup is a path, or a stream that is read to its end. From several backups of one cluster, each group gets its newest
     state. The directory ``to`` appears only after the new cluster is complete and verified. May be called on any thread.
 
     :param copy: False: the new cluster replaces the old one, whose clients move to it. True: no client moves to it, and its
         groups are paused until :meth:`paxos.Admin.resume`.
-    :param accept_loss: leave out the groups that are in none of the backups. ``lost_groups`` of the result names them.
+    :param before: for an archive: a time with a zone, or an instance of ``group``, at whose time all other groups end.
+        None: the newest state.
+    :param cluster_id: chooses one of several clusters in an archive.
+    :param code: returns the state machines of a kind, or None. The kind of the first group is empty.
+    :param accept_loss: leave out the groups that are missing, and end a group at a gap of the archive. The result names them.
+    :raises UnknownVersion: ``code`` cannot apply the values in the archive.
     :raises ConfigError: a file cannot be opened, ``to`` is not empty, or the node ids cannot be used.
     :raises StorageError: a backup is damaged or incomplete. Or groups are missing, or the backups belong to different clusters.
         Or the disk is full or has failed, or another process makes a cluster in the same place.
@@ -81,43 +94,33 @@ def restore(
     if not backups:
         raise ConfigError("no backup was named: name a file that `paxos backup create` has written")
     place = free_place(to, nodes, filter(_has_log, Path(os.path.realpath(to)).parents))
+    room = f"The restore needs {len(nodes) + 1} times the size of the backup, and a segment of the log for each node"
     with ExitStack() as stack:
-        readers = [stack.enter_context(opened_backup(backup, progress)) for backup in backups]
-        for reader in readers:
-            if reader.head.signature != readers[0].head.signature:
-                raise RecoveryRefused(
-                    f"{readers[0].name} belongs to the cluster {id_of(readers[0].head.signature)}, but "
-                    f"{reader.name} to the cluster {id_of(reader.head.signature)}: name backups of one cluster only"
-                )
-        room = (
-            f"The restore needs {len(nodes) + 1} times the size of the backup, and a segment of the log for each node"
-        )
+        catalog, readers = None, []
+        if len(backups) == 1 and is_archive(backups[0]):
+            catalog = Catalog(cast("ArchivePlace", backups[0]), cluster_id, progress)
+        elif before is not None or cluster_id is not None or any(map(is_archive, backups)):
+            raise ConfigError("name either one archive, or backups. Only an archive has several moments and clusters")
+        else:
+            readers = [stack.enter_context(opened_backup(cast("Backup", each), progress)) for each in backups]
         with building(place, room) as folder:
-            with closing(DataDir(str(folder / "unpacked"))) as directory:
+            with closing(DataDir(str(folder / "unpacked"))) as directory, tempfile.TemporaryFile(dir=folder) as spool:
                 directory.open()
-                unpacked = _Unpacked(directory.files())
-                for reader in readers:
-                    unpacked.add(reader)
-                lost = unpacked.lost()
-                if lost and not accept_loss:
-                    raise _groups_missing(lost)
-                origin = replace(unpacked.origin(readers[0].head.signature), copy=copy)
-                made = write_nodes(origin, folder, place, nodes, progress)
+                found: _Unpacked | ArchivedCluster
+                if catalog is None:
+                    found = _Unpacked(directory.files(), readers)
+                else:
+                    found = ArchivedCluster(catalog, before, group, code, directory.files(), spool)
+                if not accept_loss:
+                    found.refuse_loss()
+                made = write_nodes(replace(found.origin(), copy=copy), folder, place, nodes, progress)
             shutil.rmtree(directory.path)
-    return replace(made, lost_groups=tuple(row.name for row in lost))
+    return found.described(made)
 
 
 def _has_log(directory: Path) -> bool:
     """Returns whether this is the data directory of a node."""
     return any(segment_number(file.name) is not None for file in directory.glob("log/*"))
-
-
-def _groups_missing(lost: list[GroupRow]) -> RecoveryRefused:
-    named = listed([f"{row.name!r} (on the nodes {list(row.voters)})" for row in lost])
-    return RecoveryRefused(
-        f"the new cluster would lack these groups: {named}. Also name backups of the nodes that have them. If none "
-        "exist, accept the loss (--accept-loss)"
-    )
 
 
 @contextmanager
@@ -145,16 +148,25 @@ def opened_backup(backup: Backup, progress: Progress) -> Iterator[BackupReader]:
 
 
 class _Unpacked:
-    """The newest checkpoint of each group in the backups that were added."""
+    """The newest checkpoint of each group in some backups."""
 
-    def __init__(self, files: Files) -> None:
+    def __init__(self, files: Files, readers: Sequence[BackupReader]) -> None:
         self._files = files
         self._recovered: dict[int, Recovered] = {}
         self._dropped: set[int] = set()
         self._table = GroupTable()
         self._membership = 0
+        self._signature = readers[0].head.signature
+        for reader in readers:
+            if reader.head.signature != self._signature:
+                raise RecoveryRefused(
+                    f"{readers[0].name} belongs to the cluster {id_of(self._signature)}, but "
+                    f"{reader.name} to the cluster {id_of(reader.head.signature)}: name backups of one cluster only"
+                )
+        for reader in readers:
+            self._add(reader)
 
-    def add(self, reader: BackupReader) -> None:
+    def _add(self, reader: BackupReader) -> None:
         for section in reader.sections():
             id_, manifest = section.head.id, section.manifest
             if section.head.state == "dropped":
@@ -164,10 +176,7 @@ class _Unpacked:
             numbers = _numbers(reader, manifest)
             # Even the first group gets a prefix, so no node can find a checkpoint here.
             store = CheckpointStore(self._files.part(f"u{id_}-"))
-            with store.incoming(manifest) as incoming:
-                for piece in section.pieces:
-                    incoming.put(*piece)
-                incoming.finish()
+            section.unpack(store)
             self._recovered[id_] = Recovered(
                 Checkpoint(reader.name, store.files, manifest), (), manifest.instance, beyond_lost_nodes(0),
                 beyond_lost_nodes(numbers["leadership"]), numbers["lease_ns"],
@@ -179,9 +188,20 @@ class _Unpacked:
     def lost(self) -> list[GroupRow]:
         return [row for id_, row in self._table.rows.items() if id_ not in self._recovered and id_ not in self._dropped]
 
-    def origin(self, signature: str) -> Origin:
+    def refuse_loss(self) -> None:
+        if lost := self.lost():
+            named = listed([f"{row.name!r} (on the nodes {list(row.voters)})" for row in lost])
+            raise RecoveryRefused(
+                f"the new cluster would lack these groups: {named}. Also name backups of the nodes that have them. If none "
+                "exist, accept the loss (--accept-loss)"
+            )
+
+    def described(self, made: NewCluster) -> NewCluster:
+        return replace(made, lost_groups=tuple(row.name for row in self.lost()))
+
+    def origin(self) -> Origin:
         groups = {id_: recovered for id_, recovered in self._recovered.items() if id_ and id_ not in self._dropped}
-        return Origin(signature, self._recovered[0], groups, self._table, self._membership)
+        return Origin(self._signature, self._recovered[0], groups, self._table, self._membership)
 
 
 def _check(reader: BackupReader, section: Section) -> None:

@@ -28,6 +28,7 @@ __all__ = [
     "CALLS",
     "EMPTY",
     "EVENT_LIMITS",
+    "RARE",
     "SKIPS",
     "SYSTEM",
     "AbandonKey",
@@ -262,7 +263,8 @@ class JoinParts(_Fixed):
 
 # -- rare records
 
-_JSON: Final = _prefix(17)
+#: The beginning of each rare record.
+RARE: Final = _prefix(17)
 
 
 class _Tagged(msgspec.Struct, tag=True, frozen=True, forbid_unknown_fields=True):
@@ -275,7 +277,7 @@ class _Tagged(msgspec.Struct, tag=True, frozen=True, forbid_unknown_fields=True)
             _decode_json(text)  # all nodes would stop at a chosen record that they cannot decode
         except (TypeError, ValueError, msgspec.MsgspecError) as error:
             raise ConfigError(f"{self!r:.200} is not valid: {error}") from error
-        return _JSON + text
+        return RARE + text
 
 
 class Knows(_Tagged, frozen=True):
@@ -359,7 +361,7 @@ class ResetTime(_Tagged, frozen=True):
 class Check(_Tagged, frozen=True):
     """Ends a range of instances before its own instance, and has checksums on which a majority has agreed (rule 19)."""
 
-    BEGINNING: ClassVar[bytes] = _JSON + b'{"type":"Check",'
+    BEGINNING: ClassVar[bytes] = RARE + b'{"type":"Check",'
 
     first: int
     """The first instance of the range. If the open range begins elsewhere, the record has no effect."""
@@ -374,7 +376,7 @@ class Check(_Tagged, frozen=True):
 class Verdict(_Tagged, frozen=True, omit_defaults=True):
     """Decides that below ``end``, no calls have failed but ``failures`` and those of earlier verdicts (rule 64)."""
 
-    BEGINNING: ClassVar[bytes] = _JSON + b'{"type":"Verdict",'
+    BEGINNING: ClassVar[bytes] = RARE + b'{"type":"Verdict",'
 
     first: int
     """If this instance has a verdict already, the record has no effect."""
@@ -525,7 +527,7 @@ def decode(data: bytes) -> Record | None:
         # A part is copied only once, into the whole value.
         rest = memoryview(data)[size:] if kind is ValuePart else data[size:]
         return kind(*unpack(data), rest)
-    if prefix == _JSON:
+    if prefix == RARE:
         try:
             rare: Record = _decode_json(data[4:])
         except msgspec.ValidationError as error:

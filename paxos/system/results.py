@@ -90,8 +90,8 @@ class Results:
     """
 
     __slots__ = (
-        "_changed", "_damage", "_machines", "_marked", "_newest", "_now", "_warned", "before_failure", "closed", "cost",
-        "first", "marks", "objects", "revision", "tail", "tally",
+        "_changed", "_damage", "_machines", "_marked", "_newest", "_now", "_sampled", "_warned", "before_failure", "closed",
+        "cost", "first", "marks", "objects", "revision", "tail", "tally",
     )  # fmt: skip
 
     def __init__(
@@ -120,6 +120,7 @@ class Results:
         #: The ns that the last samples took.
         self.cost = 0
         self._newest: Checksums | None = None  # saves a second sample of the same state
+        self._sampled = 0  # the end of the last range whose sample a record has had
         self._warned = False
         self._damage: DamagedState | None = None
 
@@ -127,6 +128,12 @@ class Results:
     def unrecorded(self) -> bool:
         """Whether there are values whose checksums the log does not have."""
         return self.tally.used or self.closed is not None
+
+    def confirms(self, end: int) -> bool:
+        """Returns whether the records have confirmed all applied instances below ``end``, or no checks are made (rule 75)."""
+        if self.revision is None or not self.unrecorded:
+            return True
+        return end <= (self.first if self.closed is None else self.closed.first) and not 0 < self._sampled < end
 
     def void(self) -> None:
         """Notes that some results of the open range are not known, or may differ for a good reason."""
@@ -234,6 +241,7 @@ class Results:
         self._compare_tail()  # now, or a leader could hear a checksum that this node finds wrong a moment later
         if any([each.end == instance and each.results is not None for each in record.checksums]):
             self.marks.clear()  # the record covers these instances
+        self._sampled = max([self._sampled, *(each.end for each in record.checksums if each.sample != NO_SAMPLE)])
         recorded = any([each.end == instance for each in record.checksums])
         self.closed = self._newest if self.tally.used and not recorded else None
         self._begin(instance, False, 0)

@@ -45,6 +45,7 @@ __all__ = [
     "Stop",
     "Version",
     "code_of",
+    "with_leave",
 ]
 
 #: The kind of the first group.
@@ -345,3 +346,8 @@ def _check_storage(stored: Schema, own: Schema) -> None:
         raise TypeError(
             f"the state is {before}, but this code keeps it {after}. Make a group of a new kind, and copy the data with commands"
         )
+
+
+def with_leave(schemas: Schemas, files: Files, signature: str) -> Schemas:
+    """Adds what ``paxos admin accept-code`` has allowed at a node. A replay must choose the same code as that node."""
+    return replace(schemas, accepted=Schemas.read(files, signature).accepted)

@@ -325,6 +325,7 @@ class Facts(Message, frozen=True):
     links: Annotated[list[LinkFact], Meta(max_length=1 << 8)]  # to the connected members
     obstacles: Annotated[dict[U32, U32], Meta(max_length=1 << 8)]  # by node; see paxos.node.obstacles
     paused: Annotated[list[U64], Meta(max_length=MOST_FACTS)] = []  # the ids of its first paused groups
+    archive_lag: Seconds | None = None  # see `NodeStatus.archive_lag`
 
 
 class RoomLeft(Message, frozen=True):
@@ -334,15 +335,37 @@ class RoomLeft(Message, frozen=True):
     change: U64
 
 
+# -- the archive: archive/uploaders.py
+
+#: The largest number of groups in each field of the news.
+MOST_ARCHIVED: Final = 8192
+_Groups = Annotated[frozenset[U32], Meta(max_length=MOST_ARCHIVED)]
+
+
+class ArchiveNews(Message, frozen=True):
+    """Each node with an archive sends this once in a second."""
+
+    archive: U64  # names its archive
+    rank: U32  # its place in the queue of the uploaders
+    steady: Annotated[int, Meta(ge=0, lt=1 << 48)]  # the steady time of the archive, in ms
+    #: By group: what the archive has. The fields are those of ``backlog.Coverage``.
+    coverage: Annotated[dict[U32, tuple[U64, U64, U32, U64, U64, U64, U64, U64]], Meta(max_length=MOST_ARCHIVED)]
+    #: By group: a chosen watermark that has waited for long.
+    overdue: Annotated[dict[U32, U64], Meta(max_length=MOST_ARCHIVED)]
+    declined: _Groups  # it uploads these only if no other node can
+    differing: _Groups  # it never uploads these
+
+
 ALL: Final = (
     AskOffer, Offer, AskManifestPart, ManifestPart, AskPiece, Piece, AskChain, Chain, ResultChecksums, AskSkip, SkipReply,
     RequestChange, ChangeDone, ChangeDenied, AskMembers, MemberTable, AskReport, Report, SpareMe, AskCopy, CopyPart,
     AskResults, Objection, AskToJoin, JoinAnswer, AskFacts, Facts, AskFailures, Failures, Closes, Appointed, AskDelays, Delays,
-    RoomLeft,
+    RoomLeft, ArchiveNews,
 )  # fmt: skip
 #: The messages that need no state machine. A group handles them also while a method of its state machines hangs.
 WITHOUT_STATE: Final = (
     AskOffer, Offer, AskManifestPart, ManifestPart, AskPiece, Piece, AskCopy, CopyPart, AskMembers, MemberTable, AskFacts, Facts,
+    ArchiveNews,
 )  # fmt: skip
 _DECODER: Final = msgspec.msgpack.Decoder(functools.reduce(operator.or_, ALL))
 

@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any, Final, TypeAlias, cast
 
 from paxos.alarm import Alarm, Alarms
+from paxos.archive.objects import Archive
 from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.checkpoints.maker import AppliedState
 from paxos.checkpoints.manager import CheckpointManager
@@ -25,7 +26,7 @@ from paxos.checkpoints.manifest import Manifest
 from paxos.checkpoints.policy import CheckpointPolicy
 from paxos.cluster.groups import Groups
 from paxos.cluster.kinds import Kinds
-from paxos.config import MAX_MEMBERS, Options, Tuning
+from paxos.config import MAX_MEMBERS, ArchiveUrl, Options, Tuning
 from paxos.engine._node_engine import GroupEngine
 from paxos.engine.engine_status import EngineStatus
 from paxos.errors import DamagedLog, PaxosError, StorageError, error_parts
@@ -49,6 +50,7 @@ from paxos.system.group_table import GroupRow
 from paxos.tasks.background import Background
 from paxos.tasks.completion import Completion
 from paxos.testing._sim import SimEngine, Violation, World
+from paxos.testing.simarchive import REQUEST_TAKES, SimStore
 from paxos.testing.simbackground import SimBackground, SimMaker, SimWorkers
 from paxos.testing.simfolders import Folder, TemporaryFolder, image_of
 from paxos.testing.simlinks import Link, Links, each_direction
@@ -285,6 +287,7 @@ class Replica:
 
     def __init__(self, cluster: Cluster, index: int) -> None:
         self.cluster = cluster
+        self.store = SimStore(cluster.archived)
         self.index = index
         self.copy = index >= cluster.nodes  # whether this process runs on a copy of the node's directory, elsewhere
         self.id = index - cluster.nodes + 1 if self.copy else index + 1
@@ -379,7 +382,9 @@ class Replica:
                 self.maker = maker
             return maker
 
+        archive = None if options.archive is None else Archive(self.store, ArchiveUrl.parse(options.archive).days)
         return Platform(
+            archive=archive and (archive, SimWorkers(threads, REQUEST_TAKES).run),
             engine=handle, background=threads, workers=SimWorkers(threads),
             wall_clock=lambda: EPOCH + cluster.now + self.skew, new_maker=new_maker, policy=cluster.policy,
             directory=self.folder.path, addresses={}, simulated=True, strict=not self.copy, manager=_Manager,
@@ -483,6 +488,8 @@ class Cluster:
         self.links: dict[tuple[int, int], Link] = {}  # by the ids of sender and receiver; empty without ``links``
         if links is not None:
             self._lay(links)
+        #: The objects in the archive, by name.
+        self.archived: dict[str, bytes] = {}
         self.replicas = [Replica(self, index) for index in range(nodes)]
         self.copies: dict[int, Replica] = {}  # copies that run beside their nodes, by the index of their machine
         self.world.on_python = self._on_python

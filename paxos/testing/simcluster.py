@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, Unpack, cast
 from paxos.alarm import Alarm
 from paxos.api.client import Client
 from paxos.api.node import Node, end_killed
+from paxos.archive.objects import Archive
 from paxos.checkpoints.policy import CheckpointPolicy
 from paxos.cluster.kinds import Kinds
 from paxos.config import NodeOptions, Options, Tuning, engine_options
@@ -47,6 +48,7 @@ from paxos.testing.cluster import MS, SECOND, Cluster, Diverged, Factory, Machin
 from paxos.testing.connections import Connections
 from paxos.testing.faults import GROUPS, KINDS, Fault, Faults, draw
 from paxos.testing.loop import Blocking, SimLoop
+from paxos.testing.simarchive import SimStore
 from paxos.testing.simlinks import Link, Links, each_direction
 
 if TYPE_CHECKING:
@@ -502,6 +504,11 @@ class SimCluster:
         If there are several state machines, these are the values of the first one.
         """
         return [list(values) for values, _ in self.cluster.history]
+
+    @property
+    def archive(self) -> Archive:
+        """What the nodes have uploaded with the option ``archive``. The functions of :mod:`paxos.offline` take it for a URL."""
+        return Archive(SimStore(self.cluster.archived), 0)
 
     def history_of(self, group: str) -> list[list[bytes]]:
         """Like :attr:`history`, for a named group. Raises UnknownGroup if no running node knows the group."""

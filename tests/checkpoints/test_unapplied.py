@@ -57,7 +57,7 @@ def opened(engine: Any, files: Files, damage: Callable[[], object] = lambda: Non
         except Exception as error:
             done(None, error)
 
-    return Unapplied(engine, files, Mock(run=run), Alarms(1))
+    return Unapplied(engine, files, Mock(run=run), Alarms(1), engine.trim_log_below)
 
 
 def kept(engine: Any, files: Files, damage: Callable[[], object] = lambda: None) -> Unapplied:
@@ -73,7 +73,7 @@ def test_the_next_start_finds_the_values_until_a_checkpoint_has_them(files: File
     engine: Any = Engine()
     kept(engine, files)
     assert engine.covered == [9]
-    again = Unapplied(engine, files, Mock(), Alarms(1))
+    again = Unapplied(engine, files, Mock(), Alarms(1), engine.trim_log_below)
     assert again.open(9) == 4
     assert list(again.values(5)) == VALUES[1:]
     again.covered(9)
@@ -102,7 +102,7 @@ def test_a_file_of_another_node_counts_only_after_it_was_verified(files: Files) 
     first, end, size = source.file_with(6) or (0, 0, 0)
     data = source.read(first, 0, size)
     engine.incarnation = "08" * 16
-    here = Unapplied(engine, files, Mock(), Alarms(1))
+    here = Unapplied(engine, files, Mock(), Alarms(1), engine.trim_log_below)
 
     def receive(sent: bytes) -> int:
         with here.receiving(first, end) as file:
@@ -121,7 +121,7 @@ def test_values_of_a_log_that_was_set_aside_are_ignored(files: Files, monkeypatc
     engine: Any = Engine()
     kept(engine, files)
     monkeypatch.setattr(Engine, "incarnation", "08" * 16)
-    assert Unapplied(engine, files, Mock(), Alarms(1)).open(9) == 9
+    assert Unapplied(engine, files, Mock(), Alarms(1), engine.trim_log_below).open(9) == 9
 
 
 def test_the_files_have_all_values_between_the_checkpoint_and_the_log(files: Files) -> None:

@@ -1,0 +1,256 @@
+"""Keeps the archive of a node current. Once in a second, it uploads the new chosen values of all its groups as one pack.
+
+The values come from the log, on other threads. So no write waits for the archive, and any node can go on where another one has
+stopped (rule 74).
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable
+from functools import partial
+from typing import Final
+
+from msgspec.structs import replace
+
+from paxos.archive.backlog import Backlog, Coverage, read_coverage
+from paxos.archive.checkpoint_uploads import LATEST, CheckpointUploads, index_of
+from paxos.archive.objects import PACKS, Run, Volume
+from paxos.archive.pruning import prune
+from paxos.archive.requests import Requests
+from paxos.archive.uploaders import Uploaders
+from paxos.cluster.groups import Groups
+from paxos.errors import StorageError, group_title, listed
+from paxos.log._log_tail import LogTail
+from paxos.system.schemas import Schemas, with_leave
+from paxos.tasks.runner import Task, Tasks
+
+__all__ = ["Archiver"]
+
+#: The bytes of values from which on a pack is full, and a volume. A restore may read a whole volume for one value.
+PACK_BYTES, VOLUME_BYTES = 16 << 20, 512 << 20
+#: ns after which an uploader looks again whether its archive is still the same. Somebody may have emptied the place.
+CLAIM_EVERY: Final = 30 * 10**9
+#: The archive is audited and pruned after this share of its window, and for the first time after a tenth of that.
+AUDIT_EVERY: Final = 1 / 28
+#: Seconds for which a write may wait for the archive without an alarm.
+BEHIND = 120.0
+#: ns for which a closing node waits for the archive, and between two of its looks.
+FLUSH, FLUSH_STEP = 3 * 10**9, 10**8
+
+
+class Archiver:
+    """The archive, as one node keeps it. Use it on the applying thread only."""
+
+    def __init__(
+        self,
+        groups: Groups,
+        tasks: Tasks,
+        backlog: Backlog,
+        uploaders: Uploaders,
+        requests: Requests,
+        checkpoints: CheckpointUploads,
+    ) -> None:
+        self._groups, self._tasks = groups, tasks
+        self._engine, self._alarms = groups.first.engine.node, groups.first.alarms
+        self.backlog, self._uploaders, self._requests, self._checkpoints = backlog, uploaders, requests, checkpoints
+        self._uploading: Task | None = None
+        self._auditing: Task | None = None
+        self._tail: LogTail | None = None
+        self._volume: Volume | None = None
+        self._schemas: Schemas | None = None  # the last ones that this process has uploaded
+        self._claim_at = self._stepped_at = 0
+        self._audit_at = tasks.now() + int(requests.window * AUDIT_EVERY * 1e8)
+        self._behind = False
+        self._flush: tuple[int, dict[int, int]] | None = None  # the end of the wait, and the watermarks to wait for
+
+    def step(self, changed: Iterable[int]) -> None:
+        """Call this once in a second, with the groups that may have new values."""
+        now = self._stepped_at = self._tasks.now()
+        if not self._engine.formed():
+            return
+        self.backlog.look(changed)
+        self._decline_troubled()
+        self._uploaders.tell()
+        if self._uploading is None or self._uploading.done():
+            self._uploading = self._tasks.start(self._upload())
+        if self._uploaders.archive is not None and self._flush is None:
+            self._checkpoints.consider(self.backlog.pending)
+            if now >= self._audit_at and (self._auditing is None or self._auditing.done()):
+                self._audit_at = now + int(self._requests.window * AUDIT_EVERY * 1e9)
+                self._auditing = self._tasks.start(self._audit())
+        self._check_age()
+
+    def flushed(self) -> bool:
+        """Returns whether a closing node may stop: the archive has its values, or it has waited long enough."""
+        now = self._tasks.now()
+        if self._flush is None:
+            self.backlog.look(self.backlog.groups)
+            self._flush = now + FLUSH, {id_: each.chosen() for id_, each in self.backlog.pending.items()}
+        until, goals = self._flush
+        if now >= until or self._requests.failing or all(self.backlog.of(id_).end >= end for id_, end in goals.items()):
+            return True
+        if now >= self._stepped_at + FLUSH_STEP:
+            self.step(())
+        return False
+
+    def _decline_troubled(self) -> None:
+        for id_, tracked in self.backlog.pending.items():
+            if (group := tracked.group).closed or self._uploaders.archive is None:
+                continue
+            reads = self._tail is not None and self._tail.follows(id_)
+            lacks = not reads and group.engine.first_instance() > self.backlog.of(id_).end
+            if lacks or group.error is not None or group.state.outside is not None:
+                self._uploaders.decline(id_)
+
+    def _check_age(self) -> None:
+        behind = self.backlog.age() > BEHIND
+        if behind and not self._behind:
+            id_, oldest = min(self.backlog.pending.items(), key=lambda each: each[1].waiting[0][1])
+            why = next(iter(self._requests.failing.values()), "the uploads are too slow, or they hang")
+            if not self._requests.failing and (has := self.backlog.of(id_)).first > has.checkpoint:
+                why = "it needs a checkpoint: " + self._checkpoints.obstacles.get(id_, ["none has arrived yet"])[0]
+            text = "writes of %s have waited for the archive for more than %.0f s, because %s"
+            self._alarms.sound("archive-behind", text, group_title(oldest.group.name), BEHIND, why, level=logging.ERROR)
+        elif not behind:
+            self._alarms.end("archive-behind")
+        self._behind = behind
+
+    # -- values
+
+    def _own(self) -> list[int]:
+        """Returns the groups whose values this node should upload now."""
+        lacking = [id_ for id_, each in self.backlog.pending.items() if each.waiting[-1][0] > self.backlog.of(id_).end]
+        return list(filter(self._uploaders.uploads, lacking))
+
+    async def _upload(self) -> None:
+        if not self._claim_at or (self._tasks.now() >= self._claim_at and self._own()):
+            await self._claim()
+        at_end = False
+        while not at_end and (own := self._own()) and not self._groups.starting:
+            if (tail := self._tail) is None or any(tail.follows(id_) is False for id_ in own):
+                tail = self._tail = self._engine.tail(self._start_of)
+            dropped = [id_ for id_ in own if self.backlog.groups[id_].group.closed]
+            try:
+                at_end = await self._read(tail, own)
+                await self._put([Run(*each) for each in tail.take()])
+            except OSError as error:
+                self._tail = None  # it may have given out values that the archive lacks
+                self._uploaders.step_back()
+                self._alarms.log(logging.ERROR, "this node cannot read its files for the archive: %s", error)
+                return
+            if at_end:
+                self._report_gap([id_ for id_ in dropped if id_ in self.backlog.pending], "it was dropped meanwhile")
+                for id_ in dropped:
+                    self.backlog.forget(id_)
+
+    def _start_of(self, id_: int) -> tuple[int, int] | None:
+        has = self.backlog.of(id_)
+        return (has.end, has.chain) if self._uploaders.uploads(id_) else None
+
+    async def _read(self, tail: LogTail, own: list[int]) -> bool:
+        """Reads the values for one pack. Returns whether the log has no further ones."""
+        watermarks = {id_: self.backlog.groups[id_].watermark() for id_ in own}
+        span = self._engine.log_span()
+        while not await self._tasks.run(partial(tail.read, *span, PACK_BYTES)):
+            if tail.size >= PACK_BYTES:
+                return False
+        for id_, watermark in watermarks.items():
+            tail.confirm(id_, *watermark)
+        return True
+
+    async def _put(self, runs: list[Run]) -> None:
+        if self._gaps(runs):  # another node may have uploaded more than this one has heard
+            self._note_all((await self._requests.make(read_coverage))[0])
+        await self._put_schemas()
+        groups = self.backlog.groups
+        runs = [run for run in runs if run.group in groups]
+        if len(own := [run for run in runs if self._uploaders.uploads(run.group)]) < len(runs):
+            self._tail = None
+        if not (runs := [run for run in own if run.end > self.backlog.of(run.group).end]):
+            return
+        date, volume = self._uploaders.date(), self._volume
+        is_full = volume is None or volume.packs == PACKS or volume.size >= VOLUME_BYTES
+        if volume is None or is_full or date.steady - volume.begun.steady > self._requests.window * LATEST * 1000:
+            volume = self._volume = Volume(self._requests.unique(), date)
+        name, head = volume.add(runs, index_of([groups[run.group] for run in runs], date.steady))
+        await self._requests.make(lambda archive: archive.put(name, head, runs), sum(len(run.data) for run in runs))
+        gaps = self._gaps(runs)
+        for run in runs:
+            coverage = self.backlog.of(run.group).with_values(run, len(run.data), 1, date.steady)
+            self._uploaders.uploaded(run.group, coverage)
+        self._report_gap(gaps, "the log no longer had these values")
+        self._uploaders.tell()
+
+    async def _put_schemas(self) -> None:
+        first = self._groups.first
+        schemas = first.agreed.versions.schemas
+        if schemas.bound and (self._schemas is None or self._schemas.bound != schemas.bound):
+            own = replace(with_leave(schemas, first.engine.files(), self._engine.signature()), stopped={})
+            await self._requests.make(lambda archive: archive.put_schemas(own), 0)
+            self._schemas = schemas
+
+    def _gaps(self, runs: list[Run]) -> list[int]:
+        """Returns the groups whose runs do not continue what the archive has."""
+        gaps, reached = {}, {run.group: self.backlog.of(run.group) for run in runs}
+        for run in runs:
+            has = reached[run.group]
+            if has.restorable and run.first >= has.end and (run.first, run.first_chain) != (has.end, has.chain):
+                gaps[run.group] = True
+            reached[run.group] = has.merged(Coverage(run.first, run.end, run.chain))
+        return list(gaps)
+
+    def _report_gap(self, ids: Iterable[int], why: str) -> None:
+        groups = [self.backlog.groups[id_].group for id_ in ids if id_ in self.backlog.groups]
+        for group in groups:
+            if self.backlog.of(group.id).restorable:
+                self._checkpoints.demand(group.id)
+        if groups:
+            self._alarms.sound(
+                "archive-gap",
+                "the archive has a gap in %s: %s. A living group begins again with a checkpoint. `paxos backup list` shows "
+                "which moments can be restored",
+                listed([group_title(group.name) for group in groups]), why, level=logging.ERROR,
+            )  # fmt: skip
+
+    # -- the archive as a whole
+
+    async def _claim(self) -> None:
+        signature, unique = self._engine.signature(), self._requests.unique()
+        number = await self._requests.make(lambda archive: archive.claim(signature, unique), 0)
+        self._claim_at = self._tasks.now() + CLAIM_EVERY
+        if number == self._uploaders.archive:
+            return
+        coverage, steady = await self._requests.make(read_coverage)
+        if self._uploaders.archive is not None:
+            self._checkpoints.cancel()
+            self.backlog.reset()
+            self._tail = self._volume = self._schemas = None
+            self._report_gap(self.backlog.groups, "its place was emptied, or is another volume now")
+        self._note_all(coverage)
+        self._uploaders.enter(number, steady)
+        self._uploaders.tell()
+        self._checkpoints.consider(self.backlog.groups)
+
+    def _note_all(self, coverage: dict[int, Coverage]) -> None:
+        for id_, has in coverage.items():
+            self.backlog.note(id_, has)
+
+    async def _audit(self) -> None:
+        """Deletes what has expired. Replaces what the archive has lost, for example by a rule of the bucket."""
+        self._checkpoints.consider(self.backlog.groups)
+        believed = {id_: self.backlog.of(id_).restorable for id_ in self.backlog.groups if self._uploaders.uploads(id_)}
+        date, unique, table = self._uploaders.date(), self._requests.unique(), self._groups.table
+        try:
+            if 0 in believed:
+                damage = await self._requests.once(lambda archive: prune(archive, date, unique, table.was_dropped))
+                self._report_gap(damage, listed(list(damage.values())))
+            if believed:
+                found = (await self._requests.once(read_coverage))[0]
+                lost = [id_ for id_, end in believed.items() if found.get(id_, Coverage()).restorable < end]
+                self._report_gap(lost, "objects are missing")
+                self._claim_at = 0  # an idle cluster would never notice that its place was emptied
+        except StorageError as error:
+            self._alarms.sound("archive-unpruned", "the archive could not be pruned: %s", error, level=logging.ERROR)
+        else:
+            self._alarms.end("archive-unpruned")

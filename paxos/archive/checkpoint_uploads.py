@@ -1,0 +1,193 @@
+"""Decides when the archive needs a checkpoint of a group, and uploads it after the checks have confirmed it (rule 75)."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from operator import methodcaller
+from typing import Final
+
+import msgspec
+
+from paxos.archive.backlog import Backlog, Tracked
+from paxos.archive.objects import Index, Saved
+from paxos.archive.requests import Requests
+from paxos.archive.uploaders import DECLINED, Uploaders
+from paxos.checkpoints.backup_format import BackupHead, framed, saved_group
+from paxos.checkpoints.manifest import Manifest
+from paxos.checkpoints.snapshot import position_of
+from paxos.errors import DamagedCheckpoint, PaxosError, StorageError, error_repr
+from paxos.group.group import Group
+from paxos.system.skip_list import UNDECIDED
+from paxos.tasks.runner import Future, Task, Tasks
+
+__all__ = ["CheckpointUploads", "index_of"]
+
+#: The bytes of a checkpoint in one object.
+PART = 8 << 20
+#: A checkpoint is due when the values after the last one cost as much as that one, and at least so many bytes.
+LEAST_COST = 64 << 20
+#: A node makes a checkpoint for that reason only after this share of the window, which is an hour by default.
+SOONEST: Final = 1 / 168
+#: Values expire only below a checkpoint. So each gets one after this share of the window, which is a day by default.
+LATEST: Final = 1 / 7
+#: The number of groups whose checkpoints are under way. Most of them wait for their checks.
+AT_ONCE: Final = 16
+#: ns for which a checkpoint waits for its checks.
+CONFIRMED_WITHIN: Final = 120 * 10**9
+
+
+def index_of(groups: list[Tracked], steady: int) -> Index:
+    """Returns the head of an object with data of these groups."""
+    index = Index(groups[0].group.engine.node.signature(), steady)
+    for each in groups:
+        if each.row is not None:
+            index.rows[each.row.id] = each.row
+        if skips := each.group.applier.machines.skips.instances:
+            index.skips[each.group.id] = [pair for at in skips.values() for pair in at.items() if pair[1] != UNDECIDED]
+    return index
+
+
+class CheckpointUploads:
+    """Uploads the checkpoints of one node. ``free()`` returns the free bytes on its volume. Use it on the applying thread."""
+
+    def __init__(
+        self, backlog: Backlog, uploaders: Uploaders, requests: Requests, tasks: Tasks, free: Callable[[], int]
+    ) -> None:
+        self._backlog, self._uploaders, self._requests, self._tasks = backlog, uploaders, requests, tasks
+        self._free = free
+        self._queue: dict[int, None] = {}
+        self._under_way: dict[int, tuple[Task, int]] = {}  # by group: the task, and the least instance that it uploads
+        self._demanded: dict[int, int] = {}  # by group: the least instance
+        #: By group: why its last attempt has failed, and the time of the next one.
+        self.obstacles: dict[int, tuple[str, int]] = {}
+
+    def demand(self, id_: int) -> None:
+        """Asks for a new checkpoint, because the archive has less than its coverage says."""
+        self._demanded[id_] = self._backlog.of(id_).end
+
+    def cancel(self) -> None:
+        """Ends the uploads that are under way."""
+        for task, _ in self._under_way.values():
+            task.cancel()
+
+    def consider(self, ids: Iterable[int]) -> None:
+        """Begins the uploads that these groups need, now or in a later call. Call this once in a second."""
+        for id_, (task, least) in list(self._under_way.items()):
+            if task.done() or self._takes_room(id_, least):
+                task.cancel()
+                del self._under_way[id_]
+        self._queue |= dict.fromkeys([*ids, *self._demanded])
+        for id_ in list(self._queue):
+            if len(self._under_way) >= AT_ONCE or self._requests.failing:
+                return
+            del self._queue[id_]
+            if (tracked := self._backlog.groups.get(id_)) is None or tracked.group.closed:
+                self._demanded.pop(id_, None)
+                self.obstacles.pop(id_, None)
+            elif id_ not in self._under_way and (least := self._needed(tracked.group)):
+                self._under_way[id_] = self._tasks.start(self._attempt(tracked, least)), least
+
+    def _takes_room(self, id_: int, least: int) -> bool:
+        """Whether an upload keeps a checkpoint on the disk that the node would delete, and whose room it needs."""
+        if (tracked := self._backlog.groups.get(id_)) is None:
+            return False
+        checkpoints = tracked.group.checkpoints
+        newer = [each for each in checkpoints.retention.server.offered if each.instance >= least]
+        return len(newer) > 1 and self._free() < 2 * checkpoints.size
+
+    def _needed(self, group: Group) -> int:
+        """Returns the least instance of the checkpoint that this node should upload now, or 0."""
+        if self._tasks.now() < self.obstacles.get(group.id, ("", 0))[1]:
+            return 0
+        if group.id in self._demanded or not self._uploaders.uploads(group.id):
+            return self._demanded.get(group.id, 0)
+        has = self._backlog.of(group.id)
+        if has.first > has.checkpoint:
+            return has.first
+        if has.end == has.checkpoint or not group.checkpoints.able:
+            return 0
+        if group.agreed.in_force > max(has.version, 1):  # the newest state should need only the newest code
+            return group.applied + 1
+        age = (self._uploaders.date().steady - has.since) / 1000 / self._requests.window
+        costly = has.cost >= max(has.size, LEAST_COST)
+        if costly and 2 * group.checkpoints.newest > has.checkpoint + has.end:
+            return group.checkpoints.newest
+        return has.end if age > (SOONEST if costly else LATEST) else 0
+
+    async def _attempt(self, tracked: Tracked, least: int) -> None:
+        group = tracked.group
+        try:
+            manifest = await self._checkpoint(group, least)
+            with group.checkpoints.store.pinned(range(manifest.instance, manifest.instance + 1)):
+                await self._await_checks(group, manifest.instance)
+                await self._upload(tracked, manifest)
+        except (PaxosError, OSError) as error:
+            self.obstacles[group.id] = str(error), self._tasks.now() + DECLINED
+            self._uploaders.decline(group.id)
+        else:
+            self.obstacles.pop(group.id, None)
+            if self._demanded.get(group.id, 0) <= manifest.instance:
+                self._demanded.pop(group.id, None)
+
+    async def _checkpoint(self, group: Group, least: int) -> Manifest:
+        async for _ in self._tasks.attempts(self._tasks.now() + DECLINED):
+            if group.checkpoints.newest < least <= group.applied + 1:
+                if (why := group.checkpoints.obstacle()) is not None:
+                    raise StorageError(why)
+                group.checkpoint(made := self._tasks.future(), for_backup=True)
+                if (error := await made.error()) is not None:  # snapshot() may raise any exception
+                    raise StorageError(error_repr(error))
+            if (newest := group.checkpoints.retention.newest) is not None and newest.instance >= least:
+                return newest
+        raise StorageError(f"this node has not applied instance {least - 1}")
+
+    async def _await_checks(self, group: Group, instance: int) -> None:
+        applier = group.applier
+
+        def confirmed() -> bool:
+            sound = not (applier.stopped or applier.suspended or applier.unproven())
+            return sound and applier.applied + 1 >= instance and applier.machines.results.confirms(instance)
+
+        deadline = self._tasks.now() + CONFIRMED_WITHIN
+        async for _ in self._tasks.attempts(deadline, first=0.1, most=0.5):
+            if group.closed or applier.stopped or applier.machines.skips.contains_skipped(instance):
+                break
+            answer: Future[bool] = Future()
+            applier.when_idle(partial(lambda answer: answer.set_result(confirmed()), answer))
+            # A checkpoint ahead of the values would make the next uploader leave them out.
+            if await answer.wait(deadline) and answer.result() and self._backlog.of(group.id).end >= instance:
+                return
+        raise StorageError(f"the checks of a majority have not confirmed the checkpoint of instance {instance}")
+
+    async def _upload(self, tracked: Tracked, manifest: Manifest) -> None:
+        group, date = tracked.group, self._uploaders.date()
+        store = group.checkpoints.store
+        first = msgspec.json.encode(BackupHead(manifest.signature.hex(), group.node_id, date.wall / 1000, 0))
+        records = saved_group(group.id, group.name, manifest, partial(store.piece, manifest))
+        stream = framed(itertools.chain([first], records))
+        try:
+            version, time = await self._tasks.run(partial(position_of, store, manifest))
+            saved = Saved(
+                group.id, manifest.instance, manifest.chain, version, max(time, 0), manifest.stored, *date,
+                self._requests.unique(),
+            )  # fmt: skip
+            for count in itertools.count():
+                if len(part := await self._tasks.run(partial(_next_part, stream))) < PART:
+                    break
+                await self._requests.make(methodcaller("put", f"parts/{saved.name}/{count:04x}", None, part))
+        except DamagedCheckpoint as error:
+            group.checkpoints.on_damage(manifest.instance, str(error))
+            raise
+        head = index_of([tracked], date.steady)
+        await self._requests.make(lambda archive: archive.put(f"checkpoints/{saved.name}", head, (count, part)))
+        self._uploaders.uploaded(group.id, self._backlog.of(group.id).with_checkpoint(saved))
+
+
+def _next_part(stream: Iterator[bytes]) -> bytes:
+    pieces, size = [], 0
+    while size < PART and (piece := next(stream, None)) is not None:
+        pieces.append(piece)
+        size += len(piece)
+    return b"".join(pieces)

@@ -1,0 +1,77 @@
+"""Makes the requests of a node to its archive, repeats them, and raises the alarm if they fail."""
+
+from __future__ import annotations
+
+import hashlib
+import itertools
+import logging
+from collections.abc import Callable
+from typing import Any, Final, TypeVar
+
+from paxos.archive.objects import Archive, ClusterArchive
+from paxos.archive.uploaders import Uploaders
+from paxos.errors import StorageError
+from paxos.group.group import Group
+from paxos.signatures import id_of
+from paxos.tasks.runner import Future, Tasks
+
+__all__ = ["Requests", "RunApart"]
+
+T = TypeVar("T")
+#: Like ``Background.run``.
+RunApart = Callable[[Callable[[], Any], Callable[[Any, BaseException | None], object]], object]
+
+#: Seconds after the first failures of a request. The alarm comes with the last of these pauses, which is then repeated.
+PAUSES: Final = 0.5, 1.0, 5.0
+#: Another node takes over if a request needs more than so many seconds, and one more for each ``SLOW`` bytes.
+PATIENCE, SLOW = 5.0, 256 << 10
+
+
+class Requests:
+    """The requests of one node. ``salt`` differs between copies of its data directory. Use it on the applying thread."""
+
+    def __init__(
+        self, archive: Archive, run: RunApart, first: Group, tasks: Tasks, uploaders: Uploaders, salt: bytes
+    ) -> None:
+        self._archive, self._run, self._tasks, self._uploaders = archive, run, tasks, uploaders
+        self._engine, self._alarms = first.engine.node, first.alarms
+        self._process = f"{self._engine.incarnation} {self._engine.restart_count} {salt.hex()}"
+        self._numbers = itertools.count()
+        self.window = archive.window
+        #: The error of each request that has raised the alarm, and is still repeated.
+        self.failing: dict[object, str] = {}
+
+    def unique(self) -> int:
+        """Returns a number for a name that no other process uses."""
+        return int.from_bytes(hashlib.sha256(f"{self._process} {next(self._numbers)}".encode()).digest()[:7])
+
+    async def once(self, request: Callable[[ClusterArchive], T], size: int | None = None) -> T:
+        """Makes one attempt. ``size`` is the number of bytes; None: it may take any time. Raises StorageError."""
+        archive = ClusterArchive(self._archive, id_of(self._engine.signature()))
+        ended: Future[T] = Future()
+        self._run(lambda: request(archive), ended.settle)
+        while size is not None and not await ended.wait(self._tasks.now() + int((PATIENCE + size / SLOW) * 1e9)):
+            self._uploaders.step_back()
+        return await ended
+
+    async def make(self, request: Callable[[ClusterArchive], T], size: int | None = None) -> T:
+        """Repeats :meth:`once` until it succeeds."""
+        pauses = iter(PAUSES)
+        try:
+            while True:
+                try:
+                    return await self.once(request, size)
+                except StorageError as error:
+                    if (pause := next(pauses, PAUSES[-1])) == PAUSES[-1]:
+                        self._note_failure(request, str(error))
+                await self._tasks.sleep(pause)
+        finally:
+            if self.failing.pop(request, None) and not self.failing:
+                self._alarms.end("archive-failed")
+
+    def _note_failure(self, request: object, error: str) -> None:
+        self._uploaders.step_back()
+        if not self.failing:
+            text = "this node cannot use its archive, and keeps trying. Writes go on. The error: %s"
+            self._alarms.sound("archive-failed", text, error, level=logging.ERROR)
+        self.failing[request] = error

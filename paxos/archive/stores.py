@@ -1,0 +1,219 @@
+"""The places of an archive: a folder, or a bucket of S3, GCS or Azure."""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import threading
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from concurrent.futures import Future
+from contextlib import contextmanager, suppress
+from datetime import timedelta
+from pathlib import Path
+from typing import Final, Protocol, TypeVar
+
+from paxos.checkpoints.backup_file import new_file
+from paxos.config import ArchiveUrl
+from paxos.errors import ConfigError, StorageError
+from paxos.log._data_dir import sync_directory
+from paxos.tasks.background import Background
+
+__all__ = ["RequestThreads", "Store", "in_parallel", "open_store"]
+
+T = TypeVar("T")
+R = TypeVar("R")
+
+#: A folder leaves a quarter of its volume free, or so many bytes if that is less. A node may use the same volume.
+RESERVE: Final = 8 << 30
+
+
+class Store(Protocol):
+    """Immutable objects with names such as ``a/b/c``. The methods block, raise StorageError, and are thread-safe."""
+
+    place: str
+    """Names the store in messages. It has no credentials."""
+    parallel: int
+    """The number of requests that are worth making at the same time."""
+
+    def put(self, name: str, data: bytes) -> None:
+        """Makes an object durable. Does nothing if the name exists."""
+
+    def get(self, name: str, most: int) -> bytes | None:
+        """Returns up to ``most`` bytes of an object, or None if it does not exist."""
+
+    def names(self, folder: str) -> list[str]:
+        """Returns the last parts of the names of the objects and folders in a folder, in sorted order."""
+
+    def delete(self, names: Sequence[str]) -> None:
+        """Deletes those of the objects that exist."""
+
+
+def open_store(url: ArchiveUrl) -> Store:
+    """Returns the store without using it. Raises ConfigError."""
+    return Folder(Path(url.place)) if url.is_folder else Bucket(url.place)
+
+
+class Folder:
+    """A store whose files only their owner can read."""
+
+    parallel = 1
+
+    def __init__(self, path: Path) -> None:
+        self._path = path.absolute()
+        self.place = str(self._path)
+
+    @contextmanager
+    def _request(self) -> Iterator[None]:
+        try:
+            yield
+        except OSError as error:
+            raise StorageError(f"{error.filename or self.place}: {error.strerror or error}") from error
+
+    def put(self, name: str, data: bytes) -> None:
+        path = self._path / name
+        with self._request():
+            for folder in reversed(path.parents[: name.count("/") + 1]):
+                with suppress(FileExistsError):
+                    folder.mkdir(0o700)
+                    sync_directory(folder.parent)
+            usage = shutil.disk_usage(path.parent)
+            if usage.free - len(data) < (reserve := min(usage.total // 4, RESERVE)):
+                raise StorageError(
+                    f"{self.place} is full, because an archive leaves {reserve:,} bytes of its volume free"
+                )
+            try:
+                with new_file(path) as file:
+                    file.write(data)
+            except ConfigError:
+                path.stat()  # raises if the folder is gone
+                sync_directory(path.parent)  # an earlier attempt may have failed just before this step
+
+    def get(self, name: str, most: int) -> bytes | None:
+        with self._request(), suppress(FileNotFoundError), open(f"{self.place}/{name}", "rb") as file:
+            return file.read(min(most, os.fstat(file.fileno()).st_size))
+        return None
+
+    def names(self, folder: str) -> list[str]:
+        with self._request(), suppress(FileNotFoundError):
+            return sorted(os.listdir(self._path / folder))
+        return []
+
+    def delete(self, names: Sequence[str]) -> None:
+        with self._request():
+            for name in names:
+                (self._path / name).unlink(missing_ok=True)
+            for folder in {(self._path / name).parent for name in names}:
+                with suppress(OSError):  # it has further files
+                    folder.rmdir()
+
+
+class Bucket:
+    """A store that obstore reaches with the credentials in the environment."""
+
+    parallel = 16
+
+    def __init__(self, place: str) -> None:
+        self.place = place
+        try:
+            import obstore
+        except ImportError as error:
+            raise ConfigError(f"the archive {place} needs the package obstore: install the extra `archive`") from error
+        self._errors = obstore.exceptions
+        try:
+            with self._request():
+                self._store = obstore.store.from_url(
+                    place,
+                    client_options={"timeout": timedelta(minutes=5)},  # an object may need so long on a thin link
+                    retry_config={"max_retries": 3, "retry_timeout": timedelta(seconds=10)},
+                )
+        except StorageError as error:
+            raise ConfigError(f"the archive cannot be used: {error}") from None
+
+    @contextmanager
+    def _request(self) -> Iterator[None]:
+        try:
+            yield
+        except (self._errors.BaseError, OSError, ValueError) as error:
+            raise StorageError(f"{self.place}: {_without_credentials(str(error))}") from None
+
+    def put(self, name: str, data: bytes) -> None:
+        with self._request():
+            try:
+                self._store.put(name, data, mode="create", use_multipart=False)
+            except self._errors.AlreadyExistsError:
+                self._store.head(name)  # S3 gives the same answer while an earlier attempt is under way, which may fail
+
+    def get(self, name: str, most: int) -> bytes | None:
+        with self._request(), suppress(FileNotFoundError):
+            return bytes(self._store.get_range(name, start=0, end=most))
+        return None
+
+    def names(self, folder: str) -> list[str]:
+        with self._request():
+            found = self._store.list_with_delimiter(folder)
+        paths = [*found["common_prefixes"], *(each["path"] for each in found["objects"])]
+        return sorted(path.rpartition("/")[2] for path in paths)
+
+    def delete(self, names: Sequence[str]) -> None:
+        def delete(name: str) -> None:
+            with self._request(), suppress(FileNotFoundError):
+                self._store.delete(name)
+
+        list(in_parallel(self, delete, names))
+
+
+def _without_credentials(error: str) -> str:
+    """A server may repeat the key and the token in its answer, and a URL may have a signature."""
+    code = re.search(r"<Code>(\w+)</Code>", error)
+    text = re.sub(r"\?\S*|(?<=//)[^/\s]*@", "", re.split(r"[<{\n]", error)[0]) + (code[1] if code else "")
+    for name, value in os.environ.items():
+        if len(value) > 3 and re.match("(AWS|AZURE|GOOGLE)_.*(KEY|SECRET|TOKEN)", name):
+            text = text.replace(value, f"${name}")
+    return text
+
+
+def _in_thread(work: Callable[..., R], *arguments: object) -> Future[R]:
+    """Uses no pool, because the exit of the process would wait for its threads, and so for a store that hangs."""
+    future: Future[R] = Future()
+
+    def run() -> None:
+        try:
+            future.set_result(work(*arguments))
+        except BaseException as error:
+            future.set_exception(error)
+
+    try:
+        threading.Thread(target=run, name="paxos-archive", daemon=True).start()
+    except RuntimeError as error:
+        future.set_exception(StorageError(f"no thread can be started for a request: {error}"))
+    return future
+
+
+def in_parallel(store: Store, request: Callable[[T], R], items: Iterable[T]) -> Iterator[R]:
+    """Is ``map``, with as many requests under way as the store likes."""
+    under_way: deque[Future[R]] = deque()
+    for item in items:
+        if store.parallel == 1:
+            yield request(item)
+            continue
+        under_way.append(_in_thread(request, item))
+        if len(under_way) == store.parallel:
+            yield under_way.popleft().result()
+    while under_way:
+        yield under_way.popleft().result()
+
+
+class RequestThreads:
+    """Is ``Background.run`` for requests to a store. They take no thread of the node, and its close does not wait for them."""
+
+    def __init__(self, background: Background) -> None:
+        self._background = background
+
+    def __call__(self, work: Callable[[], T], done: Callable[[T | None, BaseException | None], object]) -> None:
+        def ended(future: Future[T]) -> None:
+            error = future.exception()
+            self._background.soon(lambda: done(None if error else future.result(), error))
+
+        _in_thread(work).add_done_callback(ended)
