@@ -23,7 +23,6 @@ from paxos.cli.places import advising_on_code, backup_option, group_before, node
 from paxos.cli.sql_shell import connected, interruptible, reads_option, timeout_option
 from paxos.cli.target import RequestFailed, Target, at_option
 from paxos.kernel import sync_data
-from paxos.machine.replicated import serving
 from paxos.offline import new_file
 from paxos.offline.moments import Moment, position_text
 from paxos.offline.rehearsal import Rehearsal, replayed
@@ -211,7 +210,7 @@ def _export_replayed(database: str, file: Path, places: dict[str, Any], before: 
             source, app, revision_of(None), None if before is None else source.end, Rehearsal(database)
         ) as copy:
             copy.require_code()
-            if not isinstance(machine := serving(next(iter(copy.machines.values()))), Database):
+            if not isinstance(machine := copy.serving()[0], Database):
                 raise RequestFailed(f"the group {database!r} is no database. `paxos inspect state` prints its state")
             _write_pages(machine, file, progress)
             click.echo(f"this is the database {position_text(copy.next, copy.state.agreed.times.wall)}", err=True)

@@ -59,7 +59,7 @@ def cut(source: GroupSource, before: Moment) -> None:
     end = before if isinstance(before, int) else _end_at(source, start, wall, wall_at(before))
     if end > (known := max(source.end, start)):
         raise ConfigError(f"the last instance of {group_title(source.name)} here is {known - 1}, so {end} is too high")
-    source.end, source.checkpoints = end, [each for each in source.checkpoints if each.instance == start]
+    source.limit(start, end)
 
 
 def _end_at(source: GroupSource, end: int, last: int, limit: int) -> int:

@@ -27,6 +27,7 @@ from paxos.errors import (
 )
 from paxos.log._data_dir import DataDir
 from paxos.log._files import Files
+from paxos.machine.replicated import serving
 from paxos.machine.statemachine import (
     NoMachine,
     StateMachine,
@@ -117,6 +118,10 @@ class Replica:
         """Raises UnknownVersion if the state is only the bytes of a checkpoint, because the code in force is missing."""
         if (agreed := self.state.agreed).typed.lacking:
             raise agreed.typed.missing(agreed.in_force, "the state needs")
+
+    def serving(self) -> list[StateMachine]:
+        """Returns the objects that have the state. Under an old version, these are frozen copies."""
+        return [serving(each) for each in self.machines.values()]
 
     def upgrade(self) -> None:
         """Converts the state to the newest version of the code. No instance of the log fits afterwards. Raises PaxosError."""
@@ -250,6 +255,10 @@ class GroupSource(ABC):
     def earliest(self) -> tuple[int, int] | None:
         """Returns the instance and the wall time in ns from which on this place has each state. None: it has no state."""
         return earliest_state(self.store, self.checkpoints, self.first)
+
+    def limit(self, start: int, end: int) -> None:
+        """Keeps only the checkpoint of the instance ``start``, if there is one, and the instances below ``end``."""
+        self.end, self.checkpoints = end, [each for each in self.checkpoints if each.instance == start]
 
     @abstractmethod
     def _chosen(self, first: int) -> Iterator[tuple[int, Runs]]: ...

@@ -14,9 +14,10 @@ from typing import Any
 
 import pytest
 
-from backups import SMALL
+from paxos import Tuning
 from paxos.cli import main
 from paxos.cli.params import parse_moment
+from paxos.sql import session
 from process_cluster import wait_until
 from sql_site import Site
 
@@ -121,8 +122,11 @@ def shorten_log(site: Site, db: sqlite3.Connection, beyond: int) -> None:
 
 @pytest.fixture
 def small(tmp_path: Path) -> Iterator[Site]:
-    with closing(Site(tmp_path, **SMALL)) as site:
+    site = Site(tmp_path, max_value=1 << 17, tuning=Tuning(batch_bytes=1 << 17, segment_bytes=1 << 20, log_hold=0))
+    with site.node, site.stack:
         yield site
+        site.stack.close()
+        session.disconnect()
 
 
 @pytest.mark.proof
