@@ -48,6 +48,8 @@ class GroupInfo:
     """Whether the group has stopped applying values on this node after an error, or its kind has raised an error here."""
     hangs: bool = False
     """Whether a method of the state machine hangs on this node; see :attr:`NodeStatus.hangs`."""
+    restoring: bool = False
+    """Whether the group is being restored. It takes no calls, so only the status of the cluster lists it."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -160,6 +160,9 @@ class _Taking:
         yield msgspec.json.encode(BackupHead(manifest.signature.hex(), first.node_id, began, len(table.rows)))
         yield from self._saved(0, first, manifest)
         for _, row in sorted(table.rows.items()):
+            if row.restoring:
+                yield msgspec.json.encode(GroupHead(row.id, row.name, "unfinished"))
+                continue
             try:
                 if row.id in table.dropping:
                     raise dropped(row.name)
@@ -176,7 +179,7 @@ class _Taking:
     def _check_all_here(self) -> None:
         """Raises PaxosError if this node lacks groups, so that the caller need not wait for a useless copy."""
         node, rows = self._groups.first.node_id, self._groups.table.rows.copy().values()
-        staying = [row for row in rows if row.id not in self._groups.table.dropping]
+        staying = [row for row in rows if row.id not in self._groups.table.dropping and not row.restoring]
         if away := [row for row in staying if not row.everywhere and node not in row.hosts]:
             named = listed([f"{row.name!r} is on the nodes {list(row.hosts)}" for row in away])
             raise PaxosError(f"node {node} lacks {len(away)} of {len(rows)} groups: {named}. {_PARTIAL}")

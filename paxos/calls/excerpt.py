@@ -97,7 +97,7 @@ def _records(
     # The directory is listed with a store of its own, because the node's store notes what a listing finds.
     store, skips = CheckpointStore(engine.files()), SkipList(engine.files())
     with group.checkpoints.store.pinned(range(1 << 64)):
-        checkpoints = usable_checkpoints(store, skips, node.signature())
+        checkpoints = usable_checkpoints(store, skips, node.signature(), row.start if row else 0)
         if end is None:
             starts = checkpoints[:1] + [each for each in checkpoints[1:] if each.instance >= engine.first_instance()]
         else:
@@ -108,7 +108,7 @@ def _records(
     log = ChosenLog(directory, node.node_id, node.incarnation, group.id, store.files, status.chosen, status.chain, pace)
     skipped = [pair for each in skips.instances.values() for pair in each.items()]
     schemas = with_leave(groups.first.agreed.versions.schemas, groups.first.engine.files(), node.signature())
-    rows = [] if name else list(groups.table.rows.values())
+    rows = [] if name else [each for each in list(groups.table.rows.values()) if not each.restoring]
     kinds, held = {each.name: each.kind for each in rows}, {each.name for each in rows if each.id in groups.running}
     oldest = log.oldest(status.first_instance)
     yield _encode(Head(row, schemas, skipped, [each.encode() for each in starts], oldest, status.chosen, kinds, held))

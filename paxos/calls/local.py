@@ -409,7 +409,7 @@ class LocalNode(LocalGroup):
         self._runtime.cluster.create_group(made, name, kind, voters, timeout)
 
     def groups(self, done: Completion, timeout: float) -> None:
-        _tell(done, self._runtime.groups.infos(), timeout)
+        _tell(done, [info for info in self._runtime.groups.infos() if not info.restoring], timeout)
 
     def drop_group(self, done: Completion, name: str, force: bool, timeout: float) -> None:
         self._runtime.cluster.drop_group(done, name, timeout, force)

@@ -52,7 +52,7 @@ class GroupHead(msgspec.Struct, frozen=True):
 
     id: Annotated[int, msgspec.Meta(ge=0, lt=1 << 31)]
     name: Annotated[str, msgspec.Meta(max_length=MAX_NAME)]
-    state: Literal["saved", "dropped", "missing"]
+    state: Literal["saved", "unfinished", "dropped", "missing"]
     why: str = ""
 
 

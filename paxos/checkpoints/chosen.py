@@ -74,10 +74,14 @@ class ChosenLog(Struct, frozen=True):
                     raise
 
 
-def usable_checkpoints(store: CheckpointStore, skips: SkipList, signature: str | None) -> list[Manifest]:
-    """Returns the checkpoints of this cluster from which a replay can begin, newest first (rule 34)."""
+def usable_checkpoints(
+    store: CheckpointStore, skips: SkipList, signature: str | None, start: int = 0
+) -> list[Manifest]:
+    """Returns the checkpoints of this cluster from which a replay can begin, newest first (rules 34 and 73)."""
     return [
-        each for each in store.list() if each.signature.hex() == signature and not skips.contains_skipped(each.instance)
+        each
+        for each in store.list()
+        if each.signature.hex() == signature and each.instance >= start and not skips.contains_skipped(each.instance)
     ]
 
 

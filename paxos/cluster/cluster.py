@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
+from functools import partial
 from typing import Final
 
 from paxos.cluster.deployment import Deployment
@@ -15,6 +16,7 @@ from paxos.cluster.groups import Groups
 from paxos.cluster.lost_majorities import LostMajorities
 from paxos.cluster.member_steps import MemberSteps
 from paxos.cluster.missing_voters import MissingVoters
+from paxos.cluster.seeding import STRIDE, Seeding
 from paxos.cluster.versions import Versions
 from paxos.config import voter_ids
 from paxos.errors import (
@@ -37,7 +39,7 @@ from paxos.status import GroupInfo
 from paxos.system.epochs import epoch_at
 from paxos.system.group_names import checked_name
 from paxos.system.group_table import GroupAnswer, GroupRow
-from paxos.system.records import EMPTY, CreateGroup, KnownKinds, SetVoters
+from paxos.system.records import EMPTY, CreateGroup, KnownKinds, RestoreGroup, SetVoters
 from paxos.tasks.completion import Completion, nanoseconds
 from paxos.tasks.runner import Task, Tasks
 from paxos.tasks.subscriptions import Subscriptions
@@ -68,6 +70,7 @@ class Cluster:
         kinds: tuple[str, ...],
         addresses: Mapping[int, str],
         wall: Callable[[], int],
+        stride: int = STRIDE,
     ) -> None:
         self._groups = groups
         #: A number that changes with the groups, and the callbacks for each new one.
@@ -94,6 +97,7 @@ class Cluster:
         self.addresses = addresses
         admit_nodes(first.engine, first.peers, tasks, self.changes, addresses)
         self._drops = Drops(groups, tasks)
+        self.seeding = Seeding(groups, tasks, kinds, self._create, stride)
         self.deployment = Deployment(groups, versions, tasks)
         self._reporting: Task | None = None
         self._old_below = (
@@ -161,6 +165,7 @@ class Cluster:
         self._drops.follow_table()  # a group may have started since the last events of the first group
         self.versions.admit_learner()
         self.deployment.tend()
+        self.seeding.tend()
         # The table is out of date while the node starts, and after it has left the cluster.
         if not self.versions.starting and self._first.state.outside is None:
             self.missing_voters.check()
@@ -252,9 +257,11 @@ class Cluster:
             )
 
     async def _create(
-        self, name: str, kind: str, voters: list[int] | None, deadline: int, owner: str
+        self, name: str, kind: str, voters: list[int] | None, deadline: int, owner: str, start: int = 0, least: int = 0
     ) -> GroupRow | None:
+        """With ``start``, the group waits for a seed, and its epoch is at least ``least``."""
         first, table = self._first, self._table
+        make = partial(RestoreGroup, start=start) if start else CreateGroup
         repeat_until = deadline - min(LAST_ATTEMPT, (deadline - self._tasks.now()) // 2)
         with _about_group(name):
             obstacle: PaxosError
@@ -277,8 +284,16 @@ class Cluster:
                     obstacle = hindrance
                 else:
                     epoch = epoch_at(await self._confirmed_wall(deadline))
-                    record = CreateGroup(
-                        name, kind, members, voters is None, seen, len(asked), epoch, creator=first.node_id, owner=owner
+                    record = make(
+                        name,
+                        kind,
+                        members,
+                        voters is None,
+                        seen,
+                        len(asked),
+                        max(epoch, least),
+                        creator=first.node_id,
+                        owner=owner,
                     )
                     answer = await self._commit(record.encode(), deadline)
                     if not answer.refusal:

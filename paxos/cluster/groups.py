@@ -293,6 +293,8 @@ class Groups:
         """Like :meth:`get`, but returns None if the answer may change when this node has caught up with the first group."""
         row = self.table.find(name)
         usual = row is not None and row.id == id_ and row.everywhere and id_ not in self.failed
+        if row is not None and row.start and id_ in (0, row.id) and (row.restoring or self._lacks_seed(row)):
+            return None
         if usual and (group := self.running.get(id_)) is not None:
             return group
         if not self.table.was_dropped(id_):
@@ -311,10 +313,17 @@ class Groups:
     def has_followed(self, name: str) -> bool:
         """Whether this node has tried to start the group with this name, if it has to."""
         row = self.table.find(name)
+        if row is not None and not row.restoring and self._lacks_seed(row):
+            return False
         if row is None or row.id in self.running or not self._lives_here(row):
             return True
         self._start_now(row)
         return row.id in self.running or row.id in self.failed
+
+    def _lacks_seed(self, row: GroupRow) -> bool:
+        """Whether a restored group still has its empty state here. Not even a stale read may see that state (rule 73)."""
+        group = self.running.get(row.id)
+        return group is not None and group.error is None and group.applied + 1 < row.start
 
     def _start_now(self, row: GroupRow) -> None:
         """Starts a group before its turn, if this thread may do so."""
@@ -343,6 +352,8 @@ class Groups:
                 f"there is no group {name!r} (groups known here: {len(self.table.rows)}). It was not created yet, or was "
                 "dropped, or this node has not caught up"
             )
+        if row.restoring:
+            raise NotAvailable(f"group {name!r}: {row.taken()}")
         self._start_now(row)
         with self._lock:
             group, failed = self.running.get(row.id), self.failed.get(row.id)
@@ -355,7 +366,7 @@ class Groups:
             )
             error.__cause__ = failed
             raise error
-        if group is None:
+        if group is None or self._lacks_seed(row):
             raise NotAvailable(
                 f"group {name!r} does not run on this node yet, because the node has just got it: try again"
             )
@@ -383,7 +394,7 @@ class Groups:
         dropping = row.id in self.table.dropping
         return GroupInfo(
             row.name, row.kind, row.id, row.voters, leader, instance, size, joining, leaving, dropping, count,
-            failed, hangs,
+            failed, hangs, row.restoring,
         )  # fmt: skip
 
 

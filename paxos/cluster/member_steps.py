@@ -101,6 +101,8 @@ class MemberSteps:
             row, group = rows[id_], groups[id_]
             del self._unfit[id_]
             self._unfit[id_] = None  # the others come first the next time
+            if row.restoring:  # the seed would undo a change (rule 73)
+                continue
             members, chosen = group.members.read()
             wanted = wanted_voters(members, cluster, leaving) if row.everywhere else self._hosts(row, members, staying)
             if wanted is None:

@@ -166,6 +166,17 @@ class Fetcher:
         self._catching_up = self._tasks.start(self._fetch(lambda: needed, urgent=self._is_behind()), ended)
         await ended
 
+    # -- a group that is being restored (rule 73)
+
+    def look_for(self, start: int) -> None:
+        """Fetches the seed, if another node has it by now."""
+        if self._may_fetch():
+            self._catching_up = self._tasks.start(self._fetch(lambda: start, urgent=False))
+
+    def take(self, seed: Manifest) -> None:
+        """Installs the seed that a tool has sent."""
+        self._install_if_new(seed)
+
     # -- one fetch
 
     async def _fetch(self, needed: Callable[[], int], urgent: bool = True) -> bool:

@@ -31,6 +31,7 @@ __all__ = [
     "Role",
     "Table",
     "called",
+    "for_seed",
     "judge",
     "member_address",
     "node_names",
@@ -274,6 +275,15 @@ class Table(Struct, frozen=True):
         For the engine, the member is an observer. Its own id in ``instead`` marks that it is to be removed.
         """
         return self.put(replace(row, role=OBSERVER, instead=row.node))
+
+
+def for_seed(data: bytes, start: int) -> bytes:
+    """Returns the engine's membership for a seed. It replaces all that the empty group still chooses below ``start`` (rule 73).
+
+    That group goes on electing leaders, and takes back nodes that have lost their disks. testing/_judge.pyx repeats the numbers.
+    """
+    _, count, alpha, *_, before = HEAD.unpack_from(data)
+    return HEAD.pack(1000, count, alpha, start, start, 0, start - 1, start, 0, before) + data[HEAD.size :]
 
 
 def true_from(data: bytes) -> int:

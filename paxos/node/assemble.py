@@ -85,7 +85,15 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
     )
     files = DroppedFiles(engine, table, first.tasks, platform.directory)
     groups = Groups(engine, running, table, changes, builder, versions, files)
-    cluster = Cluster(groups, versions, tasks, tuple(sorted(kinds.versions)), platform.addresses, platform.wall_clock)
+    cluster = Cluster(
+        groups,
+        versions,
+        tasks,
+        tuple(sorted(kinds.versions)),
+        platform.addresses,
+        platform.wall_clock,
+        platform.seed_stride,
+    )
     free_space = (lambda: 1 << 40) if platform.simulated else platform.free_space  # a simulated disk has no size
     survey = Survey(
         groups,

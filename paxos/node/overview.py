@@ -318,6 +318,7 @@ def _notable(groups: Groups, facts: dict[int, Facts], reached: Collection[int]) 
     """Describes the groups that need attention. Thousands of groups have the same voters, so one stands for the others."""
     table, rows = groups.table, groups.table.rows.copy()
     ids = {*table.dropping.copy(), *table.joining.copy(), *(id_ for told in facts.values() for id_ in told.troubles)}
+    ids.update(table.restoring.copy())
     alike: defaultdict[object, list[GroupRow]] = defaultdict(list)
     for id_, row in rows.items():
         if id_ not in ids:
@@ -330,7 +331,7 @@ def _notable(groups: Groups, facts: dict[int, Facts], reached: Collection[int]) 
 
 def _changes(group: GroupInfo) -> list[str]:
     moves = [f"node {node} joins" for node in group.joining] + [f"node {node} leaves" for node in group.leaving]
-    return moves + ["is being dropped"] * group.dropping
+    return moves + ["is being dropped"] * group.dropping + ["is being restored"] * group.restoring
 
 
 def _shortages(group: GroupInfo, facts: dict[int, Facts], reached: Collection[int]) -> list[str]:

@@ -12,6 +12,7 @@ from paxos.checkpoints.maker import AppliedState, Maker
 from paxos.checkpoints.manager import CheckpointManager
 from paxos.checkpoints.policy import CheckpointPolicy
 from paxos.checkpoints.scrub import PAUSE
+from paxos.cluster.seeding import STRIDE
 from paxos.engine._node_engine import GroupEngine, NodeEngine
 from paxos.machine.statemachine import StateMachineFactory
 from paxos.system.shared_folders import SharedFolder
@@ -66,6 +67,8 @@ class Platform:
     """Whether an unexpected exception is raised, and not only reported as an alarm."""
     manager: type[CheckpointManager] = CheckpointManager
     scrub_pause: float = PAUSE
+    seed_stride: int = STRIDE
+    """The judge needs memory for each instance below a seed."""
     whole_after: int | None = None
     """Fewer bytes between two marks with the system state; see :mod:`paxos.system.marks`."""
     parts: tuple[int, int] | None = None

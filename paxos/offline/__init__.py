@@ -12,6 +12,7 @@ from paxos.offline.newcluster import NewCluster, check_place, make_cluster
 from paxos.offline.recover import Recovery
 from paxos.offline.replay import GroupSource, Replica, StoredGroup, machines_of, replica
 from paxos.offline.restore import restore, verify_backup
+from paxos.offline.seed import RestoredGroup, restore_group
 from paxos.offline.stopped_node import Place, Segment, StoppedNode, System, Write
 from paxos.offline.verify import Checked, Finding, Report, newest_checkpoint, verify
 from paxos.signatures import id_of
@@ -35,6 +36,7 @@ __all__ = [
     "RecoveryReport",
     "Replica",
     "Report",
+    "RestoredGroup",
     "Segment",
     "Source",
     "StoppedNode",
@@ -54,6 +56,7 @@ __all__ = [
     "part_of",
     "replica",
     "restore",
+    "restore_group",
     "save_backup",
     "state_of",
     "to_json",

@@ -21,6 +21,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import asdict, dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -68,6 +69,7 @@ from paxos.system.records import (
     KnownKinds,
     NewEpoch,
     NodeLeaving,
+    RestoreGroup,
     TableRecord,
     Verdict,
     decode,
@@ -353,8 +355,9 @@ def renewed_groups(
             hosts = cluster.voters if row.everywhere else wanted_hosts(cluster.voters, row.hosts, row.wanted, load)
             load.update(hosts)
             members = [(node, incarnation_text(*incarnations[node])) for node in sorted(hosts)]
+            make = partial(RestoreGroup, start=row.start, restoring=False) if row.start else CreateGroup
             new = add(
-                CreateGroup(
+                make(
                     row.name,
                     row.kind,
                     members,

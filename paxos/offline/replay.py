@@ -125,6 +125,19 @@ class Replica:
             self._commit(self.next)
         self.next += 1
 
+    def move(self, kind: str, schemas: Schemas, version: int, newest: int, start: int) -> None:
+        """Makes this the state of a new group before its instance ``start``; see :meth:`Agreed.move`. Raises PaxosError."""
+        with self._blaming(f"convert the state of version {version}"):
+            self.state.agreed.move(start - 1, kind, schemas, version, newest)
+        self.apply(start - 1, [])
+        self.state.system.leave_log(start - 1)
+
+    def write(self, writing: Writing) -> None:
+        """Adds the user's state machines to a checkpoint. Raises PaxosError."""
+        with self._blaming("write a checkpoint"):
+            writing.take(self.machines)
+            writing.fill()
+
     def checkpoint(self, store: CheckpointStore) -> Manifest:
         """Writes a checkpoint that fits no log. Raises PaxosError."""
         cut = Cut(self.next, 0, bytes(16), b"")
@@ -206,7 +219,9 @@ def cluster_state(store: CheckpointStore, manifest: Manifest | None) -> SystemMa
 def rows_by_name(cluster: SystemMachine) -> dict[str, GroupRow]:
     """Returns the named groups in the system state of the first group."""
     assert cluster.table is not None
-    return {name: cluster.table.rows[id_] for name, id_ in cluster.table.names.items()}
+    return {
+        name: cluster.table.rows[id_] for name, id_ in cluster.table.names.items() if id_ not in cluster.table.restoring
+    }
 
 
 def known_name(names: Collection[str], name: str) -> str:
@@ -285,11 +300,12 @@ class StoredGroup(GroupSource):
         system = node.system(progress, self.id)
         if damage is not None or system.contradiction is not None:
             raise DamagedLog(f"the log in {node.path} is damaged. `paxos inspect verify` says where, and what to do")
-        if not system.formed or (files := node.checkpoint_files(self.id)) is None:
+        start = 0 if self.row is None else self.row.start
+        if not system.formed or system.chosen < start or (files := node.checkpoint_files(self.id)) is None:
             raise UnknownGroup(f"{node.path} does not hold {group_title(name)}. Use the directory of a node that does")
         self.store, self.skips = CheckpointStore(files), SkipList(files)
         self.tail = node.shutdown_checksums.get(self.id)
-        self.checkpoints = usable_checkpoints(self.store, self.skips, system.signature)
+        self.checkpoints = usable_checkpoints(self.store, self.skips, system.signature, start)
         self._log = ChosenLog(node.path, system.node, system.incarnation, self.id, files, system.chosen, system.chain)
         self.first, self.end = self._log.oldest(system.first_instance), system.chosen
         if not name:

@@ -177,7 +177,8 @@ class _Unpacked:
                 self._membership = numbers["version"] + 1
 
     def lost(self) -> list[GroupRow]:
-        return [row for id_, row in self._table.rows.items() if id_ not in self._recovered and id_ not in self._dropped]
+        known = {*self._recovered, *self._dropped, *self._table.restoring}
+        return [row for id_, row in self._table.rows.items() if id_ not in known]
 
     def origin(self, signature: str) -> Origin:
         groups = {id_: recovered for id_, recovered in self._recovered.items() if id_ and id_ not in self._dropped}

@@ -14,10 +14,12 @@ from typing import Any, Final, Literal
 
 import msgspec
 
+from paxos.cluster.seeding import Plan
 from paxos.errors import ConfigError
 from paxos.members.member_table import ChangeKind, Members
 from paxos.rpc.rights import ANY_USER, CREATE, STATUS
 from paxos.status import GroupInfo, Leader, NodeStatus
+from paxos.system.group_table import GroupRow
 
 __all__ = ["HOLD", "VERBS", "Effect", "Scope", "Verb"]
 
@@ -88,6 +90,11 @@ def _watch(method: str, scope: Scope, value: Any) -> Verb:
     return Verb(method, ANY_USER, scope, Effect.NONE, {"known": list[value]}, value, HOLD)
 
 
+def _seeding(step: str, result: Any, hold: float = 0.0, /, **arguments: Any) -> Verb:
+    """Returns the call for a method of :class:`paxos.cluster.seeding.Seeding`."""
+    return Verb(f"seeding_{step}", b"PAXOS.RESTORE", Scope.NODE, Effect.NODE, arguments, result, hold)
+
+
 _NODE, _GROUP, _KNOWN = Scope.NODE, Scope.GROUP, Scope.KNOWN_GROUP
 _CHANGE: Final = {
     "kind": Literal[*ChangeKind.__members__],
@@ -131,4 +138,12 @@ VERBS: Final[dict[str, Verb]] = {
     "OVERVIEW": Verb("overview", STATUS, _NODE, Effect.NONE, {"every_group": bool}, dict[str, Any]),
     "WAITING": Verb("waiting", ANY_USER, _NODE, result=list[str]),
     "CATCHUP": Verb("catch_up", ANY_USER, _NODE),
+    "PLANRESTORE": _seeding("plan", Plan, name=str, kind=str, voters=_VOTERS),
+    "BEGINRESTORE": _seeding(
+        "begin", tuple[GroupRow, int, str], ticket=str, name=str, kind=str, voters=_VOTERS, start=int, epoch=int
+    ),
+    "SEEDMANIFEST": _seeding("offer", None, math.inf, ticket=str, data=bytes),
+    "SEEDPIECE": _seeding("put", None, math.inf, ticket=str, entry=int, piece=int, data=bytes),
+    "ENDRESTORE": _seeding("finish", bool, ticket=str, group=int),
+    "CANCELRESTORE": _seeding("cancel", bool, ticket=str, group=int),
 }

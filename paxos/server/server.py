@@ -339,6 +339,8 @@ class _Connection(asyncio.BufferedProtocol):
             right = VERBS["SETVOTERS"].right
             if (why := self._denial(right)) is not None:
                 raise AccessDenied(f"{why}. Only an operator chooses voters: leave out voters=")
+        if "data" in arguments:  # the log must not get the state of a group
+            return
         if right not in FOR_PROGRAMS and (name, words[6:]) != ("BACKUP", [b"NEXT"]):
             told = [msgspec.json.encode(arguments)] if name in VERBS else words[5:]  # padding must hide no argument
             self._log(words[3], *([b"GROUP", group] if group else []), *told)

@@ -19,7 +19,7 @@ from paxos.node.overview import take_overview
 from paxos.rpc.verbs import HOLD, Scope, Verb
 from paxos.server.permits import shown_to
 from paxos.server.users import User
-from paxos.tasks.completion import Completion, Then, complete, complete_raised, complete_with
+from paxos.tasks.completion import Completion, Then, complete, complete_raised, complete_with, nanoseconds
 from paxos.tasks.subscriptions import ENDED
 
 __all__ = ["serve_verb"]
@@ -104,6 +104,12 @@ def _overview(calls: LocalNode, done: Completion, every_group: bool, timeout: fl
     under_way[every_group].add_done_callback(answer)
 
 
+def _seeding(step: str, calls: LocalNode, done: Completion, timeout: float, **arguments: Any) -> None:
+    cluster, tasks = calls.runtime.cluster, calls.runtime.tasks
+    cluster.steps.expect_groups()
+    tasks.start(getattr(cluster.seeding, step)(**arguments, deadline=tasks.now() + nanoseconds(timeout)), done)
+
+
 #: The methods that the backend lacks, or that take other arguments there.
 _HANDLERS: Final[dict[str, Callable[..., None]]] = {
     "create_group": _create_group,
@@ -112,5 +118,6 @@ _HANDLERS: Final[dict[str, Callable[..., None]]] = {
     "catch_up": _catch_up,
     "waiting": _waiting,
     "overview": _overview,
+    **{f"seeding_{step}": partial(_seeding, step) for step in ("plan", "begin", "offer", "put", "finish", "cancel")},
     **{method: partial(_watch, method) for method in ("leaders", "memberships", "group_changes")},
 }

@@ -274,6 +274,17 @@ class Agreed:
         self._put_in_force()
         self.end()
 
+    def move(self, instance: int, kind: str, schemas: Schemas, version: int, newest: int) -> None:
+        """For a seed: makes this the state of a named group of ``kind``, and converts it from ``version`` to ``newest``."""
+        self._first = self.unbound = False
+        self.versions.restore({}, {}, NO_SCHEMAS)
+        self.typed.renumber(kind, schemas, version)
+        self.begin(instance, [])
+        self.in_force, self._next = version, newest
+        self._put_in_force()
+        if self.typed.waits:
+            raise self.typed.missing(newest, "the new group needs")
+
     def applies(self, machine: int) -> bool:
         """Returns whether the results of the present instance are known. A state machine may have stored it already."""
         return self._instance > self._last.get(machine, -1) or has_marks(self._machines[machine])

@@ -118,6 +118,11 @@ class CodeInForce:
             self._table.restore(self._table.rows, self._table.kinds, schemas)
         return schemas.newest(self.kind)
 
+    def renumber(self, kind: str, schemas: Schemas, version: int) -> None:
+        """For a seed: goes on in another kind or cluster, where the code of the present state has this version."""
+        self.kind, self._of_node, self._table = kind, lambda: schemas, None
+        self._converted = dict.fromkeys(self._converted, version)
+
     # -- the classes
 
     def _choose(self, version: int, id_: int) -> _Choice:

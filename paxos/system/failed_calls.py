@@ -165,6 +165,10 @@ class FailedCalls:
             self.judged = verdict.end
             self.open = {at: each for at, each in self.open.items() if at >= verdict.end}
 
+    def begin_at(self, first: int) -> None:
+        """For a seed: forgets the failures of the old log."""
+        self.judged, self.open, self.raised, self.doubt = first, {}, {}, None
+
     # -- checkpoints
 
     def snapshot(self, write: Callable[[bytes], object]) -> None:

@@ -69,6 +69,16 @@ class GroupRow(msgspec.Struct, frozen=True):
     """Counts the changes of the hosts, so that a late proposal of a leader cannot undo the choice of an operator."""
     owner: str = ""
     """The user in whose share the group counts. Empty: an operator has made it, or the process of a node."""
+    start: int = 0
+    """The instance of the checkpoint with which the group was brought back. Earlier instances mean nothing (rule 73)."""
+    restoring: bool = False
+    """Whether the group takes no calls yet, because a majority may lack that checkpoint."""
+
+    def taken(self) -> str:
+        """Says why a restore cannot have the name of this group, or why the group takes no calls."""
+        if self.restoring:
+            return f"it is being restored. If that restore was broken off, use `paxos admin drop {self.name}`"
+        return "it exists already, and a restore overwrites nothing. Choose another name"
 
     def awaits(self, node: int) -> bool:
         """Whether this voter of the cluster should vote in the group, but is not among its reported voters."""
@@ -151,6 +161,8 @@ class GroupTable:
         self.joining: dict[int, dict[int, int]] = {}
         #: The ids of the groups that are being dropped, as an ordered set.
         self.dropping: dict[int, None] = {}
+        #: The ``start`` of each group that is being restored, by id.
+        self.restoring: dict[int, int] = {}
         #: Rises with each record and each restore in this process. While it is the same, the table is the same.
         self.revision = 0
         self._owned: Counter[str] = Counter()  # the number of groups, by owner
@@ -208,6 +220,8 @@ class GroupTable:
         match record:
             case r.CreateGroup():
                 return self._create(instance, record, begin_kind)
+            case r.EndRestore():
+                return self._end_restore(record.group, record.keep)
             case r.BeginDrop():
                 return self._begin_drop(record.name)
             case r.DropGroup():
@@ -237,6 +251,8 @@ class GroupTable:
             if there.id in self.dropping:
                 why = f"the old group is being dropped, which needs a majority of the nodes {list(there.voters)}"
                 return GroupAnswer(refusal=why, missing=there.voters)
+            if there.restoring or isinstance(record, r.RestoreGroup):
+                return GroupAnswer(refusal=there.taken())
             if there.kind == kind:
                 return GroupAnswer(there)
             return GroupAnswer(refusal=f"it exists already, with the kind {there.kind!r}")
@@ -264,6 +280,10 @@ class GroupTable:
         epoch = max(record.epoch, self._dropped_epoch + 1)
         row = replace(row, epoch=epoch, first_epoch=epoch if record.first_epoch is None else record.first_epoch)
         row = replace(row, wanted=record.wanted or len(ids), owner=record.owner)
+        if isinstance(record, r.RestoreGroup):
+            row = replace(row, start=record.start, restoring=record.restoring)
+        if row.restoring:
+            self.restoring[row.id] = row.start
         if begin_kind is not None and not self.has_groups(kind):
             begin_kind(kind, voters, self.nodes_with(kind), record.creator)
         self.rows[row.id] = row
@@ -274,10 +294,18 @@ class GroupTable:
             self.listener.made(row)
         return GroupAnswer(row)
 
+    def _end_restore(self, group: int, keep: bool) -> GroupAnswer:
+        if self.restoring.pop(group, None) is None:
+            return GroupAnswer()
+        row = self.rows[group]
+        return self._place(replace(row, restoring=False)) if keep else self._drop(row.name, group)
+
     def _begin_drop(self, name: str) -> GroupAnswer:
         row = self.find(name)
         if row is None:
             return GroupAnswer(refusal=f"there is no group {name!r}")
+        if row.restoring:  # no call has reached the group, so it needs no tombstone
+            return self._drop(name, row.id)
         self.dropping[row.id] = None
         return GroupAnswer(row)
 
@@ -288,6 +316,7 @@ class GroupTable:
         del self.rows[row.id], self.names[name]
         self._owned[row.owner] -= 1
         self.dropping.pop(row.id, None)
+        self.restoring.pop(row.id, None)
         self._dropped_epoch = max(self._dropped_epoch, row.epoch)
         self.versions.pop(row.id, None)
         self.joining.pop(row.id, None)
@@ -324,6 +353,8 @@ class GroupTable:
         row = self.rows.get(group)
         if row is None:
             return GroupAnswer(refusal="it has been dropped")
+        if row.restoring:
+            return GroupAnswer(refusal=row.taken())
         if voters is None:
             return self._place(replace(row, everywhere=True))
         if not (hosts := tuple(sorted(set(voters)))):
@@ -384,6 +415,7 @@ class GroupTable:
         self.revision += 1
         self.rows = {row.id: row for row in saved.rows}
         self.names = {row.name: row.id for row in saved.rows}
+        self.restoring = {row.id: row.start for row in saved.rows if row.restoring}
         self._owned = Counter(row.owner for row in saved.rows)
         self.dropping, self._dropped_epoch = dict.fromkeys(saved.dropping), saved.dropped_epoch
         self.kinds, self.leaving, self.versions = saved.kinds, saved.leaving, saved.versions

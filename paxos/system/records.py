@@ -38,6 +38,7 @@ __all__ = [
     "Checksums",
     "CreateGroup",
     "DropGroup",
+    "EndRestore",
     "EventLimit",
     "Failure",
     "GroupSchema",
@@ -56,6 +57,7 @@ __all__ = [
     "Record",
     "ReportVoters",
     "ResetTime",
+    "RestoreGroup",
     "Resume",
     "Samples",
     "SetHosts",
@@ -425,6 +427,21 @@ class CreateGroup(TableRecord, frozen=True):
     owner: str = ""
 
 
+class RestoreGroup(CreateGroup, frozen=True):
+    """Makes a group whose state begins with a checkpoint; see :mod:`paxos.cluster.seeding`. The name must be free."""
+
+    start: Annotated[int, msgspec.Meta(ge=0, lt=1 << 60)] = 0
+    restoring: bool = True
+    """False: a tool makes such a group again, in a new cluster."""
+
+
+class EndRestore(TableRecord, frozen=True):
+    """Opens a group that is being restored, or drops it. The record has no effect on any other group."""
+
+    group: int
+    keep: bool
+
+
 class BeginDrop(TableRecord, frozen=True):
     """Marks a group as being dropped; see :mod:`paxos.cluster.drops`."""
 
@@ -497,7 +514,7 @@ class ReportVoters(TableRecord, frozen=True):
 # -- decoding
 
 _Rare = (
-    Knows | Raise | Lifetime | ResetTime | Skip | Tombstone | BeginDrop | NewEpoch
+    Knows | Raise | Lifetime | ResetTime | Skip | Tombstone | BeginDrop | NewEpoch | RestoreGroup | EndRestore
     | CreateGroup | DropGroup | KnownKinds | NodeLeaving | SetHosts | SetVoters | NodeJoining | ReportVoters | Check
     | Bind | KeyLimit | EventLimit | Quota | NodeRemoved | Verdict | Resume
 )  # fmt: skip

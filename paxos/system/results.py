@@ -238,6 +238,11 @@ class Results:
         self.closed = self._newest if self.tally.used and not recorded else None
         self._begin(instance, False, 0)
 
+    def begin_at(self, first: int) -> None:
+        """For a seed: forgets the ranges of the old log."""
+        self.closed = None
+        self._begin(first, False, 0)
+
     def _begin(self, first: int, used: bool, total: int | None) -> None:
         self.first, self._newest = first, None
         self.tally.used, self.tally.total = used, total or 0

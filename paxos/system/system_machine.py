@@ -84,6 +84,15 @@ class SystemMachine(StateMachine):
         """Applies the records about groups to another table from now on."""
         self.table = table
 
+    def leave_log(self, last: int) -> None:
+        """For a seed that ends with the instance ``last``: forgets all that only the old log gives a meaning.
+
+        The keys and the events stay, because they describe the state.
+        """
+        self.table, self.callers, self.parts, self.skipped = None, CallerTable(), PartTable(), {}
+        self.results.begin_at(last)
+        self.failed_calls.begin_at(last)
+
     def unwrap(self, instance: int, runs: Runs) -> Step:
         """Applies the system records of an instance. Returns the values for the other state machines, in their order.
 

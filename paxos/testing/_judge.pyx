@@ -574,6 +574,8 @@ cdef void changed(Judge *j, uint64_t instance, const Value *value) noexcept nogi
     cdef uint32_t voters = 0, i
     cdef bint others = False
     memcpy(&change, value.data, sizeof(change))
+    if j.group and change.version == 1000:      # the first change after a seed; see for_seed()
+        j.changes = max(j.changes, change.version)
     if change.version != j.changes or (now.first and instance <= now.first):
         return
     j.changes += 1
@@ -640,7 +642,7 @@ cdef void judge_chosen(Judge *j, uint32_t index, uint64_t instance, uint32_t cha
     cdef Value *known
     j.ledgers[index].at = instance
     j.ledgers[index].ahead = False
-    if instance < j.chosen_count:
+    if instance < j.chosen_count and j.chosen[instance].value != NULL:      # a seed leaves a gap
         known = j.chosen[instance].value
         if (known.size != value.size or known.kind != value.kind or known.count != value.count
                 or memcmp(known.data, value.data, value.size) != 0):
@@ -689,6 +691,11 @@ cdef void lost(Judge *j, uint32_t index, uint64_t inc_hi, uint64_t inc_lo) noexc
 
 
 cdef void judge_installed(Judge *j, uint32_t index, uint64_t instance, uint32_t chain) noexcept nogil:
+    if j.group and instance > j.chosen_count and chain == 0x5EED5EED:
+        # The first node installs a seed (rule 73). The numbers are those of cluster/seeding.py and of for_seed().
+        j.chosen = <Chosen *>array_reach(j.chosen, &j.chosen_count, instance - 1, sizeof(Chosen))
+        j.chosen[instance - 1].chain = chain
+        j.chosen[instance - 1].reign.version = instance
     if instance > j.chosen_count or chain != j.chosen[instance - 1].chain:
         judge_found(j, "an installed checkpoint differs from the chosen values", index, instance)
     j.ledgers[index].at = instance - 1

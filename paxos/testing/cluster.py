@@ -89,6 +89,9 @@ class Diverged(Violation):
         self.instance = instance
 
 
+SEED_STRIDE: Final = 2000
+
+
 class Watched(StateMachine):
     """Wraps a state machine. Checks the values that the state machine gets, and the results that it gives.
 
@@ -384,6 +387,7 @@ class Replica:
             wall_clock=lambda: EPOCH + cluster.now + self.skew, new_maker=new_maker, policy=cluster.policy,
             directory=self.folder.path, addresses={}, simulated=True, strict=not self.copy, manager=_Manager,
             scrub_pause=SCRUB_PAUSE, parts=cluster.parts, whole_after=WHOLE_AFTER[cluster.seed % len(WHOLE_AFTER)],
+            seed_stride=SEED_STRIDE,
         )  # fmt: skip
 
     def side(self, group: int) -> Group | None:
@@ -573,6 +577,8 @@ class Cluster:
         history = self.histories.setdefault(machine.key, [])
         if self._restored and not history:
             history += [((), ())] * instance  # no node applies the instances of the backup
+        if instance > len(history) and machine.key[0] and instance % SEED_STRIDE == 0:
+            history += [([], []) for _ in range(len(history), instance)]  # no node applies the instances of a seed
         if instance == len(history):
             history.append((values, results))
             return

@@ -23,6 +23,7 @@ from functools import partial
 from typing import Any, Final, TypeVar, cast
 from zlib import crc32
 
+from campaign.brought_back import bring_back
 from campaign.deployments import Deployments, judge_releases
 from campaign.disk_ledgers import ON_DISK, damage_ledger, with_companion
 from campaign.ledger_readers import LedgerReader
@@ -284,6 +285,7 @@ class Service:
             self._end_faults(), self._change_tenants(), self._roll_out(), self._set_clocks(), self._reuse_names(),
             self._move_tenants(), self._set_one_clock(), self._close_a_node(), *([troubled.run()] if self._tenants else []),
             *(self._client(clients / self._rate) for _ in range(clients)),
+            *([self._bring_back()] if self._tenants else []),
             *([self.state_faults.run()] if self._sim.on_disk else [self._stumble()]),
             *([stumbling.run(self._changing)] if self._tenants and not self._sim.on_disk else []),
         )  # fmt: skip
@@ -586,6 +588,12 @@ class Service:
             self.hits["unknown"] += 1
 
     # -- the operator
+
+    async def _bring_back(self) -> None:
+        """In a third of the runs, brings the last checkpoint of a tenant back under a new name (rule 73)."""
+        sim, dice = self._sim, random.Random(f"bring back {self._sim.seed}")
+        if dice.random() < 1 / 3:
+            await bring_back(sim, dice, self.groups, partial(self._repeat, FIRST), self.hits)
 
     async def _change_tenants(self) -> None:
         """Makes the groups of the tenants. From time to time, drops one group and makes another one."""

@@ -1,0 +1,262 @@
+"""One group comes back under a new name, in a simulated cluster (rule 73)."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import ExitStack, suppress
+from typing import Any
+
+import pytest
+
+import paxos
+from banks import Bank, FeeBank
+from campaign.brought_back import call, newest_checkpoint
+from marks import proofs
+from paxos.errors import ChangeRefused, NotAvailable, PaxosError, SchemaDiffers, UnknownVersion
+from paxos.offline import GroupSource, RestoredGroup
+from paxos.offline.seed import Sowing
+from paxos.testing import SimCluster
+
+STEPS = ["BEGINRESTORE", "SEEDMANIFEST", "SEEDPIECE", "ENDRESTORE"]
+
+
+class Interest(Bank):
+    """Doubles its total after one second."""
+
+    due: float | None = None
+
+    @paxos.command
+    def plan(self) -> None:
+        self.due = self.paxos.steady + 1
+
+    def wake_at(self) -> float | None:
+        return self.due
+
+    def wake(self) -> None:
+        self.total, self.due = 2 * self.total, None
+
+
+class World(SimCluster):
+    def __init__(self, seed: int = 1, nodes: int = 3) -> None:
+        super().__init__(Bank, kinds={"bank": Bank, "interest": Interest}, seed=seed, nodes=nodes)
+        self.sources = ExitStack()
+        self.arguments: dict[str, dict[str, Any]] = {}
+
+    def close(self) -> None:
+        self.sources.close()
+        super().close()
+
+    async def source(self, kind: str = "bank", voters: list[int] | None = None) -> GroupSource:
+        """A group with a balance of 7. It goes on to 107."""
+        old = await self.node(1).create_group("old", kind=kind, voters=voters) if kind else self.node(1)
+        await old.execute(Bank.deposit(7))
+        if kind == "interest":
+            await old.execute(Interest.plan())
+        await old.admin.checkpoint()
+        source = self.sources.enter_context(newest_checkpoint(self, 1, "old" if kind else ""))
+        await old.execute(Bank.deposit(100))
+        return source
+
+    async def restore(
+        self, source: GroupSource, code: Any = Bank, kind: str | None = None, **before: Callable[[], Awaitable[object]]
+    ) -> RestoredGroup:
+        """Makes the group "new" at node 1. ``before`` has what happens before the first call of a verb."""
+        client = await self.connect(1)
+
+        async def disturbed(verb: str, seconds: float, /, **arguments: object) -> Any:
+            self.arguments[verb] = arguments
+            if verb in before:
+                await before.pop(verb)()
+            return await call(client, verb, seconds, **arguments)
+
+        return await Sowing(disturbed, source, "new", kind).run(code, timeout=30)
+
+    async def balances(self, name: str = "new") -> set[int]:
+        return {await node.group(name).read(Bank.balance(), timeout=30) for node in self.nodes}
+
+    @property
+    def table(self) -> Any:
+        return self.cluster.replicas[0].groups.table
+
+
+@pytest.fixture
+def world() -> Iterator[World]:
+    with World() as made:
+        yield made
+
+
+def test_the_group_has_a_new_epoch_and_its_timer_waits(world: World) -> None:
+    async def main() -> None:
+        made = await world.restore(await world.source("interest"), Interest)
+        await world.sleep(5)
+        assert (await world.balances(), await world.balances("old")) == ({7}, {214})
+        new = world.node(2).group("new")
+        assert (await new.status()).epoch == made.epoch > (await world.node(2).group("old").status()).epoch
+        await new.admin.resume()
+        await world.sleep(5)
+        assert await world.balances() == {14}
+
+    world.run(main())
+
+
+def test_a_name_that_is_taken_meanwhile_keeps_its_data(world: World) -> None:
+    async def take() -> None:
+        await (await world.node(2).create_group("new", kind="bank")).execute(Bank.deposit(1))
+
+    async def main() -> None:
+        with pytest.raises(ChangeRefused, match="overwrites nothing"):
+            await world.restore(await world.source(), BEGINRESTORE=take)
+        assert await world.balances() == {1}
+
+    world.run(main())
+
+
+def test_no_call_reaches_an_unfinished_group(world: World) -> None:
+    async def knock() -> None:
+        await world.sleep(5)
+        for node in (world.node(1), await world.connect(2)):
+            assert [info.name for info in await node.groups()] == ["old"]
+            with pytest.raises(NotAvailable, match="paxos admin drop new"):
+                await node.group("new").execute(Bank.deposit(1), timeout=1)
+            with pytest.raises(ChangeRefused, match="being restored"):
+                await node.create_group("new", kind="bank")
+            with pytest.raises(ChangeRefused, match="being restored"):
+                await node.admin.set_voters("new", [1])
+
+    async def main() -> None:
+        await world.restore(await world.source(), SEEDMANIFEST=knock, ENDRESTORE=knock)
+        assert await world.balances() == {7}
+
+    world.run(main())
+
+
+def test_a_group_takes_one_seed(world: World) -> None:
+    async def again() -> None:
+        for node in (1, 2):
+            with pytest.raises(ChangeRefused):
+                await call(await world.connect(node), "SEEDMANIFEST", 5, **world.arguments["SEEDMANIFEST"])
+
+    async def main() -> None:
+        await world.restore(await world.source(), SEEDPIECE=again)
+
+    world.run(main())
+
+
+def test_the_group_opens_only_after_a_majority_has_the_seed(world: World) -> None:
+    async def main() -> None:
+        with pytest.raises(NotAvailable, match="no majority"):
+            await world.restore(await world.source(voters=[1, 2]), SEEDPIECE=lambda: world.crash(2))
+        assert list(world.table.names) == ["old"]
+
+    world.run(main())
+
+
+def test_a_late_node_never_shows_the_empty_state(world: World) -> None:
+    async def main() -> None:
+        async def hinder() -> None:
+            await world.sleep(2)
+            world.cluster.replicas[2].groups.running[2].fetcher._may_fetch = lambda: False  # type: ignore[method-assign]
+
+        await world.restore(await world.source(), SEEDPIECE=hinder)
+        await world.sleep(2)
+        with pytest.raises(NotAvailable):
+            await world.node(3).group("new").read(Bank.balance(), consistency="stale")
+        await world.crash(3)
+        await world.start(3)
+        assert await world.balances() == {7}
+
+    world.run(main())
+
+
+@pytest.mark.parametrize("step", ["SEEDPIECE", *proofs("BEGINRESTORE", "SEEDMANIFEST", "ENDRESTORE")])
+def test_an_interrupt_drops_the_group(world: World, step: str) -> None:
+    async def interrupt() -> None:
+        task = asyncio.current_task()
+        assert task is not None
+        task.cancel()  # the call is still sent
+
+    async def main() -> None:
+        source = await world.source()
+        await asyncio.wait([asyncio.create_task(world.restore(source, Bank, None, **{step: interrupt}))])
+        await world.sleep(3)
+        assert list(world.table.names) == ["old"]
+        await world.restore(source)
+        assert await world.balances() == {7}
+
+    world.run(main())
+
+
+@pytest.mark.parametrize("when", ["before", *proofs("BEGINRESTORE", "SEEDPIECE", "ENDRESTORE")])
+def test_the_state_gets_the_code_in_force(world: World, when: str) -> None:
+    async def main() -> None:
+        source = await world.source()
+        for node in (1, 2, 3):
+            await world.deploy(node, kinds={"bank": FeeBank, "interest": Interest})
+        upgrade = world.node(2).admin.upgrade
+        if when == "before":
+            await upgrade()
+            await world.node(1).drop_group("old")
+            with pytest.raises(UnknownVersion, match="the code of version 2"):
+                await world.restore(source)
+            assert world.table.newest == 1
+        if when == "BEGINRESTORE":
+            with pytest.raises(ChangeRefused, match="other code meanwhile"):
+                await world.restore(source, FeeBank, BEGINRESTORE=upgrade)
+        await world.restore(source, FeeBank, None, **{when: upgrade})
+        assert await world.node(3).group("new").execute(Bank.deposit(3)) == 9
+
+    world.run(main())
+
+
+def test_the_first_group_needs_a_kind_with_its_code(world: World) -> None:
+    async def main() -> None:
+        source = await world.source("")
+        with pytest.raises(paxos.ConfigError, match="--kind"):
+            await world.restore(source)
+        with pytest.raises(SchemaDiffers, match="no version of the kind 'interest'"):
+            await world.restore(source, Bank, "interest")
+        await world.restore(source, Bank, "bank")
+        assert await world.balances() == {7}
+
+    world.run(main())
+
+
+@pytest.mark.parametrize("seeds", [range(4), *proofs(range(4, 150))])
+def test_crashes_at_any_step(seeds: range) -> None:
+    for seed in seeds:
+        with World(seed, [3, 3, 1, 5][seed % 4]) as world:
+            world.run(_with_a_crash(world), limit=600)
+
+
+async def _with_a_crash(world: World) -> None:
+    dice, source, count = world.random, await world.source(), len(world.nodes)
+    reached = asyncio.Event()
+
+    async def reach() -> None:
+        reached.set()
+        await world.sleep(dice.choice([0, 0, 0.3, 2]))
+
+    async def crash() -> None:
+        await reached.wait()
+        await world.sleep(dice.expovariate(dice.choice([1, 30, 1000])))
+        await world.crash(node := dice.randint(1, count), power=dice.random() < 0.5)
+        if count > 1 and dice.random() < 0.4:
+            world.cluster.wipe(world.cluster.replicas[node - 1])
+        await world.sleep(dice.choice([0, 0.5, 15]))
+        await world.start(node)
+
+    crashing = asyncio.create_task(crash())
+    try:
+        await world.restore(source, Bank, None, **{dice.choice(STEPS): reach})
+    except PaxosError as error:
+        await crashing
+        await world.settle()
+        if "paxos admin drop new" in str(getattr(error, "__notes__", "")):
+            with suppress(paxos.UnknownGroup):
+                await world.node(1).drop_group("new", timeout=30)
+        await world.restore(source)
+    await crashing
+    await world.settle()
+    assert await world.node(count).group("new").execute(Bank.deposit(1), timeout=30) == 8, world.seed
+    assert await world.balances() == {8}, world.seed
