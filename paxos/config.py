@@ -234,8 +234,8 @@ class ArchiveUrl:
             or given.keys() - {"days", "key"}
         ):
             raise ConfigError(
-                "an archive is a folder, s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH, and only ?days=N&key=FILE may "
-                "follow. Credentials and endpoints come from the environment, such as AWS_ACCESS_KEY_ID and AWS_ENDPOINT_URL"
+                "an archive is a folder, s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH, and only ?days=N&key=FILE "
+                "may follow. Credentials and endpoints come from the environment, such as AWS_ACCESS_KEY_ID and AWS_ENDPOINT_URL"
             )
         if "key" in given and not _is_secret(given["key"]):
             raise ConfigError(

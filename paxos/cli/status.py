@@ -74,9 +74,9 @@ def _nodes(ids: Collection[int]) -> str:
 
 def _members(told: dict[str, Any]) -> list[str]:
     rows = [
-        ["node", "role", "address", "data directory", "release", "lag", "free", "log write", "leads", "certificate"]
-        + ["archive lag"]
-    ]
+        ["node", "role", "address", "data directory", "release", "lag", "free", "log write", "leads", "certificate",
+         "archive lag"]
+    ]  # fmt: skip
     for member in told["members"]:
         row = member_cells(member)
         row[1] += ", leader" if member["node_id"] == told["leader"] else ""
