@@ -247,7 +247,7 @@ class ClusterArchive:
         name = f"{self.id}/{name}"
         parts = [MAGIC + bytes([VERSION, self._cipher is not None])]
         framer = Framer(parts[0] + name.encode())
-        for number, record in enumerate((head, body)):
+        for number, record in enumerate([head] if body is None else [head, body]):
             data = zstandard.ZstdCompressor(level=1).compress(msgspec.msgpack.encode(record))
             if self._cipher is not None:
                 data = self._cipher.encrypt(data, f"{name} {number}")
@@ -358,11 +358,12 @@ class ClusterArchive:
             yield from in_parallel(self.store, lambda n: self.body(f"parts/{saved.name}/{n:04x}", bytes), range(count))
             yield last
 
+        part, rest = io.BytesIO(), parts()
+
         def read(size: int) -> bytes:
             nonlocal part
             return part.read(size) or (part := io.BytesIO(next(rest, b""))).read(size)
 
-        part, rest = io.BytesIO(), parts()
         return BackupReader(read, f"{self.store.place}/{self.id}/checkpoints/{saved.name}", progress, saved.group)
 
     def volumes(self, damage: list[str]) -> Iterator[tuple[str, Index]]:

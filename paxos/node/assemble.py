@@ -109,7 +109,7 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
         free_space,
         platform.obstacles,
         platform.policy,
-        lambda: backlog and backlog.age(),
+        lambda: None if backlog is None else backlog.age(),
     )
     scrub = Scrub(
         first.engine, first.tasks, first.checkpoints, options.tuning.scrub_rate, alarms,
@@ -130,7 +130,7 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
         log_budget,
         hangs,
         shutdown_checksums,
-        backlog and _archiver(platform, groups, tasks, backlog, survey),
+        None if backlog is None else _archiver(platform, groups, tasks, backlog, survey),
     )
 
 

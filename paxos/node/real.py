@@ -137,7 +137,7 @@ def open_node(
         new_maker=new_maker, policy=CheckpointPolicy.of(options), directory=directory,
         addresses={node: address_text(*address) for node, address in book.items()},
         free_space=lambda: shutil.disk_usage(directory).free, obstacles=engine.obstacles, shared=shared,
-        salt=os.urandom(16), archive=archive and (archive, RequestThreads(threads)),
+        salt=os.urandom(16), archive=None if archive is None else (archive, RequestThreads(threads)),
     )  # fmt: skip
     alarms, runtime = Alarms(node_id, options.on_alarm, call, engine.now), None
     try:

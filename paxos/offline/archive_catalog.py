@@ -79,7 +79,8 @@ def list_archive(
     :raises StorageError: the archive cannot be read.
     """
     archive, found = Archive.at(archive), []
-    for id_ in (not cluster_id and archive.clusters()) or [cluster_id]:
+    ids = archive.clusters() if cluster_id is None else []
+    for id_ in ids or [_choose_cluster(archive, cluster_id)]:
         catalog = Catalog(archive, id_, progress)
         if verify:
             catalog.verify()

@@ -387,7 +387,7 @@ class Replica:
 
         archive = None if options.archive is None else Archive(self.store, ArchiveUrl.parse(options.archive).days)
         return Platform(
-            archive=archive and (archive, SimWorkers(threads, REQUEST_TAKES).run),
+            archive=None if archive is None else (archive, SimWorkers(threads, REQUEST_TAKES).run),
             engine=handle, background=threads, workers=SimWorkers(threads),
             wall_clock=lambda: EPOCH + cluster.now + self.skew, new_maker=new_maker, policy=cluster.policy,
             directory=self.folder.path, addresses={}, simulated=True, strict=not self.copy, manager=_Manager,

@@ -1,0 +1,83 @@
+"""An archive keeps its window, and deletes only what no restore can need (rule 76). All time is simulated."""
+
+from __future__ import annotations
+
+import pytest
+
+import paxos
+from archives import Archiving, notes_in, scene
+from paxos.offline.archive_catalog import Catalog
+from paxos.offline.stopped_node import silent
+
+WINDOW = 28
+
+
+@scene(window=WINDOW, nodes=1)
+async def test_the_window_stays_and_older_objects_go(sim: Archiving) -> None:
+    await sim.nodes[0].create_group("idle", kind="notes")
+    await sim.add(7, group="idle")
+    await sim.caught_up()
+    first, times = sim.names("values")[0], []
+    foreign = {"notes.txt": b"", f"{first.rpartition('/')[0]}/README": b"", f"x{first}": b""}
+    sim.objects |= foreign
+    for item in range(25):
+        await sim.add(item, pause=2)
+        times.append(sim.time())
+        await sim.sleep(2)
+        if (oldest := item - WINDOW // 4) >= 0:
+            assert notes_in(sim.archive, "", times[oldest]) == [*range(oldest + 1)]
+    assert first not in sim.objects
+    with pytest.raises(paxos.StorageError, match="no such early state"):
+        notes_in(sim.archive, "", times[3])
+    await sim.sleep(4 * WINDOW)
+    assert foreign.keys() <= sim.objects.keys()
+    assert set(sim.names("values")) <= foreign.keys()
+    assert (len(sim.names("checkpoints")), len(sim.names("expired"))) == (2, 1)
+    assert (notes_in(sim.archive), notes_in(sim.archive, "idle")) == ([*range(25)], [7])
+    assert not sim.alarms
+
+
+@scene(window=WINDOW, nodes=1)
+async def test_a_restore_under_way_keeps_its_files(sim: Archiving) -> None:
+    await sim.add(*range(10), pause=3)
+    catalog = Catalog(sim.archive, None, silent)
+    await sim.sleep(WINDOW - 1)
+    assert sim.listed().periods[0].first > catalog.describe(0).periods[0].first
+    catalog.verify()
+    assert not catalog.damage
+
+
+@scene(window=WINDOW, nodes=1)
+async def test_a_wrong_clock_deletes_nothing(sim: Archiving) -> None:
+    for item in range(4):
+        await sim.add(item, pause=6)
+        sim.set_clock(1, (item + 1) * 86400)
+        await sim.crash(1)
+        await sim.start(1)
+    assert sim.names("checkpoints")
+    assert not sim.names("expired")
+
+
+@scene(window=WINDOW, nodes=1)
+async def test_nothing_expires_below_a_damaged_checkpoint(sim: Archiving) -> None:
+    await sim.add(1, pause=20)
+    for name in sim.names("checkpoints"):
+        sim.damage(name)
+    for _ in range(8):
+        await sim.sleep(WINDOW / 2)
+        assert notes_in(sim.archive) == [1]
+    assert sim.causes() == {"archive-gap"}
+    assert not sim.names("values")
+
+
+@scene(window=WINDOW, nodes=1)
+async def test_a_dropped_group_stays_for_a_window_after_its_drop(sim: Archiving) -> None:
+    await sim.nodes[0].create_group("old", kind="notes")
+    await sim.add(7, group="old", pause=3 * WINDOW)
+    await sim.nodes[0].admin.drop_group("old")
+    await sim.sleep(WINDOW - 1)
+    assert notes_in(sim.archive, "old") == [7]
+    await sim.sleep(2 * WINDOW)
+    with pytest.raises(paxos.UnknownGroup):
+        notes_in(sim.archive, "old")
+    assert len(sim.names("checkpoints")) == 1

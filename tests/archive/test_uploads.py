@@ -1,0 +1,195 @@
+"""The nodes keep their archive current, whatever happens to them or to it (rules 74 and 75). All time is simulated."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+import paxos
+from archives import Archiving, Notes, notes_in, scene
+from paxos.archive import archiver, checkpoint_uploads
+from paxos.archive.objects import Archive
+from paxos.group.checks import Checks
+from paxos.offline import list_archive, restore
+from paxos.testing.simarchive import SimStore
+
+SMALL_LOG = {"log_budget": 1 << 20, "tuning": paxos.Tuning(segment_bytes=1 << 16)}
+
+
+@scene()
+async def test_each_moment_comes_back(sim: Archiving) -> None:
+    moments = []
+    for item in range(40):  # more packs than lie between two sums
+        time = sim.time()
+        await sim.sleep(0.1)
+        moments.append((time, await sim.add(item, pause=0.95)))
+    await sim.sleep(0.5)
+    assert notes_in(sim.archive) == [*range(40)]
+    for item in (1, 2, 30, 33, 39):
+        time, instance = moments[item]
+        assert notes_in(sim.archive, "", time) == notes_in(sim.archive, "", instance) == [*range(item)]
+    with pytest.raises(paxos.StorageError, match="does not reach instance 5000"):
+        notes_in(sim.archive, "", 5000)
+    with pytest.raises(paxos.StorageError, match=r"no such early state.*It can restore 20"):
+        notes_in(sim.archive, "", time.replace(year=2001))
+    assert not sim.alarms
+
+
+@scene()
+async def test_busy_groups_share_requests_and_idle_ones_make_none(sim: Archiving) -> None:
+    def requests() -> int:
+        return sum(store.requests.total() for store in sim.stores.values())
+
+    names = [f"g{n}" for n in range(8)]
+    for name in names:
+        await sim.nodes[0].create_group(name, kind="notes")
+    await sim.caught_up()
+    before, begun = requests(), sim.now
+    await asyncio.gather(*[sim.add(*range(10), group=name, pause=0.5) for name in names])
+    assert requests() - before <= sim.now - begun + 2
+    await sim.sleep(10)
+    before = requests()
+    await sim.sleep(60)
+    assert requests() == before
+    assert notes_in(sim.archive, "g7") == [*range(10)]
+
+
+@scene()
+async def test_groups_on_some_nodes_and_dropped_ones_are_archived(sim: Archiving) -> None:
+    other = await sim.uploader() % 3 + 1
+    far = await sim.node(other).create_group("far", kind="notes", voters=[other])
+    await far.execute(Notes.add(1))
+    await sim.nodes[0].create_group("brief", kind="notes")
+    await sim.add(2, group="brief", pause=0.05)
+    alive = sim.time()
+    await sim.sleep(0.05)
+    await sim.nodes[0].admin.drop_group("brief")
+    await sim.nodes[0].create_group("brief", kind="notes")
+    await sim.add(3, group="brief")
+    await sim.caught_up()
+    assert [notes_in(sim.archive, *each) for each in (["far"], ["brief", alive], ["brief"])] == [[1], [2], [3]]
+    assert not sim.alarms
+
+
+@pytest.mark.parametrize("fault", ["crash", "no access", "read-only", "partition"])
+@scene()
+async def test_another_node_takes_over(sim: Archiving, fault: str) -> None:
+    node = await sim.uploader()
+    others = [each for each in (1, 2, 3) if each != node]
+    if fault == "crash":
+        await sim.crash(node)
+    elif fault == "partition":
+        sim.partition([node], others)
+    else:
+        sim.stores[node].fails = lambda method: method == "put" or fault == "no access"
+    await sim.node(others[0]).execute(Notes.add(1))
+    await sim.sleep(8)
+    assert notes_in(sim.archive) == [0, 1]
+
+
+@scene()
+async def test_nodes_with_separate_folders_each_keep_a_whole_archive(sim: Archiving) -> None:
+    for store in sim.stores.values():
+        store.objects = {}
+    await sim.add(1, 2, 3, pause=16)
+    await sim.caught_up()
+    for store in sim.stores.values():
+        assert notes_in(Archive(SimStore(store.objects), 0)) == [1, 2, 3]
+
+
+@scene(**SMALL_LOG)
+async def test_the_log_waits_for_an_archive_that_is_away(sim: Archiving, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(archiver, "BEHIND", 10)
+    await sim.uploader()
+    sim.cut_off(1, 2, 3)
+    await sim.add(*range(1, 30), ballast=16_000, pause=0.5)
+    for node in sim.nodes:
+        await node.admin.checkpoint()
+        assert 13 < (await node.status()).archive_lag < 18
+    await sim.add(30, 31, pause=1)
+    sim.cut_off()
+    await sim.caught_up()
+    assert sim.causes() == {"archive-failed", "archive-behind"}
+    assert [period.first for period in sim.listed().periods] == [0]
+    assert notes_in(sim.archive) == [*range(32)]
+    await sim.sleep(6)
+    for replica in sim.cluster.replicas:
+        assert replica.group.engine.first_instance() > 30
+        assert all(alarm.ended for alarm in replica.group.alarms.raised)
+
+
+@scene(**SMALL_LOG)
+async def test_a_long_outage_leaves_a_gap_that_no_restore_crosses(sim: Archiving, tmp_path: Path) -> None:
+    await sim.uploader()
+    sim.cut_off(1, 2, 3)
+    for item in range(1, 120):
+        instance = await sim.add(item, ballast=30_000, pause=0.2)
+        assert all(each.handle.log_used() < 1.5 * (1 << 20) for each in sim.cluster.replicas)
+        if item == 50:
+            lost = instance, sim.time()
+    sim.cut_off()
+    await sim.caught_up()
+    assert "archive-gap" in sim.causes()
+    assert len(sim.listed().periods) == 2
+    assert notes_in(sim.archive) == [*range(120)]
+    for moment in lost:
+        with pytest.raises(paxos.StorageError, match="has a gap from instance"):
+            notes_in(sim.archive, "", moment)
+    for name in sim.names("checkpoints"):  # as if all machines had been lost before this upload
+        del sim.objects[name]
+    assert not sim.listed().current
+    with pytest.raises(paxos.StorageError, match=r"has a gap.*--accept-loss"):
+        restore(sim.archive, to=tmp_path / "new", nodes=[1], copy=True)
+    assert not any(tmp_path.iterdir())
+    assert list(restore(sim.archive, to=tmp_path / "new", nodes=[1], copy=True, accept_loss=True).cut_short) == [""]
+
+
+@scene(window=70)
+async def test_a_checkpoint_waits_for_the_checks(sim: Archiving, monkeypatch: pytest.MonkeyPatch) -> None:
+    with monkeypatch.context() as patch:
+        patch.setattr(Checks, "_tell_all", lambda self, message: None)
+        await sim.add(1, 2, pause=15)
+        assert any([(await node.status()).checkpoint for node in sim.nodes])
+        assert not sim.names("checkpoints")
+    await sim.until(lambda: sim.names("checkpoints"))
+
+
+@pytest.mark.parametrize("folder", ["", "values"])
+@scene(window=1000)
+async def test_an_idle_cluster_replaces_what_its_archive_has_lost(sim: Archiving, folder: str) -> None:
+    await sim.add(1, pause=10)
+    for name in sim.names(folder) if folder else list(sim.objects):
+        del sim.objects[name]
+    await sim.sleep(50)
+    assert sim.causes() == {"archive-gap"}
+    assert notes_in(sim.archive) == [1]
+
+
+@scene(nodes=1)
+async def test_a_closing_node_uploads_its_last_write(sim: Archiving) -> None:
+    await sim.add(1)
+    await sim.node(1).close()
+    assert notes_in(sim.archive) == [1]
+
+
+@scene(window=70)
+async def test_no_damage_goes_unnoticed(sim: Archiving, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(checkpoint_uploads, "PART", 300)
+    await sim.add(1, 2, pause=9)
+    await sim.add(3, pause=1.5)
+    assert sim.names("parts")
+    assert not list_archive(sim.archive, verify=True)[0].damage
+    intact = dict(sim.objects)
+    for name, data in intact.items():
+        other = next(each for each in reversed(intact.values()) if each != data)
+        for wrong in (8, 20, -1, data[:-1], b"", other):
+            sim.damage(name, wrong) if isinstance(wrong, int) else sim.objects.update({name: wrong})
+            assert name in "".join(list_archive(sim.archive, verify=True)[0].damage)
+            try:
+                found = notes_in(sim.archive)
+            except paxos.StorageError as error:
+                found = str(error)
+            assert found == [1, 2, 3] or (name in found and "/checkpoints/" not in name)
+            sim.objects[name] = data

@@ -1,0 +1,117 @@
+"""A simulated cluster with an archive, and the states that the archive gives back."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections.abc import Callable
+from datetime import UTC, datetime
+from typing import Any
+
+import paxos
+from paxos.offline import ArchivedGroup, group_in_archive, list_archive
+from paxos.offline.moments import Moment
+from paxos.offline.rehearsal import Rehearsal, replayed
+from paxos.testing import SimCluster
+from paxos.testing.cluster import EPOCH
+
+
+class Notes(paxos.Replicated):
+    items: list[int]
+
+    def __init__(self) -> None:
+        self.items = []
+
+    @paxos.command
+    def add(self, item: int, ballast: bytes = b"") -> int:
+        self.items.append(item)
+        return self.paxos.instance
+
+    @paxos.query
+    def all(self) -> list[int]:
+        return self.items
+
+
+def notes_in(archive: Any, group: str = "", before: Moment | None = None, factory: Any = Notes) -> list[Any]:
+    with (
+        group_in_archive(archive, group, before) as source,
+        replayed(source, factory, 0, None, Rehearsal(group)) as copy,
+    ):
+        return copy.machines[0].items
+
+
+class Archiving(SimCluster):
+    """Has no faults. Its archive keeps ``window`` seconds."""
+
+    def __init__(self, factory: Any = Notes, window: float = 604800, **options: Any) -> None:
+        self.alarms: list[paxos.Alarm] = []
+        url = f"s3://bucket?days={window / 86400:.8f}"
+        super().__init__(
+            factory, kinds={"notes": factory}, faults="none", archive=url, on_alarm=self.alarms.append, **options
+        )
+        self.objects = self.cluster.archived
+        self.stores = {replica.id: replica.store for replica in self.cluster.replicas}
+
+    def causes(self) -> set[str]:
+        return {alarm.cause for alarm in self.alarms}
+
+    def time(self) -> datetime:
+        return datetime.fromtimestamp((EPOCH + self.cluster.now) / 1e9, UTC)
+
+    def names(self, folder: str) -> list[str]:
+        return sorted(name for name in self.objects if name.split("/")[1] == folder)
+
+    def listed(self, group: str = "") -> ArchivedGroup:
+        (info,) = list_archive(self.archive)
+        return next(each for each in info.groups if each.name == group)
+
+    def cut_off(self, *nodes: int) -> None:
+        """Makes all requests of exactly these nodes fail."""
+        for node, store in self.stores.items():
+            store.fails = lambda method, node=node: node in nodes
+
+    def damage(self, name: str, at: int = -1) -> None:
+        data = bytearray(self.objects[name])
+        data[at] ^= 1
+        self.objects[name] = bytes(data)
+
+    async def add(self, *items: int, group: str = "", pause: float = 0.01, ballast: int = 0) -> int:
+        """Returns the instance of the last item."""
+        for item in items:
+            handle = self.nodes[0].group(group) if group else self.nodes[0]
+            instance = await handle.execute(Notes.add(item, bytes(ballast)))
+            await asyncio.sleep(pause)
+        return instance
+
+    async def until(self, condition: Callable[[], object], within: float = 60) -> None:
+        async with asyncio.timeout(within):
+            while not condition():
+                await asyncio.sleep(0.25)
+
+    async def caught_up(self, within: float = 60) -> None:
+        await self.sleep(2)  # a node looks for new values once in a second
+        await self.until(lambda: not any(each.runtime.survey.archive_lag() for each in self._up()), within)
+
+    async def uploader(self) -> int:
+        """Writes the item 0, and returns the node that has uploaded it."""
+        await self.caught_up()
+        before = {node: store.requests["put"] for node, store in self.stores.items()}
+        await self.add(0)
+        await self.caught_up()
+        (node,) = [node for node, store in self.stores.items() if store.requests["put"] > before[node]]
+        return node
+
+
+def scene(**options: Any) -> Callable[[Any], Any]:
+    """Makes a test from a coroutine function whose first parameter takes an :class:`Archiving`."""
+
+    def decorate(body: Any) -> Any:
+        def test(**fixtures: Any) -> None:
+            with Archiving(**options) as sim:
+                sim.run(body(sim, **fixtures), limit=10_000)
+
+        signature = inspect.signature(body)
+        test.__signature__ = signature.replace(parameters=list(signature.parameters.values())[1:])
+        return test
+
+    return decorate
