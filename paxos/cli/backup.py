@@ -8,14 +8,15 @@ import time
 from dataclasses import asdict
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import click
 
 from paxos import BackupInfo, PaxosError
-from paxos.cli.config_option import config_options, setting
+from paxos.cli.config_option import setting
 from paxos.cli.files import exit_on_sigterm, refusing, showing_progress
 from paxos.cli.params import Commands, json_option, parse_cluster, parsed
+from paxos.cli.restore_group import bring_back, group_options
 from paxos.cli.target import Target, at_option
 from paxos.offline import id_of, restore, save_backup
 
@@ -108,14 +109,15 @@ def create(file: str, at: Target, partial: bool, rate: float | None, timeout: fl
 Examples:
   paxos backup restore monday.paxos --replace --cluster 1=10.0.1.1:7101,2=10.0.1.2:7101,3=10.0.1.3:7101 --to /srv/new
   gpg --decrypt monday.paxos.gpg | paxos backup restore - --copy --cluster 1=127.0.0.1:7101 --to trial
+  paxos backup restore -c node.toml --group shop --as shop-old --before "90m ago"
 """,
 )
-@click.argument("files", metavar="FILE...", nargs=-1, required=True,
-                type=click.Path(exists=True, dir_okay=False, allow_dash=True))  # fmt: skip
+@click.argument("files", metavar="[FILE]...", nargs=-1,
+                type=click.Path(exists=True, allow_dash=True))  # fmt: skip
 @click.option("--cluster", metavar="1=HOST:PORT,2=…", callback=parsed(parse_cluster),
               help="Ids and addresses of the new nodes. Only the ids are stored.  [default: from the settings]")  # fmt: skip
-@config_options
-@click.option("--to", metavar="DIR", type=click.Path(path_type=Path), required=True,
+@group_options
+@click.option("--to", metavar="DIR", type=click.Path(path_type=Path),
               help="A new directory. DIR/ID becomes the data directory of the new node ID.")  # fmt: skip
 @click.option("--replace", is_flag=True, help="The old cluster is gone. Its clients move to the new one.")
 @click.option("--copy", is_flag=True,
@@ -125,13 +127,16 @@ Examples:
 )
 @json_option
 def restore_(
-    files: tuple[str, ...], cluster: dict[int, str] | None, to: Path, replace: bool, copy: bool, accept_loss: bool,
-    as_json: bool,
+    files: tuple[str, ...], cluster: dict[int, str] | None, to: Path | None, replace: bool, copy: bool, accept_loss: bool,
+    as_json: bool, **one_group: Any,
 ) -> None:  # fmt: skip
     """Make a new cluster from a backup. With - the backup comes from stdin.
 
     Run the command once, and move each new data directory to its machine. Old nodes cannot join the new cluster. Existing
     data is never changed. From several partial backups of one cluster, each group gets its newest state.
+
+    With --as, bring one group back under a new name in the running cluster instead. Its state comes from a backup, from the
+    directory of a stopped node, or without FILE from the running node.
 
     \b
     Exit status:
@@ -139,6 +144,13 @@ def restore_(
       1  a backup is damaged, groups are missing, or the disk is full
       2  FILE cannot be opened, or DIR cannot be used
     """
+    if any(value is not None for value in one_group.values()):
+        if one_group["new_name"] is None or cluster or to or replace or copy or accept_loss:
+            raise click.UsageError("for one group, give --as NAME, and none of the options for a new cluster")
+        bring_back(files, as_json=as_json, **one_group)
+        return
+    if not files or to is None:
+        raise click.UsageError("give FILE and --to DIR for a new cluster, or --group and --as for one group")
     if replace == copy:
         raise click.UsageError("give exactly one of --replace (the old cluster is gone) and --copy (it lives on)")
     if "-" in files and (sys.stdin.isatty() or files.count("-") > 1):

@@ -23,7 +23,6 @@ from paxos.checkpoints.checkpoint import CheckpointReceiver, Manifest
 from paxos.cluster.groups import Groups
 from paxos.errors import ChangeRefused, ConfigError, NotAvailable, OutcomeUnknown, StorageError
 from paxos.group.group import Group
-from paxos.members.member_table import for_seed
 from paxos.system.group_names import checked_name
 from paxos.system.group_table import GroupRow
 from paxos.system.records import EMPTY, EndRestore
@@ -144,7 +143,7 @@ class Seeding:
         if manifest.stored > (free := node.log_room() - node.log_used()):
             raise StorageError(f"the checkpoint needs {manifest.stored} bytes, but the node has only {free}: make room")
         restore.offered = True
-        members = for_seed(group.engine.membership(), start)
+        members = self._table.rows[group.id].first_members(start)
         seed = Manifest(start, CHAIN, bytes.fromhex(node.signature()), members, manifest.entries)
         restore.incoming = await self._tasks.submit(partial(group.checkpoints.store.incoming, seed))
 
@@ -178,9 +177,11 @@ class Seeding:
                 if (row := self._table.rows.get(group)) is not None and not row.restoring:
                     return True
                 _, running, start = self._find(ticket)
-                if running.applied == start - 1:  # an idle group would choose nothing
+                if running.applied < start - 1:
+                    continue
+                if running.applied < start:  # an idle group would choose nothing
                     await running.proposals.commit(EMPTY, min(deadline, running.peers.deadline(1.0, 4)))
-                if running.applied >= start:
+                else:
                     await self._first.proposals.commit(EndRestore(running.id, keep=True).encode(), deadline)
         return False
 

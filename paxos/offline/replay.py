@@ -11,7 +11,7 @@ from collections.abc import Collection, Container, Iterator, Mapping
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
 from pathlib import Path
 
-from paxos.calls.excerpt import with_leave
+from paxos.calls.excerpt import earliest_state, with_leave
 from paxos.checkpoints.checkpoint import CheckpointStore, Manifest
 from paxos.checkpoints.chosen import ChosenLog, usable_checkpoints
 from paxos.checkpoints.snapshot import Cut, Writing, restore_machines, table_in
@@ -27,6 +27,7 @@ from paxos.errors import (
 )
 from paxos.log._data_dir import DataDir
 from paxos.log._files import Files
+from paxos.machine.replicated import serving
 from paxos.machine.statemachine import (
     NoMachine,
     StateMachine,
@@ -117,6 +118,10 @@ class Replica:
         """Raises UnknownVersion if the state is only the bytes of a checkpoint, because the code in force is missing."""
         if (agreed := self.state.agreed).typed.lacking:
             raise agreed.typed.missing(agreed.in_force, "the state needs")
+
+    def serving(self) -> list[StateMachine]:
+        """Returns the objects that have the state. Under an old version, these are frozen copies."""
+        return [serving(each) for each in self.machines.values()]
 
     def upgrade(self) -> None:
         """Converts the state to the newest version of the code. No instance of the log fits afterwards. Raises PaxosError."""
@@ -262,6 +267,14 @@ class GroupSource(ABC):
         """Empty for the first group."""
         return "" if self.row is None else self.row.kind
 
+    def earliest(self) -> tuple[int, int] | None:
+        """Returns the instance and the wall time in ns from which on this place has each state. None: it has no state."""
+        return earliest_state(self.store, self.checkpoints, self.first)
+
+    def limit(self, start: int, end: int) -> None:
+        """Keeps only the checkpoint of the instance ``start``, if there is one, and the instances below ``end``."""
+        self.end, self.checkpoints = end, [each for each in self.checkpoints if each.instance == start]
+
     @abstractmethod
     def _chosen(self, first: int) -> Iterator[tuple[int, Runs]]: ...
 
@@ -274,6 +287,8 @@ class GroupSource(ABC):
             )
         tombstone = Tombstone(0 if self.row is None else self.row.id)
         for instance, runs in self._chosen(first):
+            if instance >= self.end:  # the source was cut at a moment
+                return
             if any(id_ == SKIPS and tombstone in map(decode, values) for id_, values in runs):
                 self.end = instance  # no node applies this instance, or a later one (rule 41)
                 return

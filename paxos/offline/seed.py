@@ -15,7 +15,7 @@ from paxos.client.admin_calls import ask
 from paxos.client.link import Link, Target
 from paxos.client.link_thread import LinkThread
 from paxos.cluster.seeding import Plan
-from paxos.errors import ChangeRefused, ConfigError, NotAvailable, PaxosError, Refused, SchemaDiffers, group_title
+from paxos.errors import ChangeRefused, ConfigError, NotAvailable, PaxosError, Refused, group_title
 from paxos.machine.statemachine import StateMachineFactory
 from paxos.offline.rehearsal import Rehearsal, replayed
 from paxos.offline.replay import GroupSource, Replica, machines_of, scratch_files
@@ -151,7 +151,7 @@ class Sowing:
             return agreed.in_force
         if same := [number for number, version in bound.items() if version == own]:
             return same[-1]
-        raise SchemaDiffers(
+        raise ConfigError(
             f"the state has version {agreed.in_force} of {group_title(self._source.name)}, but no version of the kind "
             f"{self._kind!r} in this cluster has that code. Add a kind with that code to kinds= on all nodes, and name it with "
             "--kind or kind=. Or restore a new cluster"

@@ -84,10 +84,10 @@ class GroupRow(msgspec.Struct, frozen=True):
         """Whether this voter of the cluster should vote in the group, but is not among its reported voters."""
         return (self.everywhere or node in self.hosts) and node not in self.voters
 
-    def first_members(self) -> bytes:
-        """Returns the first table of members of the group, as the engine encodes it."""
+    def first_members(self, start: int = 0) -> bytes:
+        """Returns the first table of members of the group, as the engine encodes it. Only a seed has a ``start``."""
         rows = [Row(node, VOTER, int(inc[:16], 16), int(inc[16:], 16)) for node, inc in self.members]
-        return Table(1, 0, tuple(rows)).first()
+        return Table(1, 0, tuple(rows)).first(start)
 
 
 class GroupAnswer(msgspec.Struct, frozen=True):

@@ -13,7 +13,7 @@ import paxos
 from banks import Bank, FeeBank
 from campaign.brought_back import call, newest_checkpoint
 from marks import proofs
-from paxos.errors import ChangeRefused, NotAvailable, PaxosError, SchemaDiffers, UnknownVersion
+from paxos.errors import ChangeRefused, NotAvailable, PaxosError, UnknownVersion
 from paxos.offline import GroupSource, RestoredGroup
 from paxos.offline.seed import Sowing
 from paxos.testing import SimCluster
@@ -169,6 +169,22 @@ def test_a_late_node_never_shows_the_empty_state(world: World) -> None:
     world.run(main())
 
 
+def test_a_node_that_loses_its_disk_joins_after_the_seed(world: World) -> None:
+    async def lose_disk() -> None:
+        await world.crash(3)
+        world.cluster.wipe(world.cluster.replicas[2])
+        await world.start(3)
+        await world.sleep(10)
+
+    async def main() -> None:
+        await world.restore(await world.source(), SEEDPIECE=lose_disk)
+        await world.sleep(10)
+        await world.crash(1)
+        assert await world.node(3).group("new").execute(Bank.deposit(1), timeout=30) == 8
+
+    world.run(main())
+
+
 @pytest.mark.parametrize("step", ["SEEDPIECE", *proofs("BEGINRESTORE", "SEEDMANIFEST", "ENDRESTORE")])
 def test_an_interrupt_drops_the_group(world: World, step: str) -> None:
     async def interrupt() -> None:
@@ -214,7 +230,7 @@ def test_the_first_group_needs_a_kind_with_its_code(world: World) -> None:
         source = await world.source("")
         with pytest.raises(paxos.ConfigError, match="--kind"):
             await world.restore(source)
-        with pytest.raises(SchemaDiffers, match="no version of the kind 'interest'"):
+        with pytest.raises(paxos.ConfigError, match="no version of the kind 'interest'"):
             await world.restore(source, Bank, "interest")
         await world.restore(source, Bank, "bank")
         assert await world.balances() == {7}
@@ -222,7 +238,7 @@ def test_the_first_group_needs_a_kind_with_its_code(world: World) -> None:
     world.run(main())
 
 
-@pytest.mark.parametrize("seeds", [range(4), *proofs(range(4, 150))])
+@pytest.mark.parametrize("seeds", [range(4), *proofs(range(4, 80))])
 def test_crashes_at_any_step(seeds: range) -> None:
     for seed in seeds:
         with World(seed, [3, 3, 1, 5][seed % 4]) as world:

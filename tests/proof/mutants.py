@@ -28,6 +28,7 @@ from proof.mutants_pages import PAGES
 from proof.mutants_queue import QUEUE
 from proof.mutants_reads import READING
 from proof.mutants_running import RUNNING
+from proof.mutants_seeds import SEEDS
 from proof.mutants_segments import SEGMENTS
 from proof.mutants_skips import SKIPS
 from proof.mutants_state import STATE
@@ -715,6 +716,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     *MARKS,
     *DISK,
     *COPIES,
+    *SEEDS,
     *EXPIRY,
     *LOCK,
     *PAGES,
