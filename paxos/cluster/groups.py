@@ -172,6 +172,8 @@ class Groups:
                 return
         if row.id in self.running:
             return
+        if row.restoring and (self.first.node_id, self._engine.incarnation) not in row.members:
+            return  # the group would take back this node after the loss of its disk, and the seed would undo that (rule 73)
         self._engine.report_alive()  # one record, or a checkpoint, may bring thousands of groups
         try:
             self._engine.make_group(row.id, row.first_members())
@@ -313,8 +315,8 @@ class Groups:
     def has_followed(self, name: str) -> bool:
         """Whether this node has tried to start the group with this name, if it has to."""
         row = self.table.find(name)
-        if row is not None and not row.restoring and self._lacks_seed(row):
-            return False
+        if row is not None and (row.restoring or self._lacks_seed(row)):
+            return row.restoring  # a call fails at once during a restore, but waits for a node that is only late
         if row is None or row.id in self.running or not self._lives_here(row):
             return True
         self._start_now(row)

@@ -31,7 +31,6 @@ __all__ = [
     "Role",
     "Table",
     "called",
-    "for_seed",
     "judge",
     "member_address",
     "node_names",
@@ -183,10 +182,13 @@ class Table(Struct, frozen=True):
             raise ValueError(f"not a table of members: {error}") from error
         return cls(version, in_force, tuple(rows))
 
-    def first(self) -> bytes:
-        """Encodes this table as the first members of a new group. All members must be voters."""
+    def first(self, start: int = 0) -> bytes:
+        """Encodes this table as the first members of a new group. All members must be voters.
+
+        In the seed of instance ``start``, the leadership replaces each one that the empty group has chosen (rule 73).
+        """
         voters = (1 << len(self.rows)) - 1
-        return HEAD.pack(self.version, len(self.rows), 0, 0, 0, 0, 0, 0, 0, voters) + self._encoded()
+        return HEAD.pack(self.version, len(self.rows), 0, start, start, 0, 0, 0, 0, voters) + self._encoded()
 
     def change(self) -> bytes:
         """Encodes this table as a change that replaces the chosen table with the number ``version``."""
@@ -275,15 +277,6 @@ class Table(Struct, frozen=True):
         For the engine, the member is an observer. Its own id in ``instead`` marks that it is to be removed.
         """
         return self.put(replace(row, role=OBSERVER, instead=row.node))
-
-
-def for_seed(data: bytes, start: int) -> bytes:
-    """Returns the engine's membership for a seed. It replaces all that the empty group still chooses below ``start`` (rule 73).
-
-    That group goes on electing leaders, and takes back nodes that have lost their disks. testing/_judge.pyx repeats the numbers.
-    """
-    _, count, alpha, *_, before = HEAD.unpack_from(data)
-    return HEAD.pack(1000, count, alpha, start, start, 0, start - 1, start, 0, before) + data[HEAD.size :]
 
 
 def true_from(data: bytes) -> int:

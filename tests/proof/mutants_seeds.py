@@ -1,0 +1,84 @@
+"""Mutants of the groups that come back under a new name."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from proof.mutant import Mutant
+
+__all__ = ["SEEDS"]
+
+SEEDS: Final[tuple[Mutant, ...]] = (
+    Mutant(
+        "seed-takes-a-living-name",
+        "73: a restore goes on with a group that exists",
+        "system/group_table.py:_create",
+        "there.restoring or isinstance(record, r.RestoreGroup)",
+        "there.restoring",
+        hunt="test offline/test_seed_simulated.py::test_a_name_that_is_taken_meanwhile_keeps_its_data",
+    ),
+    Mutant(
+        "seed-comes-twice",
+        "73: a group takes a second seed",
+        "cluster/seeding.py:offer",
+        "restore.offered = True",
+        "pass",
+        hunt="test offline/test_seed_simulated.py::test_a_group_takes_one_seed",
+    ),
+    Mutant(
+        "seed-opens-early",
+        "73: the group opens while only one node has the seed",
+        "cluster/seeding.py:finish",
+        "if running.applied < start:",
+        "if False:",
+        hunt="test offline/test_seed_simulated.py::test_the_group_opens_only_after_a_majority_has_the_seed",
+    ),
+    Mutant(
+        "seed-is-not-paused",
+        "73: the timers of the old state fire again",
+        "offline/seed.py:run",
+        "paused=True",
+        "paused=False",
+        hunt="test offline/test_seed_simulated.py::test_the_group_has_a_new_epoch_and_its_timer_waits",
+    ),
+    Mutant(
+        "seed-is-not-awaited",
+        "73: a call reaches a group that is being restored",
+        "cluster/groups.py:get",
+        "if row.restoring:",
+        "if False:",
+        hunt="test offline/test_seed_simulated.py::test_no_call_reaches_an_unfinished_group",
+    ),
+    Mutant(
+        "seed-is-missing-in-a-read",
+        "73: a late node shows the empty state",
+        "cluster/groups.py:_lacks_seed",
+        "group.applied + 1 < row.start",
+        "False",
+        hunt="test offline/test_seed_simulated.py::test_a_late_node_never_shows_the_empty_state",
+    ),
+    Mutant(
+        "seed-undoes-a-join",
+        "73: the empty group takes back a node with a new disk",
+        "cluster/groups.py:_start",
+        "if row.restoring and",
+        "if False and",
+        hunt="test offline/test_seed_simulated.py::test_a_node_that_loses_its_disk_joins_after_the_seed",
+    ),
+    Mutant(
+        "seed-keeps-old-code",
+        "73: the tool does not convert the state",
+        "system/agreed.py:move",
+        "= version, newest",
+        "= version, version",
+        hunt="test offline/test_seed_simulated.py::test_the_state_gets_the_code_in_force",
+    ),
+    Mutant(
+        "seed-stays-after-an-interrupt",
+        "73: the tool leaves an unfinished group behind",
+        "offline/seed.py:run",
+        "await self._cancel(error)",
+        "pass",
+        hunt="test offline/test_seed_simulated.py::test_an_interrupt_drops_the_group",
+    ),
+)
