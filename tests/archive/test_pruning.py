@@ -74,7 +74,7 @@ async def test_nothing_expires_below_a_damaged_checkpoint(sim: Archiving) -> Non
 async def test_a_dropped_group_stays_for_a_window_after_its_drop(sim: Archiving) -> None:
     await sim.nodes[0].create_group("old", kind="notes")
     await sim.add(7, group="old", pause=3 * WINDOW)
-    await sim.nodes[0].admin.drop_group("old")
+    await sim.nodes[0].drop_group("old")
     await sim.sleep(WINDOW - 1)
     assert notes_in(sim.archive, "old") == [7]
     await sim.sleep(2 * WINDOW)

@@ -65,7 +65,7 @@ async def test_groups_on_some_nodes_and_dropped_ones_are_archived(sim: Archiving
     await sim.add(2, group="brief", pause=0.05)
     alive = sim.time()
     await sim.sleep(0.05)
-    await sim.nodes[0].admin.drop_group("brief")
+    await sim.nodes[0].drop_group("brief")
     await sim.nodes[0].create_group("brief", kind="notes")
     await sim.add(3, group="brief")
     await sim.caught_up()

@@ -59,7 +59,7 @@ class Archiving(SimCluster):
         return datetime.fromtimestamp((EPOCH + self.cluster.now) / 1e9, UTC)
 
     def names(self, folder: str) -> list[str]:
-        return sorted(name for name in self.objects if name.split("/")[1] == folder)
+        return sorted(name for name in self.objects if f"/{folder}/" in name)
 
     def listed(self, group: str = "") -> ArchivedGroup:
         (info,) = list_archive(self.archive)
