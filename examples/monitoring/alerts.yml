@@ -116,6 +116,12 @@ groups:
         annotations:
           summary: "Node {{ $labels.node_id }} needs {{ $value | humanizeDuration }} for its slowest log writes."
 
+      - alert: PaxosArchiveBehind
+        expr: paxos_archive_lag_seconds > 300
+        labels: {severity: warning}
+        annotations:
+          summary: "The archive lacks writes of the last {{ $value | humanizeDuration }} of node {{ $labels.node_id }}."
+
       # If your certificates live for less than six weeks, use a third of their lifetime.
       - alert: PaxosCertificateExpires
         expr: (paxos_certificate_expiry_time_seconds > 0) - time() < 14 * 86400

@@ -35,6 +35,7 @@ CASES = {
     "PaxosFrequentElections": {"paxos_leadership": ("1x15 2 3 4", "1+1x20")},
     "PaxosApplyStopped": {'paxos_groups{state="failed"}': ("0x20", "1x20")},
     "PaxosAlarm": {'paxos_alarms_total{kind="bug"}': ("1x20", "1x20"), "paxos_start_time_seconds": ("0x20", "600x20")},
+    "PaxosArchiveBehind": {"paxos_archive_lag_seconds": ("1x20", "0+60x20")},
     "PaxosCertificateExpires": {"paxos_certificate_expiry_time_seconds": ("0x20", "86400x20")},
     "PaxosLittleRoom": {"paxos_disk_free_bytes": ("9000000000x20", "9000000000-100000000x20")},
     "PaxosDiskFull": {"paxos_disk_full": ("0x20", "1x20")},

@@ -10,6 +10,7 @@ from typing import Final
 
 from proof.mutant import Mutant
 from proof.mutants_agreed import AGREED
+from proof.mutants_archive import ARCHIVE
 from proof.mutants_campaign import CAMPAIGN
 from proof.mutants_clients import CLIENTS
 from proof.mutants_copies import COPIES
@@ -717,6 +718,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     *DISK,
     *COPIES,
     *SEEDS,
+    *ARCHIVE,
     *EXPIRY,
     *LOCK,
     *PAGES,

@@ -1,0 +1,99 @@
+"""A new cluster from an archive has the state of the chosen moment (rule 74). The old cluster is simulated."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import paxos
+from archives import Archiving, Notes, notes_in, scene
+from paxos.offline import NewCluster, StoppedNode, StoredGroup, restore
+from paxos.offline.rehearsal import Rehearsal, replayed
+
+
+def states(made: NewCluster, factory: Any = Notes) -> dict[str, list[Any]]:
+    found = {}
+    with StoppedNode(made.directories[1]) as node:
+        for name in ["", *StoredGroup(node).kinds]:
+            with replayed(StoredGroup(node, name), factory, 0, None, Rehearsal(name)) as copy:
+                found[name] = copy.machines[0].items
+    return found
+
+
+@scene(window=70)
+async def test_all_groups_come_back_as_they_were(sim: Archiving, tmp_path: Path) -> None:
+    await sim.nodes[0].create_group("early", kind="notes")
+    await sim.add(1)
+    await sim.add(2, group="early", pause=15)
+    await sim.add(3, pause=0.2)
+    wrong = await sim.add(4, group="early", pause=0.2)
+    time = sim.time()
+    await sim.sleep(0.2)
+    await sim.nodes[0].drop_group("early")
+    await sim.nodes[0].create_group("late", kind="notes")
+    await sim.add(5)
+    await sim.caught_up()
+
+    def restored(name: str, **moment: Any) -> dict[str, list[int]]:
+        return states(restore(sim.archive, to=tmp_path / name, nodes=[1], copy=True, code=lambda kind: Notes, **moment))
+
+    assert sim.names("checkpoints")
+    assert restored("newest") == {"": [1, 3, 5], "late": []}
+    assert restored("time", before=time) == {"": [1, 3], "early": [2, 4]}
+    assert restored("instance", before=wrong, group="early") == {"": [1, 3], "early": [2]}
+
+
+class Doubled(Notes):
+    @paxos.command
+    def add(self, item: int, ballast: bytes = b"") -> int:
+        self.items.append(2 * item)
+        return 0
+
+
+@scene(nodes=1)
+async def test_other_code_is_refused_before_anything_is_made(sim: Archiving, tmp_path: Path) -> None:
+    await sim.add(1, pause=3)
+    with pytest.raises(paxos.UnknownVersion, match=r"needs the code of version 1 .*paxos freeze"):
+        restore(sim.archive, to=tmp_path / "new", nodes=[1], copy=True, code=lambda kind: Doubled)
+    assert not any(tmp_path.iterdir())
+
+
+class Picky(paxos.StateMachine):
+    def __init__(self) -> None:
+        self.items: list[bytes] = []
+
+    def apply(self, instance: int, value: bytes) -> None:
+        if value == b"poison":
+            raise LookupError(value)
+        self.items.append(value)
+
+
+@scene(factory=Picky, nodes=1)
+async def test_a_skipped_value_stays_skipped(sim: Archiving, tmp_path: Path) -> None:
+    sim.cluster.may_raise += (LookupError, paxos.StateMachineFailed)
+    await sim.node(1).propose(b"good")
+    with pytest.raises(paxos.PaxosError):
+        await sim.node(1).propose(b"poison")
+    await sim.caught_up()
+    alarm = sim.alarms[0]
+    await sim.node(1).admin.skip(alarm.instance, alarm.index, alarm.checksum)
+    await sim.caught_up()
+    made = restore(sim.archive, to=tmp_path / "new", nodes=[1], copy=True, before=alarm.instance + 1)
+    assert states(made, Picky)[""] == notes_in(sim.archive, "", alarm.instance + 1, Picky) == [b"good"]
+
+
+@scene(factory=Picky)
+async def test_a_value_that_was_never_chosen_stays_out(sim: Archiving) -> None:
+    await sim.caught_up()
+    leader = sim.leader
+    await leader.propose(b"chosen")
+    sim.partition([leader.node_id], [each for each in (1, 2, 3) if each != leader.node_id])
+    sim.cut_off(*[each for each in (1, 2, 3) if each != leader.node_id])
+    with contextlib.suppress(paxos.OutcomeUnknown):
+        await leader.propose(b"only accepted", timeout=1)
+    await asyncio.sleep(8)
+    assert notes_in(sim.archive, factory=Picky) == [b"chosen"]
