@@ -89,7 +89,7 @@ async def test_a_skipped_value_stays_skipped(sim: Archiving, tmp_path: Path) -> 
 @scene(factory=Picky)
 async def test_a_value_that_was_never_chosen_stays_out(sim: Archiving) -> None:
     await sim.caught_up()
-    leader = sim.leader
+    leader = sim.leader()
     await leader.propose(b"chosen")
     sim.partition([leader.node_id], [each for each in (1, 2, 3) if each != leader.node_id])
     sim.cut_off(*[each for each in (1, 2, 3) if each != leader.node_id])
