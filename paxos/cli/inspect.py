@@ -20,7 +20,7 @@ from paxos.cli.backup import print_backup
 from paxos.cli.config_option import app_of, config_options, data_directory, revision_of
 from paxos.cli.files import refusing, showing_progress
 from paxos.cli.params import NO_END, Commands, before_option, json_option, parse_moment, parsed
-from paxos.cli.places import advising_on_code, backup_option, group_before, node_options
+from paxos.cli.places import advising_on_code, archive_options, group_before, node_options
 from paxos.errors import group_title, listed
 from paxos.kv import KvStateMachine
 from paxos.kv.values import MalformedValue, described
@@ -77,7 +77,7 @@ Examples:
 @before_option
 @click.option("--depth", type=click.IntRange(0, DEEPEST), default=DEEPEST, show_default=True,
               help="Print this many levels, and only count the items below them.")  # fmt: skip
-@backup_option
+@archive_options
 @revision_option
 @_group_option
 @node_options
@@ -222,6 +222,7 @@ Examples:
 @click.option("--to", "last", metavar="MOMENT", callback=parsed(parse_moment), help="The last instance, or a time.")
 @click.option("--limit", type=click.IntRange(min=1), help="Stop after this many commands.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object in each line, with whole arguments.")
+@archive_options
 @_group_option
 @node_options
 def history_(

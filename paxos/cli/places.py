@@ -1,23 +1,33 @@
-"""The places at which ``paxos inspect`` reads a group: a running node, a data directory, or a backup."""
+"""The places at which ``paxos inspect`` reads a group: a running node, a data directory, a backup, or an archive."""
 
 from __future__ import annotations
 
 import io
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
+from datetime import datetime
 from pathlib import Path
 from typing import Any, Final
 
 import click
 
 from paxos import ConfigError, SchemaDiffers, UnknownVersion
-from paxos.cli.config_option import data_directory, settings
+from paxos.cli.config_option import data_directory, has_config, settings
 from paxos.cli.files import exit_on_sigterm
 from paxos.cli.params import NO_END
-from paxos.cli.target import NotRunning, at_option
-from paxos.errors import DamagedCheckpoint, DirectoryInUse
-from paxos.offline import GroupSource, StoppedNode, StoredGroup, fetched_group, group_in_backup
-from paxos.offline.moments import Moment, cut, wall_at
+from paxos.cli.target import NotRunning, Operator, at_option
+from paxos.errors import DamagedCheckpoint, DirectoryInUse, StorageError, UnknownGroup, group_title
+from paxos.offline import (
+    GroupSource,
+    StoppedNode,
+    StoredGroup,
+    fetched_group,
+    group_in_archive,
+    group_in_backup,
+    id_of,
+    is_archive,
+)
+from paxos.offline.moments import Moment, TooEarly, cut, position_text, require_group, require_values, wall_at
 from paxos.offline.stopped_node import Progress
 
 #: Seconds for one answer. The node may have to read its whole log for it.
@@ -26,6 +36,19 @@ _PATIENCE: Final = 600.0
 backup_option = click.option(
     "--backup", metavar="FILE", type=click.Path(dir_okay=False), help="A file of `paxos backup create`."
 )
+
+
+def archive_options(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Adds the options ``backup`` and ``cluster_id``, for :func:`group_before`."""
+    click.option("--cluster-id", metavar="ID", help="The cluster, if the archive of --backup has several.")(command)
+    return click.option("--backup", metavar="FILE|ARCHIVE", help="A backup, or the folder or URL of an archive.")(
+        command
+    )
+
+
+def _check_one(places: dict[str, Any]) -> None:
+    if sum(place is not None for place in places.values()) != 1:
+        raise click.UsageError(f"give exactly one of {', '.join(f'--{name}' for name in places)}")
 
 
 def node_options(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -41,8 +64,7 @@ def group_at(places: dict[str, Any], words: list[str], progress: Progress) -> It
 
     ``words`` ask a running node for an excerpt; see :mod:`paxos.server.backups`. The second one is the name of the group.
     """
-    if sum(place is not None for place in places.values()) != 1:
-        raise click.UsageError(f"give exactly one of {', '.join(f'--{name}' for name in places)}")
+    _check_one(places)
     path, group = places["path"], words[1]
     try:
         with exit_on_sigterm(), ExitStack() as stack:
@@ -73,12 +95,73 @@ def group_before(
 ) -> Iterator[GroupSource]:
     """Yields a group that ends at the moment ``before``. For ``places``, see :func:`group_at`.
 
+    ``places`` may also have an archive as ``backup``, and its ``cluster_id``. The archive in the settings takes the place of a
+    node that does not have the moment.
+
     With ``since``, it is only good for a history, and may have more instances than those between the two moments.
     """
-    with group_at(places, _words(group, before, since), progress) as source:
-        if before is not None and since is None:
-            cut(source, before)
+    places = dict(places)
+    cluster_id, archive, known = places.pop("cluster_id", None), places.get("backup"), None
+    _check_one(places)
+    if not is_archive(archive):
+        if cluster_id is not None:
+            raise click.UsageError("--cluster-id goes with an archive")
+        archive = _archive_of_node(places) if before is not None or since else None
+        with ExitStack() as stack:
+            try:
+                known = stack.enter_context(group_at(places, _words(group, before, since), progress))
+                _prepare(known, before, since, strict=archive is not None)
+            except (TooEarly, UnknownGroup, NotRunning, click.UsageError) as error:  # the last: its directory is gone
+                if archive is None:
+                    raise
+                click.echo(f"{str(error).partition('. ')[0]}. So this is from the archive", err=True)
+            else:
+                yield known
+                return
+        cluster_id = _cluster_id(places, known)
+    # An instance means something else in another group of the same name.
+    id_ = known.row.id if known and known.row and not isinstance(before, datetime) else None
+    with (
+        exit_on_sigterm(),
+        group_in_archive(
+            str(archive), group, before, since=since, cluster_id=cluster_id, group_id=id_, progress=progress
+        ) as source,
+    ):
+        if not source.complete:
+            text = f"the archive has {group_title(group)} only {position_text(source.end, source.time)}"
+            if since is None and known and known.end > source.end and source.id == (known.row.id if known.row else 0):
+                raise StorageError(
+                    f"{text}, but the node knows later instances. So writes before the moment may be missing. Look at "
+                    f"`paxos status`, or take this state with --before {source.end}"
+                )
+            click.echo(f"{text}. Any later writes are missing", err=True)
         yield source
+
+
+def _archive_of_node(places: dict[str, Any]) -> Any:
+    # With only --at, the user may mean another cluster than that of this machine's variables.
+    if places["at"] is None or (click.get_current_context().params["at"] and not has_config()):
+        return None
+    return settings("archive").options.get("archive")
+
+
+def _prepare(source: GroupSource, before: Moment | None, since: Moment | None, *, strict: bool) -> None:
+    """Cuts a source for a state. Raises TooEarly; with ``strict`` also if an archive may have a better answer."""
+    if strict and isinstance(before, datetime):
+        require_group(source, before)
+    if strict and since is not None:
+        require_values(source, since)
+    if before is not None and since is None:
+        cut(source, before)
+
+
+def _cluster_id(places: dict[str, Any], known: GroupSource | None) -> str | None:
+    if isinstance(known, StoredGroup):
+        return id_of(known.signature)
+    try:
+        return id_of(places["at"].run(Operator.signature)) or None
+    except NotRunning:
+        return None
 
 
 def _words(group: str, before: Moment | None, since: Moment | None) -> list[str]:

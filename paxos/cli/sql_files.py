@@ -19,7 +19,7 @@ from paxos.cli.config_option import app_of, revision_of
 from paxos.cli.files import exit_on_sigterm, showing_progress
 from paxos.cli.node_settings import SQL
 from paxos.cli.params import before_option
-from paxos.cli.places import advising_on_code, backup_option, group_before, node_options
+from paxos.cli.places import advising_on_code, archive_options, group_before, node_options
 from paxos.cli.sql_shell import connected, interruptible, reads_option, timeout_option
 from paxos.cli.target import RequestFailed, Target, at_option
 from paxos.kernel import sync_data
@@ -174,7 +174,7 @@ Examples:
 @click.argument("database")
 @click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
 @before_option
-@backup_option
+@archive_options
 @app_option
 @node_options
 @reads_option

@@ -67,6 +67,10 @@ class NotRunning(RequestFailed):
 class Operator(Client):
     """A client that can also make the calls of ``VERBS`` that only the command line needs."""
 
+    async def signature(self) -> str:
+        """Returns the signature of the node's cluster, or an empty text. It needs no right."""
+        return self._link.cluster_identity.signature
+
     async def ask(self, name: str, timeout: float = PATIENCE, **arguments: object) -> Any:
         done = self._link.loop.create_future()
         ask(self._link, done, link.Target(), name, timeout, VERBS[name].encode(arguments))

@@ -9,8 +9,19 @@ from paxos.checkpoints.snapshot import position_of
 from paxos.errors import ConfigError, StorageError, group_title
 from paxos.offline.replay import GroupSource
 from paxos.system.agreed import wall_of
+from paxos.system.epochs import epoch_at
 
-__all__ = ["Moment", "TooEarly", "cut", "has_reached", "position_text", "time_text", "wall_at"]
+__all__ = [
+    "Moment",
+    "TooEarly",
+    "cut",
+    "has_reached",
+    "position_text",
+    "require_group",
+    "require_values",
+    "time_text",
+    "wall_at",
+]
 
 #: An instance, or a time with a zone. The state before a time ends before the first instance whose timestamp has reached it.
 Moment = int | datetime
@@ -40,6 +51,18 @@ def position_text(end: int, wall: int) -> str:
 def has_reached(moment: Moment, instance: int, wall: int) -> bool:
     """Returns whether an instance with this wall time is at a moment, or after it."""
     return instance >= moment if isinstance(moment, int) else wall >= wall_at(moment)
+
+
+def require_group(source: GroupSource, time: datetime) -> None:
+    """Raises TooEarly if a group has got its name after a time. Another group may have had the name then."""
+    if source.row is not None and source.row.epoch > epoch_at(wall_at(time)):
+        raise TooEarly(f"{group_title(source.name)} was made or restored after this moment")
+
+
+def require_values(source: GroupSource, since: Moment) -> None:
+    """Raises TooEarly unless a source certainly has all instances from a moment on."""
+    if (earliest := source.earliest()) is None or has_reached(since, source.first - 1, earliest[1]):
+        raise _gone(source)
 
 
 def cut(source: GroupSource, before: Moment) -> None:

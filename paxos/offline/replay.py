@@ -319,6 +319,7 @@ class StoredGroup(GroupSource):
         if not system.formed or system.chosen < start or (files := node.checkpoint_files(self.id)) is None:
             raise UnknownGroup(f"{node.path} does not hold {group_title(name)}. Use the directory of a node that does")
         self.store, self.skips = CheckpointStore(files), SkipList(files)
+        self.signature = system.signature or ""
         self.tail = node.shutdown_checksums.get(self.id)
         self.checkpoints = usable_checkpoints(self.store, self.skips, system.signature, start)
         self._log = ChosenLog(node.path, system.node, system.incarnation, self.id, files, system.chosen, system.chain)
@@ -330,7 +331,7 @@ class StoredGroup(GroupSource):
                 cluster.apply_cluster_records(instance, runs)
             self._rows: dict[str, GroupRow] = rows_by_name(cluster)
             self.schemas, ids = (
-                with_leave(cluster.agreed.versions.schemas, files, system.signature or ""),
+                with_leave(cluster.agreed.versions.schemas, files, self.signature),
                 set(node.groups()),
             )
             self.kinds = {name: row.kind for name, row in self._rows.items()}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import shutil
 import sqlite3
 import time
 from collections.abc import Iterator
@@ -122,7 +123,12 @@ def shorten_log(site: Site, db: sqlite3.Connection, beyond: int) -> None:
 
 @pytest.fixture
 def small(tmp_path: Path) -> Iterator[Site]:
-    site = Site(tmp_path, max_value=1 << 17, tuning=Tuning(batch_bytes=1 << 17, segment_bytes=1 << 20, log_hold=0))
+    site = Site(
+        tmp_path,
+        archive=tmp_path / "archive",
+        max_value=1 << 17,
+        tuning=Tuning(batch_bytes=1 << 17, segment_bytes=1 << 20, log_hold=0),
+    )
     with site.node, site.stack:
         yield site
         site.stack.close()
@@ -142,6 +148,46 @@ def test_a_node_says_how_far_back_it_reaches(small: Site, tool: Tool) -> None:
         assert tool.orders(*at, *advice.groups()) == 2
     tool.writes(*at, "--from", wrong["time"])
     assert "no longer has" in tool.err
+
+
+@pytest.mark.proof
+def test_the_archive_has_what_the_node_lacks(small: Site, tool: Tool, tmp_path: Path) -> None:
+    def archived() -> None:
+        end = small.node.group("shop").status().applied
+        wait_until(
+            lambda: main(["sql", "export", "shop", f"{tmp_path}/{end}", *archive, "--before", str(end)]) == 0, "it"
+        )
+        tool("--version")  # takes the output so far
+
+    (tmp_path / "node.toml").write_text(f'serve = "{small.address}"\narchive = "archive"\n')
+    config, archive = ("-c", tmp_path / "node.toml"), ("--backup", f"{tmp_path}/archive")
+    small.connect().executescript("create table early (a); drop table early")
+    archived()
+    shutil.copytree(tmp_path / "archive", tmp_path / "stale")
+    db = mistake(small)
+    wrong = tool.writes(*config)[-2]
+    assert tool.orders(*config, "--before", wrong["time"]) == 100
+    assert "the archive" not in tool.err
+    archived()
+    shorten_log(small, db, wrong["instance"])
+    db.close()
+    for key in "instance", "time":
+        assert tool.orders(*config, "--before", wrong[key]) == 100
+        assert "from the archive" in tool.err
+        assert tool.writes(*config, "--from", wrong[key])[0] == wrong
+    assert "knows later instances" in tool.refusal(
+        *config, "--set", f"archive={tmp_path}/stale", "--before", wrong["time"]
+    )
+    assert "cluster" in tool.refusal(*archive, "--cluster-id", "0" * 16)
+    for change in (
+        lambda: small.node.drop_group("shop"),
+        lambda: small.node.create_group("shop", kind="sql"),
+        small.node.close,
+    ):
+        change()
+        assert tool.orders(*config, "--before", wrong["time"]) == 100
+    assert tool.orders(*config, "--set", f"path={tmp_path}/data", "--before", wrong["time"]) == 100
+    assert tool.orders(*config, "--set", f"path={tmp_path}/lost", "--before", wrong["time"]) == 100
 
 
 def test_the_forms_of_a_moment(capsys: pytest.CaptureFixture[str]) -> None:
