@@ -89,6 +89,12 @@ class Seeding:
         first = self._first
         if kind not in self._kinds:
             raise ConfigError(f"this node does not know the kind {kind!r}, only {list(self._kinds)}; add it to kinds=")
+        async for _ in self._tasks.attempts(deadline, first=0.02):
+            if self._table.kinds.get(first.node_id) == self._kinds:  # a node reports its code before its kinds
+                break
+            await first.proposals.commit(EMPTY, deadline)  # an idle first group would report nothing
+        else:
+            raise NotAvailable("this node could not report its code in time. `paxos status` says why")
         await first.proposals.commit(EMPTY, deadline)  # afterwards this node knows the newest groups and versions
         if (there := self._table.find(checked_name("group", name))) is not None:
             raise ChangeRefused(f"group {name!r}: {there.taken()}")

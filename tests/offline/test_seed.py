@@ -32,6 +32,7 @@ from paxos.offline import (
     restore_group,
     verify,
 )
+from process_cluster import wait_until
 from sql_nodes import SqlNodes
 
 KINDS: dict[str, Any] = {"bank": Bank, "files": Table, "redis": KvStateMachine, "bare": Bare}
@@ -39,7 +40,14 @@ KINDS: dict[str, Any] = {"bank": Bank, "files": Table, "redis": KvStateMachine, 
 
 @contextmanager
 def running(path: Path, count: int = 1) -> Iterator[paxos.SyncNode]:
+    with all_running(path, count) as nodes:
+        yield nodes[0]
+
+
+@contextmanager
+def all_running(path: Path, count: int) -> Iterator[list[paxos.SyncNode]]:
     addresses = book(count)
+    path.mkdir(exist_ok=True)
     with ExitStack() as stack:
         nodes = [
             stack.enter_context(
@@ -49,7 +57,7 @@ def running(path: Path, count: int = 1) -> Iterator[paxos.SyncNode]:
             )
             for i in addresses
         ]
-        yield nodes[0]
+        yield nodes
 
 
 def test_a_restored_group_survives_restarts_backups_and_recoveries(
@@ -99,6 +107,36 @@ def test_a_stopped_node_of_another_cluster_gives_each_kind_of_state(tmp_path: Pa
             restore_group(StoredGroup(stopped, kind), KINDS[kind], kind, at=at)
     with running(tmp_path / "b", 3) as node:
         assert {kind: node.group(kind).read(query, timeout=DEADLINE) for kind, query in queries.items()} == states
+
+
+@pytest.mark.proof
+def test_a_node_that_has_missed_the_seed_gives_no_empty_group(tmp_path: Path) -> None:
+    def meanwhile(what: str, done: int, of: int) -> None:
+        if what == "sending the checkpoint" and done == 1:
+            groups = nodes[2]._calls.runtime.groups.running  # type: ignore[attr-defined]
+            wait_until(lambda: 3 in groups and groups[3].applied >= 0, "node 3 has the empty group")
+            groups[3].fetcher._may_fetch = lambda: False
+
+    def interrupt(what: str, done: int, of: int) -> None:
+        if what == "sending the checkpoint":
+            raise KeyboardInterrupt
+
+    at = f"unix:{tmp_path}/1.sock"
+    with all_running(tmp_path, 3) as nodes:
+        nodes[0].create_group("old", kind="files", timeout=DEADLINE).execute(b"row", timeout=DEADLINE)
+        nodes[0].admin.backup(tmp_path / "backup")
+        with group_in_backup(tmp_path / "backup", "old", interrupt) as source, pytest.raises(KeyboardInterrupt):
+            restore_group(source, Table, "new", at=at)
+        with group_in_backup(tmp_path / "backup", "old", meanwhile) as source:
+            restore_group(source, Table, "new", at=at)
+        wait_until(lambda: len(nodes[2].groups()) == 2, "node 3 knows that the restore has ended")
+    with Recovery([tmp_path / "3"]) as recovery:
+        assert [group.name for group in recovery.report.lost_groups] == ["new"]
+    with Recovery([tmp_path / "3", tmp_path / "2"], copies=True) as recovery:
+        make_cluster(recovery, tmp_path / "recovered", [1])
+    for folder, count in (("recovered", 1), ("", 3)):
+        with all_running(tmp_path / folder, count) as nodes:
+            assert nodes[-1].group("new").read(None, timeout=DEADLINE) == [b"row"]
 
 
 @pytest.mark.proof

@@ -185,6 +185,20 @@ def test_a_node_that_loses_its_disk_joins_after_the_seed(world: World) -> None:
     world.run(main())
 
 
+def test_a_removal_waits_for_the_restore(world: World) -> None:
+    async def remove() -> None:
+        with suppress(PaxosError):
+            await world.node(1).admin.remove(3, timeout=10)
+        assert world.table.find("new").voters == (1, 2, 3)
+
+    async def main() -> None:
+        await world.restore(await world.source(), SEEDPIECE=remove)
+        await world.sleep(20)
+        assert world.table.find("new").voters == (1, 2)
+
+    world.run(main())
+
+
 @pytest.mark.parametrize("step", ["SEEDPIECE", *proofs("BEGINRESTORE", "SEEDMANIFEST", "ENDRESTORE")])
 def test_an_interrupt_drops_the_group(world: World, step: str) -> None:
     async def interrupt() -> None:

@@ -10,6 +10,22 @@ __all__ = ["SEEDS"]
 
 SEEDS: Final[tuple[Mutant, ...]] = (
     Mutant(
+        "seed-undoes-a-removal",
+        "73: the empty group changes its members",
+        "cluster/member_steps.py:follow_cluster",
+        "if row.restoring:",
+        "if False:",
+        hunt="test offline/test_seed_simulated.py::test_a_removal_waits_for_the_restore",
+    ),
+    Mutant(
+        "seed-is-missing-in-a-recovery",
+        "73: a recovery keeps the empty group",
+        "offline/recover.py:_judge",
+        "found.kept < row.start or",
+        "False or",
+        hunt="test offline/test_seed.py::test_a_node_that_has_missed_the_seed_gives_no_empty_group",
+    ),
+    Mutant(
         "seed-takes-a-living-name",
         "73: a restore goes on with a group that exists",
         "system/group_table.py:_create",
