@@ -93,7 +93,10 @@ async def test_another_node_takes_over(sim: Archiving, fault: str) -> None:
 async def test_nodes_with_separate_folders_each_keep_a_whole_archive(sim: Archiving) -> None:
     for store in sim.stores.values():
         store.objects = {}
-    await sim.add(1, 2, 3, pause=16)
+    await sim.add(1, pause=5)
+    sim.cut_off(3)
+    await sim.add(2, 3, pause=5)
+    sim.cut_off()
     await sim.caught_up()
     for store in sim.stores.values():
         assert notes_in(Archive(SimStore(store.objects), 0)) == [1, 2, 3]
