@@ -11,7 +11,7 @@ from collections.abc import Collection, Container, Iterator, Mapping
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
 from pathlib import Path
 
-from paxos.calls.excerpt import earliest_state, with_leave
+from paxos.calls.excerpt import earliest_state
 from paxos.checkpoints.checkpoint import CheckpointStore, Manifest
 from paxos.checkpoints.chosen import ChosenLog, usable_checkpoints
 from paxos.checkpoints.snapshot import Cut, Writing, restore_machines, table_in
@@ -42,7 +42,7 @@ from paxos.system.group_table import GroupRow, GroupTable
 from paxos.system.machines import Machines
 from paxos.system.records import SKIPS, SYSTEM, Check, Tombstone, decode
 from paxos.system.results import Results
-from paxos.system.schemas import Schemas
+from paxos.system.schemas import Schemas, with_leave
 from paxos.system.skip_list import SkipList
 from paxos.system.system_machine import SystemMachine
 
@@ -319,6 +319,7 @@ class StoredGroup(GroupSource):
         if not system.formed or system.chosen < start or (files := node.checkpoint_files(self.id)) is None:
             raise UnknownGroup(f"{node.path} does not hold {group_title(name)}. Use the directory of a node that does")
         self.store, self.skips = CheckpointStore(files), SkipList(files)
+        self.signature = system.signature or ""
         self.tail = node.shutdown_checksums.get(self.id)
         self.checkpoints = usable_checkpoints(self.store, self.skips, system.signature, start)
         self._log = ChosenLog(node.path, system.node, system.incarnation, self.id, files, system.chosen, system.chain)
@@ -330,7 +331,7 @@ class StoredGroup(GroupSource):
                 cluster.apply_cluster_records(instance, runs)
             self._rows: dict[str, GroupRow] = rows_by_name(cluster)
             self.schemas, ids = (
-                with_leave(cluster.agreed.versions.schemas, files, system.signature or ""),
+                with_leave(cluster.agreed.versions.schemas, files, self.signature),
                 set(node.groups()),
             )
             self.kinds = {name: row.kind for name, row in self._rows.items()}
