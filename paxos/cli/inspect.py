@@ -16,11 +16,12 @@ import click
 from paxos import ConfigError, StateMachine, StateMachineFailed
 from paxos.cli import log_listing, rehearse
 from paxos.cli.app_option import app_option, revision_option
+from paxos.cli.archive_listing import try_restore, verify_archive
 from paxos.cli.backup import print_backup
-from paxos.cli.config_option import app_of, config_options, data_directory, revision_of
+from paxos.cli.config_option import app_of, config_options, data_directory, revision_of, setting
 from paxos.cli.files import refusing, showing_progress
 from paxos.cli.params import NO_END, Commands, before_option, json_option, parse_moment, parsed
-from paxos.cli.places import advising_on_code, archive_options, group_before, node_options
+from paxos.cli.places import advising_on_code, archive_options, cluster_id_option, group_before, node_options
 from paxos.errors import group_title, listed
 from paxos.kv import KvStateMachine
 from paxos.kv.values import MalformedValue, described
@@ -30,6 +31,7 @@ from paxos.offline import (
     Finding,
     Report,
     history,
+    is_archive,
     machines_of,
     part_of,
     state_of,
@@ -305,14 +307,18 @@ Examples:
   paxos inspect verify -c node.toml
   paxos inspect verify /var/lib/paxos --json | jq '.findings[]'
   paxos inspect verify /backup/monday.paxos
+  paxos inspect verify --trial -c node.toml
 """,
 )
-@click.argument("path", metavar="[DIR|FILE]", required=False, type=click.Path(exists=True, path_type=Path))
+@click.argument("place", metavar="[DIR|FILE|ARCHIVE]", required=False)
+@click.option("--trial", is_flag=True, help="Also restore the backup or the archive in $TMPDIR, and build each state.")
+@cluster_id_option
 @config_options
 @json_option
-def verify_(path: Path | None, as_json: bool) -> None:
-    """Check every byte of a stopped node's data directory, or of a backup. The command changes nothing.
+def verify_(place: str | None, trial: bool, cluster_id: str | None, as_json: bool) -> None:
+    """Check every byte of a stopped node's data directory, a backup or an archive.
 
+    The default is the data directory in the settings, or with --trial their archive. The command changes nothing.
     For each problem the command prints the place, the effect at the next start, and what to do.
 
     \b
@@ -321,11 +327,18 @@ def verify_(path: Path | None, as_json: bool) -> None:
       1  something is damaged
       2  DIR cannot be checked, for example because a node runs on it
     """
-    path = data_directory(path)
-    if not path.is_dir():
+    place = place or (setting("archive", "ARCHIVE or FILE") if trial else str(data_directory(None)))
+    if is_archive(place):
+        verify_archive(place, cluster_id, trial, as_json)
+        return
+    if not (path := Path(place)).exists():
+        raise click.UsageError(f"{place} does not exist")
+    if trial or not path.is_dir():
         with refusing(), showing_progress() as progress:
             info = verify_backup(path, progress)
-        print_backup(str(path), info, as_json)
+        print_backup(place, info, as_json)
+        if trial:
+            try_restore(place, None)
         return
     with refusing(), showing_progress() as progress:
         report = verify(path, progress)

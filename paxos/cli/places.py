@@ -36,11 +36,12 @@ _PATIENCE: Final = 600.0
 backup_option = click.option(
     "--backup", metavar="FILE", type=click.Path(dir_okay=False), help="A file of `paxos backup create`."
 )
+cluster_id_option = click.option("--cluster-id", metavar="ID", help="The cluster, if the archive has several.")
 
 
 def archive_options(command: Callable[..., Any]) -> Callable[..., Any]:
     """Adds the options ``backup`` and ``cluster_id``, for :func:`group_before`."""
-    click.option("--cluster-id", metavar="ID", help="The cluster, if the archive of --backup has several.")(command)
+    cluster_id_option(command)
     return click.option("--backup", metavar="FILE|ARCHIVE", help="A backup, or the folder or URL of an archive.")(
         command
     )
@@ -106,7 +107,8 @@ def group_before(
     if not is_archive(archive):
         if cluster_id is not None:
             raise click.UsageError("--cluster-id goes with an archive")
-        archive = _archive_of_node(places) if before is not None or since else None
+        is_past = before is not None or since or click.get_current_context().params.get("new_name")  # a dropped group
+        archive = _archive_of_node(places) if is_past else None
         with ExitStack() as stack:
             try:
                 known = stack.enter_context(group_at(places, _words(group, before, since), progress))

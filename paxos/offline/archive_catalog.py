@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import glob
 import os
 from collections import defaultdict
 from collections.abc import Iterator
@@ -25,11 +26,13 @@ ArchivePlace = str | os.PathLike[str] | Archive
 
 
 def is_archive(place: object) -> bool:
-    """Returns whether this is the URL or the folder of an archive, and not a backup."""
+    """Returns whether this is the URL or the folder of an archive, and not a backup or a data directory."""
     if not isinstance(place, str | os.PathLike):
         return isinstance(place, Archive)
     text = os.fspath(place)
-    return "://" in text or os.path.isdir(text.partition("?")[0])
+    if "://" in text or ("?" in text and not os.path.exists(text)):
+        return True
+    return os.path.isdir(text) and bool(glob.glob("[0-9a-f]" * 16, root_dir=text))
 
 
 @dataclass(frozen=True, slots=True)
