@@ -114,8 +114,8 @@ class Seeding:
 
     async def begin(
         self, ticket: str, name: str, kind: str, voters: list[int] | None, start: int, epoch: int, deadline: int
-    ) -> tuple[GroupRow, int, str]:
-        """Makes the group. Returns its row, and the version and the code that are in force for its kind."""
+    ) -> tuple[int, int, int, str]:
+        """Makes the group. Returns its id and epoch, and the version and the code that are in force for its kind."""
         if ticket in self._restores or start < self._stride or kind not in self._kinds:
             raise ConfigError("this restore does not follow the plan of the node")
         restore = self._restores[ticket] = _Restore()
@@ -128,7 +128,7 @@ class Seeding:
 
         self._tasks.start(create(), restore.made)  # it goes on without its caller, so that `cancel` finds the group
         row, versions = await restore.made, self._first.agreed.versions
-        return row, versions.version_of(kind), versions.rules_of(kind).code
+        return row.id, row.epoch, versions.version_of(kind), versions.rules_of(kind).code
 
     def _find(self, ticket: str) -> tuple[_Restore, Group, int]:
         restore = self._restores.get(ticket)

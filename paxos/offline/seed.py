@@ -9,6 +9,8 @@ from contextlib import closing
 from dataclasses import dataclass
 from typing import Any, Final
 
+import msgspec
+
 from paxos.checkpoints.checkpoint import CheckpointStore, Manifest
 from paxos.checkpoints.snapshot import Cut, Writing, has_checkpoints
 from paxos.client.admin_calls import ask
@@ -115,7 +117,7 @@ class Sowing:
         source, report = self._source, Rehearsal(self._source.name)
         if not has_checkpoints(machines_of(factory)):
             raise ConfigError(f"{group_title(source.name)} cannot be brought back: give it snapshot() and restore()")
-        plan: Plan = await self._call("PLANRESTORE", PATIENCE, **self._place)
+        plan = msgspec.json.decode(await self._call("PLANRESTORE", PATIENCE, **self._place), type=Plan)
         with scratch_files() as files, replayed(source, factory, revision, None, report) as copy:
             store, end = CheckpointStore(files), copy.next
             if source.row is not None and end < source.row.start:
@@ -158,14 +160,13 @@ class Sowing:
         )
 
     async def _begin(self, plan: Plan, start: int, epoch: int) -> int:
-        row, version, code = await self._call(
+        self._group, epoch, version, code = await self._call(
             "BEGINRESTORE", PATIENCE, ticket=self._ticket, **self._place, start=start, epoch=epoch
         )
-        self._group = row.id
         planned = plan.schemas.in_force(self._kind).code if self._kind in plan.schemas.bound else ""
         if (version, code) != (plan.version, planned):  # a later upgrade converts the seed, like any checkpoint
             raise ChangeRefused(f"the kind {self._kind!r} has got other code meanwhile. Repeat the restore")
-        return int(row.epoch)
+        return epoch
 
     async def _send(self, store: CheckpointStore, manifest: Manifest) -> None:
         await self._call("SEEDMANIFEST", PATIENCE, ticket=self._ticket, data=manifest.encode())

@@ -14,12 +14,10 @@ from typing import Any, Final, Literal
 
 import msgspec
 
-from paxos.cluster.seeding import Plan
 from paxos.errors import ConfigError
 from paxos.members.member_table import ChangeKind, Members
 from paxos.rpc.rights import ANY_USER, CREATE, STATUS
 from paxos.status import GroupInfo, Leader, NodeStatus
-from paxos.system.group_table import GroupRow
 
 __all__ = ["HOLD", "VERBS", "Effect", "Scope", "Verb"]
 
@@ -138,9 +136,9 @@ VERBS: Final[dict[str, Verb]] = {
     "OVERVIEW": Verb("overview", STATUS, _NODE, Effect.NONE, {"every_group": bool}, dict[str, Any]),
     "WAITING": Verb("waiting", ANY_USER, _NODE, result=list[str]),
     "CATCHUP": Verb("catch_up", ANY_USER, _NODE),
-    "PLANRESTORE": _seeding("plan", Plan, name=str, kind=str, voters=_VOTERS),
+    "PLANRESTORE": _seeding("plan", msgspec.Raw, name=str, kind=str, voters=_VOTERS),
     "BEGINRESTORE": _seeding(
-        "begin", tuple[GroupRow, int, str], ticket=str, name=str, kind=str, voters=_VOTERS, start=int, epoch=int
+        "begin", tuple[int, int, int, str], ticket=str, name=str, kind=str, voters=_VOTERS, start=int, epoch=int
     ),
     "SEEDMANIFEST": _seeding("offer", None, math.inf, ticket=str, data=bytes),
     "SEEDPIECE": _seeding("put", None, math.inf, ticket=str, entry=int, piece=int, data=bytes),

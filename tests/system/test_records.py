@@ -43,6 +43,10 @@ WRITTEN: list[tuple[r.Record, bytes]] = [
     (r.CreateGroup("a", "k", [(1, "ab")], True, 4), tagged(
         '{"type":"CreateGroup","name":"a","kind":"k","members":[[1,"ab"]],"everywhere":true,"seen":4,"wanted":0,'
         '"epoch":0,"first_epoch":null,"creator":0,"owner":""}')),
+    (r.RestoreGroup("a", "k", [(1, "ab")], True, start=9), tagged(
+        '{"type":"RestoreGroup","name":"a","kind":"k","members":[[1,"ab"]],"everywhere":true,"seen":null,"wanted":0,'
+        '"epoch":0,"first_epoch":null,"creator":0,"owner":"","start":9,"restoring":true}')),
+    (r.EndRestore(7, True), tagged('{"type":"EndRestore","group":7,"keep":true}')),
     (r.DropGroup("a", 7), tagged('{"type":"DropGroup","name":"a","group":7}')),
     (r.BeginDrop("a"), tagged('{"type":"BeginDrop","name":"a"}')),
     (r.NewEpoch(7), tagged('{"type":"NewEpoch","least":7}')),
