@@ -105,7 +105,6 @@ class NodeRuntime:
     ) -> None:
         self.archiver = archiver
         self.engine = platform.engine
-        self.salt = platform.salt
         self._platform = platform
         #: The tasks of the node. Their steps also run while the state machine of a group runs on its own thread.
         self.tasks = tasks
@@ -234,6 +233,11 @@ class NodeRuntime:
                     break
         first.guard(self._platform.background.deliver)
         first.guard(self._scheduler.start_waiting)
+
+    @property
+    def salt(self) -> bytes:
+        """See ``Platform.salt``."""
+        return self._platform.salt
 
     @property
     def slow(self) -> SlowCalls:
