@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 from paxos.archive.objects import ClusterArchive, Run, Saved, Span
+from paxos.cluster.seeding import CHAIN
 from paxos.group.group import Group
 from paxos.system.group_table import GroupRow, GroupTable
 
@@ -117,7 +118,7 @@ class Backlog:
         if (known := self._coverage.get(id_)) is not None:
             return known
         row = tracked.row if (tracked := self.groups.get(id_)) else None
-        return Coverage() if row is None else Coverage(row.start, row.start)
+        return Coverage(row.start, row.start, CHAIN) if row and row.start else Coverage()
 
     def note(self, id_: int, coverage: Coverage) -> None:
         """Takes news about the archive."""

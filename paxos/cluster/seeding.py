@@ -30,7 +30,7 @@ from paxos.system.schemas import Schemas
 from paxos.system.version_table import VersionTable
 from paxos.tasks.runner import Future, Tasks
 
-__all__ = ["STRIDE", "Plan", "Seeding"]
+__all__ = ["CHAIN", "STRIDE", "Plan", "Seeding"]
 
 #: The instance of a seed is a multiple of this number.
 STRIDE: Final = 10**9
