@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import time
 
-__all__ = ["age_of", "id_of", "new_signature"]
+__all__ = ["age_of", "id_of", "made_at", "new_signature"]
 
 
 def new_signature() -> bytes:
@@ -18,6 +18,11 @@ def id_of(signature: str) -> str:
     return signature[:16]
 
 
+def made_at(signature: str) -> int:
+    """Returns the second since 1970 in which a cluster was made. Its id is enough."""
+    return int(signature[:10], 16)
+
+
 def age_of(signature: str) -> float:
     """Returns the seconds since a cluster was made, as far as the wall clocks are right."""
-    return max(time.time() - int(signature[:10], 16), 0)
+    return max(time.time() - made_at(signature), 0)

@@ -40,7 +40,8 @@ CONFIRMED_WITHIN: Final = 120 * 10**9
 
 def index_of(groups: list[Tracked], steady: int) -> Index:
     """Returns the head of an object with data of these groups."""
-    index = Index(groups[0].group.engine.node.signature(), steady)
+    signature = groups[0].group.engine.node.signature()
+    index = Index(signature, steady, copy=any(each.group.agreed.is_copy(signature) for each in groups))
     for each in groups:
         if each.row is not None:
             index.rows[each.row.id] = each.row

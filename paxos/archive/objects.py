@@ -102,6 +102,8 @@ class Index(msgspec.Struct, omit_defaults=True):
     signature: str = ""
     steady: int = 0
     spans: dict[int, list[Span]] = {}
+    copy: bool = False
+    """Whether the cluster is a copy of another one. Only heads with the first group say so."""
     rows: dict[int, GroupRow] = {}
     skips: dict[int, list[tuple[ValueId, int]]] = {}
     """The skipped values, each with the instance of its decision."""
@@ -109,6 +111,7 @@ class Index(msgspec.Struct, omit_defaults=True):
     def add(self, later: Index) -> None:
         """Adds the index of a later pack."""
         self.signature, self.steady = later.signature, later.steady
+        self.copy |= later.copy
         self.rows |= later.rows
         self.skips |= later.skips
         for group, spans in later.spans.items():

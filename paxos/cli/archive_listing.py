@@ -19,6 +19,8 @@ from paxos.cli.files import exit_on_sigterm, refusing, showing_progress
 from paxos.cli.params import json_option
 from paxos.errors import group_title
 from paxos.offline import ArchiveInfo, StoppedNode, StoredGroup, list_archive, restore
+from paxos.offline.archive_catalog import choose_cluster
+from paxos.offline.moments import time_text
 from paxos.offline.rehearsal import Rehearsal, replayed
 
 
@@ -38,10 +40,10 @@ def list_(archive: str | None, as_json: bool) -> None:
 
 def print_archive(clusters: Sequence[ArchiveInfo], as_json: bool) -> None:
     if as_json:
-        click.echo(json.dumps([asdict(each) for each in clusters]))
+        click.echo(json.dumps({"clusters": [asdict(each) for each in clusters]}))
         return
     for cluster in clusters:
-        click.echo(f"cluster {cluster.cluster_id}")
+        click.echo(f"cluster {cluster.cluster_id}, made {time_text(cluster.made)}" + " as a COPY" * cluster.copy)
         for group in cluster.groups:
             periods = [*map(str, group.periods)] + ["newer writes, which wait for a checkpoint"] * (not group.current)
             click.echo(f"  {group_title(group.name)}: " + "\n    after a GAP: ".join(periods))
@@ -52,6 +54,8 @@ def print_archive(clusters: Sequence[ArchiveInfo], as_json: bool) -> None:
 def verify_archive(archive: str, cluster_id: str | None, trial: bool, as_json: bool) -> None:
     """Raises PaxosError if an object is damaged, or a newest state cannot be restored."""
     with refusing(), showing_progress() as progress:
+        if trial:  # it needs one cluster, so ask for that before hours of reading
+            cluster_id = choose_cluster(archive, cluster_id)
         found = list_archive(archive, cluster_id=cluster_id, verify=True, progress=progress)
     print_archive(found, as_json)
     if any(each.damage for each in found):

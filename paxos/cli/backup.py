@@ -19,7 +19,7 @@ from paxos.cli.archive_listing import list_
 from paxos.cli.config_option import app_of, setting
 from paxos.cli.files import exit_on_sigterm, refusing, showing_progress
 from paxos.cli.params import Commands, json_option, parse_cluster, parsed
-from paxos.cli.places import cluster_id_option
+from paxos.cli.places import cluster_id_option, running_cluster
 from paxos.cli.restore_group import bring_back, group_options
 from paxos.cli.target import Target, at_option
 from paxos.errors import group_title, kind_title
@@ -185,11 +185,15 @@ def restore_(
         click.echo(f"LOST: the writes of {group_title(name)} after {time_text(end)}", err=True)
     if copy:
         click.echo("It is a copy. Its timers, outbox and queues wait for: paxos admin resume --all")
+    elif running := running_cluster():
+        click.echo(
+            f"The cluster {running} STILL RUNS. Stop its nodes first. The new one lacks its later writes.", err=True
+        )
     if made.lost_groups:
         click.echo(f"LOST groups: {', '.join(map(repr, made.lost_groups))}", err=True)
     addresses = ",".join(f"{node}={address}" for node, address in cluster.items())
     click.echo(
         "Move each directory to its machine. Never copy one twice. Then start your program on it, or:\n"
         f"  paxos run node.toml --node-id ID --cluster {addresses} --path DIRECTORY\n"
-        "The nodes need the setting secret or tls. A backup has no secret and no certificates: `paxos certs` makes new ones."
+        "On several machines, the nodes need the setting secret or tls. No backup has their files: `paxos certs` makes new ones."
     )

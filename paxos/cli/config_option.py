@@ -64,7 +64,7 @@ def settings(*only: str) -> node_settings.Settings:
 def setting(key: str, instead: str) -> Any:
     """Returns a setting that the command needs. ``instead`` is the argument that the user could have given in its place."""
     found = settings(key) if key in ("cluster", "archive") else settings()  # these are the same for each node id
-    if not (found.options.get(key) or getattr(found, "path" if key == "serve" else key)):
+    if not (found.options.get(key) or getattr(found, "path" if key == "serve" else key, None)):
         raise click.UsageError(
             f"give {instead}, or -c FILE with the settings of the node: the setting {key} is not known"
         )

@@ -21,7 +21,14 @@ from paxos.cli.backup import print_backup
 from paxos.cli.config_option import app_of, config_options, data_directory, revision_of, setting
 from paxos.cli.files import refusing, showing_progress
 from paxos.cli.params import NO_END, Commands, before_option, json_option, parse_moment, parsed
-from paxos.cli.places import advising_on_code, archive_options, cluster_id_option, group_before, node_options
+from paxos.cli.places import (
+    advising_on_code,
+    archive_options,
+    cluster_id_option,
+    group_before,
+    node_options,
+    running_cluster,
+)
 from paxos.errors import group_title, listed
 from paxos.kv import KvStateMachine
 from paxos.kv.values import MalformedValue, described
@@ -327,7 +334,9 @@ def verify_(place: str | None, trial: bool, cluster_id: str | None, as_json: boo
       1  something is damaged
       2  DIR cannot be checked, for example because a node runs on it
     """
-    place = place or (setting("archive", "ARCHIVE or FILE") if trial else str(data_directory(None)))
+    if trial and not place:  # after a restore, the archive also has the old cluster
+        cluster_id = cluster_id or running_cluster()
+    place = place or (setting("archive", "ARCHIVE or FILE") if trial or cluster_id else str(data_directory(None)))
     if is_archive(place):
         verify_archive(place, cluster_id, trial, as_json)
         return

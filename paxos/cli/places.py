@@ -11,11 +11,11 @@ from typing import Any, Final
 
 import click
 
-from paxos import ConfigError, SchemaDiffers, UnknownVersion
+from paxos import ConfigError, PaxosError, SchemaDiffers, UnknownVersion
 from paxos.cli.config_option import data_directory, has_config, settings
 from paxos.cli.files import exit_on_sigterm
 from paxos.cli.params import NO_END
-from paxos.cli.target import NotRunning, Operator, at_option
+from paxos.cli.target import NotRunning, Operator, at_option, own_node
 from paxos.errors import DamagedCheckpoint, DirectoryInUse, StorageError, UnknownGroup, group_title
 from paxos.offline import (
     GroupSource,
@@ -97,23 +97,27 @@ def group_before(
     """Yields a group that ends at the moment ``before``. For ``places``, see :func:`group_at`.
 
     ``places`` may also have an archive as ``backup``, and its ``cluster_id``. The archive in the settings takes the place of a
-    node that does not have the moment.
+    node that does not have the moment, or whenever ``cluster_id`` is given.
 
     With ``since``, it is only good for a history, and may have more instances than those between the two moments.
     """
     places = dict(places)
     cluster_id, archive, known = places.pop("cluster_id", None), places.get("backup"), None
     _check_one(places)
-    if not is_archive(archive):
-        if cluster_id is not None:
+    if cluster_id is not None and not is_archive(archive):
+        if (archive := _archive_of_node(places)) is None:
             raise click.UsageError("--cluster-id goes with an archive")
-        is_past = before is not None or since or click.get_current_context().params.get("new_name")  # a dropped group
+    elif not is_archive(archive):
+        restores = click.get_current_context().params.get("new_name")  # perhaps a dropped group
+        is_past = before is not None or since is not None or restores
         archive = _archive_of_node(places) if is_past else None
         with ExitStack() as stack:
             try:
                 known = stack.enter_context(group_at(places, _words(group, before, since), progress))
                 _prepare(known, before, since, strict=archive is not None)
             except (TooEarly, UnknownGroup, NotRunning, click.UsageError) as error:  # the last: its directory is gone
+                if archive is None and isinstance(error, UnknownGroup) and _archive_of_node(places):
+                    raise UnknownGroup(f"{error}. To read a dropped group from the archive, give --before") from error
                 if archive is None:
                     raise
                 click.echo(f"{str(error).partition('. ')[0]}. So this is from the archive", err=True)
@@ -151,10 +155,18 @@ def _prepare(source: GroupSource, before: Moment | None, since: Moment | None, *
     """Cuts a source for a state. Raises TooEarly; with ``strict`` also if an archive may have a better answer."""
     if strict and isinstance(before, datetime):
         require_group(source, before)
-    if strict and since is not None:
+    if strict and since:  # without a beginning, the log of the node is enough
         require_values(source, since)
     if before is not None and since is None:
         cut(source, before)
+
+
+def running_cluster() -> str | None:
+    """Returns the id of the cluster whose node runs with the settings, or None if no such node answers."""
+    try:
+        return id_of(own_node().run(Operator.signature)) or None
+    except (PaxosError, click.UsageError):
+        return None
 
 
 def _cluster_id(places: dict[str, Any], known: GroupSource | None) -> str | None:

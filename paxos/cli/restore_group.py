@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shlex
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import redirect_stdout
@@ -78,6 +79,6 @@ def bring_back(
         click.echo(json.dumps(asdict(made)))
         return
     click.echo(f"The group {new_name!r} has the state of {group_title(group)} before instance {made.instances}.")
-    click.echo(f"Its timers, outbox and queues wait for: paxos admin resume --group {new_name}")
+    click.echo(f"Its timers, outbox and queues wait for: paxos admin resume --group {shlex.quote(new_name)}")
     if made.warning:
         click.echo(made.warning, err=True)

@@ -166,6 +166,11 @@ def at_option(command: Callable[..., Any]) -> Callable[..., Any]:
     return config_options(run)
 
 
+def own_node() -> Target:
+    """Returns the node of the settings, with the login that they have. Raises UsageError."""
+    return _target(None, None, None, None, None, None)
+
+
 def _target(
     at: str | None,
     user: str | None,

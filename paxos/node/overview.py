@@ -172,7 +172,8 @@ def _paused(rows: dict[int, GroupRow], facts: dict[int, Facts]) -> Iterator[str]
     ids = sorted({id_ for told in facts.values() for id_ in told.paused})
     if names := [rows[id_].name if id_ else "" for id_ in ids if not id_ or id_ in rows]:
         titles = ", ".join(map(group_title, names[:10])) + " and others" * (len(names) > 10)
-        option = "--all" if len(names) > 1 else f"--group {shlex.quote(names[0])}"
+        several = "--all" if "" in names else "--group NAME"  # a group beside its original would repeat its effects
+        option = several if len(names) > 1 else f"--group {shlex.quote(names[0])}"
         yield f"timers, outbox and queues are paused in {titles}. To allow them: paxos admin resume {option}"
 
 

@@ -16,11 +16,21 @@ from paxos.log._log_tail import values_of_run
 from paxos.offline.moments import time_text
 from paxos.offline.replay import known_name
 from paxos.offline.stopped_node import Progress, silent
+from paxos.signatures import made_at
 from paxos.system.epochs import epoch_at
 from paxos.system.group_table import GroupRow
 from paxos.system.skip_list import SkipList
 
-__all__ = ["ArchiveInfo", "ArchivePlace", "ArchivedGroup", "Catalog", "Period", "is_archive", "list_archive"]
+__all__ = [
+    "ArchiveInfo",
+    "ArchivePlace",
+    "ArchivedGroup",
+    "Catalog",
+    "Period",
+    "choose_cluster",
+    "is_archive",
+    "list_archive",
+]
 
 ArchivePlace = str | os.PathLike[str] | Archive
 
@@ -71,6 +81,10 @@ class ArchiveInfo:
     groups: list[ArchivedGroup]
     damage: list[str]
     """Names each object that was found to be damaged or missing."""
+    copy: bool
+    """Whether a restore has made the cluster as a copy of another one."""
+    made: int
+    """The time at which the cluster was made, in ns since 1970."""
 
 
 def list_archive(
@@ -83,11 +97,12 @@ def list_archive(
     """
     archive, found = Archive.at(archive), []
     ids = archive.clusters() if cluster_id is None else []
-    for id_ in ids or [_choose_cluster(archive, cluster_id)]:
+    for id_ in ids or [choose_cluster(archive, cluster_id)]:
         catalog = Catalog(archive, id_, progress)
         if verify:
             catalog.verify()
-        found.append(ArchiveInfo(catalog.archive.id, [*map(catalog.describe, catalog.ids)], sorted({*catalog.damage})))
+        groups = [*map(catalog.describe, catalog.ids)]
+        found.append(ArchiveInfo(id_, groups, sorted({*catalog.damage}), catalog.copy, made_at(id_) * 10**9))
     return found
 
 
@@ -101,15 +116,21 @@ class Located(NamedTuple):
         return [pack_name(self.volume, number) for number in self.span.numbers()]
 
 
-def _choose_cluster(archive: Archive, id_: str | None) -> str:
+def choose_cluster(archive: ArchivePlace, id_: str | None) -> str:
+    """Returns the id of the named cluster, or of the only one. Raises ConfigError."""
+    archive = Archive.at(archive)
     ids, place = archive.clusters(), archive.store.place
     if not ids:
-        raise ConfigError(f"{place} has no archive. Name the place in the option `archive` of the nodes")
+        raise ConfigError(
+            f"{place} has no archive. Give exactly the place that the nodes have as `archive`. They fill it while they run"
+        )
     if id_ in ids or (id_ is None and len(ids) == 1):
         return id_ or ids[0]
+    if id_ is not None:
+        raise ConfigError(f"the archive {place} has no cluster {id_!r}, but only {', '.join(ids)}")
     raise ConfigError(
         f"the archive {place} has the clusters {', '.join(ids)}, the oldest first: choose one with --cluster-id. "
-        "`paxos backup list` describes them"
+        "`paxos backup list` describes them, and says which are copies"
     )
 
 
@@ -118,8 +139,9 @@ class Catalog:
 
     def __init__(self, place: ArchivePlace, cluster_id: str | None, progress: Progress) -> None:
         whole = Archive.at(place)
-        self.archive = archive = ClusterArchive(whole, _choose_cluster(whole, cluster_id))
-        self.progress = progress
+        self.archive = archive = ClusterArchive(whole, choose_cluster(whole, cluster_id))
+        self.progress, self.copy = progress, False
+        self._older = [id_ for id_ in whole.clusters() if id_ < archive.id]
         self.damage: list[str] = []
         self.rows: dict[int, GroupRow] = {}
         self.skips: dict[int, SkipList] = defaultdict(SkipList)
@@ -156,6 +178,7 @@ class Catalog:
             self._note(head or Index())
 
     def _note(self, index: Index) -> None:
+        self.copy |= index.copy
         self.signature = self.signature or index.signature
         self.rows |= {id_: row for id_, row in index.rows.items() if self._floors.get(id_) != GONE}
         for group, skips in index.skips.items():
@@ -216,6 +239,8 @@ class Catalog:
         """Returns the error for a moment that cannot be restored. ``why`` ends before the name of the group."""
         periods = "; ".join(map(str, self.describe(id_).periods[-10:])) or "nothing"
         damage = f", as far as it is not damaged: {listed(self.damage, '; ')}" if self.damage else ""
+        if self._older and not advice:
+            advice = f". For a moment before this cluster was made, give --cluster-id with an older one: {', '.join(self._older)}"
         return RecoveryRefused(f"{why} {group_title(self.name_of(id_))}. It can restore {periods}{damage}{advice}")
 
     def runs(self, packs: set[str]) -> Iterator[tuple[str, Run]]:

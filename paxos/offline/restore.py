@@ -131,7 +131,7 @@ def opened_backup(backup: Backup, progress: Progress) -> Iterator[BackupReader]:
             file = stack.enter_context(open(backup, "rb")) if isinstance(backup, str | os.PathLike) else backup
         except OSError as error:
             raise ConfigError(
-                f"{backup}: {error.strerror}. Name a file that `paxos backup create` has written"
+                f"{backup}: {error.strerror}. Name a file that `paxos backup create` has written, or an archive"
             ) from error
         name, at = str(getattr(file, "name", "the backup")), 0
 

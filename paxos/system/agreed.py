@@ -176,6 +176,10 @@ class Agreed:
         self._context.paused |= record.paused
         self._descent = record.cluster, (*self._descent[1], record.parent) if record.parent else ()
 
+    def is_copy(self, signature: str) -> bool:
+        """Returns whether a restore has made this cluster as a copy."""
+        return self._descent == (signature, ())
+
     def ancestors(self, signature: str) -> tuple[str, ...]:
         """In the first group: returns the clusters that the cluster with this signature replaces (rule 47)."""
         cluster, ancestors = self._descent

@@ -1,0 +1,162 @@
+"""The command line lists, verifies and restores an archive in a folder."""
+
+from __future__ import annotations
+
+import json
+import re
+import shutil
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import paxos
+from archives import Notes
+from paxos.cli import main
+from paxos.offline import list_archive
+from paxos.signatures import age_of, id_of
+from ports import free_port
+from process_cluster import wait_until
+
+SETTINGS = """
+cluster = { 1 = "127.0.0.1:1" }
+serve = "unix:node.sock"
+state_machine = "archives:Notes"
+kinds = { notes = "archives:Notes" }
+archive = "archive"
+"""
+
+
+def opened(folder: Path, path: str, **options: Any) -> paxos.SyncNode:
+    return paxos.SyncNode.open(
+        folder / path / "1", node_id=1, cluster={1: f"127.0.0.1:{free_port()}"}, state_machine=Notes, mirror=False,
+        kinds={"notes": Notes}, archive=folder / "archive", serve=f"unix:{folder}/node.sock", **options,
+    )  # fmt: skip
+
+
+class Tool:
+    """Runs commands with the settings. ``wrong`` is the instance that has added 3 to the group ``acme``."""
+
+    def __init__(self, capfd: pytest.CaptureFixture[str], wrong: int) -> None:
+        self._capfd, self.wrong, self.err = capfd, wrong, ""
+
+    def __call__(self, line: str, status: int = 0) -> str:
+        found = main([*line.split(), "-c", "node.toml"])
+        out, self.err = self._capfd.readouterr()
+        assert found == status, out + self.err
+        return out
+
+    def refusal(self, line: str, status: int = 2) -> str:
+        assert not self(line, status)
+        return self.err
+
+    def items(self, options: str) -> list[int]:
+        return json.loads(self(f"inspect state items {options}"))
+
+
+@pytest.fixture(scope="module")
+def lost(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, int]:
+    """The archive of a cluster that is gone."""
+    folder = tmp_path_factory.mktemp("lost")
+    with opened(folder, "old") as node:
+        node.execute(Notes.add(1))
+        acme = node.create_group("acme", kind="notes")
+        acme.execute(Notes.add(2))
+        wrong = acme.execute(Notes.add(3))
+        node.execute(Notes.add(4))
+    return folder / "archive", wrong
+
+
+@pytest.fixture
+def tool(
+    lost: tuple[Path, int], tmp_path: Path, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> Tool:
+    shutil.copytree(lost[0], tmp_path / "archive")
+    (tmp_path / "node.toml").write_text(SETTINGS)
+    monkeypatch.chdir(tmp_path)
+    return Tool(capfd, lost[1])
+
+
+def test_the_list_has_each_group(tool: Tool) -> None:
+    (cluster,) = json.loads(tool("backup list --json"))["clusters"]
+    assert [group["name"] for group in cluster["groups"]] == ["", "acme"]
+    title, _, acme = tool("backup list").splitlines()
+    assert title.startswith(f"cluster {cluster['cluster_id']}, made 20")
+    assert "COPY" not in title
+    assert acme.startswith("  group 'acme': 20")
+
+
+def test_a_restore_has_the_newest_state_or_that_of_a_moment(tool: Tool) -> None:
+    tool("backup restore --replace --to new")
+    assert "STILL RUNS" not in tool.err
+    assert (tool.items("--path new/1"), tool.items("--path new/1 --group acme")) == ([1, 4], [2, 3])
+    assert "It is a copy" in tool(f"backup restore --copy --to early --group acme --before {tool.wrong}")
+    assert (tool.items("--path early/1"), tool.items("--path early/1 --group acme")) == ([1], [2])
+
+
+def test_mistakes_are_named(tool: Tool) -> None:
+    assert "has no archive" in tool.refusal("backup list arhcive")
+    assert "or an archive" in tool.refusal("backup restore arhcive --copy --to new")
+    assert "has no cluster 'abc'" in tool.refusal("backup restore --copy --to new --cluster-id abc")
+    assert "no such early state" in tool.refusal("backup restore --copy --to new --before 2001-01-01T00:00Z", 1)
+    Path("node.toml").write_text(SETTINGS.replace('archive = "archive"', ""))
+    for line in "backup list", "backup restore --copy --to new", "inspect verify --trial":
+        assert "the setting archive is not known" in tool.refusal(line)
+    assert not Path("new").exists()
+
+
+def test_verify_builds_each_group_and_finds_damage(tool: Tool) -> None:
+    tool("inspect verify archive")
+    assert "trial" not in tool.err
+    tool("inspect verify --trial")
+    assert tool.err.count("the trial restore has succeeded") == 2
+    pack = min(file for file in Path("archive").glob("*/values/**/*") if file.is_file())
+    pack.write_bytes(pack.read_bytes()[:-1])
+    assert "DAMAGED" in tool("inspect verify archive", 1)
+
+
+@pytest.mark.parametrize("mode", ["--copy", pytest.param("--replace", marks=pytest.mark.proof)])
+def test_two_clusters_share_an_archive(tool: Tool, tmp_path: Path, mode: str) -> None:
+    (old,) = (each.cluster_id for each in list_archive("archive"))
+    wait_until(lambda: age_of(old) > 1, "a later second for the next id")
+    new = id_of(json.loads(tool(f"backup restore {mode} --to new --json"))["signature"])
+    with opened(tmp_path, "new") as node:
+        node.group("acme").execute(Notes.add(5))
+    assert [each.copy for each in list_archive("archive")] == [False, mode == "--copy"]
+    assert ("as a COPY" in tool("backup list")) == (mode == "--copy")
+    for line in "backup restore --replace --to third", "inspect verify --trial":
+        assert f"{old}, {new}, the oldest first" in tool.refusal(line)
+    with opened(tmp_path, "new"):
+        assert old not in tool("inspect verify --trial")
+        assert f"an older one: {old}" in tool.refusal("inspect state --group acme --before 2001-01-01T00:00Z", 1)
+        assert tool.items(f"--group acme --cluster-id {old}") == [2, 3]
+        tool(f"backup restore --replace --to third --cluster-id {new}")
+        assert f"{new} STILL RUNS" in tool.err
+    assert tool.items("--path third/1 --group acme") == [2, 3, 5]
+
+
+def test_a_dropped_group_comes_back_without_an_alarm(tool: Tool, tmp_path: Path) -> None:
+    tool("backup restore --replace --to new")
+    shutil.rmtree("archive")
+    alarms: list[paxos.Alarm] = []
+    with opened(tmp_path, "new") as node:
+        node.group("acme").execute(Notes.add(5))
+    with opened(tmp_path, "new", on_alarm=alarms.append) as node:
+        node.drop_group("acme")
+        assert "give --before" in tool.refusal("inspect state --group acme", 1)
+        assert "add(item=3" in tool("inspect history --group acme")
+        assert "resume --group 'a&b'" in tool(f"backup restore --group acme --as a&b --before {tool.wrong}")
+        tool("backup restore --group acme --as acme")
+        assert [node.group(name).read(Notes.all()) for name in ("a&b", "acme")] == [[2], [2, 3, 5]]
+        status = tool("status")
+        assert re.search(r"archive lag\n1 .* \d+ s\n", status)
+        assert "resume --group NAME" in status
+        end = node.group("a&b").execute(Notes.add(6))
+
+        def is_archived() -> bool:
+            groups = list_archive("archive")[0].groups
+            return any(period.last > end for each in groups if each.name == "a&b" for period in each.periods)
+
+        wait_until(is_archived, "the new group in the archive")
+    assert tool.items(f"--backup archive --group a&b --before {end}") == [2]
+    assert not [alarm for alarm in alarms if alarm.cause.startswith("archive")]
