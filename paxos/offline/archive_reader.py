@@ -157,7 +157,7 @@ class ArchiveSource(GroupSource):
 
     def require_moment(self) -> None:
         """Raises RecoveryRefused if the limit is before the first write, or is an instance that the archive never had."""
-        if self.complete and not self.time and self._limit.time < math.inf:
+        if not self.time and self.next_time >= self._limit.time:
             raise self._catalog.refusal(self.id, "the archive has no such early state of")
         if not (self.complete or self.has_gap) and self._limit.instance < math.inf:
             raise self._catalog.refusal(self.id, f"the archive does not reach instance {self._limit.instance} of")

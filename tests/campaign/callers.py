@@ -52,6 +52,10 @@ class CallersCluster(SimCluster):
             **options,
         )
 
+    def replaying_code(self) -> dict[str, Any]:
+        """Returns state machines that work outside of the cluster, by kind."""
+        return {"": self._factories[1], **self._kinds[1]}
+
     def dropped_events(self, group: str) -> int:
         """Returns the most events that any process has ever dropped from the log of events of a group."""
         for replica in self.cluster.replicas:

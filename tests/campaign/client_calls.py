@@ -213,7 +213,7 @@ class ClientsCluster(CallersCluster):
     """The cluster of this workload. The ``first`` nodes form it."""
 
     def __init__(
-        self, seed: int, nodes: int, first: int, seconds: float, schedule: Sequence[Fault], links: Links | None
+        self, seed: int, nodes: int, first: int, seconds: float, schedule: Sequence[Fault], links: Links | None, archive: str | None = None
     ) -> None:
         dice = random.Random(f"clients options {seed}")
         super().__init__(
@@ -225,6 +225,7 @@ class ClientsCluster(CallersCluster):
             seconds=seconds,
             schedule=schedule,
             links=links,
+            archive=archive,
             tuning=Tuning(
                 batch_bytes=dice.choice([1 << 10, 1 << 14]),
                 log_hold=dice.choice([0, 1000]),

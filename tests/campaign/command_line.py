@@ -36,6 +36,7 @@ class SimOptions:
     groups: str
     workload: str
     links: str
+    archive: str
     faults: tuple[str, ...]
     keep: tuple[int, ...] | None
     jobs: int | None
@@ -58,6 +59,7 @@ class SimOptions:
             groups=None if self.groups == "mixed" else int(self.groups),
             workload=self.workload,
             links=None if self.links == "mixed" else self.links == "all",
+            archive=None if self.archive == "mixed" else self.archive == "all",
         )
 
 
@@ -167,6 +169,8 @@ def _print(options: SimOptions, total: Outcome, played: int, wall: float) -> Non
         console.print("clients: " + ", ".join(f"{name} {total.operations[name]:,}" for name in names))
     if lives := total.world["lives with links"]:
         console.print(f"links: lives {lives:,}, bursts judged {total.operations['bursts judged']:,}")
+    if archive := [f"{name[9:]} {n:,}" for name, n in report["operations"].items() if name.startswith("archive: ")]:
+        console.print("archive: " + ", ".join(archive))
     if not total.chosen:
         console.print("[bold]nothing was chosen, so these simulations have tested nothing[/bold]")
 
@@ -215,6 +219,8 @@ def _command(options: SimOptions, seed: int, keep: list[int]) -> str:
         words.append(f"--workload {plan.workload}")
     if plan.links is not None:
         words.append(f"--links {options.links}")
+    if plan.archive is not None:
+        words.append(f"--archive {options.archive}")
     words.append(f"--keep {','.join(map(str, keep)) or 'none'}")
     return " ".join(words)
 
@@ -324,6 +330,8 @@ Examples:
               "mixed: one of them, depending on the seed.")  # fmt: skip
 @click.option("--links", type=click.Choice(["all", "none", "mixed"]), default="mixed", show_default=True,
               help="Which seeds have links with a rate and a delay, which behave like TCP. mixed: a fifth.")  # fmt: skip
+@click.option("--archive", type=click.Choice(["all", "none", "mixed"]), default="mixed", show_default=True,
+              help="Which seeds keep an archive, and restore from it. mixed: a fifth.")  # fmt: skip
 @click.option("--faults", metavar="all|none|KIND,…", callback=parsed(parse_faults), default="all", show_default=True,
               help="Kinds of faults, or groups of kinds. A wrong name prints a list of all names.")  # fmt: skip
 @click.option(

@@ -60,7 +60,7 @@ class EventsCluster(CallersCluster):
     """The cluster of this workload. The ``first`` nodes form it."""
 
     def __init__(
-        self, seed: int, nodes: int, first: int, seconds: float, schedule: Sequence[Fault], links: Links | None
+        self, seed: int, nodes: int, first: int, seconds: float, schedule: Sequence[Fault], links: Links | None, archive: str | None = None
     ) -> None:
         dice = random.Random(f"events options {seed}")
         machines = {id_: machine for id_, (scene, machine) in enumerate(SCENES.items()) if scene in scenes_of(seed)}
@@ -75,6 +75,7 @@ class EventsCluster(CallersCluster):
             seconds=seconds,
             schedule=schedule,
             links=links,
+            archive=archive,
             tuning=Tuning(
                 batch_bytes=dice.choice([1 << 10, 1 << 14]),
                 log_hold=dice.choice([0, 0, 1000]),

@@ -1,4 +1,5 @@
 """A part of the workload ``service``: backups during the faults, and a new cluster that is restored from them.
+A run with an archive may also make a new cluster from a random moment of it.
 
 The restore is the real one, in a temporary directory. Its files then go to the disks of a second simulated cluster. The
 signature and the epochs of that cluster do not follow from the seed. The judge of the protocol is off there, because it does
@@ -15,22 +16,26 @@ import tempfile
 from collections import Counter
 from collections.abc import Coroutine, Iterable, Sequence
 from concurrent.futures import Future
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
+from campaign.archives import Archives, is_listed
 from campaign.deployments import Version
 from campaign.ledgers import AnyLedger, Entry
 from campaign.procedures import SlowOperator
 from campaign.service import FIRST, Answers, Service, ServiceCluster
 from paxos.calls.backup_stream import BackupStream
-from paxos.errors import PaxosError
+from paxos.errors import PaxosError, RecoveryRefused
+from paxos.offline import group_in_archive, list_archive
+from paxos.offline.moments import Moment
 from paxos.offline.restore import restore
 from paxos.testing.cluster import SECOND, Disk, Replica, Violation
 from paxos.testing.faults import GROUPS
 
-__all__ = ["run_with_restore"]
+__all__ = ["restore_archive", "run_with_restore"]
 
 #: The share of the runs with a backup and a restore.
 SHARE: Final = 0.1
@@ -67,7 +72,27 @@ def run_with_restore(sim: ServiceCluster, service: Service, work: Coroutine[Any,
             sim.run(asyncio.sleep(0.3))
     sim.run(asyncio.wait_for(task, None))
     if backups:
-        _restore(sim, service, backups, acknowledged, dice.choice([1, 2, 3]))
+        _restore(sim, service, [*map(io.BytesIO, backups)], acknowledged, dice.choice([1, 2, 3]))
+
+
+def restore_archive(sim: ServiceCluster, service: Service, archives: Archives) -> None:
+    """In some runs, makes a new cluster from a random moment of the archive, and judges it."""
+    dice = random.Random(f"restored archive {sim.seed}")
+    if dice.random() >= SHARE or sim.cluster.newest() is None:
+        return
+    groups = {each.name: each for each in list_archive(sim.archive)[0].groups}
+    moment = archives.moment_in(groups[FIRST])
+    if moment == 0 or not is_listed(groups[FIRST], moment):
+        moment = None
+    lengths = dict.fromkeys(service.groups, 0)
+    for name in [FIRST] if isinstance(moment, int) else lengths.keys() & groups.keys():
+        with suppress(RecoveryRefused), group_in_archive(sim.archive, name, moment) as source:
+            results = [each for _, all_ in sim.cluster.histories[source.id, 0][: source.end] for each in all_]
+            lengths[name] = max((each.place + 1 for each in results if isinstance(each, Entry)), default=0)
+    # The other tenants may not exist at that moment.
+    kept = {name: length for name, length in lengths.items() if length or name == FIRST or moment is None}
+    _restore(sim, service, [sim.archive], kept, dice.choice([1, 2, 3]), moment)
+    archives.hits["new clusters"] += 1
 
 
 def _backup(sim: ServiceCluster, replica: Replica, service: asyncio.Task[None]) -> bytes:
@@ -104,12 +129,12 @@ def _files(directory: Path) -> Disk:
 
 
 def _restore(
-    old: ServiceCluster, service: Service, backups: Sequence[bytes], acknowledged: dict[str, int], count: int
+    old: ServiceCluster, service: Service, backups: Sequence[Any], acknowledged: dict[str, int], count: int, before: Moment | None = None
 ) -> None:
     """Restores to ``count`` nodes. ``acknowledged`` has the length of each ledger before the first backup began."""
     with tempfile.TemporaryDirectory(prefix="paxos-sim-") as folder:
         made = restore(
-            *map(io.BytesIO, backups), to=Path(folder, "new"), nodes=range(1, count + 1), copy=False, accept_loss=True
+            *backups, before=before, to=Path(folder, "new"), nodes=range(1, count + 1), copy=False, accept_loss=True
         )
         disks = {node: _files(Path(directory)) for node, directory in made.directories.items()}
     kept = {group: n for group, n in acknowledged.items() if group in service.groups and group not in made.lost_groups}

@@ -20,16 +20,18 @@ A run in which nothing happens proves nothing, so an outcome also reports what h
 
 from __future__ import annotations
 
+import asyncio
 import gc
 import random
 import traceback
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from time import perf_counter
 from typing import Any, Final, TypeAlias
 
+from campaign.archives import Archives, archiving, has_archive
 from campaign.callback import Callback
 from campaign.client_calls import ClientCalls, ClientsCluster, few_places
 from campaign.events import Events, EventsCluster
@@ -39,7 +41,8 @@ from campaign.leases import Leases, lease_of
 from campaign.long_logs import TRIMMED_WITHIN, logs_over_budget
 from campaign.many_groups import KIND, ManyGroups, groups_of
 from campaign.member_changes import Moves, Operator
-from campaign.restores import run_with_restore
+from campaign.restored_states import RestoredRegisters
+from campaign.restores import restore_archive, run_with_restore
 from campaign.service import Service, ServiceCluster
 from campaign.sites import has_links, links_of, round_trips
 from campaign.sql_writers import SqlCluster, SqlWriters
@@ -109,6 +112,8 @@ class Plan:
     """The workload: "registers", "service", "clients", "events", "files", "sql", "traffic", or "mixed" for one, by the seed."""
     links: bool | None = False
     """Whether the nodes have links with a rate and a delay. None: in a part of the seeds. "traffic" always has them."""
+    archive: bool | None = False
+    """Whether the nodes keep an archive: see :mod:`campaign.archives`. None: in a part of the seeds."""
 
 
 @dataclass(slots=True)
@@ -335,8 +340,9 @@ def run(
     if collecting:
         gc.collect(1)  # frees the previous run, whose objects have reached generation 1 of the collector
     gc.disable()  # during a run the collector would find little, because the cluster still needs nearly all objects
+    archived = has_archive(seed) if plan.archive is None else plan.archive
     try:
-        with quiet():
+        with quiet(), archiving(seed) if archived else nullcontext() as archives:
             runs = {
                 "registers": _run_registers,
                 "traffic": _run_traffic,
@@ -346,7 +352,9 @@ def run(
                 "events": _run_clients,
                 "sql": _run_clients,
             }
-            runs[workload_of(plan, seed)](plan, outcome, inspect)
+            runs[workload_of(plan, seed)](plan, outcome, inspect, archives)
+            if archives is not None:
+                outcome.operations.update({f"archive: {what}": count for what, count in archives.hits.items()})
     finally:
         if collecting:
             gc.enable()
@@ -368,6 +376,10 @@ def _recorded(outcome: Outcome, cluster: Cluster, faults: Faults, inspect: Inspe
         inspect(cluster, faults)
 
 
+def _url(archives: Archives | None) -> str | None:
+    return None if archives is None else archives.url
+
+
 def _count_changes(outcome: Outcome, moves: Moves | None, leases: Leases | None) -> None:
     """Adds the changes of the members and of the leases to the operations of a run."""
     if moves is not None:
@@ -377,13 +389,13 @@ def _count_changes(outcome: Outcome, moves: Moves | None, leases: Leases | None)
         outcome.operations["lengths of leases chosen"] += leases.chosen
 
 
-def _run_service(plan: Plan, outcome: Outcome, inspect: Inspect | None) -> None:
+def _run_service(plan: Plan, outcome: Outcome, inspect: Inspect | None, archives: Archives | None) -> None:
     seed = outcome.seed
     first = _life(plan, random.Random(seed)).nodes
     on_disk = workload_of(plan, seed) == "files"
     links = _links(plan, seed, first)
     with ServiceCluster(
-        seed, first + plan.spares, first, plan.seconds, outcome.schedule, on_disk=on_disk, links=links
+        seed, first + plan.spares, first, plan.seconds, outcome.schedule, on_disk=on_disk, links=links, archive=_url(archives)
     ) as sim:
         leases = lease_of(seed)
         moves = Operator(seed, sim.cluster, sim.faults) if plan.spares else None
@@ -391,6 +403,8 @@ def _run_service(plan: Plan, outcome: Outcome, inspect: Inspect | None) -> None:
         service = Service(sim, tenants=tenants, rate=plan.rate, changing=moves is not None, leased=leases is not None)
 
         async def live() -> None:
+            if archives is not None:
+                archives.begin(sim.cluster, plan.seconds)
             if leases is not None:
                 leases.begin(sim.cluster, plan.seconds, changing=moves is not None)
             if moves is not None:
@@ -399,6 +413,9 @@ def _run_service(plan: Plan, outcome: Outcome, inspect: Inspect | None) -> None:
 
         with _recorded(outcome, sim.cluster, sim.faults, inspect):
             run_with_restore(sim, service, live())
+            if archives is not None:
+                archives.judge(sim.replaying_code(), lambda seconds: sim.run(asyncio.sleep(seconds)))
+                restore_archive(sim, service, archives)
         outcome.operations.update(service.hits + sim.connections.hits)
         _count_changes(outcome, moves, leases)
 
@@ -408,31 +425,35 @@ _WITH_CLIENTS: Final[dict[str, tuple[Any, type[ClientCalls | Events | SqlWriters
 }  # fmt: skip
 
 
-def _run_clients(plan: Plan, outcome: Outcome, inspect: Inspect | None) -> None:
+def _run_clients(plan: Plan, outcome: Outcome, inspect: Inspect | None, archives: Archives | None) -> None:
     """Runs one of the workloads that have clients in each seed."""
     seed = outcome.seed
     first = _life(plan, random.Random(seed)).nodes
     cluster, workload = _WITH_CLIENTS[workload_of(plan, seed)]
     with (
         few_places(workload is ClientCalls and seed % 5 == 1),
-        cluster(seed, first + plan.spares, first, plan.seconds, outcome.schedule, _links(plan, seed, first)) as sim,
+        cluster(seed, first + plan.spares, first, plan.seconds, outcome.schedule, _links(plan, seed, first), _url(archives)) as sim,
     ):
         moves = Operator(seed, sim.cluster, sim.faults) if plan.spares else None
         groups = sim.random.choice([0, 1, 1, 2]) if plan.groups is None else plan.groups
         calls = workload(sim, groups=groups, rate=plan.rate, changing=moves is not None)
 
         async def live() -> None:
+            if archives is not None:
+                archives.begin(sim.cluster, plan.seconds)
             if moves is not None:
                 moves.begin(plan.seconds)
             await calls.run()
 
         with _recorded(outcome, sim.cluster, sim.faults, inspect):
             sim.run(live())
+            if archives is not None:
+                archives.judge(sim.replaying_code(), lambda seconds: sim.run(asyncio.sleep(seconds)))
         outcome.operations.update(calls.hits + sim.connections.hits)
         _count_changes(outcome, moves, None)
 
 
-def _run_registers(plan: Plan, outcome: Outcome, inspect: Inspect | None) -> None:
+def _run_registers(plan: Plan, outcome: Outcome, inspect: Inspect | None, archives: Archives | None) -> None:
     seed = outcome.seed
     dice = random.Random(seed)
     life = _life(plan, dice)
@@ -453,7 +474,7 @@ def _run_registers(plan: Plan, outcome: Outcome, inspect: Inspect | None) -> Non
         seed=seed * 0x9E3779B1 + 1,
         direct=life.direct,
         policy=life.policy,
-        node_options=Options(tuning=Tuning(scrub_rate=life.scrub_rate)),
+        node_options=Options(tuning=Tuning(scrub_rate=life.scrub_rate), archive=_url(archives)),
         own=_own(seed, len(life.modes), plan.spares == 0),
         on_alarm=lambda alarm: _reopen_if_asked(faults, alarm),
         parts=random.Random(f"parts {seed}").choice([None, (600, 300)]),
@@ -502,6 +523,8 @@ def _run_registers(plan: Plan, outcome: Outcome, inspect: Inspect | None) -> Non
                 if not replica.up:
                     faults.revive(replica)
             faults.play(outcome.schedule)
+            if archives is not None:
+                archives.begin(cluster, plan.seconds)
             workload.start()
             cluster.run(plan.seconds)
             members = _peace(cluster, faults, workload, moves, groups)
@@ -509,6 +532,9 @@ def _run_registers(plan: Plan, outcome: Outcome, inspect: Inspect | None) -> Non
             judge_tables(members)
             if groups is not None:
                 groups.judge(members)
+            if archives is not None:
+                code = dict.fromkeys(range(len(life.modes[0])), RestoredRegisters)
+                archives.judge({"": code, KIND: code}, cluster.run)
             if seed % 10 == 8 and "wipe" in plan.kinds:
                 outcome.operations.update(Inits(seed).run())
         outcome.operations.update(workload.outcomes)
@@ -520,7 +546,7 @@ def _run_registers(plan: Plan, outcome: Outcome, inspect: Inspect | None) -> Non
                 outcome.operations.update({f"in groups: {what}": n for what, n in load.outcomes.items()})
 
 
-def _run_traffic(plan: Plan, outcome: Outcome, inspect: Inspect | None) -> None:
+def _run_traffic(plan: Plan, outcome: Outcome, inspect: Inspect | None, archives: Archives | None) -> None:
     seed = outcome.seed
     dice = random.Random(seed)
     life = _life(plan, dice)
@@ -529,6 +555,7 @@ def _run_traffic(plan: Plan, outcome: Outcome, inspect: Inspect | None) -> None:
         lambda node, before: Registers(), nodes=nodes, seed=seed * 0x9E3779B1 + 1, direct=life.direct,
         links=links_of(seed, nodes, harsh=True), on_alarm=lambda alarm: _reopen_if_asked(faults, alarm),
         max_value=400_000, batch_bytes=400_000, segment_size=1 << 19, least_segment=0, log_budget=1 << 26, log_hold=10_000,
+        node_options=Options(tuning=Tuning(scrub_rate=0), archive=_url(archives)),
     )  # fmt: skip
     faults: Faults = Faults(cluster)
     workload = Workload(cluster, dice, clients=life.clients, keys=life.keys, rate=life.rate)
@@ -547,6 +574,8 @@ def _run_traffic(plan: Plan, outcome: Outcome, inspect: Inspect | None) -> None:
             leases.begin(cluster, plan.seconds, changing=False)
             workload.use_leases(leases.dice)
         faults.play(outcome.schedule)
+        if archives is not None:
+            archives.begin(cluster, plan.seconds)
         workload.start()
         cluster.run(plan.seconds)
         workload.stop()  # its load may be more than the thinnest link can ever carry
@@ -558,6 +587,8 @@ def _run_traffic(plan: Plan, outcome: Outcome, inspect: Inspect | None) -> None:
         if cluster.links:  # a single node has none
             outcome.operations.update(judge_burst(cluster, dice, living))
         workload.judge()
+        if archives is not None:
+            archives.judge({"": RestoredRegisters}, cluster.run)
     outcome.operations.update(workload.outcomes)
 
 

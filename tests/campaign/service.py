@@ -165,6 +165,7 @@ class ServiceCluster(SimCluster):
         on_disk: bool = False,
         release: int = 1,
         links: Links | None = None,
+        archive: str | None = None,
     ) -> None:
         dice = random.Random(f"service options {seed}")
         code = Release(release)
@@ -191,6 +192,7 @@ class ServiceCluster(SimCluster):
             seconds=seconds,
             schedule=schedule,
             links=links,
+            archive=archive,
             check_results=dice.random() < 0.9,
             on_alarm=self._reopen_if_asked,
             log_budget=1 << (24 if long_log else 20),
@@ -207,6 +209,12 @@ class ServiceCluster(SimCluster):
     def _machines_of(self, code: Release) -> list[StateMachineFactory]:
         """Returns the state machines of a release: without their own thread, and with it."""
         return [with_companion(ledger) if self._companions else ledger for ledger in self.releases[code]]
+
+    def replaying_code(self) -> dict[str, StateMachineFactory]:
+        """Returns code for all versions, by kind. The diary is missing, because its nodes differ on purpose."""
+        (plain, with_thread), tally = self._machines_of(Release(3)), partial(Tally, Troubles(), 0)
+        ledgers = {FIRST: with_thread if self._first_has_thread else plain, KIND: plain, THREAD_KIND: with_thread}
+        return ledgers | {WITNESS: Witness, TALLY: tally, THREAD_TALLY: tally}
 
     def install(self, node: int, code: Release) -> None:
         """Gives a node other code, for its next start."""

@@ -154,7 +154,7 @@ class SqlCluster(CallersCluster):
     """The cluster of this workload. The ``first`` nodes form it."""
 
     def __init__(
-        self, seed: int, nodes: int, first: int, seconds: float, schedule: Sequence[Fault], links: Links | None
+        self, seed: int, nodes: int, first: int, seconds: float, schedule: Sequence[Fault], links: Links | None, archive: str | None = None
     ) -> None:
         dice = random.Random(f"sql options {seed}")
         self.disk = StoreDisk(self, seed)
@@ -171,6 +171,7 @@ class SqlCluster(CallersCluster):
             seconds=seconds,
             schedule=schedule,
             links=links,
+            archive=archive,
             tuning=Tuning(
                 batch_bytes=dice.choice([1 << 10, 1 << 14]),
                 log_hold=dice.choice([0, 0, 1000]),

@@ -1,0 +1,216 @@
+"""A part of all workloads: the nodes keep an archive during the faults, and the archive has faults, too.
+
+The run copies the archive at random times. At its end, it restores random moments from these copies and from the last archive.
+Only then is the history complete: an archive may have values that no node has applied yet.
+"""
+
+from __future__ import annotations
+
+import random
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from datetime import UTC, datetime
+from functools import partial
+from typing import Any, Final, NamedTuple
+from unittest.mock import patch
+
+from campaign.restored_states import judge_state, length_of
+from paxos.archive import archiver, checkpoint_uploads, objects
+from paxos.archive.objects import Archive
+from paxos.errors import RecoveryRefused
+from paxos.offline import ArchivedGroup, group_in_archive, list_archive
+from paxos.offline.archive_reader import ArchiveSource
+from paxos.offline.moments import Moment, wall_at
+from paxos.system.agreed import wall_of
+from paxos.testing.cluster import EPOCH, SECOND, Cluster, Replica, Violation
+from paxos.testing.simarchive import SimStore
+
+__all__ = ["Archives", "archiving", "has_archive", "is_listed"]
+
+#: The share of the seeds with an archive, unless the plan decides.
+SHARE: Final = 0.2
+#: The archive must be current this many simulated seconds after a run. Failed checkpoints are repeated after 60, and 30 more.
+CURRENT_WITHIN: Final = 150
+#: The seconds that an archive keeps. A URL allows no fewer than the first.
+WINDOWS: Final = 8.64, 8.64, 20, 604800
+#: So many groups are restored from each copy of the archive.
+RESTORES: Final = 2
+
+
+def has_archive(seed: int) -> bool:
+    return random.Random(f"has archive {seed}").random() < SHARE
+
+
+@contextmanager
+def archiving(seed: int) -> Iterator[Archives]:
+    """Makes the objects of archives so small that a short run has all their kinds."""
+    archives, dice = Archives(seed), random.Random(f"archive sizes {seed}")
+    packs, summed = dice.choice([(4, 2), (9, 3), (objects.PACKS, objects.SUMMED)])
+    report_gap = archiver.Archiver._report_gap
+
+    def note_gap(self: archiver.Archiver, ids: Iterable[int], why: str) -> None:
+        archives.alarmed.update(ids := [id_ for id_ in ids if id_ in self.backlog.groups])
+        report_gap(self, ids, why)
+
+    with (
+        patch.multiple(objects, PACKS=packs, SUMMED=summed),
+        patch.multiple(archiver, PACKS=packs, PACK_BYTES=dice.choice([8 << 10, 16 << 20])),
+        patch.multiple(checkpoint_uploads, PART=dice.choice([500, 8 << 20]), LEAST_COST=dice.choice([1, 64 << 20])),
+        patch.object(archiver.Archiver, "_report_gap", note_gap),  # the text of the alarm names only a few groups
+    ):
+        yield archives
+
+
+class _Copy(NamedTuple):
+    """The archive at a simulated time in ns."""
+
+    at: int
+    archive: Archive
+
+
+class Archives:
+    """The faults and the judges of the archive of one run. Give ``url`` to the nodes. ``hits`` counts what happened."""
+
+    def __init__(self, seed: int) -> None:
+        self._dice = random.Random(f"archive {seed}")
+        self._window = self._dice.choice(WINDOWS)
+        self.url = f"s3://campaign?days={self._window / 86400:.8f}"
+        self.hits: Counter[str] = Counter()
+        #: The ids of the groups for which a node has reported a gap.
+        self.alarmed: set[int] = set()
+        self._cluster: Cluster
+        self._copies: list[_Copy] = []
+        self._lengths: list[tuple[int, dict[int, int]]] = []  # times, with the applied instances of each group
+
+    # -- during the faults
+
+    def begin(self, cluster: Cluster, seconds: float) -> None:
+        """Lets requests fail for so many seconds, before or after their effect."""
+        self._cluster, dice = cluster, self._dice
+        end, chance = cluster.now + int(seconds * SECOND), dice.choice([0, 0, 0.02, 0.1])
+        outages = []
+        for _ in range(dice.randint(0, 2 + int(seconds / 10))):
+            nodes = dice.sample(cluster.replicas, dice.choice([1, dice.randint(1, cluster.nodes), cluster.nodes]))
+            first = dice.randint(cluster.now, end)
+            outages.append((nodes, range(first, first + int(dice.uniform(0, seconds) * SECOND))))
+
+        def fails(replica: Replica, method: str) -> bool:
+            away = any(replica in nodes and cluster.now in times for nodes, times in outages)
+            failed = cluster.now < end and (away or dice.random() < chance)
+            self.hits["failed requests"] += failed
+            return failed
+
+        for replica in cluster.replicas:
+            replica.store.fails = partial(fails, replica)
+        for _ in range(1 + int(seconds / 10)):
+            cluster.world.call_at(dice.randint((2 * cluster.now + end) // 3, end), lambda: self._copies.append(self.copy()))
+        self._note_lengths()
+
+    def copy(self) -> _Copy:
+        return _Copy(self._cluster.now, Archive(SimStore(dict(self._cluster.archived)), 0))
+
+    def _note_lengths(self) -> None:
+        cluster = self._cluster
+        self._lengths.append((cluster.now, {id_: len(history) for (id_, _), history in cluster.histories.items()}))
+        cluster.world.call_at(cluster.now + SECOND // 2, self._note_lengths)
+
+    # -- after the faults
+
+    def judge(self, code: Mapping[str, Any], run: Callable[[float], object]) -> None:
+        """``code`` has the state machines of the kinds to replay. ``run(seconds)`` runs the cluster. Raises Violation."""
+        if self._window < 10 and self._dice.random() < 0.25:
+            run(self._dice.uniform(1, 2.5) * self._window)  # a deletion comes only after two windows
+        living = self._await_current(run)
+        for copy in self._copies:
+            self._judge_copy(copy, code, {})
+        self._judge_copy(self.copy(), code, living)
+        self.hits.update(name.split("/")[1] for name in self._cluster.archived)
+        self.hits["deletions"] += sum(replica.store.requests["delete"] for replica in self._cluster.replicas)
+        self.hits["gaps"] += len(self.alarmed)
+
+    def _await_current(self, run: Callable[[float], object]) -> dict[int, int]:
+        """Waits until no voter has a write from before the call that waits. Returns the instances of the living groups then."""
+        cluster = self._cluster
+        if (newest := cluster.newest()) is None:  # a single node whose log is damaged
+            return {}
+        voters = [each for each in cluster.replicas if each.id in newest.groups.first.members.now.voters]
+        living = {id_: length_of(cluster, id_) for id_ in [0, *cluster.rows()]}
+        run(waited := 2.0)  # a node looks for new values once in a second
+        # Timers may write for ever, so the lag need not reach 0.
+        while late := [each.id for each in voters if each.up and (each.runtime.survey.archive_lag() or 0) > waited - 1]:
+            if (waited := waited + 0.5) > CURRENT_WITHIN:
+                raise Violation(f"writes at the nodes {late} still wait for the archive after {CURRENT_WITHIN} s of calm")
+            run(0.5)
+        rows = cluster.rows()
+        return {id_: end for id_, end in living.items() if not id_ or (id_ in rows and not rows[id_].restoring)}
+
+    def _judge_copy(self, copy: _Copy, code: Mapping[str, Any], living: Mapping[int, int]) -> None:
+        groups: dict[int, ArchivedGroup] = {}
+        for info in list_archive(copy.archive, verify=True) if copy.archive.clusters() else ():
+            if info.damage:
+                raise Violation(f"the archive is damaged: {info.damage}")
+            groups = {each.id: each for each in info.groups}
+        for id_, end in living.items():
+            if end and not (id_ in groups and groups[id_].current and groups[id_].periods[-1].last >= end):
+                raise Violation(f"no node reports a lag, but the archive lacks instance {end - 1} of group {id_}: {groups.get(id_)}")
+        for group in groups.values():
+            self._judge_periods(copy, group)
+        restorable = [each for each in groups.values() if each.periods]
+        for group in self._dice.sample(restorable, min(RESTORES, len(restorable))):
+            moment = self.moment_in(group)
+            try:
+                self._restore(copy, group, moment, code.get(group.kind), group.id in living)
+            except Violation as error:
+                raise Violation(f"the archive of {copy.at / SECOND:.3f} s, before {moment} in {group}: {error}") from error
+            self.hits["restores of dropped groups"] += bool(living) and group.id not in living
+            self.hits["restores during the faults"] += not living
+
+    def _judge_periods(self, copy: _Copy, group: ArchivedGroup) -> None:
+        """Checks that an archive lacks only what has left its window, or what an alarm has reported."""
+        if group.id in self.alarmed or not group.periods:
+            return
+        begin = copy.at - self._window * SECOND * 0.99  # clocks drift
+        oldest = next(lengths for at, lengths in self._lengths if at >= begin).get(group.id, 0)
+        if len(group.periods) > 1 or not group.current:
+            raise Violation(f"the archive of {copy.at / SECOND:.3f} s has a gap without an alarm: {group}")
+        history = self._cluster.histories.get((group.id, 0), [])
+        if any(values for values, _ in history[oldest : group.periods[0].first]):
+            raise Violation(f"the window of {copy.at / SECOND:.3f} s begins at instance {oldest}, but the archive has only {group}")
+
+    def moment_in(self, group: ArchivedGroup) -> Moment | None:
+        """Draws a moment. Most lie in one of the periods."""
+        dice = self._dice
+        period = dice.choice(group.periods)
+        time = dice.uniform(period.first_time, period.last_time) if period.first_time else EPOCH
+        instances = dice.randint(period.first, period.last), dice.randint(0, group.periods[-1].last + 1)
+        return dice.choice([None, *instances, datetime.fromtimestamp(time / SECOND, UTC)])
+
+    def _restore(self, copy: _Copy, group: ArchivedGroup, moment: Moment | None, code: Any, settled: bool) -> None:
+        try:
+            with group_in_archive(copy.archive, group.name, moment, group_id=group.id) as source:
+                _judge_end(source, group, moment)
+                if code is not None:
+                    self.hits.update(judge_state(self._cluster, source, code, settled))
+        except RecoveryRefused as error:
+            if is_listed(group, moment):
+                raise Violation(f"it refuses a moment that it lists: {error}") from error
+            self.hits["refusals"] += 1
+
+
+def is_listed(group: ArchivedGroup, moment: Moment | None) -> bool:
+    """Returns whether the description of a group promises a moment."""
+    if isinstance(moment, datetime):
+        return any(0 < each.first_time < wall_at(moment) <= each.last_time for each in group.periods)
+    return group.current if moment is None else any(each.first <= moment <= each.last for each in group.periods)
+
+
+def _judge_end(source: ArchiveSource, group: ArchivedGroup, moment: Moment | None) -> None:
+    is_newest = group.current and source.end == group.periods[-1].last
+    if isinstance(moment, datetime):
+        last = max([source.time, *(wall_of(runs) for _, runs in source.instances(source.first))])
+        early, late = source.next_time < wall_at(moment) and not is_newest, last >= wall_at(moment)
+    else:
+        early, late = (not is_newest, False) if moment is None else (source.end < moment, source.end > moment)
+    if late or (early and not source.dropped):
+        raise Violation(f"the restore ends before instance {source.end}")

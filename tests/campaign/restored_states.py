@@ -1,0 +1,88 @@
+"""Replays a group from an archive, and compares its values, its results and its state with what the nodes have applied."""
+
+from __future__ import annotations
+
+import io
+from collections import Counter
+from collections.abc import Sequence
+from typing import Any, cast
+
+from campaign.ledgers import POISON, AnyLedger, Entry
+from campaign.poisoned_values import Poisoned
+from campaign.sql_writers import SimDatabase
+from campaign.workload import Registers
+from paxos.errors import StateMachineFailed
+from paxos.machine.outcomes import compared
+from paxos.machine.statemachine import StateMachine
+from paxos.offline.archive_reader import ArchiveSource
+from paxos.offline.replay import replica
+from paxos.system.machines import Machines
+from paxos.testing.cluster import Cluster, Violation
+
+__all__ = ["RestoredRegisters", "judge_state", "length_of"]
+
+History = Sequence[tuple[Sequence[bytes], Sequence[object]]]
+
+
+class RestoredRegisters(Registers):
+    """A replay refuses a state machine that stores its state itself."""
+
+    last_applied = StateMachine.last_applied
+
+
+def length_of(cluster: Cluster, group: int) -> int:
+    """Returns the number of instances of a group that some node has applied."""
+    return min((len(history) for (id_, _), history in cluster.histories.items() if id_ == group), default=0)
+
+
+def judge_state(cluster: Cluster, source: ArchiveSource, code: Any, settled: bool) -> Counter[str]:
+    """Returns what was compared. ``settled``: the operator has skipped all poisoned values. Raises Violation."""
+    hits: Counter[str] = Counter()
+
+    def apply_one(id_: int, instance: int, values: list[bytes]) -> Sequence[object]:
+        results, history = Machines._apply_one(copy.state, id_, instance, values), histories[id_]
+        if instance < len(history):  # a group may be dropped before any node has applied its last values
+            hits["instances compared"] += 1
+            old_values, old = history[instance]
+            if [*values] != [*old_values] or (results != old and [*map(compared, results)] != [*map(compared, old)]):
+                raise Violation(f"instance {instance} gives {results!r}, but the nodes had {old!r}")
+        return results
+
+    # With a revision, the replay also compares the checksums of results and states that the nodes have put into the log.
+    with replica(code, source.row, source.schemas, source.skips, revision=0) as copy:
+        histories = {id_: cluster.histories.get((source.id, id_), []) for id_ in copy.machines}
+        for manifest in source.checkpoints:
+            copy.restore(source.store, manifest)
+        copy.state._apply_one = apply_one  # type: ignore[method-assign]
+        try:
+            for instance, runs in source.instances(copy.next):
+                copy.apply(instance, runs)
+        except StateMachineFailed as error:
+            if settled or not isinstance(error.__cause__, Poisoned):
+                raise Violation(str(error)) from error
+            return hits
+        if copy.next != source.end:
+            raise Violation(f"the values end before instance {copy.next}, and not {source.end}")
+        for machine, history in zip(copy.serving(), histories.values(), strict=True):
+            if 0 < source.end <= len(history) and not _has_state(machine, history, source.end):
+                raise Violation(f"{type(machine).__name__} has a wrong state before instance {source.end}")
+    hits["restores"] += 1
+    hits["restores from a checkpoint"] += len(source.checkpoints)
+    hits["restores across an upgrade"] += len(source.versions) > 1
+    hits["restores across a skip"] += any(source.first <= each < source.end for each in source.skips.instances)
+    return hits
+
+
+def _has_state(machine: StateMachine, history: History, end: int) -> bool:
+    if isinstance(machine, Registers):
+        model = Registers()
+        for instance, (values, _) in enumerate(history[:end]):
+            model.apply_batch(instance, values)
+        return (machine.instance, machine.state) == (model.instance, model.state)
+    if isinstance(machine, AnyLedger):
+        entries = set(machine.entries())
+        made = [(at, each) for at, (_, results) in enumerate(history) for each in results if isinstance(each, Entry)]
+        return all((each in entries) == (at < end) for at, each in made) and all(e.request != POISON for e in entries)
+    if isinstance(machine, SimDatabase):
+        machine.snapshot(cast("Any", io.BytesIO()))()  # it compares its pages with those of the writers
+    return True
