@@ -162,6 +162,8 @@ class Archiver:
     async def _put(self, runs: list[Run]) -> None:
         if self._gaps(runs):  # another node may have uploaded more than this one has heard
             self._note_all((await self._requests.make(read_coverage))[0])
+        for id_ in self._gaps(runs):  # this node may have caught up by a checkpoint, while another one has the values
+            self._uploaders.decline(id_)
         await self._put_schemas()
         groups = self.backlog.groups
         runs = [run for run in runs if run.group in groups]

@@ -81,6 +81,9 @@ class Tracked:
         self.waiting: deque[tuple[int, int]] = deque()
 
     def chosen(self) -> int:
+        """Returns the end of the values that this node can upload. The last row of a dropped group may be out of date."""
+        if self.row and self.row.restoring:
+            return 0
         return self.group.applied + 1 if self.group.closed else self.group.engine.chosen()
 
     def watermark(self) -> tuple[int, int]:
@@ -142,7 +145,7 @@ class Backlog:
             if (tracked := self.groups.get(id_)) is None:
                 continue
             tracked.row = self._table.rows.get(id_, tracked.row)
-            waiting, chosen = tracked.waiting, 0 if tracked.row and tracked.row.restoring else tracked.chosen()
+            waiting, chosen = tracked.waiting, tracked.chosen()
             if not waiting or chosen > waiting[-1][0]:
                 # During a long outage, the entries lie ever further apart.
                 near = waiting and since - waiting[-1][1] < (since - waiting[0][1]) // 16

@@ -17,7 +17,7 @@ from unittest.mock import patch
 
 from campaign.restored_states import judge_state, length_of
 from paxos.archive import archiver, checkpoint_uploads, objects
-from paxos.archive.objects import Archive
+from paxos.archive.objects import GONE, Archive, ClusterArchive
 from paxos.errors import RecoveryRefused
 from paxos.offline import ArchivedGroup, group_in_archive, list_archive
 from paxos.offline.archive_reader import ArchiveSource
@@ -81,7 +81,9 @@ class Archives:
         self.alarmed: set[int] = set()
         self._cluster: Cluster
         self._copies: list[_Copy] = []
-        self._lengths: list[tuple[int, dict[int, int]]] = []  # times, with the applied instances of each group
+        #: Times, each with the applied instances of each group, and with the groups whose drop no node had seen.
+        self._past: list[tuple[int, dict[int, int], set[int]]] = []
+        self._dropped: set[int] = set()
 
     # -- during the faults
 
@@ -105,15 +107,18 @@ class Archives:
             replica.store.fails = partial(fails, replica)
         for _ in range(1 + int(seconds / 10)):
             cluster.world.call_at(dice.randint((2 * cluster.now + end) // 3, end), lambda: self._copies.append(self.copy()))
-        self._note_lengths()
+        self._note_past()
 
     def copy(self) -> _Copy:
         return _Copy(self._cluster.now, Archive(SimStore(dict(self._cluster.archived)), 0))
 
-    def _note_lengths(self) -> None:
+    def _note_past(self) -> None:
         cluster = self._cluster
-        self._lengths.append((cluster.now, {id_: len(history) for (id_, _), history in cluster.histories.items()}))
-        cluster.world.call_at(cluster.now + SECOND // 2, self._note_lengths)
+        lengths = {id_: len(history) for (id_, _), history in cluster.histories.items()}
+        if (newest := cluster.newest()) is not None:
+            self._dropped.update(filter(newest.groups.table.was_dropped, lengths))
+        self._past.append((cluster.now, lengths, lengths.keys() - self._dropped))
+        cluster.world.call_at(cluster.now + SECOND // 2, self._note_past)
 
     # -- after the faults
 
@@ -151,11 +156,14 @@ class Archives:
             if info.damage:
                 raise Violation(f"the archive is damaged: {info.damage}")
             groups = {each.id: each for each in info.groups}
+            self._judge_window(copy, info.cluster_id)
         for id_, end in living.items():
             if end and not (id_ in groups and groups[id_].current and groups[id_].periods[-1].last >= end):
                 raise Violation(f"no node reports a lag, but the archive lacks instance {end - 1} of group {id_}: {groups.get(id_)}")
         for group in groups.values():
-            self._judge_periods(copy, group)
+            # Without a period, the archive has not begun: a node cannot know that it should have had earlier values.
+            if len(group.periods) > group.current and group.id not in self.alarmed:
+                raise Violation(f"the archive of {copy.at / SECOND:.3f} s has a gap without an alarm: {group}")
         restorable = [each for each in groups.values() if each.periods]
         for group in self._dice.sample(restorable, min(RESTORES, len(restorable))):
             moment = self.moment_in(group)
@@ -166,17 +174,14 @@ class Archives:
             self.hits["restores of dropped groups"] += bool(living) and group.id not in living
             self.hits["restores during the faults"] += not living
 
-    def _judge_periods(self, copy: _Copy, group: ArchivedGroup) -> None:
-        """Checks that an archive lacks only what has left its window, or what an alarm has reported."""
-        if group.id in self.alarmed or not group.periods:
-            return
+    def _judge_window(self, copy: _Copy, id_: str) -> None:
+        """Checks that nothing has expired which a moment in the window needs."""
         begin = copy.at - self._window * SECOND * 0.99  # clocks drift
-        oldest = next(lengths for at, lengths in self._lengths if at >= begin).get(group.id, 0)
-        if len(group.periods) > 1 or not group.current:
-            raise Violation(f"the archive of {copy.at / SECOND:.3f} s has a gap without an alarm: {group}")
-        history = self._cluster.histories.get((group.id, 0), [])
-        if any(values for values, _ in history[oldest : group.periods[0].first]):
-            raise Violation(f"the window of {copy.at / SECOND:.3f} s begins at instance {oldest}, but the archive has only {group}")
+        lengths, rows = next(each[1:] for each in self._past if each[0] >= begin)
+        for notice in ClusterArchive(copy.archive, id_).notices([]).values():
+            for group, floor in notice.floors.items():
+                if group in rows if floor == GONE else floor > lengths.get(group, floor):
+                    raise Violation(f"at {copy.at / SECOND:.3f} s, group {group} has expired too early: {notice}")
 
     def moment_in(self, group: ArchivedGroup) -> Moment | None:
         """Draws a moment. Most lie in one of the periods."""

@@ -320,13 +320,15 @@ Examples:
 @click.option("--groups", type=click.Choice([*map(str, range(21)), "mixed"]), default="mixed", metavar="N|mixed",
               show_default=True,
               help="Number of groups besides the first one, at most 20. mixed: a part of the seeds has groups.")  # fmt: skip
-@click.option("--workload", type=click.Choice(["registers", "service", "clients", "events", "files", "sql", "traffic", "mixed"]),
+@click.option("--workload", type=click.Choice(["registers", "service", "clients", "events", "files", "sql", "traffic",
+                                               "archives", "mixed"]),
               default="mixed", show_default=True,
               help="registers: clients propose bytes. service: clients execute typed commands in groups, with keys, timers, "
               "large values and a rolling upgrade. clients: every call that writes, over connections that break. "
               "events: subscriptions and the recipes, over such connections. "
               "files: the service with its state on disk. sql: writers of a replicated database. "
               "traffic: large values and a burst in one group, on thin and long links. "
+              "archives: short runs of registers with an archive. "
               "mixed: one of them, depending on the seed.")  # fmt: skip
 @click.option("--links", type=click.Choice(["all", "none", "mixed"]), default="mixed", show_default=True,
               help="Which seeds have links with a rate and a delay, which behave like TCP. mixed: a fifth.")  # fmt: skip

@@ -7,13 +7,14 @@
 last fault, each node must get a value chosen and all nodes must catch up, both within a limited time. At the end,
 ``Workload.judge`` checks all answers to clients.
 
-There are seven workloads. ``registers`` proposes bytes below the public API, and checks the protocol and its time limits.
+There are eight workloads. ``registers`` proposes bytes below the public API, and checks the protocol and its time limits.
 ``service`` uses the features above the protocol together, through the public API: see :mod:`campaign.service`.
 ``clients`` makes every call that writes over connections that break: see :mod:`campaign.client_calls`.
 ``events`` runs subscriptions and the recipes over such connections: see :mod:`campaign.events`.
 ``files`` is the service with its state on disk: see :mod:`campaign.disk_ledgers`.
 ``sql`` has writers of a replicated database: see :mod:`campaign.sql_writers`.
 ``traffic`` is ``registers`` with large values on thin and long links, and ends with a burst: see :mod:`campaign.traffic`.
+``archives`` is ``registers`` with an archive, and without the slow checks of the calm cluster: see :mod:`campaign.archives`.
 
 A run in which nothing happens proves nothing, so an outcome also reports what happened.
 """
@@ -109,7 +110,7 @@ class Plan:
     """The number of groups besides the first one. None: a part of the seeds has 2 to 20, a service has 1
     to 3, and the workloads "clients", "events" and "sql" have 0 to 2."""
     workload: str = "registers"
-    """The workload: "registers", "service", "clients", "events", "files", "sql", "traffic", or "mixed" for one, by the seed."""
+    """The workload: "registers", "service", "clients", "events", "files", "sql", "traffic", "archives", or "mixed": by the seed."""
     links: bool | None = False
     """Whether the nodes have links with a rate and a delay. None: in a part of the seeds. "traffic" always has them."""
     archive: bool | None = False
@@ -340,11 +341,12 @@ def run(
     if collecting:
         gc.collect(1)  # frees the previous run, whose objects have reached generation 1 of the collector
     gc.disable()  # during a run the collector would find little, because the cluster still needs nearly all objects
-    archived = has_archive(seed) if plan.archive is None else plan.archive
+    archived = plan.workload == "archives" or (has_archive(seed) if plan.archive is None else plan.archive)
     try:
         with quiet(), archiving(seed) if archived else nullcontext() as archives:
             runs = {
                 "registers": _run_registers,
+                "archives": _run_registers,
                 "traffic": _run_traffic,
                 "service": _run_service,
                 "files": _run_service,
@@ -465,6 +467,7 @@ def _run_registers(plan: Plan, outcome: Outcome, inspect: Inspect | None, archiv
             for number, mode in enumerate(life.modes[node - 1])
         }
 
+    brief = plan.workload == "archives"
     count = groups_of(seed) if plan.groups is None else plan.groups
     cluster = Cluster(
         factory,
@@ -474,7 +477,7 @@ def _run_registers(plan: Plan, outcome: Outcome, inspect: Inspect | None, archiv
         seed=seed * 0x9E3779B1 + 1,
         direct=life.direct,
         policy=life.policy,
-        node_options=Options(tuning=Tuning(scrub_rate=life.scrub_rate), archive=_url(archives)),
+        node_options=Options(tuning=Tuning(scrub_rate=0 if brief else life.scrub_rate), archive=_url(archives)),
         own=_own(seed, len(life.modes), plan.spares == 0),
         on_alarm=lambda alarm: _reopen_if_asked(faults, alarm),
         parts=random.Random(f"parts {seed}").choice([None, (600, 300)]),
@@ -527,7 +530,7 @@ def _run_registers(plan: Plan, outcome: Outcome, inspect: Inspect | None, archiv
                 archives.begin(cluster, plan.seconds)
             workload.start()
             cluster.run(plan.seconds)
-            members = _peace(cluster, faults, workload, moves, groups)
+            members = (_recovers if brief else _peace)(cluster, faults, workload, moves, groups)
             workload.judge()
             judge_tables(members)
             if groups is not None:
@@ -535,7 +538,7 @@ def _run_registers(plan: Plan, outcome: Outcome, inspect: Inspect | None, archiv
             if archives is not None:
                 code = dict.fromkeys(range(len(life.modes[0])), RestoredRegisters)
                 archives.judge({"": code, KIND: code}, cluster.run)
-            if seed % 10 == 8 and "wipe" in plan.kinds:
+            if seed % 10 == 8 and "wipe" in plan.kinds and not brief:
                 outcome.operations.update(Inits(seed).run())
         outcome.operations.update(workload.outcomes)
         outcome.operations["faults during the formation"] += faults.during_formation
