@@ -5,30 +5,36 @@ from __future__ import annotations
 import json
 import sys
 import time
+from contextlib import redirect_stdout
 from dataclasses import asdict
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
 import click
 
 from paxos import BackupInfo, PaxosError
-from paxos.cli.config_option import setting
+from paxos.cli.archive_listing import list_
+from paxos.cli.config_option import app_of, setting
 from paxos.cli.files import exit_on_sigterm, refusing, showing_progress
 from paxos.cli.params import Commands, json_option, parse_cluster, parsed
+from paxos.cli.places import cluster_id_option
 from paxos.cli.restore_group import bring_back, group_options
 from paxos.cli.target import Target, at_option
+from paxos.errors import group_title, kind_title
 from paxos.offline import id_of, restore, save_backup
+from paxos.offline.moments import Moment, time_text
 
 #: Without ``--json``, the commands name at most this number of missing groups.
 SHOWN: Final = 20
 
 
-@click.group("backup", cls=Commands)
+@click.group("backup", cls=Commands, commands=[list_])
 def command() -> None:
-    """Save a running cluster to a file, or make a new cluster from such a file.
+    """Go back to an earlier state, or save a cluster to a file.
 
-    `paxos inspect verify FILE` checks a backup. See docs/how-to/backup.md.
+    The setting `archive` keeps a backup current. `paxos inspect verify` checks it. See docs/how-to/backup.md.
     """
 
 
@@ -107,13 +113,14 @@ def create(file: str, at: Target, partial: bool, rate: float | None, timeout: fl
     "restore",
     epilog="""\b
 Examples:
-  paxos backup restore monday.paxos --replace --cluster 1=10.0.1.1:7101,2=10.0.1.2:7101,3=10.0.1.3:7101 --to /srv/new
+  paxos backup restore -c node.toml --replace --to /srv/new
+  paxos backup restore s3://backups/shop --copy --before 2026-12-27T09:00Z --cluster 1=127.0.0.1:7101 --to trial
   gpg --decrypt monday.paxos.gpg | paxos backup restore - --copy --cluster 1=127.0.0.1:7101 --to trial
   paxos backup restore -c node.toml --group shop --as shop-old --before "90m ago"
 """,
 )
-@click.argument("files", metavar="[FILE]...", nargs=-1,
-                type=click.Path(exists=True, allow_dash=True))  # fmt: skip
+@click.argument("files", metavar="[ARCHIVE | FILE...]", nargs=-1)
+@cluster_id_option
 @click.option("--cluster", metavar="1=HOST:PORT,2=…", callback=parsed(parse_cluster),
               help="Ids and addresses of the new nodes. Only the ids are stored.  [default: from the settings]")  # fmt: skip
 @group_options
@@ -122,49 +129,60 @@ Examples:
 @click.option("--replace", is_flag=True, help="The old cluster is gone. Its clients move to the new one.")
 @click.option("--copy", is_flag=True,
               help="The old cluster lives on. No client moves, and side effects wait for `paxos admin resume`.")  # fmt: skip
-@click.option(
-    "--accept-loss", is_flag=True, help="Make the new cluster even if some groups are in none of the backups."
-)
+@click.option("--accept-loss", is_flag=True, help="Make the new cluster even if groups are missing, or end at a gap.")
 @json_option
 def restore_(
     files: tuple[str, ...], cluster: dict[int, str] | None, to: Path | None, replace: bool, copy: bool, accept_loss: bool,
-    as_json: bool, **one_group: Any,
+    group: str | None, before: Moment | None, cluster_id: str | None, as_json: bool, **one_group: Any,
 ) -> None:  # fmt: skip
-    """Make a new cluster from a backup. With - the backup comes from stdin.
+    """Make a new cluster from an archive or a backup.
+
+    The default is the archive in the settings. With - a backup comes from stdin.
 
     Run the command once, and move each new data directory to its machine. Old nodes cannot join the new cluster. Existing
     data is never changed. From several partial backups of one cluster, each group gets its newest state.
 
-    With --as, bring one group back under a new name in the running cluster instead. Its state comes from a backup, from the
-    directory of a stopped node, or without FILE from the running node.
+    With --as, bring one group back under a new name in the running cluster instead. Its state may also come from the
+    directory of a stopped node. By default it comes from the running node, or else from its archive.
 
     \b
     Exit status:
       0  the new cluster was made
-      1  a backup is damaged, groups are missing, or the disk is full
+      1  a backup is damaged, groups or values are missing, or the disk is full
       2  FILE cannot be opened, or DIR cannot be used
     """
-    if any(value is not None for value in one_group.values()):
-        if one_group["new_name"] is None or cluster or to or replace or copy or accept_loss:
-            raise click.UsageError("for one group, give --as NAME, and none of the options for a new cluster")
-        bring_back(files, as_json=as_json, **one_group)
+    if one_group["new_name"] is not None and not (cluster or to or replace or copy or accept_loss):
+        bring_back(files, group=group, before=before, cluster_id=cluster_id, as_json=as_json, **one_group)
         return
-    if not files or to is None:
-        raise click.UsageError("give FILE and --to DIR for a new cluster, or --group and --as for one group")
+    if any(value is not None for value in one_group.values()) or (group and not isinstance(before, int)):
+        raise click.UsageError("for one group, give --as NAME, and none of the options for a new cluster")
+    if to is None:
+        raise click.UsageError("give --to DIR for a new cluster, or --group and --as for one group")
     if replace == copy:
         raise click.UsageError("give exactly one of --replace (the old cluster is gone) and --copy (it lives on)")
     if "-" in files and (sys.stdin.isatty() or files.count("-") > 1):
         raise click.UsageError("- stands for one backup in a pipe: use a pipe, or name a file")
     cluster = cluster or setting("cluster", "--cluster")
-    backups = [sys.stdin.buffer if file == "-" else file for file in files]
-    with exit_on_sigterm(), refusing(), showing_progress() as progress:
-        made = restore(*backups, to=to, nodes=list(cluster), copy=copy, accept_loss=accept_loss, progress=progress)
+    backups = [sys.stdin.buffer if file == "-" else file for file in files] or [setting("archive", "ARCHIVE or FILE")]
+    with exit_on_sigterm(), refusing(), redirect_stdout(sys.stderr), showing_progress() as progress:
+        made = restore(
+            *backups, to=to, nodes=list(cluster), copy=copy, before=before, group=group or "", cluster_id=cluster_id,
+            code=partial(app_of, required=False), accept_loss=accept_loss, progress=progress,
+        )  # fmt: skip
     if as_json:
         click.echo(json.dumps(asdict(made)))
         return
     click.echo(f"A new cluster was made, id {id_of(made.signature)}:")
     for node, path in made.directories.items():
         click.echo(f"  node {node} at {cluster[node]}: {path}")
+    if made.time:
+        click.echo(f"Its last write is from {time_text(made.time)}.")
+    for kind, versions in made.code.items():
+        needed = ", ".join(f"{version} (checksum {code})" for version, code in versions.items())
+        if app_of(kind, required=False) is None:
+            click.echo(f"For {kind_title(kind)}, the nodes need the code of version {needed}.")
+    for name, end in made.cut_short.items():
+        click.echo(f"LOST: the writes of {group_title(name)} after {time_text(end)}", err=True)
     if copy:
         click.echo("It is a copy. Its timers, outbox and queues wait for: paxos admin resume --all")
     if made.lost_groups:
