@@ -8,10 +8,9 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterable
+from contextlib import suppress
 from functools import partial
 from typing import Final
-
-from msgspec.structs import replace
 
 from paxos.archive.backlog import Backlog, Coverage, read_coverage
 from paxos.archive.checkpoint_uploads import LATEST, CheckpointUploads, index_of
@@ -22,7 +21,6 @@ from paxos.archive.uploaders import Uploaders
 from paxos.cluster.groups import Groups
 from paxos.errors import StorageError, group_title, listed
 from paxos.log._log_tail import LogTail
-from paxos.system.schemas import Schemas, with_leave
 from paxos.tasks.runner import Task, Tasks
 
 __all__ = ["Archiver"]
@@ -58,7 +56,6 @@ class Archiver:
         self._auditing: Task | None = None
         self._tail: LogTail | None = None
         self._volume: Volume | None = None
-        self._schemas: Schemas | None = None  # the last ones that this process has uploaded
         self._claim_at = self._stepped_at = 0
         self._audit_at = tasks.now() + int(requests.window * AUDIT_EVERY * 1e8)
         self._behind = False
@@ -126,6 +123,9 @@ class Archiver:
     async def _upload(self) -> None:
         if not self._claim_at or (self._tasks.now() >= self._claim_at and self._own()):
             await self._claim()
+        if self._uploaders.uploads(0):  # a node may upload the record of a schema before it has applied it
+            with suppress(OSError):  # the next pack reports it
+                await self._requests.put_schemas()
         at_end = False
         while not at_end and (own := self._own()) and not self._groups.starting:
             if (tail := self._tail) is None or any(tail.follows(id_) is False for id_ in own):
@@ -164,7 +164,7 @@ class Archiver:
             self._note_all((await self._requests.make(read_coverage))[0])
         for id_ in self._gaps(runs):  # this node may have caught up by a checkpoint, while another one has the values
             self._uploaders.decline(id_)
-        await self._put_schemas()
+        await self._requests.put_schemas()
         groups = self.backlog.groups
         runs = [run for run in runs if run.group in groups]
         if len(own := [run for run in runs if self._uploaders.uploads(run.group)]) < len(runs):
@@ -183,14 +183,6 @@ class Archiver:
             self._uploaders.uploaded(run.group, coverage)
         self._report_gap(gaps, "the log no longer had these values")
         self._uploaders.tell()
-
-    async def _put_schemas(self) -> None:
-        first = self._groups.first
-        schemas = first.agreed.versions.schemas
-        if schemas.bound and (self._schemas is None or self._schemas.bound != schemas.bound):
-            own = replace(with_leave(schemas, first.engine.files(), self._engine.signature()), stopped={})
-            await self._requests.make(lambda archive: archive.put_schemas(own), 0)
-            self._schemas = schemas
 
     def _gaps(self, runs: list[Run]) -> list[int]:
         """Returns the groups whose runs do not continue what the archive has."""
@@ -227,7 +219,8 @@ class Archiver:
         if self._uploaders.archive is not None:
             self._checkpoints.cancel()
             self.backlog.reset()
-            self._tail = self._volume = self._schemas = None
+            self._tail = self._volume = None
+            self._requests.forget_schemas()
             self._report_gap(self.backlog.groups, "its place was emptied, or is another volume now")
         self._note_all(coverage)
         self._uploaders.enter(number, steady)

@@ -180,6 +180,7 @@ class CheckpointUploads:
         except DamagedCheckpoint as error:
             group.checkpoints.on_damage(manifest.instance, str(error))
             raise
+        await self._requests.put_schemas()
         head = index_of([tracked], date.steady)
         await self._requests.make(lambda archive: archive.put(f"checkpoints/{saved.name}", head, (count, part)))
         self._uploaders.uploaded(group.id, self._backlog.of(group.id).with_checkpoint(saved))

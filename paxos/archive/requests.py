@@ -8,11 +8,14 @@ import logging
 from collections.abc import Callable
 from typing import Any, Final, TypeVar
 
+from msgspec.structs import replace
+
 from paxos.archive.objects import Archive, ClusterArchive
 from paxos.archive.uploaders import Uploaders
 from paxos.errors import StorageError
 from paxos.group.group import Group
 from paxos.signatures import id_of
+from paxos.system.schemas import Schemas, with_leave
 from paxos.tasks.runner import Future, Tasks
 
 __all__ = ["Requests", "RunApart"]
@@ -36,6 +39,8 @@ class Requests:
         self._archive, self._run, self._tasks, self._uploaders = archive, run, tasks, uploaders
         self._engine, self._alarms = first.engine.node, first.alarms
         self._process = f"{self._engine.incarnation} {self._engine.restart_count} {salt.hex()}"
+        self._first = first
+        self._schemas: Schemas | None = None  # the last ones that this process has uploaded
         self._numbers = itertools.count()
         self.window = archive.window
         #: The error of each request that has raised the alarm, and is still repeated.
@@ -68,6 +73,18 @@ class Requests:
         finally:
             if self.failing.pop(request, None) and not self.failing:
                 self._alarms.end("archive-failed")
+
+    async def put_schemas(self) -> None:
+        """Uploads the schemas if they have changed. No restore can use values or a checkpoint without them."""
+        schemas = self._first.agreed.versions.schemas
+        if schemas.bound and (self._schemas is None or self._schemas.bound != schemas.bound):
+            own = replace(with_leave(schemas, self._first.engine.files(), self._engine.signature()), stopped={})
+            await self.make(lambda archive: archive.put_schemas(own), 0)
+            self._schemas = schemas
+
+    def forget_schemas(self) -> None:
+        """Call this if the archive is another one than before."""
+        self._schemas = None
 
     def _note_failure(self, request: object, error: str) -> None:
         self._uploaders.step_back()

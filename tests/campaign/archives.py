@@ -106,7 +106,9 @@ class Archives:
         for replica in cluster.replicas:
             replica.store.fails = partial(fails, replica)
         for _ in range(1 + int(seconds / 10)):
-            cluster.world.call_at(dice.randint((2 * cluster.now + end) // 3, end), lambda: self._copies.append(self.copy()))
+            cluster.world.call_at(
+                dice.randint((2 * cluster.now + end) // 3, end), lambda: self._copies.append(self.copy())
+            )
         self._note_past()
 
     def copy(self) -> _Copy:
@@ -145,7 +147,9 @@ class Archives:
         # Timers may write for ever, so the lag need not reach 0.
         while late := [each.id for each in voters if each.up and (each.runtime.survey.archive_lag() or 0) > waited - 1]:
             if (waited := waited + 0.5) > CURRENT_WITHIN:
-                raise Violation(f"writes at the nodes {late} still wait for the archive after {CURRENT_WITHIN} s of calm")
+                raise Violation(
+                    f"writes at the nodes {late} still wait for the archive after {CURRENT_WITHIN} s of calm"
+                )
             run(0.5)
         rows = cluster.rows()
         return {id_: end for id_, end in living.items() if not id_ or (id_ in rows and not rows[id_].restoring)}
@@ -159,7 +163,9 @@ class Archives:
             self._judge_window(copy, info.cluster_id)
         for id_, end in living.items():
             if end and not (id_ in groups and groups[id_].current and groups[id_].periods[-1].last >= end):
-                raise Violation(f"no node reports a lag, but the archive lacks instance {end - 1} of group {id_}: {groups.get(id_)}")
+                raise Violation(
+                    f"no node reports a lag, but the archive lacks instance {end - 1} of group {id_}: {groups.get(id_)}"
+                )
         for group in groups.values():
             # Without a period, the archive has not begun: a node cannot know that it should have had earlier values.
             if len(group.periods) > group.current and group.id not in self.alarmed:
@@ -170,7 +176,9 @@ class Archives:
             try:
                 self._restore(copy, group, moment, code.get(group.kind), group.id in living)
             except Violation as error:
-                raise Violation(f"the archive of {copy.at / SECOND:.3f} s, before {moment} in {group}: {error}") from error
+                raise Violation(
+                    f"the archive of {copy.at / SECOND:.3f} s, before {moment} in {group}: {error}"
+                ) from error
             self.hits["restores of dropped groups"] += bool(living) and group.id not in living
             self.hits["restores during the faults"] += not living
 

@@ -213,7 +213,14 @@ class ClientsCluster(CallersCluster):
     """The cluster of this workload. The ``first`` nodes form it."""
 
     def __init__(
-        self, seed: int, nodes: int, first: int, seconds: float, schedule: Sequence[Fault], links: Links | None, archive: str | None = None
+        self,
+        seed: int,
+        nodes: int,
+        first: int,
+        seconds: float,
+        schedule: Sequence[Fault],
+        links: Links | None,
+        archive: str | None = None,
     ) -> None:
         dice = random.Random(f"clients options {seed}")
         super().__init__(

@@ -60,7 +60,14 @@ class EventsCluster(CallersCluster):
     """The cluster of this workload. The ``first`` nodes form it."""
 
     def __init__(
-        self, seed: int, nodes: int, first: int, seconds: float, schedule: Sequence[Fault], links: Links | None, archive: str | None = None
+        self,
+        seed: int,
+        nodes: int,
+        first: int,
+        seconds: float,
+        schedule: Sequence[Fault],
+        links: Links | None,
+        archive: str | None = None,
     ) -> None:
         dice = random.Random(f"events options {seed}")
         machines = {id_: machine for id_, (scene, machine) in enumerate(SCENES.items()) if scene in scenes_of(seed)}

@@ -129,7 +129,12 @@ def _files(directory: Path) -> Disk:
 
 
 def _restore(
-    old: ServiceCluster, service: Service, backups: Sequence[Any], acknowledged: dict[str, int], count: int, before: Moment | None = None
+    old: ServiceCluster,
+    service: Service,
+    backups: Sequence[Any],
+    acknowledged: dict[str, int],
+    count: int,
+    before: Moment | None = None,
 ) -> None:
     """Restores to ``count`` nodes. ``acknowledged`` has the length of each ledger before the first backup began."""
     with tempfile.TemporaryDirectory(prefix="paxos-sim-") as folder:

@@ -397,7 +397,14 @@ def _run_service(plan: Plan, outcome: Outcome, inspect: Inspect | None, archives
     on_disk = workload_of(plan, seed) == "files"
     links = _links(plan, seed, first)
     with ServiceCluster(
-        seed, first + plan.spares, first, plan.seconds, outcome.schedule, on_disk=on_disk, links=links, archive=_url(archives)
+        seed,
+        first + plan.spares,
+        first,
+        plan.seconds,
+        outcome.schedule,
+        on_disk=on_disk,
+        links=links,
+        archive=_url(archives),
     ) as sim:
         leases = lease_of(seed)
         moves = Operator(seed, sim.cluster, sim.faults) if plan.spares else None
@@ -434,7 +441,9 @@ def _run_clients(plan: Plan, outcome: Outcome, inspect: Inspect | None, archives
     cluster, workload = _WITH_CLIENTS[workload_of(plan, seed)]
     with (
         few_places(workload is ClientCalls and seed % 5 == 1),
-        cluster(seed, first + plan.spares, first, plan.seconds, outcome.schedule, _links(plan, seed, first), _url(archives)) as sim,
+        cluster(
+            seed, first + plan.spares, first, plan.seconds, outcome.schedule, _links(plan, seed, first), _url(archives)
+        ) as sim,
     ):
         moves = Operator(seed, sim.cluster, sim.faults) if plan.spares else None
         groups = sim.random.choice([0, 1, 1, 2]) if plan.groups is None else plan.groups

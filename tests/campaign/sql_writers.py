@@ -154,7 +154,14 @@ class SqlCluster(CallersCluster):
     """The cluster of this workload. The ``first`` nodes form it."""
 
     def __init__(
-        self, seed: int, nodes: int, first: int, seconds: float, schedule: Sequence[Fault], links: Links | None, archive: str | None = None
+        self,
+        seed: int,
+        nodes: int,
+        first: int,
+        seconds: float,
+        schedule: Sequence[Fault],
+        links: Links | None,
+        archive: str | None = None,
     ) -> None:
         dice = random.Random(f"sql options {seed}")
         self.disk = StoreDisk(self, seed)

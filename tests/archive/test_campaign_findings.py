@@ -1,0 +1,77 @@
+"""The campaign with an archive, and the faults that it has found. All time is simulated."""
+
+from __future__ import annotations
+
+from functools import partial
+
+import pytest
+from msgspec.structs import replace
+
+import paxos
+from archives import Archiving, Notes, notes_in, scene
+from campaign.brought_back import call, newest_checkpoint
+from campaign.runner import Outcome, Plan, run
+from marks import nightly, proofs
+from paxos.archive.archiver import Archiver
+from paxos.offline.seed import Sowing
+
+
+@pytest.mark.parametrize(
+    ("workload", "spares", "seeds"),
+    [
+        ("archives", 0, 2),
+        *proofs(("archives", 0, 25), ("archives", 2, 5), ("sql", 0, 4), ("service", 0, 4)),
+        *nightly(("mixed", 0, 40)),
+    ],
+)
+def test_restores_equal_the_history_under_all_faults(workload: str, spares: int, seeds: int) -> None:
+    plan, total = Plan(seconds=3, rate=5, spares=spares, groups=2, workload=workload, archive=True), Outcome()
+    for seed in reversed(range(seeds)):
+        total.add(outcome := run(plan, seed))
+        assert outcome.violation is None, f"seed {seed}"
+    assert total.operations["archive: instances compared"]
+    assert total.operations["archive: failed requests"]
+    assert run(plan, 0).hash == outcome.hash
+
+
+@scene(tuning=paxos.Tuning(segment_bytes=1 << 16))
+async def test_no_gap_arises_while_another_node_has_the_values(sim: Archiving) -> None:
+    node = await sim.uploader()
+    sim.cluster.replicas[node - 1].group.checkpoints.retention._schedule.has_room_to_hold = lambda: False
+    for item in range(1, 20):
+        await sim.add(item, ballast=30_000)
+        await sim.node(node).admin.checkpoint()
+    await sim.caught_up()
+    assert (len(sim.listed().periods), sim.causes()) == (1, set())
+
+
+@scene()
+async def test_a_group_that_is_dropped_right_after_it_was_brought_back_leaves_no_lag(sim: Archiving) -> None:
+    backlog = sim.cluster.replicas[await sim.uploader() - 1].runtime.archiver.backlog
+    await sim.nodes[0].create_group("back", kind="notes")
+    await sim.add(1, group="back")
+    await sim.nodes[0].admin.drop_group("back")
+    backlog.groups[1].row = replace(backlog.groups[1].row, restoring=True)  # as at the last look of the uploader
+    await sim.caught_up()
+
+
+@scene(nodes=1)
+async def test_a_checkpoint_that_comes_before_all_values_has_its_schema(
+    sim: Archiving, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Archiver, "_upload", Archiver._claim)  # as if the packs were slow
+    old = await sim.nodes[0].create_group("old", kind="notes")
+    await sim.add(1, group="old")
+    await old.admin.checkpoint()
+    with newest_checkpoint(sim, 1, "old") as source:
+        await Sowing(partial(call, await sim.connect()), source, "back").run(Notes, timeout=5)
+    await sim.until(lambda: sim.names("checkpoints"))
+    assert notes_in(sim.archive, "back") == [1]
+
+
+@scene(nodes=1)
+async def test_a_group_that_was_dropped_without_a_write_has_an_empty_state(sim: Archiving) -> None:
+    await sim.nodes[0].create_group("empty", kind="notes")
+    await sim.nodes[0].admin.drop_group("empty")
+    await sim.caught_up()
+    assert notes_in(sim.archive, "empty", sim.time()) == []
