@@ -110,7 +110,7 @@ class Plan:
     """The number of groups besides the first one. None: a part of the seeds has 2 to 20, a service has 1
     to 3, and the workloads "clients", "events" and "sql" have 0 to 2."""
     workload: str = "registers"
-    """The workload: "registers", "service", "clients", "events", "files", "sql", "traffic", "archives", or "mixed": by the seed."""
+    """One of the workloads above, or "mixed": the seed chooses one."""
     links: bool | None = False
     """Whether the nodes have links with a rate and a delay. None: in a part of the seeds. "traffic" always has them."""
     archive: bool | None = False
