@@ -37,7 +37,7 @@ def test_restores_equal_the_history_under_all_faults(workload: str, spares: int,
 @scene(tuning=paxos.Tuning(segment_bytes=1 << 16))
 async def test_no_gap_arises_while_another_node_has_the_values(sim: Archiving) -> None:
     node = await sim.uploader()
-    sim.cluster.replicas[node - 1].group.checkpoints.retention._schedule.has_room_to_hold = lambda: False
+    sim.cluster.replicas[node - 1].group.checkpoints.retention._archived = None  # as if it had no room
     for item in range(1, 20):
         await sim.add(item, ballast=30_000)
         await sim.node(node).admin.checkpoint()
@@ -50,7 +50,7 @@ async def test_a_group_that_is_dropped_right_after_it_was_brought_back_leaves_no
     backlog = sim.cluster.replicas[await sim.uploader() - 1].runtime.archiver.backlog
     await sim.nodes[0].create_group("back", kind="notes")
     await sim.add(1, group="back")
-    await sim.nodes[0].admin.drop_group("back")
+    await sim.nodes[0].drop_group("back")
     backlog.groups[1].row = replace(backlog.groups[1].row, restoring=True)  # as at the last look of the uploader
     await sim.caught_up()
 
@@ -72,6 +72,6 @@ async def test_a_checkpoint_that_comes_before_all_values_has_its_schema(
 @scene(nodes=1)
 async def test_a_group_that_was_dropped_without_a_write_has_an_empty_state(sim: Archiving) -> None:
     await sim.nodes[0].create_group("empty", kind="notes")
-    await sim.nodes[0].admin.drop_group("empty")
+    await sim.nodes[0].drop_group("empty")
     await sim.caught_up()
     assert notes_in(sim.archive, "empty", sim.time()) == []
