@@ -11,8 +11,10 @@ import paxos
 from archives import Archiving, Notes, notes_in, scene
 from campaign.brought_back import call, newest_checkpoint
 from campaign.runner import Outcome, Plan, run
+from campaign.workload import Registers
 from marks import nightly, proofs
 from paxos.archive.archiver import Archiver
+from paxos.offline import group_in_archive
 from paxos.offline.seed import Sowing
 
 
@@ -69,9 +71,10 @@ async def test_a_checkpoint_that_comes_before_all_values_has_its_schema(
     assert notes_in(sim.archive, "back") == [1]
 
 
-@scene(nodes=1)
+@scene(nodes=1, factory=Registers)
 async def test_a_group_that_was_dropped_without_a_write_has_an_empty_state(sim: Archiving) -> None:
     await sim.nodes[0].create_group("empty", kind="notes")
     await sim.nodes[0].drop_group("empty")
     await sim.caught_up()
-    assert notes_in(sim.archive, "empty", sim.time()) == []
+    with group_in_archive(sim.archive, "empty", sim.time()) as source:
+        assert source.dropped
