@@ -10,12 +10,14 @@ from msgspec.structs import replace
 import paxos
 from archives import Archiving, Notes, notes_in, scene
 from campaign.brought_back import call, newest_checkpoint
+from campaign.callback import Callback
 from campaign.runner import Outcome, Plan, run
 from campaign.workload import Registers
 from marks import nightly, proofs
 from paxos.archive.archiver import Archiver
 from paxos.offline import group_in_archive
 from paxos.offline.seed import Sowing
+from paxos.system.records import Tombstone
 
 
 @pytest.mark.parametrize(
@@ -74,7 +76,10 @@ async def test_a_checkpoint_that_comes_before_all_values_has_its_schema(
 @scene(nodes=1, factory=Registers)
 async def test_a_group_that_was_dropped_without_a_write_has_an_empty_state(sim: Archiving) -> None:
     await sim.nodes[0].create_group("empty", kind="notes")
-    await sim.nodes[0].drop_group("empty")
+    await sim.sleep(0.98)
+    group = sim.cluster.replicas[0].side(1)
+    # The first step of a drop. If the second one is late, the archive gets the tombstone.
+    group.proposals.propose_unapplied(Callback(), Tombstone(1).encode(), group.engine.now() + 10**9)
     await sim.caught_up()
     with group_in_archive(sim.archive, "empty", sim.time()) as source:
         assert source.dropped
