@@ -72,17 +72,22 @@ class Seeding:
         self._groups, self._first, self._table = groups, groups.first, groups.table
         self._tasks, self._kinds, self._create, self._stride = tasks, kinds, create, stride
         self._restores: dict[str, _Restore] = {}
+        self._unseeded: list[Group] = []
 
     def tend(self) -> None:
-        """Call this every second. A leader without the seed does not know that it is behind, so each node must ask."""
+        """Call this every second. No leader tells a node that it lacks the seed, so each node must ask."""
         for ticket, restore in list(self._restores.items()):
             if restore.made.done() and restore.group not in self._table.restoring:
                 del self._restores[ticket]
                 if restore.incoming is not None:
                     restore.incoming.close()
-        for id_, start in self._table.restoring.items():
+        before, self._unseeded = self._unseeded, []
+        for id_, start in self._table.restoring.copy().items():
             if (group := self._groups.running.get(id_)) is not None and group.checkpoints.newest < start:
                 group.fetcher.look_for(start)
+                self._unseeded.append(group)
+        for group in before + self._unseeded:
+            group.state.await_seed(group in self._unseeded)
 
     async def plan(self, name: str, kind: str, voters: list[int] | None, deadline: int) -> Plan:
         """Raises the errors that are certain before the tool begins its long work."""

@@ -111,7 +111,7 @@ class GroupState:
     """
 
     __slots__ = (
-        "_engine", "_last_resort", "_listeners", "_machines", "_may_lead", "cause", "closed", "gone", "hangs",
+        "_awaits_seed", "_engine", "_last_resort", "_listeners", "_machines", "_may_lead", "cause", "closed", "gone", "hangs",
         "lost_majority", "moved_away", "name", "node_id", "outside", "serves", "stopped", "table_at", "value", "waits_for",
     )  # fmt: skip
 
@@ -140,7 +140,7 @@ class GroupState:
         self.moved_away = False
         #: Whether a method of a state machine has run on its own thread for longer than ``stuck_limit``.
         self.hangs = False
-        self._last_resort = False
+        self._last_resort = self._awaits_seed = False
         self._may_lead = True  # what the engine was told last
         #: Returns the error for calls after the group was closed.
         self.gone: Callable[[], PaxosError] = node_closed
@@ -199,11 +199,17 @@ class GroupState:
         """Tells the engine whether this node may lead the group."""
         works = self.error is None and not self.hangs
         may_lead = not self.needs_checkpoint if works else self._last_resort and not self.differs
+        may_lead &= not self._awaits_seed
         if may_lead != self._may_lead and not self.closed:
             self._may_lead = may_lead
             self._engine.allow_leading(may_lead)
 
     # -- facts beside the state
+
+    def await_seed(self, waits: bool) -> None:
+        """Keeps this node from leading. A leader that cannot fetch the seed would hold up the others (rule 73)."""
+        self._awaits_seed = waits
+        self._tell_engine()
 
     def set_hanging(self, hangs: bool) -> None:
         """Notes whether a method of a state machine hangs on its own thread. Another node should lead meanwhile."""

@@ -114,7 +114,7 @@ def test_a_node_that_has_missed_the_seed_gives_no_empty_group(tmp_path: Path) ->
     def meanwhile(what: str, done: int, of: int) -> None:
         if what == "sending the checkpoint" and done == 1:
             groups = nodes[2]._calls.runtime.groups.running  # type: ignore[attr-defined]
-            wait_until(lambda: 3 in groups and groups[3].applied >= 0, "node 3 has the empty group")
+            wait_until(lambda: 3 in groups, "node 3 has the empty group")
             groups[3].fetcher._may_fetch = lambda: False
 
     def interrupt(what: str, done: int, of: int) -> None:

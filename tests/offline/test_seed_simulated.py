@@ -152,18 +152,22 @@ def test_the_group_opens_only_after_a_majority_has_the_seed(world: World) -> Non
     world.run(main())
 
 
-def test_a_late_node_never_shows_the_empty_state(world: World) -> None:
+@pytest.mark.parametrize("late", [2, 3])
+def test_a_late_node_never_shows_the_empty_state(world: World, late: int) -> None:
     async def main() -> None:
         async def hinder() -> None:
             await world.sleep(2)
-            world.cluster.replicas[2].groups.running[2].fetcher._may_fetch = lambda: False  # type: ignore[method-assign]
+            for replica in world.cluster.replicas:
+                replica.groups.running[2].engine.transfer(late)  # as the leader, this node would hold up the others
+            await world.sleep(2)
+            world.cluster.replicas[late - 1].groups.running[2].fetcher._may_fetch = lambda: False  # type: ignore[method-assign]
 
         await world.restore(await world.source(), SEEDPIECE=hinder)
         await world.sleep(2)
         with pytest.raises(NotAvailable):
-            await world.node(3).group("new").read(Bank.balance(), consistency="stale")
-        await world.crash(3)
-        await world.start(3)
+            await world.node(late).group("new").read(Bank.balance(), consistency="stale")
+        await world.crash(late)
+        await world.start(late)
         assert await world.balances() == {7}
 
     world.run(main())

@@ -10,6 +10,14 @@ __all__ = ["SEEDS"]
 
 SEEDS: Final[tuple[Mutant, ...]] = (
     Mutant(
+        "seed-is-missing-at-the-leader",
+        "73: a node without the seed leads",
+        "group/state.py:await_seed",
+        "self._awaits_seed = waits",
+        "pass",
+        hunt="test offline/test_seed_simulated.py::test_a_late_node_never_shows_the_empty_state",
+    ),
+    Mutant(
         "seed-undoes-a-removal",
         "73: the empty group changes its members",
         "cluster/member_steps.py:follow_cluster",
