@@ -166,7 +166,7 @@ class Sowing:
         planned = plan.schemas.in_force(self._kind).code if self._kind in plan.schemas.bound else ""
         if (version, code) != (plan.version, planned):  # a later upgrade converts the seed, like any checkpoint
             raise ChangeRefused(f"the kind {self._kind!r} has got other code meanwhile. Repeat the restore")
-        return epoch
+        return int(epoch)
 
     async def _send(self, store: CheckpointStore, manifest: Manifest) -> None:
         await self._call("SEEDMANIFEST", PATIENCE, ticket=self._ticket, data=manifest.encode())

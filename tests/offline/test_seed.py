@@ -20,6 +20,7 @@ from commands import run
 from disk_machines import Table
 from mirror_machines import Bare
 from nodes import DEADLINE, book
+from paxos.group.state import GroupState
 from paxos.kv.machine import KvStateMachine
 from paxos.kv.values import OP_GET, encode_key, encode_set
 from paxos.offline import (
@@ -110,11 +111,14 @@ def test_a_stopped_node_of_another_cluster_gives_each_kind_of_state(tmp_path: Pa
 
 
 @pytest.mark.proof
-def test_a_node_that_has_missed_the_seed_gives_no_empty_group(tmp_path: Path) -> None:
+def test_a_node_that_has_missed_the_seed_gives_no_empty_group(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def meanwhile(what: str, done: int, of: int) -> None:
         if what == "sending the checkpoint" and done == 1:
             groups = nodes[2]._calls.runtime.groups.running  # type: ignore[attr-defined]
-            wait_until(lambda: 3 in groups, "node 3 has the empty group")
+            with monkeypatch.context() as patch:
+                allow = GroupState.await_seed
+                patch.setattr(GroupState, "await_seed", lambda state, _: allow(state, False))
+                wait_until(lambda: 3 in groups and groups[3].applied >= 0, "node 3 has an instance of the empty group")
             groups[3].fetcher._may_fetch = lambda: False
 
     def interrupt(what: str, done: int, of: int) -> None:

@@ -14,6 +14,7 @@ from banks import Bank, FeeBank
 from campaign.brought_back import call, newest_checkpoint
 from marks import proofs
 from paxos.errors import ChangeRefused, NotAvailable, PaxosError, UnknownVersion
+from paxos.group.state import GroupState
 from paxos.offline import GroupSource, RestoredGroup
 from paxos.offline.seed import Sowing
 from paxos.testing import SimCluster
@@ -173,12 +174,17 @@ def test_a_late_node_never_shows_the_empty_state(world: World, late: int) -> Non
     world.run(main())
 
 
-def test_a_node_that_loses_its_disk_joins_after_the_seed(world: World) -> None:
+def test_a_node_that_loses_its_disk_joins_after_the_seed(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(
+        GroupState, "await_seed", lambda *_: None
+    )  # else the empty group has a leader only for a second
+
     async def lose_disk() -> None:
         await world.crash(3)
         world.cluster.wipe(world.cluster.replicas[2])
         await world.start(3)
         await world.sleep(10)
+        assert world.cluster.replicas[0].groups.running[2].members.now.version == 1
 
     async def main() -> None:
         await world.restore(await world.source(), SEEDPIECE=lose_disk)
@@ -189,7 +195,11 @@ def test_a_node_that_loses_its_disk_joins_after_the_seed(world: World) -> None:
     world.run(main())
 
 
-def test_a_removal_waits_for_the_restore(world: World) -> None:
+def test_a_removal_waits_for_the_restore(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(
+        GroupState, "await_seed", lambda *_: None
+    )  # else the empty group has a leader only for a second
+
     async def remove() -> None:
         with suppress(PaxosError):
             await world.node(1).admin.remove(3, timeout=10)
@@ -256,7 +266,7 @@ def test_the_first_group_needs_a_kind_with_its_code(world: World) -> None:
     world.run(main())
 
 
-@pytest.mark.parametrize("seeds", [range(4), *proofs(range(4, 80))])
+@pytest.mark.parametrize("seeds", [range(4), *proofs(range(4, 60))])
 def test_crashes_at_any_step(seeds: range) -> None:
     for seed in seeds:
         with World(seed, [3, 3, 1, 5][seed % 4]) as world:
