@@ -107,6 +107,8 @@ class Archiver:
             why = next(iter(self._requests.failing.values()), "the uploads are too slow, or they hang")
             if not self._requests.failing and (has := self.backlog.of(id_)).first > has.checkpoint:
                 why = "it needs a checkpoint: " + self._checkpoints.obstacles.get(id_, ["none has arrived yet"])[0]
+            if self.backlog.is_foreign(oldest):
+                why = "it has instances that this cluster lacks. If the disks were copied or set back, name a new place"
             text = "writes of %s have waited for the archive for more than %.0f s, because %s"
             self._alarms.sound("archive-behind", text, group_title(oldest.group.name), BEHIND, why, level=logging.ERROR)
         elif not behind:
@@ -175,7 +177,9 @@ class Archiver:
         is_full = volume is None or volume.packs == PACKS or volume.size >= VOLUME_BYTES
         if volume is None or is_full or date.steady - volume.begun.steady > self._requests.window * LATEST * 1000:
             volume = self._volume = Volume(self._requests.unique(), date)
-        name, head = volume.add(runs, index_of([groups[run.group] for run in runs], date.steady))
+        head = index_of([groups[run.group] for run in runs], date.steady)
+        head.reached = self.backlog.reached()
+        name, head = volume.add(runs, head)
         await self._requests.make(lambda archive: archive.put(name, head, runs), sum(len(run.data) for run in runs))
         gaps = self._gaps(runs)
         for run in runs:
@@ -244,6 +248,9 @@ class Archiver:
                 found = (await self._requests.once(read_coverage))[0]
                 lost = [id_ for id_, end in believed.items() if found.get(id_, Coverage()).restorable < end]
                 self._report_gap(lost, "objects are missing")
+                if not await self._requests.once(lambda archive: archive.schemas([]).bound):
+                    self._schemas = None
+                    await self._put_schemas()
                 self._claim_at = 0  # an idle cluster would never notice that its place was emptied
         except StorageError as error:
             self._alarms.sound("archive-unpruned", "the archive could not be pruned: %s", error, level=logging.ERROR)

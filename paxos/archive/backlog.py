@@ -6,7 +6,7 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
-from paxos.archive.objects import ClusterArchive, Run, Saved, Span
+from paxos.archive.objects import GONE, ClusterArchive, Run, Saved, Span
 from paxos.group.group import Group
 from paxos.system.group_table import GroupRow, GroupTable
 
@@ -84,11 +84,13 @@ class Tracked:
         """Returns the end of the values that this node can upload. The last row of a dropped group may be out of date."""
         if self.row and self.row.restoring:
             return 0
-        return self.group.applied + 1 if self.group.closed else self.group.engine.chosen()
+        return self.watermark()[0] if self.group.closed else self.group.engine.chosen()
 
     def watermark(self) -> tuple[int, int]:
         """Returns the chosen watermark, and its chain checksum."""
         group = self.group
+        if group.closed and group.tombstone is not None:  # it shows a restore that no write is missing
+            return group.tombstone.instance + 1, group.tombstone.chain
         if group.closed or (group.applier.chain is not None and group.applied + 1 == self.chosen()):
             return group.applied + 1, group.applier.chain or 0
         status = group.engine.status()  # this takes far longer
@@ -103,6 +105,7 @@ class Backlog:
         self._revision = -1
         self._looked = now()
         self._coverage: dict[int, Coverage] = {}
+        self._reached: dict[int, int] = {}
         self._new: list[int] = []
         self.groups: dict[int, Tracked] = {}
         #: The groups with chosen values that no restore would have.
@@ -130,6 +133,21 @@ class Backlog:
                 tracked.group.checkpoints.retention.hold_from(coverage.end)
             self._settle(id_, tracked)
 
+    def note_chosen(self, id_: int, chosen: int) -> None:
+        """Takes a chosen watermark of another node, which may be unable to bring its values into this archive."""
+        if id_ not in self.groups and id_ in self._coverage:
+            self._reached[id_] = max(self._reached.get(id_, 0), chosen)
+
+    def reached(self) -> dict[int, int]:
+        """Returns ``Index.reached``. Without it, a restore would take a group whose uploads have ended for an idle one."""
+        lacking = {id_: end for id_, end in self._reached.items() if end > self.of(id_).end}
+        return lacking | dict.fromkeys(filter(self._table.was_dropped, self._coverage.keys() - self._table.rows), GONE)
+
+    def is_foreign(self, tracked: Tracked) -> bool:
+        """Returns whether the archive has more of a group than its leader. If that lasts, it has another history."""
+        group = tracked.group
+        return not group.closed and group.leads() and 0 < tracked.chosen() < self.of(group.id).end
+
     def reset(self) -> None:
         """Call this if the archive is another one than before."""
         self._coverage.clear()
@@ -155,7 +173,7 @@ class Backlog:
 
     def _settle(self, id_: int, tracked: Tracked) -> None:
         coverage, waiting = self.of(id_), tracked.waiting
-        while waiting and waiting[0][0] <= coverage.restorable:
+        while waiting and waiting[0][0] <= coverage.restorable and not self.is_foreign(tracked):
             waiting.popleft()
         if not waiting:
             self.pending.pop(id_, None)

@@ -65,7 +65,7 @@ class Run(NamedTuple):
     chain: int
     earliest: int
     latest: int
-    """The first and the highest time of their timestamps, in ns. 0: they have none."""
+    """The lowest and the last time of their timestamps, in ns. 0: they have none. ``reset_time`` makes times go back."""
     data: bytes
 
 
@@ -83,7 +83,8 @@ class Span(msgspec.Struct, array_like=True, gc=False):
 
     def extend(self, later: Span) -> None:
         self.end, self.chain, self.size = later.end, later.chain, self.size + later.size
-        self.earliest, self.latest = self.earliest or later.earliest, max(self.latest, later.latest)
+        if later.latest:
+            self.earliest, self.latest = min(self.earliest or later.earliest, later.earliest), later.latest
         self.packs = _bitmap(int.from_bytes(self.packs) | int.from_bytes(later.packs))
 
     def numbers(self) -> list[int]:
@@ -105,12 +106,15 @@ class Index(msgspec.Struct, omit_defaults=True):
     rows: dict[int, GroupRow] = {}
     skips: dict[int, list[tuple[ValueId, int]]] = {}
     """The skipped values, each with the instance of its decision."""
+    reached: dict[int, int] = {}
+    """Chosen watermarks of groups that the uploader does not hold. ``GONE``: the group is dropped."""
 
     def add(self, later: Index) -> None:
         """Adds the index of a later pack."""
         self.signature, self.steady = later.signature, later.steady
         self.rows |= later.rows
         self.skips |= later.skips
+        self.reached |= later.reached
         for group, spans in later.spans.items():
             known = self.spans.setdefault(group, [])
             for span in spans:
@@ -137,7 +141,8 @@ class Volume:
             span = Span(run.first, run.end, run.chain, run.earliest, run.latest, size, packs)
             head.spans.setdefault(run.group, []).append(span)
             self.size += size
-        head.rows = {id_: row for id_, row in head.rows.items() if id_ not in self._index.rows}
+        head.rows = {id_: row for id_, row in head.rows.items() if row != self._index.rows.get(id_)}
+        head.reached = {id_: end for id_, end in head.reached.items() if end > self._index.reached.get(id_, 0)}
         self._index.add(head)
         return pack_name(self._name, self.packs), head if self.packs % SUMMED else self._index
 
@@ -318,7 +323,10 @@ class ClusterArchive:
 
     def identity(self) -> tuple[str, int] | None:
         """Returns the signature of the cluster, and a number that no other archive of it has."""
-        return self.head("identity", tuple[str, int])
+        try:
+            return self.head("identity", tuple[str, int])
+        except DamagedBackup as error:
+            raise DamagedBackup(f"{error}. Unless the key is wrong, delete this object. A node replaces it") from error
 
     def claim(self, signature: str, unique: int) -> int:
         """Returns the number of :meth:`identity`. A new archive gets ``unique``."""

@@ -23,7 +23,7 @@ def prune(archive: ClusterArchive, now: Date, unique: int, was_dropped: Callable
     """Returns the groups with a damaged checkpoint, and the damage. Blocks, and raises StorageError."""
     notices, checkpoints = archive.notices([]), archive.checkpoints()
     ripe = [name for name, notice in notices.items() if now.since(notice.date) > min(GRACE, archive.window)]
-    floors = notices[ripe[-1]].floors if ripe else {}
+    floors = _founded(notices[ripe[-1]], checkpoints) if ripe else {}
     skips = {saved.group: SkipList() for saved in checkpoints}  # has all groups of the archive
     for volume, index in archive.volumes([]):
         for group in index.spans.keys() - skips.keys():
@@ -42,7 +42,7 @@ def prune(archive: ClusterArchive, now: Date, unique: int, was_dropped: Callable
 
     last = next(reversed(notices.values()), Notice())
     dropped = {group: last.dropped.get(group, now) for group in skips if group in last.dropped or was_dropped(group)}
-    floors = {group: floor for group, floor in last.floors.items() if group in skips}
+    floors = {group: floor for group, floor in _founded(last, checkpoints).items() if group in skips}
     floors |= {group: GONE for group, date in dropped.items() if now.since(date) > archive.window}
     old = [saved for saved in checkpoints if now.since(saved.date) > archive.window]
     damage = _raise_floors(
@@ -51,6 +51,12 @@ def prune(archive: ClusterArchive, now: Date, unique: int, was_dropped: Callable
     if (floors, dropped) != (last.floors, last.dropped):
         archive.put(f"expired/{now.steady:012x}{unique:016x}", Notice(now, floors, dropped))
     return damage
+
+
+def _founded(notice: Notice, checkpoints: list[Saved]) -> dict[int, int]:
+    """Returns the floors of a notice, without those whose checkpoint the archive has lost since then."""
+    present = {(saved.group, saved.instance) for saved in checkpoints}
+    return {group: floor for group, floor in notice.floors.items() if floor == GONE or (group, floor) in present}
 
 
 def _raise_floors(archive: ClusterArchive, floors: dict[int, int], old: list[Saved]) -> dict[int, str]:

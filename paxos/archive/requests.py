@@ -53,6 +53,7 @@ class Requests:
     async def once(self, request: Callable[[ClusterArchive], T], size: int | None = None) -> T:
         """Makes one attempt. ``size`` is the number of bytes; None: it may take any time. Raises StorageError."""
         archive = ClusterArchive(self._archive, id_of(self._engine.signature()))
+        archive.window = max(self._uploaders.windows.values())
         ended: Future[T] = Future()
         self._run(lambda: request(archive), ended.settle)
         while size is not None and not await ended.wait(self._tasks.now() + int((PATIENCE + size / SLOW) * 1e9)):

@@ -23,17 +23,21 @@ SILENT: Final = 3.5
 OVERDUE: Final = 4 * 10**9
 #: For so many ns, a node leaves a group to the others after it could not upload it.
 DECLINED: Final = 30 * 10**9
+#: The highest steady time in ms that a node takes over. Any object may name one, and it must fit into the news.
+LONGEST: Final = 1 << 47
 
 
 class Uploaders:
     """The queue, as one node sees it. ``wall()`` reads the wall clock in ns. Use it on the applying thread."""
 
-    def __init__(self, first: Group, backlog: Backlog, wall: Callable[[], int]) -> None:
+    def __init__(self, first: Group, backlog: Backlog, wall: Callable[[], int], window: float) -> None:
         self._peers, self._engine = first.peers, first.engine.node
         self._backlog, self._wall = backlog, wall
         #: The number that names the archive of this node. The same path may be another folder on each machine.
         self.archive: int | None = None
         self._rank = 0
+        #: By node with this archive: the seconds that it wants to keep. A node that is down still counts.
+        self.windows = {self._engine.node_id: window}
         self._heard: dict[int, tuple[ArchiveNews, int]] = {}  # by node: its last news, and when they expire
         self._declined: dict[int, int] = {}  # by group: until when
         self._untold: dict[int, None] = {}  # the groups whose coverage the next news have
@@ -50,7 +54,7 @@ class Uploaders:
         self.step_back()
 
     def _advance(self, steady: int) -> None:
-        self._offset = max(self._offset, steady * 10**6 - self._engine.now())
+        self._offset = max(self._offset, min(steady, LONGEST) * 10**6 - self._engine.now())
 
     def _others(self) -> dict[int, ArchiveNews]:
         return {node: news for node, (news, _) in self._heard.copy().items() if news.archive == self.archive}
@@ -85,23 +89,26 @@ class Uploaders:
         now, up = self._engine.now(), self._engine.peers()
         self._heard = {node: heard for node, heard in self._heard.items() if now < heard[1] and up.get(node)}
         self._declined = {id_: until for id_, until in self._declined.items() if now < until}
-        if self.archive is None:
-            return
+        at = -1 if self.archive is None else 0  # such a node does not know which of its values the archive has
         pending = self._backlog.pending.items()
-        overdue = ((id_, each.waiting[0][0]) for id_, each in pending if now - each.waiting[0][1] > OVERDUE)
+        overdue = ((id_, each.waiting[at][0]) for id_, each in pending if now - each.waiting[0][1] > OVERDUE)
         differing = (id_ for id_, each in pending if each.group.state.differs)
         told = {id_: self._backlog.of(id_) for id_ in islice(self._untold, MOST_ARCHIVED)}
         self._untold = {id_: None for id_ in self._untold if id_ not in told}
         news = ArchiveNews(
-            self.archive, self._rank, self.date().steady, {**told}, dict(islice(overdue, MOST_ARCHIVED)),
+            self.archive or 0, self._rank, self.date().steady, {**told}, dict(islice(overdue, MOST_ARCHIVED)),
             frozenset(islice(self._declined, MOST_ARCHIVED)), frozenset(islice(differing, MOST_ARCHIVED)),
+            self.windows[self._engine.node_id],
         )  # fmt: skip
         self._peers.tell([node for node in up if up[node]], news)
 
     def _hear(self, node: int, news: ArchiveNews) -> None:
         self._heard[node] = news, self._peers.deadline(SILENT)
+        for id_, chosen in [*news.overdue.items(), *((id_, has[1]) for id_, has in news.coverage.items())]:
+            self._backlog.note_chosen(id_, chosen)
         if news.archive != self.archive:
             return
+        self.windows[node] = news.window
         self._advance(news.steady)
         for id_, coverage in news.coverage.items():
             self._backlog.note(id_, Coverage(*coverage))

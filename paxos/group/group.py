@@ -101,6 +101,8 @@ class Group:
     _events: deque[Event] = field(default_factory=deque, init=False)
     #: Notified when a leader has taken over, or the group has failed.
     _readiness: Signal = field(default_factory=Signal, init=False)
+    #: The instance with the tombstone, after the engine has delivered it.
+    tombstone: Chosen | None = field(default=None, init=False)
 
     def __post_init__(self) -> None:
         self.state.watch(self._follow_state)
@@ -251,8 +253,8 @@ class Group:
         """Does what cannot wait for a slow method of the state machines. Returns the events that need more work."""
         for event in new:
             if type(event) is Chosen:
-                if self.id:
-                    self._find_tombstone(event.runs)
+                if self.id and self._find_tombstone(event.runs):
+                    self.tombstone = self.tombstone or event
                 self.applier.withheld.note_takers(event.instance, event.takers)
                 self.checkpoints.unapplied.take(event.instance, event.chain, event.runs)
                 if self.applier.suspended:
@@ -283,11 +285,13 @@ class Group:
         self.skip_vote.learn(instance, runs)
         self._find_tombstone(runs)
 
-    def _find_tombstone(self, runs: Runs) -> None:
-        """Stops the group if an instance has its tombstone (rule 41). No node applies it, so no checkpoint can hide it."""
+    def _find_tombstone(self, runs: Runs) -> bool:
+        """Stops the group and returns True at its tombstone (rule 41). No node applies it, so no checkpoint can hide it."""
         for id_, records in runs:
             if id_ == SKIPS and Tombstone(self.id).encode() in records:
                 self.state.change(Change.DROP)
+                return True
+        return False
 
     def _continue(self, notify: Notify) -> None:
         """Continues after a method of the state machines has returned on another thread."""

@@ -118,8 +118,8 @@ cdef class _Cursor:
             self.parts.append((<const char *>&head)[:sizeof(ValueHead)])
             self.parts.append((<const char *>each.value.data)[:head.size])
             time = _stamp_of(each.value).time
-            self.earliest = self.earliest or time
-            self.latest = max(self.latest, time)
+            if time:
+                self.earliest, self.latest = min(self.earliest or time, time), time
             size += sizeof(ValueHead) + head.size
             self.end += 1
         self.chain = chain

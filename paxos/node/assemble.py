@@ -136,7 +136,7 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
 
 def _archiver(platform: Platform, groups: Groups, tasks: Tasks, backlog: Backlog, survey: Survey) -> Archiver:
     assert platform.archive is not None
-    uploaders = Uploaders(groups.first, backlog, platform.wall_clock)
+    uploaders = Uploaders(groups.first, backlog, platform.wall_clock, platform.archive[0].window)
     requests = Requests(*platform.archive, groups.first, tasks, uploaders, platform.salt)
     checkpoints = CheckpointUploads(backlog, uploaders, requests, tasks, survey.disk_free)
     return Archiver(groups, tasks, backlog, uploaders, requests, checkpoints)

@@ -123,6 +123,8 @@ class Catalog:
         self.damage: list[str] = []
         self.rows: dict[int, GroupRow] = {}
         self.skips: dict[int, SkipList] = defaultdict(SkipList)
+        #: See ``Index.reached``.
+        self.reached: dict[int, int] = defaultdict(int)
         #: Both are ordered by instance.
         self.spans: dict[int, list[Located]] = defaultdict(list)
         self.checkpoints: dict[int, list[Saved]] = defaultdict(list)
@@ -158,6 +160,8 @@ class Catalog:
     def _note(self, index: Index) -> None:
         self.signature = self.signature or index.signature
         self.rows |= {id_: row for id_, row in index.rows.items() if self._floors.get(id_) != GONE}
+        for group, end in index.reached.items():
+            self.reached[group] = max(self.reached[group], end)
         for group, skips in index.skips.items():
             for value, decided in skips:
                 self.skips[group].add(value, decided)
@@ -206,8 +210,9 @@ class Catalog:
             if not periods or first > periods[-1].last:
                 period = Period(first, first, time, time)
                 for _, span in self.following(id_, first):
-                    times = period.first_time or span.earliest, max(period.last_time, span.latest)
-                    period = Period(first, max(period.last, span.end), *times)
+                    if span.end > period.last:
+                        times = period.first_time or span.earliest, span.latest or period.last_time
+                        period = Period(first, span.end, *times)
                 periods.append(period)
         current = bool(periods) and periods[-1].last == self.end_of(id_)
         return ArchivedGroup(id_, self.name_of(id_), self.rows[id_].kind if id_ else "", periods, current)

@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from datetime import datetime
 from typing import IO, Final, NamedTuple
 
-from paxos.archive.objects import Run, Saved
+from paxos.archive.objects import Run, Saved, Span
 from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.errors import DamagedBackup
 from paxos.log._files import Files
@@ -32,7 +32,10 @@ _SKIPS: Final = SKIPS.to_bytes(4, "little")
 
 
 class Limit(NamedTuple):
-    """A history ends before the first instance that reaches this number, this time in ns, or this version."""
+    """A history ends before the first instance that reaches this number, this time in ns, or this version.
+
+    A time does not count if a later instance is below the limit again: the clocks were ahead, and ``reset_time`` has followed.
+    """
 
     instance: float = math.inf
     time: float = math.inf
@@ -101,11 +104,22 @@ class ArchiveSource(GroupSource):
     def packs(self) -> Iterator[str]:
         """Yields the names of the packs that may be needed."""
         catalog, enough = self._catalog, self._limit.instance + 1
+        early = max([span.end for span in self._early_spans()], default=0)
         for each in catalog.spans[self.id] if self._chain is None else catalog.following(self.id, self.first):
             if self.first < each.span.end and each.span.first < enough:
                 yield from each.packs()
-                if each.span.latest >= self._limit.time and each.span.first >= self.first:
+                if each.span.latest >= self._limit.time and each.span.first >= self.first and each.span.end >= early:
                     enough = min(enough, each.span.end)
+
+    def _early_spans(self) -> list[Span]:
+        return [span for _, span in self._catalog.spans[self.id] if 0 < span.earliest < self._limit.time]
+
+    def _last_early(self) -> int:
+        """Returns the last instance with a time below the limit. If it lies after a gap, returns the beginning of its span."""
+        if self._limit.time == math.inf:
+            return 0
+        early = (instance for instance, each in self._linked() if 0 < each[4] < self._limit.time)
+        return max(itertools.chain(early, (span.first for span in self._early_spans())), default=0)
 
     def add(self, run: Run) -> None:
         if run.end > self.first:
@@ -127,9 +141,10 @@ class ArchiveSource(GroupSource):
                     at, chain = end, values[-1][3] if values else before
 
     def find_end(self) -> None:
-        limit, self.end = self._limit, self.first
+        limit, self.end, early = self._limit, self.first, self._last_early()
         for instance, (kind, count, data, _, time, version) in self._linked():
-            if instance >= limit.instance or time >= limit.time or limit.version <= version < PAUSED:
+            is_late = time >= limit.time and instance >= early
+            if instance >= limit.instance or is_late or limit.version <= version < PAUSED:
                 self.complete, self.next_time = True, time
                 return
             if _SKIPS in data and self._is_tombstone(instance, Value(kind, count, data)):
@@ -153,7 +168,8 @@ class ArchiveSource(GroupSource):
     @property
     def has_gap(self) -> bool:
         """Whether values before the limit may be missing, other than those that no node has uploaded yet."""
-        return not self.complete and (self.end < self._catalog.end_of(self.id) or self._catalog.lacks_heads)
+        goes_on = self.end < self._catalog.end_of(self.id) or self.end < self._catalog.reached[self.id]
+        return not self.complete and (goes_on or self._catalog.lacks_heads)
 
     def require_moment(self) -> None:
         """Raises RecoveryRefused if the limit is before the first write, or is an instance that the archive never had."""

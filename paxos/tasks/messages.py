@@ -345,7 +345,7 @@ _Groups = Annotated[frozenset[U32], Meta(max_length=MOST_ARCHIVED)]
 class ArchiveNews(Message, frozen=True):
     """Each node with an archive sends this once in a second."""
 
-    archive: U64  # names its archive
+    archive: U64  # names its archive. 0: it has not reached it yet
     rank: U32  # its place in the queue of the uploaders
     steady: Annotated[int, Meta(ge=0, lt=1 << 48)]  # the steady time of the archive, in ms
     #: By group: what the archive has. The fields are those of ``backlog.Coverage``.
@@ -354,6 +354,7 @@ class ArchiveNews(Message, frozen=True):
     overdue: Annotated[dict[U32, U64], Meta(max_length=MOST_ARCHIVED)]
     declined: _Groups  # it uploads these only if no other node can
     differing: _Groups  # it never uploads these
+    window: Annotated[float, Meta(ge=0)]  # the seconds that it wants the archive to keep
 
 
 ALL: Final = (

@@ -20,8 +20,10 @@ from paxos.archive import archiver, checkpoint_uploads, objects
 from paxos.archive.objects import GONE, Archive, ClusterArchive
 from paxos.errors import RecoveryRefused
 from paxos.offline import ArchivedGroup, group_in_archive, list_archive
+from paxos.offline.archive_catalog import Catalog
 from paxos.offline.archive_reader import ArchiveSource
 from paxos.offline.moments import Moment, wall_at
+from paxos.offline.stopped_node import silent
 from paxos.system.agreed import wall_of
 from paxos.testing.cluster import EPOCH, SECOND, Cluster, Replica, Violation
 from paxos.testing.simarchive import SimStore
@@ -206,7 +208,9 @@ class Archives:
                 if code is not None:
                     self.hits.update(judge_state(self._cluster, source, code, settled))
         except RecoveryRefused as error:
-            if is_listed(group, moment):
+            # The list does not say whether a group went on after its last upload.
+            went_on = moment is None and Catalog(copy.archive, None, silent).reached[group.id] > group.periods[-1].last
+            if is_listed(group, moment) and not went_on:
                 raise Violation(f"it refuses a moment that it lists: {error}") from error
             self.hits["refusals"] += 1
 

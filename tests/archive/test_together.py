@@ -1,0 +1,182 @@
+"""The archive together with the other features, and with faults of its surroundings. All time is simulated."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+import paxos
+from archives import Archiving, Notes, notes_in, scene
+from campaign.brought_back import call
+from paxos.archive.objects import ClusterArchive, Saved
+from paxos.offline import group_in_archive, restore
+from paxos.offline.seed import Sowing
+
+
+def objects_of(sim: Archiving) -> ClusterArchive:
+    return ClusterArchive(sim.archive, *sim.archive.clusters())
+
+
+@scene(nodes=1)
+async def test_a_time_after_a_reset_of_the_time_has_all_earlier_writes(sim: Archiving) -> None:
+    await sim.add(1, pause=2)
+    early = sim.time()
+    await sim.sleep(1)
+    await sim.add(2, pause=2)
+    sim.set_clock(1, 86400)
+    await sim.sleep(2)
+    await sim.add(3, pause=2)
+    sim.set_clock(1, 0)
+    await sim.sleep(2)
+    await sim.node(1).admin.reset_time()
+    await sim.add(4, pause=2)
+    late = sim.time()
+    await sim.sleep(1)
+    await sim.add(5, pause=3)
+    assert notes_in(sim.archive, "", late) == [1, 2, 3, 4]
+    assert notes_in(sim.archive, "", early) == [1]
+
+
+@pytest.mark.parametrize("restart", [False, True])
+@scene(nodes=1)
+async def test_a_group_that_is_dropped_during_an_outage_is_whole_or_refused(sim: Archiving, restart: bool) -> None:
+    await sim.node(1).create_group("old", kind="notes")
+    last = await sim.add(1, group="old", pause=3)
+    sim.cut_off(1)
+    await sim.add(2, 3, group="old", pause=2)
+    await sim.node(1).drop_group("old")
+    if restart:
+        await sim.node(1).admin.checkpoint()
+        await sim.crash(1)
+        await sim.start(1)
+    sim.cut_off()
+    await sim.caught_up()
+    if restart:
+        with pytest.raises(paxos.StorageError, match="has a gap"):
+            notes_in(sim.archive, "old")
+        assert notes_in(sim.archive, "old", last + 1) == [1]
+    else:
+        assert notes_in(sim.archive, "old") == [1, 2, 3]
+
+
+@pytest.mark.parametrize("restart", [False, True])
+@scene()
+async def test_a_group_whose_nodes_cannot_upload_is_not_restored_as_current(
+    sim: Archiving, tmp_path: Path, restart: bool
+) -> None:
+    await sim.node(1).create_group("far", kind="notes", voters=[1])
+    await sim.add(1, group="far", pause=3)
+    sim.cut_off(1)
+    if restart:
+        await sim.crash(1)
+        await sim.start(1)
+    await sim.add(2, group="far", pause=8)
+    await sim.add(3, pause=3)
+    with pytest.raises(paxos.StorageError, match=r"has a gap.*far.*--accept-loss"):
+        restore(sim.archive, to=tmp_path / "new", nodes=[1], copy=True)
+    sim.cut_off()
+    await sim.caught_up()
+    assert notes_in(sim.archive, "far") == [1, 2]
+
+
+@scene()
+async def test_a_folder_knows_that_a_group_has_gone_on_elsewhere(sim: Archiving) -> None:
+    await sim.crash(2)
+    sim.stores[2].objects = {}
+    await sim.start(2)
+    await sim.node(1).create_group("far", kind="notes", voters=[1])
+    await sim.add(1, group="far", pause=3)
+    await sim.node(1).admin.set_voters("far", [2])
+    await sim.node(2).group("far").execute(Notes.add(2))
+    await sim.add(3, 4, 5, pause=3)
+    with pytest.raises(paxos.StorageError, match="has a gap"):
+        notes_in(sim.archive, "far")
+
+
+@scene()
+async def test_a_group_comes_back_on_its_last_nodes_and_is_archived(sim: Archiving) -> None:
+    stays = await sim.uploader()
+    old = await sim.node(stays).create_group("old", kind="notes")
+    await sim.add(1, group="old", pause=2)
+    await sim.node(stays).admin.set_voters("old", [stays])
+    await old.execute(Notes.add(2))
+    await sim.caught_up()
+    with group_in_archive(sim.archive, "old") as source:
+        assert (source.row.everywhere, [*source.row.hosts]) == (False, [stays])
+        await Sowing(partial(call, await sim.connect(stays)), source, "new").run(Notes)
+    await sim.caught_up()
+    assert notes_in(sim.archive, "new") == [1, 2]
+    assert not sim.alarms
+
+
+@scene(window=14)
+async def test_the_longest_window_of_the_nodes_counts(sim: Archiving) -> None:
+    await sim.caught_up()
+    await sim.crash(3)
+    sim.cluster.node_options = replace(sim.cluster.node_options, archive="s3://bucket?days=30")
+    await sim.start(3)
+    instance = await sim.add(1, 2, pause=12)
+    await sim.sleep(10)
+    assert notes_in(sim.archive, "", instance) == [1]
+
+
+@scene(nodes=1)
+async def test_the_advice_for_a_damaged_identity_works(sim: Archiving) -> None:
+    await sim.add(1, pause=31)
+    sim.damage(name := f"{objects_of(sim).id}/identity")
+    await sim.add(2, pause=5)
+    assert "delete this object" in str(sim.alarms)
+    del sim.objects[name]
+    await sim.caught_up()
+    assert notes_in(sim.archive) == [1, 2]
+
+
+@scene(nodes=1, window=14)
+async def test_nothing_is_deleted_below_a_checkpoint_that_is_lost_after_the_notice(sim: Archiving) -> None:
+    instance = await sim.add(1, 2)
+    await sim.until(lambda: sim.names("expired"))
+    await sim.sleep(10)
+    for name in sim.names("checkpoints"):
+        del sim.objects[name]
+    await sim.sleep(6)
+    assert notes_in(sim.archive, "", instance) == [1]
+
+
+@scene(nodes=1)
+async def test_a_forged_name_stops_no_node_and_shows_as_a_lag(sim: Archiving) -> None:
+    await sim.add(1, pause=2)
+    await sim.crash(1)
+    sim.objects[f"{objects_of(sim).id}/checkpoints/{Saved(0, 1000, 0, 1, 0, 0, (1 << 64) - 1, 0, 0).name}"] = b""
+    await sim.start(1)
+    await sim.add(2, pause=5)
+    assert sim.cluster.replicas[0].runtime.survey.archive_lag() > 4
+
+
+def test_an_archive_that_is_ahead_of_its_cluster_raises_the_alarm() -> None:
+    """The same seed gives the same cluster, as if all its disks were set back to a snapshot."""
+    with Archiving(nodes=1) as sim:
+        sim.run(sim.add(*range(20), pause=0.2))
+        objects = dict(sim.objects)
+
+    async def main() -> None:
+        await sim.crash(1)
+        sim.objects |= objects
+        await sim.start(1)
+        await sim.add(77, pause=150)
+        assert len(sim.archive.clusters()) == 1
+        assert "name a new place" in str(sim.alarms)
+
+    with Archiving(nodes=1) as sim:
+        sim.run(main(), limit=1000)
+
+
+@scene(nodes=1, window=280)
+async def test_lost_schemas_are_replaced(sim: Archiving) -> None:
+    await sim.add(1, pause=3)
+    (name,) = sim.names("schemas")
+    del sim.objects[name]
+    await sim.sleep(15)
+    assert sim.names("schemas")
