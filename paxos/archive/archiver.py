@@ -249,8 +249,8 @@ class Archiver:
                 lost = [id_ for id_, end in believed.items() if found.get(id_, Coverage()).restorable < end]
                 self._report_gap(lost, "objects are missing")
                 if not await self._requests.once(lambda archive: archive.schemas([]).bound):
-                    self._schemas = None
-                    await self._put_schemas()
+                    self._requests.forget_schemas()
+                    await self._requests.put_schemas()
                 self._claim_at = 0  # an idle cluster would never notice that its place was emptied
         except StorageError as error:
             self._alarms.sound("archive-unpruned", "the archive could not be pruned: %s", error, level=logging.ERROR)

@@ -84,7 +84,7 @@ class Requests:
             self._schemas = schemas
 
     def forget_schemas(self) -> None:
-        """Call this if the archive is another one than before."""
+        """Call this if the archive is another one than before, or has lost them."""
         self._schemas = None
 
     def _note_failure(self, request: object, error: str) -> None:

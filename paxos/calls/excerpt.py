@@ -143,7 +143,8 @@ def _records(
         pace()
         if instance[0] < end:
             yield _encode(instance)
-        if instance[0] + 1 >= end or (wall is not None and wall_of(instance[1]) >= wall):
+        # A timestamp above the newest one is from before a reset of the time, so earlier times may follow.
+        if instance[0] + 1 >= end or (wall is not None and wall <= wall_of(instance[1]) <= group.agreed.times.wall):
             return
 
 

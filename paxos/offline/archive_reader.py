@@ -18,7 +18,7 @@ from paxos.log._files import Files
 from paxos.log._log_tail import values_of_run
 from paxos.offline.archive_catalog import ArchivePlace, Catalog
 from paxos.offline.log_records import Value
-from paxos.offline.moments import Moment, wall_at
+from paxos.offline.moments import SHOWN, Moment, wall_at
 from paxos.offline.replay import GroupSource, scratch_files
 from paxos.offline.stopped_node import Progress, silent
 from paxos.system.agreed import PAUSED
@@ -32,10 +32,7 @@ _SKIPS: Final = SKIPS.to_bytes(4, "little")
 
 
 class Limit(NamedTuple):
-    """A history ends before the first instance that reaches this number, this time in ns, or this version.
-
-    A time does not count if a later instance is below the limit again: the clocks were ahead, and ``reset_time`` has followed.
-    """
+    """A history ends before the first instance that reaches this number, this time in ns, or this version; see ``Moment``."""
 
     instance: float = math.inf
     time: float = math.inf
@@ -143,7 +140,7 @@ class ArchiveSource(GroupSource):
     def find_end(self) -> None:
         limit, self.end, early = self._limit, self.first, self._last_early()
         for instance, (kind, count, data, _, time, version) in self._linked():
-            is_late = time >= limit.time and instance >= early
+            is_late = time >= limit.time and (instance >= early or time < limit.time + SHOWN)
             if instance >= limit.instance or is_late or limit.version <= version < PAUSED:
                 self.complete, self.next_time = True, time
                 return

@@ -12,6 +12,7 @@ from paxos.system.agreed import wall_of
 from paxos.system.epochs import epoch_at
 
 __all__ = [
+    "SHOWN",
     "Moment",
     "TooEarly",
     "cut",
@@ -24,7 +25,10 @@ __all__ = [
 ]
 
 #: An instance, or a time with a zone. The state before a time ends before the first instance whose timestamp has reached it.
+#: That timestamp does not count if a later one is below the time again: the clocks were ahead, and ``reset_time`` has followed.
 Moment = int | datetime
+#: But it always counts if it is within so many ns, because the user has probably copied it from the history.
+SHOWN: Final = 10**6
 
 _1970: Final = datetime.fromtimestamp(0, UTC)
 
@@ -86,16 +90,22 @@ def cut(source: GroupSource, before: Moment) -> None:
 
 
 def _end_at(source: GroupSource, end: int, last: int, limit: int) -> int:
-    """Returns the first instance from ``end`` on that has reached the time ``limit``. ``last`` is the time before ``end``."""
+    """Returns the instance from ``end`` on at which the time ``limit`` begins. ``last`` is the time before ``end``."""
+    reached = None
     for instance, runs in source.instances(end):
         if instance != end:
             break
         if (wall := wall_of(runs)) >= limit:
-            if last:
+            if not last:  # an empty state would mislead, because a dropped group may have had this name at that time
+                raise TooEarly(f"{group_title(source.name)} begins only with instance {end}, at {time_text(wall)}")
+            if wall < limit + SHOWN:
                 return end
-            # An empty state would mislead, because a dropped group may have had this name at that time.
-            raise TooEarly(f"{group_title(source.name)} begins only with instance {end}, at {time_text(wall)}")
+            reached = reached or end
+        elif wall:
+            reached = None
         end, last = end + 1, wall or last
+    if reached:
+        return reached
     if end < source.end:
         raise TooEarly(f"the node has deleted instance {end} from its log meanwhile")
     return end

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from datetime import datetime
 from functools import partial
 from pathlib import Path
 
@@ -12,7 +13,9 @@ import paxos
 from archives import Archiving, Notes, notes_in, scene
 from campaign.brought_back import call
 from paxos.archive.objects import ClusterArchive, Saved
-from paxos.offline import group_in_archive, restore
+from paxos.offline import StoppedNode, StoredGroup, group_in_archive, restore
+from paxos.offline.moments import cut, time_text
+from paxos.offline.rehearsal import Rehearsal, replayed
 from paxos.offline.seed import Sowing
 
 
@@ -21,14 +24,14 @@ def objects_of(sim: Archiving) -> ClusterArchive:
 
 
 @scene(nodes=1)
-async def test_a_time_after_a_reset_of_the_time_has_all_earlier_writes(sim: Archiving) -> None:
+async def test_a_time_after_a_reset_of_the_time_has_all_earlier_writes(sim: Archiving, tmp_path: Path) -> None:
     await sim.add(1, pause=2)
     early = sim.time()
     await sim.sleep(1)
     await sim.add(2, pause=2)
     sim.set_clock(1, 86400)
     await sim.sleep(2)
-    await sim.add(3, pause=2)
+    ahead = await sim.add(3, pause=2)
     sim.set_clock(1, 0)
     await sim.sleep(2)
     await sim.node(1).admin.reset_time()
@@ -36,8 +39,13 @@ async def test_a_time_after_a_reset_of_the_time_has_all_earlier_writes(sim: Arch
     late = sim.time()
     await sim.sleep(1)
     await sim.add(5, pause=3)
-    assert notes_in(sim.archive, "", late) == [1, 2, 3, 4]
-    assert notes_in(sim.archive, "", early) == [1]
+    with group_in_archive(sim.archive, "", ahead) as source:
+        shown = datetime.fromisoformat(time_text(source.next_time))
+    with StoppedNode(restore(sim.archive, to=tmp_path / "new", nodes=[1], copy=True).directories[1]) as node:
+        for time, items in (early, [1]), (shown, [1, 2]), (late, [1, 2, 3, 4]):
+            cut(stored := StoredGroup(node), time)
+            with replayed(stored, Notes, 0, None, Rehearsal("")) as copy:
+                assert notes_in(sim.archive, "", time) == copy.machines[0].items == items
 
 
 @pytest.mark.parametrize("restart", [False, True])
@@ -155,6 +163,7 @@ async def test_a_forged_name_stops_no_node_and_shows_as_a_lag(sim: Archiving) ->
     assert sim.cluster.replicas[0].runtime.survey.archive_lag() > 4
 
 
+@pytest.mark.proof
 def test_an_archive_that_is_ahead_of_its_cluster_raises_the_alarm() -> None:
     """The same seed gives the same cluster, as if all its disks were set back to a snapshot."""
     with Archiving(nodes=1) as sim:
