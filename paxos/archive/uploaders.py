@@ -10,7 +10,7 @@ from collections.abc import Callable
 from itertools import islice
 from typing import Final
 
-from paxos.archive.backlog import Backlog, Coverage
+from paxos.archive.backlog import Backlog, Coverage, Tracked
 from paxos.archive.objects import Date
 from paxos.group.group import Group
 from paxos.tasks.messages import MOST_ARCHIVED, ArchiveNews
@@ -89,9 +89,8 @@ class Uploaders:
         now, up = self._engine.now(), self._engine.peers()
         self._heard = {node: heard for node, heard in self._heard.items() if now < heard[1] and up.get(node)}
         self._declined = {id_: until for id_, until in self._declined.items() if now < until}
-        at = -1 if self.archive is None else 0  # such a node does not know which of its values the archive has
         pending = self._backlog.pending.items()
-        overdue = ((id_, each.waiting[at][0]) for id_, each in pending if now - each.waiting[0][1] > OVERDUE)
+        overdue = ((id_, self._awaited(each)) for id_, each in pending if now - each.waiting[0][1] > OVERDUE)
         differing = (id_ for id_, each in pending if each.group.state.differs)
         told = {id_: self._backlog.of(id_) for id_ in islice(self._untold, MOST_ARCHIVED)}
         self._untold = {id_: None for id_ in self._untold if id_ not in told}
@@ -101,6 +100,10 @@ class Uploaders:
             self.windows[self._engine.node_id],
         )  # fmt: skip
         self._peers.tell([node for node in up if up[node]], news)
+
+    def _awaited(self, tracked: Tracked) -> int:
+        """Returns the oldest watermark that waits. It is the newest one if the others may wait although they are uploaded."""
+        return tracked.waiting[-1 if self.archive is None or tracked.group.closed else 0][0]
 
     def _hear(self, node: int, news: ArchiveNews) -> None:
         self._heard[node] = news, self._peers.deadline(SILENT)

@@ -90,9 +90,10 @@ async def test_a_skipped_value_stays_skipped(sim: Archiving, tmp_path: Path) -> 
 async def test_a_value_that_was_never_chosen_stays_out(sim: Archiving) -> None:
     await sim.caught_up()
     leader = sim.leader()
+    others = [each for each in (1, 2, 3) if sim.node(each) is not leader]
     await leader.propose(b"chosen")
-    sim.partition([leader.node_id], [each for each in (1, 2, 3) if each != leader.node_id])
-    sim.cut_off(*[each for each in (1, 2, 3) if each != leader.node_id])
+    sim.partition([*{1, 2, 3} - {*others}], others)
+    sim.cut_off(*others)
     with contextlib.suppress(paxos.OutcomeUnknown):
         await leader.propose(b"only accepted", timeout=1)
     await asyncio.sleep(8)

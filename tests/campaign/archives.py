@@ -225,7 +225,8 @@ def is_listed(group: ArchivedGroup, moment: Moment | None) -> bool:
 def _judge_end(source: ArchiveSource, group: ArchivedGroup, moment: Moment | None) -> None:
     is_newest = group.current and source.end == group.periods[-1].last
     if isinstance(moment, datetime):
-        last = max([source.time, *(wall_of(runs) for _, runs in source.instances(source.first))])
+        times = filter(None, (wall_of(runs) for _, runs in source.instances(source.first)))
+        last = [source.time, *times][-1]  # earlier ones may be higher, if the clocks went back
         early, late = source.next_time < wall_at(moment) and not is_newest, last >= wall_at(moment)
     else:
         early, late = (not is_newest, False) if moment is None else (source.end < moment, source.end > moment)
