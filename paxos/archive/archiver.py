@@ -182,10 +182,12 @@ class Archiver:
         name, head = volume.add(runs, head)
         await self._requests.make(lambda archive: archive.put(name, head, runs), sum(len(run.data) for run in runs))
         gaps = self._gaps(runs)
+        dropped = {id_ for id_ in gaps if id_ in groups and groups[id_].group.closed}
+        self._report_gap(dropped, "it was dropped meanwhile")  # now, because the backlog forgets it with its last run
         for run in runs:
             coverage = self.backlog.of(run.group).with_values(run, len(run.data), 1, date.steady)
             self._uploaders.uploaded(run.group, coverage)
-        self._report_gap(gaps, "the log no longer had these values")
+        self._report_gap([id_ for id_ in gaps if id_ not in dropped], "the log no longer had these values")
         self._uploaders.tell()
 
     def _gaps(self, runs: list[Run]) -> list[int]:
