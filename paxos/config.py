@@ -227,7 +227,7 @@ class ArchiveUrl:
         place, _, query = str(os.fspath(url)).partition("?")
         place = re.sub("^file://(?=/)", "", place)
         given = {name: value for name, _, value in [each.partition("=") for each in query.split("&") if each]}
-        is_url = re.match(r"\w+:/", place)
+        is_url = re.search(r"^\w+:/|://", place)
         if (
             not place
             or (is_url and not re.fullmatch(r"(s3|gs|az)://[\w.-]+(/.*)?", place))
