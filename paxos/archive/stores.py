@@ -12,7 +12,7 @@ from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from datetime import timedelta
 from pathlib import Path
-from typing import Final, Protocol, TypeVar
+from typing import Any, Final, Protocol, TypeVar
 
 from paxos.checkpoints.backup_file import new_file
 from paxos.config import ArchiveUrl
@@ -27,6 +27,15 @@ R = TypeVar("R")
 
 #: A folder leaves a quarter of its volume free, or so many bytes if that is less. A node may use the same volume.
 RESERVE: Final = 8 << 30
+#: The variables of the environment that configure the connections to a bucket, without a prefix such as ``AWS_``.
+CLIENT_OPTIONS: Final = (
+    "ALLOW_HTTP",
+    "TIMEOUT",
+    "CONNECT_TIMEOUT",
+    "PROXY_URL",
+    "PROXY_CA_CERTIFICATE",
+    "PROXY_EXCLUDES",
+)
 
 
 class Store(Protocol):
@@ -125,7 +134,7 @@ class Bucket:
             with self._request():
                 self._store = obstore.store.from_url(
                     place,
-                    client_options={"timeout": timedelta(minutes=5)},  # an object may need so long on a thin link
+                    client_options=_client_options(place),
                     retry_config={"max_retries": 3, "retry_timeout": timedelta(seconds=10)},
                 )
         except StorageError as error:
@@ -136,7 +145,14 @@ class Bucket:
         try:
             yield
         except (self._errors.BaseError, OSError, ValueError) as error:
-            raise StorageError(f"{self.place}: {_without_credentials(str(error))}") from None
+            raise StorageError(f"{self.place}: {_explained(str(error))}") from None
+        except BaseException as error:
+            if type(error).__name__ != "PanicException":  # no module has this class of Rust
+                raise
+            raise StorageError(
+                f"{self.place}: obstore cannot make a request. Look in the environment for an endpoint without https://, and "
+                "for credentials with a line break"
+            ) from None
 
     def put(self, name: str, data: bytes) -> None:
         with self._request():
@@ -147,7 +163,12 @@ class Bucket:
 
     def get(self, name: str, most: int) -> bytes | None:
         with self._request(), suppress(FileNotFoundError):
-            return bytes(self._store.get_range(name, start=0, end=most))
+            try:
+                return bytes(self._store.get_range(name, start=0, end=most))
+            except self._errors.GenericError as error:
+                if "416 Range Not Satisfiable" not in str(error):
+                    raise
+                return b""  # an empty object is damage, and no failure of the store
         return None
 
     def names(self, folder: str) -> list[str]:
@@ -164,14 +185,25 @@ class Bucket:
         list(in_parallel(self, delete, names))
 
 
-def _without_credentials(error: str) -> str:
-    """A server may repeat the key and the token in its answer, and a URL may have a signature."""
-    code = re.search(r"<Code>(\w+)</Code>", error)
-    text = re.sub(r"\?\S*|(?<=//)[^/\s]*@", "", re.split(r"[<{\n]", error)[0]) + (code[1] if code else "")
+def _client_options(place: str) -> Any:
+    """If obstore gets one of these options, it no longer looks for the others in the environment."""
+    prefix = {"s3": "AWS_", "gs": "GOOGLE_", "az": "AZURE_"}[place[:2]]
+    options = {"timeout": "5m"}  # an object may need so long on a thin link
+    return options | {name.lower(): value for name in CLIENT_OPTIONS if (value := os.environ.get(prefix + name))}
+
+
+def _explained(error: str) -> str:
+    """Leaves out all credentials. A server may repeat the key and the token in its answer, and a URL may have a signature."""
+    if re.search("<Code>(NoSuchBucket|ContainerNotFound)<", error):
+        return "the bucket does not exist: create it, or correct its name"
+    if re.search(r" http://.* builder error", error):
+        return "the endpoint has no TLS: use https://, or allow it with a variable such as AWS_ALLOW_HTTP=true"
     for name, value in os.environ.items():
         if len(value) > 3 and re.match("(AWS|AZURE|GOOGLE)_.*(KEY|SECRET|TOKEN)", name):
-            text = text.replace(value, f"${name}")
-    return text
+            error = error.replace(value, f"${name}")
+    text = re.sub(r"(status code: [^:]*).*", r"\1", re.split(r"[<{\n]", error)[0])
+    cause = re.search(r"(?<=<Code>)\w+(?=</Code>)|ConnectionRefused|InvalidCertificate|TimedOut|dns error", error)
+    return re.sub(r"\?\S*|(?<=//)[^/\s]*@", "", text) + (f": {cause[0]}" if cause else "")
 
 
 def _in_thread(work: Callable[..., R], *arguments: object) -> Future[R]:
