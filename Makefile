@@ -133,7 +133,8 @@ check:
 nightly:
 	bash .ci/run nightly
 
-programs: build $(VENV)/.dev $(VENV)/.peers $(VENV)/.programs-light $(if $(findstring not nightly,$(PART)),,$(VENV)/.programs-heavy)
+programs: build $(VENV)/.dev $(VENV)/.peers $(VENV)/.programs-light $(VENV)/.programs-s3 \
+          $(if $(findstring not nightly,$(PART)),,$(VENV)/.programs-heavy)
 	@sh .ci/programs
 	$(PYTEST) tests -m "programs$(if $(PART), and $(PART))" $(ARGS)
 

@@ -229,3 +229,9 @@ def flip(file: Path, offset: int) -> None:
     data = bytearray(file.read_bytes())
     data[offset] ^= 0x10
     file.write_bytes(data)
+
+
+async def archived(node: paxos.Node) -> None:
+    """Waits until the archive has what the first group has chosen. The lag in the status may be a second old."""
+    chosen, backlog = (await node.status()).chosen, node._runtime.archiver.backlog
+    await until(lambda: backlog.of(0).restorable >= chosen, "the archive has caught up", 4 * DEADLINE)
