@@ -114,6 +114,8 @@ class Folder:
             for name in names:
                 (self._path / name).unlink(missing_ok=True)
             for folder in {(self._path / name).parent for name in names}:
+                for left in folder.glob(".[0-9a-f]*.unfinished"):  # by a crash. A running upload is only repeated
+                    left.unlink(missing_ok=True)
                 with suppress(OSError):  # it has further files
                     folder.rmdir()
 

@@ -83,6 +83,7 @@ def test_a_folder_is_private_and_never_overwrites(tmp_path: Path) -> None:
         os.umask(mask)
     assert [path.stat().st_mode & 0o777 for path in sorted(tmp_path.rglob("*"))] == [0o700, 0o700, 0o700, 0o600]
     assert (store.get("a/b/c", 99), store.get("a/b/c", 2), store.get("a/d", 99)) == (b"first", b"fi", None)
+    (tmp_path / "archive/a/b/.0002.x7k2m9qa.unfinished").write_text("a killed node has left this")
     store.delete(["a/b/c", "a/d/e"])
     assert store.names("a") == store.names("missing") == []
 
