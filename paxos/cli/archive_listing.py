@@ -49,6 +49,20 @@ def print_archive(clusters: Sequence[ArchiveInfo], as_json: bool) -> None:
             click.echo(f"  DAMAGED: {text}")
 
 
+def verify_archive(archive: str, cluster_id: str | None, trial: bool, as_json: bool) -> None:
+    """Raises PaxosError if an object is damaged, or a newest state cannot be restored."""
+    with refusing(), showing_progress() as progress:
+        found = list_archive(archive, cluster_id=cluster_id, verify=True, progress=progress)
+    print_archive(found, as_json)
+    if any(each.damage for each in found):
+        raise PaxosError("the archive is damaged. Make a single backup now: paxos backup create")
+    if not all(group.current for each in found for group in each.groups):
+        raise PaxosError("the archive cannot restore the newest state of each group. `paxos status` says why")
+    click.echo("good: all objects verify", err=True)
+    if trial:
+        try_restore(archive, cluster_id)
+
+
 def try_restore(place: str, cluster_id: str | None) -> None:
     """Restores the newest state to a temporary folder, and builds each group with the code in the settings. No node starts."""
     with (

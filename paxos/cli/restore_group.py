@@ -20,7 +20,7 @@ from paxos.cli.params import before_option, parse_nodes, parsed
 from paxos.cli.places import advising_on_code, group_before
 from paxos.cli.target import Target, at_option
 from paxos.errors import group_title
-from paxos.offline import restore_group
+from paxos.offline import is_archive, restore_group
 from paxos.offline.moments import Moment
 from paxos.offline.rehearsal import OtherResults
 
@@ -35,7 +35,8 @@ def group_options(command: Callable[..., Any]) -> Callable[..., Any]:
         click.option("--kind", help="The kind of the new group.  [default: that of the old one]"),
         before_option,
         click.option("--as", "new_name", metavar="NAME", help="Bring one group back under this new name."),
-        click.option("--group", metavar="NAME", help="The group to bring back.  [default: the first group]"),
+        click.option("--group", metavar="NAME",
+                     help="The group to bring back, or the group of the instance in --before.  [default: the first group]"),
     ):  # fmt: skip
         option(command)
     return at_option(command)
@@ -43,15 +44,15 @@ def group_options(command: Callable[..., Any]) -> Callable[..., Any]:
 
 def bring_back(
     files: Sequence[str], *, at: Target, group: str | None, new_name: str, before: Moment | None, kind: str | None,
-    voters: Sequence[int] | None, app: Any, results_revision: int | None, as_json: bool,
+    voters: Sequence[int] | None, app: Any, results_revision: int | None, cluster_id: str | None, as_json: bool,
 ) -> None:  # fmt: skip
     """Runs the command. Without ``files``, the state comes from the node ``at``."""
     if len(files) > 1 or "-" in files:
-        raise click.UsageError("one group comes from one file or directory")
+        raise click.UsageError("one group comes from one archive, file or directory")
     group, revision = group or "", revision_of(results_revision)
-    places: dict[str, Any] = {"at": None if files else at, "path": None, "backup": None}
-    for path in map(Path, files):
-        places["path" if path.is_dir() else "backup"] = path
+    places: dict[str, Any] = {"at": None if files else at, "path": None, "backup": None, "cluster_id": cluster_id}
+    for file in files:
+        places |= {"path": Path(file)} if Path(file).is_dir() and not is_archive(file) else {"backup": file}
     at.run(lambda client: client.members())  # its errors have the advice for the command line
     try:
         with (

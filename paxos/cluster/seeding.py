@@ -72,23 +72,34 @@ class Seeding:
         self._groups, self._first, self._table = groups, groups.first, groups.table
         self._tasks, self._kinds, self._create, self._stride = tasks, kinds, create, stride
         self._restores: dict[str, _Restore] = {}
+        self._unseeded: list[Group] = []
 
     def tend(self) -> None:
-        """Call this every second. A leader without the seed does not know that it is behind, so each node must ask."""
+        """Call this every second. No leader tells a node that it lacks the seed, so each node must ask."""
         for ticket, restore in list(self._restores.items()):
             if restore.made.done() and restore.group not in self._table.restoring:
                 del self._restores[ticket]
                 if restore.incoming is not None:
                     restore.incoming.close()
-        for id_, start in self._table.restoring.items():
+        before, self._unseeded = self._unseeded, []
+        for id_, start in self._table.restoring.copy().items():
             if (group := self._groups.running.get(id_)) is not None and group.checkpoints.newest < start:
                 group.fetcher.look_for(start)
+                self._unseeded.append(group)
+        for group in before + self._unseeded:
+            group.state.await_seed(group in self._unseeded)
 
     async def plan(self, name: str, kind: str, voters: list[int] | None, deadline: int) -> Plan:
         """Raises the errors that are certain before the tool begins its long work."""
         first = self._first
         if kind not in self._kinds:
             raise ConfigError(f"this node does not know the kind {kind!r}, only {list(self._kinds)}; add it to kinds=")
+        async for _ in self._tasks.attempts(deadline, first=0.02):
+            if self._table.kinds.get(first.node_id) == self._kinds:  # a node reports its code before its kinds
+                break
+            await first.proposals.commit(EMPTY, deadline)  # an idle first group would report nothing
+        else:
+            raise NotAvailable("this node could not report its code in time. `paxos status` says why")
         await first.proposals.commit(EMPTY, deadline)  # afterwards this node knows the newest groups and versions
         if (there := self._table.find(checked_name("group", name))) is not None:
             raise ChangeRefused(f"group {name!r}: {there.taken()}")
@@ -108,8 +119,8 @@ class Seeding:
 
     async def begin(
         self, ticket: str, name: str, kind: str, voters: list[int] | None, start: int, epoch: int, deadline: int
-    ) -> tuple[GroupRow, int, str]:
-        """Makes the group. Returns its row, and the version and the code that are in force for its kind."""
+    ) -> tuple[int, int, int, str]:
+        """Makes the group. Returns its id and epoch, and the version and the code that are in force for its kind."""
         if ticket in self._restores or start < self._stride or kind not in self._kinds:
             raise ConfigError("this restore does not follow the plan of the node")
         restore = self._restores[ticket] = _Restore()
@@ -122,7 +133,7 @@ class Seeding:
 
         self._tasks.start(create(), restore.made)  # it goes on without its caller, so that `cancel` finds the group
         row, versions = await restore.made, self._first.agreed.versions
-        return row, versions.version_of(kind), versions.rules_of(kind).code
+        return row.id, row.epoch, versions.version_of(kind), versions.rules_of(kind).code
 
     def _find(self, ticket: str) -> tuple[_Restore, Group, int]:
         restore = self._restores.get(ticket)
