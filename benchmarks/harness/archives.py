@@ -1,0 +1,137 @@
+"""Loads and faults for the benchmarks of the archive. The functions with a ``node`` run in the process of the node."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import paxos
+from paxos.archive.objects import PACKS, Archive, ClusterArchive, Date, Index, Run, Volume
+from paxos.archive.stores import Folder
+from paxos.log._log_tail import values_of_run
+from paxos.offline.archive_catalog import Catalog
+from paxos.offline.stopped_node import silent
+
+from . import groups
+
+_REQUESTS = {name: getattr(Folder, name) for name in ("put", "get", "names", "delete")}
+_requested: list[str] = []
+_answered: dict[str, list[float]] = {}
+_writers: list[asyncio.Task[None]] = []
+
+
+class Sequence(paxos.Replicated):
+    """Keeps the numbers of its writes."""
+
+    numbers: list[int]
+
+    def __init__(self) -> None:
+        self.numbers = []
+
+    @paxos.command
+    def add(self, number: int, ballast: bytes) -> None:
+        self.numbers.append(number)
+
+    @paxos.query
+    def all(self) -> list[int]:
+        return self.numbers
+
+
+def disturb(node: paxos.Node, delay: float = 0.0, away: bool = False) -> None:
+    """From now on, each request to the folder is counted, and begins only after ``delay`` seconds."""
+
+    def disturbed(request: Callable[..., object]) -> Callable[..., object]:
+        def call(store: Folder, name: object, *more: object) -> object:
+            _requested.append(str(name))
+            time.sleep(delay)
+            if away:
+                raise paxos.StorageError("the archive is away")
+            return request(store, name, *more)
+
+        return call
+
+    for name, request in _REQUESTS.items():
+        setattr(Folder, name, disturbed(request))
+
+
+def requests(node: paxos.Node) -> int:
+    """Returns the number of requests so far, without the uploads of checkpoints."""
+    return sum("/checkpoints/" not in name and "/parts/" not in name for name in _requested)
+
+
+async def begin_writes(node: paxos.Node, rate: float, size: int) -> None:
+    """Begins ``rate`` writes in a second in each group. A writer ends at its first error."""
+
+    async def write(name: str) -> None:
+        began, times = time.monotonic(), _answered.setdefault(name, [])
+        while True:
+            await node.group(name).execute(Sequence.add(len(times), os.urandom(size)))
+            times.append(time.monotonic())
+            await asyncio.sleep(began + len(times) / rate - times[-1])
+
+    _writers.extend(asyncio.create_task(write(name)) for name in groups.present(node))
+
+
+async def end_writes(node: paxos.Node) -> dict[str, list[float]]:
+    """Returns the times of the answers, by group. Raises the error of a write."""
+    for writer in _writers:
+        if not writer.cancel():
+            writer.result()
+    return _answered
+
+
+async def numbers(node: paxos.Node, name: str) -> list[int]:
+    return await node.group(name).read(Sequence.all())
+
+
+async def caught_up(node: paxos.Node) -> None:
+    """Waits until the archive can restore all that is chosen now."""
+    backlog = node._runtime.archiver.backlog
+    for id_, chosen in {id_: each.chosen() for id_, each in backlog.groups.copy().items()}.items():
+        while backlog.of(id_).restorable < chosen:
+            await asyncio.sleep(0.02)
+
+
+async def upload_checkpoint(node: paxos.Node, id_: int) -> tuple[int, int]:
+    """Gives the archive a checkpoint of the present state. Returns its instance and its bytes."""
+    await caught_up(node)
+    archiver = node._runtime.archiver
+    least = archiver.backlog.of(id_).end
+    archiver._checkpoints.demand(id_)
+    while (has := archiver.backlog.of(id_)).checkpoint < least:
+        await asyncio.sleep(0.02)
+    return has.checkpoint, has.size
+
+
+class _Unsynced(Folder):
+    def put(self, name: str, data: bytes) -> None:
+        path = Path(self.place, name)
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_bytes(data)
+
+
+def _single(run: Run) -> Iterator[Run]:
+    values: list[Any] = values_of_run(run.data, run.first, run.first_chain)
+    head = (len(run.data) - sum(len(each[2]) for each in values)) // max(len(values), 1)
+    at, before = 0, run.first_chain
+    for instance, (_, _, data, chain, stamp, _) in enumerate(values, run.first):
+        end = at + head + len(data)
+        yield Run(run.group, instance, instance + 1, before, chain, stamp, stamp, run.data[at:end])
+        at, before = end, chain
+
+
+def spread(place: Path) -> int:
+    """Gives each instance a pack of its own, as if a second lay between two writes. Returns the number of packs."""
+    catalog = Catalog(place, None, silent)
+    archive = ClusterArchive(Archive(_Unsynced(place), 7), catalog.archive.id)
+    old = {name for spans in catalog.spans.values() for each in spans for name in each.packs()}
+    for second, run in enumerate(each for _, whole in catalog.runs(old) for each in _single(whole)):
+        if not second % PACKS:
+            volume = Volume(0, Date(second * 1000, second * 1000))
+        archive.put(*volume.add([run], Index(catalog.signature, second * 1000, rows=catalog.rows)), [run])
+    archive.delete(old)
+    return second + 1
