@@ -19,6 +19,7 @@ from paxos.checkpoints.manifest import Manifest
 from paxos.checkpoints.snapshot import position_of
 from paxos.errors import DamagedCheckpoint, PaxosError, StorageError, error_repr
 from paxos.group.group import Group
+from paxos.system.records import CheckAgain
 from paxos.system.skip_list import UNDECIDED
 from paxos.tasks.runner import Future, Task, Tasks
 
@@ -120,7 +121,7 @@ class CheckpointUploads:
     async def _attempt(self, tracked: Tracked, least: int) -> None:
         group = tracked.group
         try:
-            manifest = await self._checkpoint(group, least)
+            manifest = await self._checkpoint(group, max(least, await self._check_again(group)))
             with group.checkpoints.store.pinned(range(manifest.instance, manifest.instance + 1)):
                 await self._await_checks(group, manifest.instance)
                 await self._upload(tracked, manifest)
@@ -131,6 +132,17 @@ class CheckpointUploads:
             self.obstacles.pop(group.id, None)
             if self._demanded.get(group.id, 0) <= manifest.instance:
                 self._demanded.pop(group.id, None)
+
+    async def _check_again(self, group: Group) -> int:
+        """Returns the least instance of a checkpoint whose check is fresh. An idle state may have changed since its last one."""
+        results = group.applier.machines.results
+        if results.revision is None or results.unrecorded or group.engine.alone:
+            return 0
+        if (why := group.checkpoints.obstacle()) is not None:
+            raise StorageError(why)
+        await group.proposals.commit(CheckAgain().encode(), self._tasks.now() + DECLINED)
+        await self._await_checks(group, group.applied + 1)
+        return group.applied + 1
 
     async def _checkpoint(self, group: Group, least: int) -> Manifest:
         async for _ in self._tasks.attempts(self._tasks.now() + DECLINED):

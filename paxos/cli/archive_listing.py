@@ -45,8 +45,10 @@ def print_archive(clusters: Sequence[ArchiveInfo], as_json: bool) -> None:
     for cluster in clusters:
         click.echo(f"cluster {cluster.cluster_id}, made {time_text(cluster.made)}" + " as a COPY" * cluster.copy)
         for group in cluster.groups:
-            periods = [*map(str, group.periods)] + ["newer writes, which wait for a checkpoint"] * (not group.current)
-            click.echo(f"  {group_title(group.name)}: " + "\n    after a GAP: ".join(periods))
+            periods = [*map(str, group.periods)] + ["newer writes, which cannot be restored yet"] * (not group.current)
+            click.echo(
+                f"  {group_title(group.name)}{', dropped' * group.dropped}: " + "\n    after a GAP: ".join(periods)
+            )
         for text in cluster.damage:
             click.echo(f"  DAMAGED: {text}")
 

@@ -70,7 +70,8 @@ class ArchivedGroup:
     periods: list[Period]
     """The oldest comes first. A gap lies between two of them."""
     current: bool
-    """False: the newest values lie after a gap, and no checkpoint has arrived for them."""
+    """False: the group lives, and is known to have newer values than the last period."""
+    dropped: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -237,8 +238,9 @@ class Catalog:
                         times = period.first_time or span.earliest, span.latest or period.last_time
                         period = Period(first, span.end, *times)
                 periods.append(period)
-        current = bool(periods) and periods[-1].last == self.end_of(id_)
-        return ArchivedGroup(id_, self.name_of(id_), self.rows[id_].kind if id_ else "", periods, current)
+        dropped = self.reached[id_] == GONE
+        current = dropped or (bool(periods) and periods[-1].last >= max(self.end_of(id_), self.reached[id_]))
+        return ArchivedGroup(id_, self.name_of(id_), self.rows[id_].kind if id_ else "", periods, current, dropped)
 
     def refusal(self, id_: int, why: str, advice: str = "") -> RecoveryRefused:
         """Returns the error for a moment that cannot be restored. ``why`` ends before the name of the group."""

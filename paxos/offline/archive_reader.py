@@ -6,6 +6,7 @@ import itertools
 import math
 import os
 import tempfile
+from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from datetime import datetime
@@ -68,6 +69,7 @@ class ArchiveSource(GroupSource):
         self.first = self.end = 0
         self._chain: int | None = 0  # before `first`. None: the values may have gaps, and give no state
         self._runs: list[tuple[int, int, int, int, int]] = []  # first, end, chain before, offset and size in the spool
+        self._chains: dict[int, set[int]] = defaultdict(set)  # by instance: the checksums of the runs that end there
         #: The time of the last timestamp, and of the first one after the end, in ns. 0: none is known.
         self.time = self.next_time = 0
         #: The versions that are in force at the beginning, and come into force later.
@@ -122,6 +124,7 @@ class ArchiveSource(GroupSource):
         if run.end > self.first:
             self._runs.append((run.first, run.end, run.first_chain, self._spool.tell(), len(run.data)))
             self._spool.write(run.data)
+            self._chains[run.end].add(run.chain)
 
     def _linked(self) -> Iterator[tuple[int, tuple[int, int, bytes, int, int, int]]]:
         """Yields the values whose chain checksums continue each other; see ``values_of_run``."""
@@ -139,10 +142,15 @@ class ArchiveSource(GroupSource):
 
     def find_end(self) -> None:
         limit, self.end, early = self._limit, self.first, self._last_early()
-        for instance, (kind, count, data, _, time, version) in self._linked():
+        for instance, (kind, count, data, chain, time, version) in self._linked():
             is_late = time >= limit.time and (instance >= early or time < limit.time + SHOWN)
             if instance >= limit.instance or is_late or limit.version <= version < PAUSED:
                 self.complete, self.next_time = True, time
+                return
+            if instance + 1 in self._chains and self._chains[instance + 1] != {chain}:
+                self._catalog.damage.append(
+                    f"it has two histories of instance {instance}, perhaps because nodes ran on copied data directories"
+                )
                 return
             if _SKIPS in data and self._is_tombstone(instance, Value(kind, count, data)):
                 self.complete = self.dropped = True

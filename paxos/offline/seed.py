@@ -26,7 +26,7 @@ from paxos.rpc.login import Login
 from paxos.rpc.verbs import VERBS
 from paxos.system.records import SYSTEM, NewEpoch
 
-__all__ = ["RestoredGroup", "Sowing", "restore_group"]
+__all__ = ["GroupRestore", "RestoredGroup", "restore_group"]
 
 #: Seconds for one call.
 PATIENCE: Final = 10.0
@@ -80,7 +80,7 @@ def restore_group(
 
         # No await suspends, so no event loop is needed. Under a loop, Ctrl-C would wait for the end of the replay.
         try:
-            Sowing(call, source, name, kind, voters).run(factory, results_revision, timeout).send(None)
+            GroupRestore(call, source, name, kind, voters).run(factory, results_revision, timeout).send(None)
         except StopIteration as ended:
             made: RestoredGroup = ended.value
     return made
@@ -90,7 +90,7 @@ async def _linked(address: str, login: Login) -> Link:
     return await Link(address, ClusterIdentity(), login, PATIENCE).reached(PATIENCE)
 
 
-class Sowing:
+class GroupRestore:
     """One restore. ``call(verb, seconds, **arguments)`` makes a call of ``VERBS``, always at the same real or simulated node."""
 
     def __init__(

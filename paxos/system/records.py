@@ -36,6 +36,7 @@ __all__ = [
     "Bind",
     "Calls",
     "Check",
+    "CheckAgain",
     "Checksums",
     "CreateGroup",
     "DropGroup",
@@ -375,6 +376,10 @@ class Check(_Tagged, frozen=True):
     """For the range before this one, for this one, or for both."""
 
 
+class CheckAgain(_Tagged, frozen=True):
+    """Makes the nodes compare their states, although no value has come since the last check (rule 75)."""
+
+
 class Verdict(_Tagged, frozen=True, omit_defaults=True):
     """Decides that below ``end``, no calls have failed but ``failures`` and those of earlier verdicts (rule 64)."""
 
@@ -518,7 +523,7 @@ class ReportVoters(TableRecord, frozen=True):
 _Rare = (
     Knows | Raise | Lifetime | ResetTime | Skip | Tombstone | BeginDrop | NewEpoch | RestoreGroup | EndRestore
     | CreateGroup | DropGroup | KnownKinds | NodeLeaving | SetHosts | SetVoters | NodeJoining | ReportVoters | Check
-    | Bind | KeyLimit | EventLimit | Quota | NodeRemoved | Verdict | Resume
+    | Bind | KeyLimit | EventLimit | Quota | NodeRemoved | Verdict | Resume | CheckAgain
 )  # fmt: skip
 Record = Stamp | KeyedCalls | Calls | ValuePart | JoinParts | AbandonKey | _Rare
 

@@ -172,6 +172,9 @@ class SystemMachine(StateMachine):
             case r.EventLimit():
                 self.events.set_limit(record.size)
                 return DONE
+            case r.CheckAgain():
+                self.results.add_total(0)
+                return DONE
             case r.Check() | r.Verdict():
                 return DONE  # Machines.apply has applied it, because it concerns the state before the instance
             case r.Bind() if self.table is not None:

@@ -16,7 +16,7 @@ from campaign.workload import Registers
 from marks import nightly, proofs
 from paxos.archive.archiver import Archiver
 from paxos.offline import group_in_archive
-from paxos.offline.seed import Sowing
+from paxos.offline.seed import GroupRestore
 from paxos.system.records import Tombstone
 
 
@@ -68,7 +68,7 @@ async def test_a_checkpoint_that_comes_before_all_values_has_its_schema(
     await sim.add(1, group="old")
     await old.admin.checkpoint()
     with newest_checkpoint(sim, 1, "old") as source:
-        await Sowing(partial(call, await sim.connect()), source, "back").run(Notes, timeout=5)
+        await GroupRestore(partial(call, await sim.connect()), source, "back").run(Notes, timeout=5)
     await sim.until(lambda: sim.names("checkpoints"))
     assert notes_in(sim.archive, "back") == [1]
 

@@ -28,7 +28,8 @@ def states(made: NewCluster, factory: Any = Notes) -> dict[str, list[Any]]:
 async def test_all_groups_come_back_as_they_were(sim: Archiving, tmp_path: Path) -> None:
     await sim.nodes[0].create_group("early", kind="notes")
     await sim.add(1)
-    await sim.add(2, group="early", pause=15)
+    await sim.add(2, group="early")
+    await sim.until(lambda: len(sim.names("checkpoints")) > 1)
     await sim.add(3, pause=0.2)
     wrong = await sim.add(4, group="early", pause=0.2)
     time = sim.time()
@@ -41,7 +42,6 @@ async def test_all_groups_come_back_as_they_were(sim: Archiving, tmp_path: Path)
     def restored(name: str, **moment: Any) -> dict[str, list[int]]:
         return states(restore(sim.archive, to=tmp_path / name, nodes=[1], copy=True, code=lambda kind: Notes, **moment))
 
-    assert sim.names("checkpoints")
     assert restored("newest") == {"": [1, 3, 5], "late": []}
     assert restored("time", before=time) == {"": [1, 3], "early": [2, 4]}
     assert restored("instance", before=wrong, group="early") == {"": [1, 3], "early": [2]}

@@ -16,7 +16,7 @@ from paxos.archive.objects import ClusterArchive, Saved
 from paxos.offline import StoppedNode, StoredGroup, group_in_archive, restore
 from paxos.offline.moments import cut, time_text
 from paxos.offline.rehearsal import Rehearsal, replayed
-from paxos.offline.seed import Sowing
+from paxos.offline.seed import GroupRestore
 
 
 def objects_of(sim: Archiving) -> ClusterArchive:
@@ -114,7 +114,7 @@ async def test_a_group_comes_back_on_its_last_nodes_and_is_archived(sim: Archivi
     await sim.caught_up()
     with group_in_archive(sim.archive, "old") as source:
         assert (source.row.everywhere, [*source.row.hosts]) == (False, [stays])
-        await Sowing(partial(call, await sim.connect(stays)), source, "new").run(Notes)
+        await GroupRestore(partial(call, await sim.connect(stays)), source, "new").run(Notes)
     await sim.caught_up()
     assert notes_in(sim.archive, "new") == [1, 2]
     assert not sim.alarms

@@ -196,3 +196,28 @@ async def test_no_damage_goes_unnoticed(sim: Archiving, monkeypatch: pytest.Monk
                 found = str(error)
             assert found == [1, 2, 3] or (name in found and "/checkpoints/" not in name)
             sim.objects[name] = data
+
+
+@scene(window=70)
+async def test_an_idle_state_is_checked_again_before_its_checkpoint(sim: Archiving) -> None:
+    sim.cluster.may_raise += (paxos.PaxosError,)
+    node = await sim.uploader()
+    await sim.sleep(3)
+    sim.machine(node).items[0] = 99  # as a query might
+    await sim.until(lambda: sim.names("checkpoints"))
+    assert notes_in(sim.archive) == [0]
+    await sim.sleep(60)
+    assert len(sim.names("checkpoints")) == 1
+
+
+def test_a_restore_does_not_choose_between_two_histories() -> None:
+    """Copied data directories have the signature of the original."""
+    forks = []
+    for items in ([1], [2, 3, 4]):
+        with Archiving(nodes=1) as sim:
+            for replica in sim.cluster.replicas:
+                replica.set_wall_clock(items[0] * 10**9)  # the volumes get other names
+            sim.run(sim.add(*items, pause=3))
+            forks.append(sim.objects)
+    with pytest.raises(paxos.StorageError, match="two histories"):
+        notes_in(Archive(SimStore(forks[0] | forks[1]), 0))

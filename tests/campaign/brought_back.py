@@ -16,7 +16,7 @@ from paxos.client.admin_calls import ask
 from paxos.client.link import Target
 from paxos.offline import GroupSource
 from paxos.offline.copies import _Copy
-from paxos.offline.seed import Sowing
+from paxos.offline.seed import GroupRestore
 from paxos.offline.stopped_node import silent
 from paxos.rpc.verbs import VERBS
 from paxos.testing import SimCluster
@@ -82,7 +82,7 @@ async def _restore(sim: ServiceCluster, node: int, name: str, hits: Counter[str]
     with newest_checkpoint(sim, node, name) as source:
         history, _ = await old.read(AnyLedger.state(), timeout=1)
         async with await sim.connect(node, timeout=1) as client:
-            made = await Sowing(partial(call, client), source, NAME).run(sim._kinds[node][source.kind], timeout=5)
+            made = await GroupRestore(partial(call, client), source, NAME).run(sim._kinds[node][source.kind], timeout=5)
     hits["groups brought back"] += 1
     state = None
     for each in sim.nodes:

@@ -16,7 +16,7 @@ from marks import proofs
 from paxos.errors import ChangeRefused, NotAvailable, PaxosError, UnknownVersion
 from paxos.group.state import GroupState
 from paxos.offline import GroupSource, RestoredGroup
-from paxos.offline.seed import Sowing
+from paxos.offline.seed import GroupRestore
 from paxos.testing import SimCluster
 
 STEPS = ["BEGINRESTORE", "SEEDMANIFEST", "SEEDPIECE", "ENDRESTORE"]
@@ -71,7 +71,7 @@ class World(SimCluster):
                 await before.pop(verb)()
             return await call(client, verb, seconds, **arguments)
 
-        return await Sowing(disturbed, source, "new", kind).run(code, timeout=30)
+        return await GroupRestore(disturbed, source, "new", kind).run(code, timeout=30)
 
     async def balances(self, name: str = "new") -> set[int]:
         return {await node.group(name).read(Bank.balance(), timeout=30) for node in self.nodes}
