@@ -20,8 +20,10 @@ from paxos.archive import archiver, checkpoint_uploads, objects
 from paxos.archive.objects import GONE, Archive, ClusterArchive
 from paxos.errors import RecoveryRefused
 from paxos.offline import ArchivedGroup, group_in_archive, list_archive
+from paxos.offline.archive_catalog import Catalog
 from paxos.offline.archive_reader import ArchiveSource
 from paxos.offline.moments import Moment, wall_at
+from paxos.offline.stopped_node import silent
 from paxos.system.agreed import wall_of
 from paxos.testing.cluster import EPOCH, SECOND, Cluster, Replica, Violation
 from paxos.testing.simarchive import SimStore
@@ -206,7 +208,9 @@ class Archives:
                 if code is not None:
                     self.hits.update(judge_state(self._cluster, source, code, settled))
         except RecoveryRefused as error:
-            if is_listed(group, moment):
+            # The list does not say whether a group went on after its last upload.
+            went_on = moment is None and Catalog(copy.archive, None, silent).reached[group.id] > group.periods[-1].last
+            if is_listed(group, moment) and not went_on:
                 raise Violation(f"it refuses a moment that it lists: {error}") from error
             self.hits["refusals"] += 1
 
@@ -221,7 +225,8 @@ def is_listed(group: ArchivedGroup, moment: Moment | None) -> bool:
 def _judge_end(source: ArchiveSource, group: ArchivedGroup, moment: Moment | None) -> None:
     is_newest = group.current and source.end == group.periods[-1].last
     if isinstance(moment, datetime):
-        last = max([source.time, *(wall_of(runs) for _, runs in source.instances(source.first))])
+        times = filter(None, (wall_of(runs) for _, runs in source.instances(source.first)))
+        last = [source.time, *times][-1]  # earlier ones may be higher, if the clocks went back
         early, late = source.next_time < wall_at(moment) and not is_newest, last >= wall_at(moment)
     else:
         early, late = (not is_newest, False) if moment is None else (source.end < moment, source.end > moment)
