@@ -90,8 +90,8 @@ class Tracked:
     def watermark(self) -> tuple[int, int]:
         """Returns the chosen watermark, and its chain checksum."""
         group = self.group
-        if group.closed and group.tombstone is not None:  # it shows a restore that no write is missing
-            return group.tombstone.instance + 1, group.tombstone.chain
+        if group.closed and group.state.log_end is not None:  # the tombstone shows a restore that no write is missing
+            return group.state.log_end
         if group.closed or (group.applier.chain is not None and group.applied + 1 == self.chosen()):
             return group.applied + 1, group.applier.chain or 0
         status = group.engine.status()  # this takes far longer

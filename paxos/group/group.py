@@ -101,8 +101,6 @@ class Group:
     _events: deque[Event] = field(default_factory=deque, init=False)
     #: Notified when a leader has taken over, or the group has failed.
     _readiness: Signal = field(default_factory=Signal, init=False)
-    #: The instance with the tombstone, after the engine has delivered it.
-    tombstone: Chosen | None = field(default=None, init=False)
 
     def __post_init__(self) -> None:
         self.state.watch(self._follow_state)
@@ -254,7 +252,7 @@ class Group:
         for event in new:
             if type(event) is Chosen:
                 if self.id and self._find_tombstone(event.runs):
-                    self.tombstone = self.tombstone or event
+                    self.state.note_tombstone(event.instance, event.chain)
                 self.applier.withheld.note_takers(event.instance, event.takers)
                 self.checkpoints.unapplied.take(event.instance, event.chain, event.runs)
                 if self.applier.suspended:

@@ -112,7 +112,8 @@ class GroupState:
 
     __slots__ = (
         "_awaits_seed", "_engine", "_last_resort", "_listeners", "_machines", "_may_lead", "cause", "closed", "gone", "hangs",
-        "lost_majority", "moved_away", "name", "node_id", "outside", "serves", "stopped", "table_at", "value", "waits_for",
+        "log_end", "lost_majority", "moved_away", "name", "node_id", "outside", "serves", "stopped", "table_at", "value",
+        "waits_for",
     )  # fmt: skip
 
     def __init__(self, engine: GroupEngine, node_id: int, name: str, machines: Collection[int]) -> None:
@@ -135,6 +136,8 @@ class GroupState:
         self.lost_majority: str | None = None
         #: Says what the group needs before it applies more values. None: nothing of this kind is known.
         self.waits_for: str | None = None
+        #: The chosen watermark after the tombstone, and its chain checksum. None: the engine has delivered no tombstone.
+        self.log_end: tuple[int, int] | None = None
         self.closed = False
         #: Whether the group is closed here because other nodes hold it. If it returns, this node builds it again.
         self.moved_away = False
@@ -234,6 +237,10 @@ class GroupState:
     def note_lost_majority(self, text: str | None) -> None:
         """Sets ``lost_majority``, for the errors of calls that find no leader."""
         self.lost_majority = text
+
+    def note_tombstone(self, instance: int, chain: int) -> None:
+        """Sets ``log_end``. Only the first tombstone counts."""
+        self.log_end = self.log_end or (instance + 1, chain)
 
     def note_waiting(self, text: str | None) -> None:
         """Sets ``waits_for``, for the errors of calls whose time limit ends."""

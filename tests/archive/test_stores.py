@@ -15,7 +15,7 @@ import pytest
 from archives import Notes, notes_in
 from nodes import Cluster, archived
 from paxos.archive import objects
-from paxos.archive.objects import Archive, ClusterArchive, Date, Index, Notice, Run, Volume
+from paxos.archive.objects import GONE, Archive, ClusterArchive, Date, Index, Notice, Run, Volume
 from paxos.archive.pruning import prune
 from paxos.archive.stores import Folder
 from paxos.checkpoints import backup_file
@@ -112,7 +112,7 @@ def test_pruning_leaves_foreign_files(tmp_path: Path) -> None:
     archive, runs = opened(tmp_path), [Run(0, 0, 1, 0, 0, 0, 0, b"")]
     name, head = Volume(1, Date()).add(runs, Index())
     archive.put(name, head, runs)
-    archive.put("expired/0000", Notice(floors={0: 1}))
+    archive.put("expired/0000", Notice(floors={0: GONE}))
     for folder in [tmp_path, *filter(Path.is_dir, tmp_path.rglob("*"))]:
         (folder / "0001.txt").write_text("mine")
     before = files(tmp_path)
