@@ -64,8 +64,8 @@ class Archiver:
     def step(self, changed: Iterable[int]) -> None:
         """Call this once in a second, with the groups that may have new values."""
         now = self._stepped_at = self._tasks.now()
-        if not self._engine.formed():
-            return
+        if not self._engine.formed() or self._groups.first.state.outside is not None:
+            return  # a removed node hears no news, so it must leave the queue
         self.backlog.look(changed)
         self._decline_troubled()
         self._uploaders.tell()

@@ -7,7 +7,7 @@ A node goes to the end of the queue when it starts, and when its requests fail.
 from __future__ import annotations
 
 from collections.abc import Callable
-from itertools import islice
+from itertools import chain, islice
 from typing import Final
 
 from paxos.archive.backlog import Backlog, Coverage, Tracked
@@ -40,6 +40,7 @@ class Uploaders:
         self.windows = {self._engine.node_id: window}
         self._heard: dict[int, tuple[ArchiveNews, int]] = {}  # by node: its last news, and when they expire
         self._declined: dict[int, int] = {}  # by group: until when
+        self._lacking: dict[int, None] = {}  # the declined groups of which this node has no further values
         self._untold: dict[int, None] = {}  # the groups whose coverage the next news have
         self._offset = -self._engine.now()  # from the clock of the node to the steady time of the archive
         first.peers.on(ArchiveNews, self._hear)
@@ -76,7 +77,7 @@ class Uploaders:
         return not (row and row.restoring) and not any(
             (id_ in news.declined, news.rank, node) < own
             for node, news in self._others().items()
-            if (row is None or row.everywhere or node in row.hosts) and id_ not in news.differing
+            if (row is None or row.everywhere or node in row.hosts) and id_ not in news.unable
         )
 
     def uploaded(self, id_: int, coverage: Coverage) -> None:
@@ -91,12 +92,13 @@ class Uploaders:
         self._declined = {id_: until for id_, until in self._declined.items() if now < until}
         pending = self._backlog.pending.items()
         overdue = ((id_, self._awaited(each)) for id_, each in pending if now - each.waiting[0][1] > OVERDUE)
-        differing = (id_ for id_, each in pending if each.group.state.differs)
+        self._lacking = {id_: None for id_ in self._lacking if id_ in self._declined and id_ not in self._backlog.pending}
+        unable = chain(self._lacking, (id_ for id_, each in pending if each.group.state.differs))
         told = {id_: self._backlog.of(id_) for id_ in islice(self._untold, MOST_ARCHIVED)}
         self._untold = {id_: None for id_ in self._untold if id_ not in told}
         news = ArchiveNews(
             self.archive or 0, self._rank, self.date().steady, {**told}, dict(islice(overdue, MOST_ARCHIVED)),
-            frozenset(islice(self._declined, MOST_ARCHIVED)), frozenset(islice(differing, MOST_ARCHIVED)),
+            frozenset(islice(self._declined, MOST_ARCHIVED)), frozenset(islice(unable, MOST_ARCHIVED)),
             self.windows[self._engine.node_id],
         )  # fmt: skip
         self._peers.tell([node for node in up if up[node]], news)
@@ -120,3 +122,4 @@ class Uploaders:
                 self._untold[id_] = None
             elif (tracked := self._backlog.groups.get(id_)) is None or tracked.chosen() < chosen:
                 self.decline(id_)
+                self._lacking[id_] = None

@@ -353,7 +353,7 @@ class ArchiveNews(Message, frozen=True):
     #: By group: a chosen watermark that has waited for long.
     overdue: Annotated[dict[U32, U64], Meta(max_length=MOST_ARCHIVED)]
     declined: _Groups  # it uploads these only if no other node can
-    differing: _Groups  # it never uploads these
+    unable: _Groups  # it differs in these groups, or lacks their values
     window: Annotated[float, Meta(ge=0)]  # the seconds that it wants the archive to keep
 
 
