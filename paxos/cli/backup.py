@@ -162,7 +162,10 @@ def restore_(
         raise click.UsageError("give exactly one of --replace (the old cluster is gone) and --copy (it lives on)")
     if "-" in files and (sys.stdin.isatty() or files.count("-") > 1):
         raise click.UsageError("- stands for one backup in a pipe: use a pipe, or name a file")
-    cluster = cluster or setting("cluster", "--cluster")
+    if not cluster:
+        cluster = dict(setting("cluster", "--cluster"))
+        if copy:  # the original still uses these addresses
+            cluster = dict.fromkeys(cluster, "HOST:PORT")
     backups = [sys.stdin.buffer if file == "-" else file for file in files] or [setting("archive", "ARCHIVE or FILE")]
     with exit_on_sigterm(), refusing(), redirect_stdout(sys.stderr), showing_progress() as progress:
         made = restore(
@@ -185,6 +188,7 @@ def restore_(
         click.echo(f"LOST: the writes of {group_title(name)} after {time_text(end)}", err=True)
     if copy:
         click.echo("It is a copy. Its timers, outbox and queues wait for: paxos admin resume --all")
+        click.echo("Give it its own settings, copy.toml, which share no address, socket or path with the original.")
     elif running := running_cluster():
         click.echo(
             f"The cluster {running} STILL RUNS. Stop its nodes first. The new one lacks its later writes.", err=True
@@ -194,6 +198,6 @@ def restore_(
     addresses = ",".join(f"{node}={address}" for node, address in cluster.items())
     click.echo(
         "Move each directory to its machine. Never copy one twice. Then start your program on it, or:\n"
-        f"  paxos run node.toml --node-id ID --cluster {addresses} --path DIRECTORY\n"
+        f"  paxos run {'copy' if copy else 'node'}.toml --node-id ID --cluster {addresses} --path DIRECTORY\n"
         "On several machines, the nodes need the setting secret or tls. No backup has their files: `paxos certs` makes new ones."
     )

@@ -160,3 +160,11 @@ def test_a_dropped_group_comes_back_without_an_alarm(tool: Tool, tmp_path: Path)
         wait_until(is_archived, "the new group in the archive")
     assert tool.items(f"--backup archive --group a&b --before {end}") == [2]
     assert not [alarm for alarm in alarms if alarm.cause.startswith("archive")]
+
+
+@pytest.mark.proof
+def test_a_copy_is_not_sent_to_the_addresses_of_the_original(tool: Tool) -> None:
+    advice = tool("backup restore --copy --to new")
+    assert "127.0.0.1:1" not in advice
+    assert "paxos run copy.toml --node-id ID --cluster 1=HOST:PORT" in advice
+    assert "--cluster 1=127.0.0.1:2 " in tool("backup restore --copy --to other --cluster 1=127.0.0.1:2")
