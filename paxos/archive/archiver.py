@@ -55,7 +55,7 @@ class Archiver:
         self._uploading: Task | None = None
         self._auditing: Task | None = None
         self._tail: LogTail | None = None
-        self._volume: Volume | None = None
+        self._volumes: dict[bool, Volume] = {}  # by whether their values can expire
         self._claim_at = self._stepped_at = 0
         self._audit_at = tasks.now() + int(requests.window * AUDIT_EVERY * 1e8)
         self._behind = False
@@ -167,16 +167,23 @@ class Archiver:
         for id_ in self._gaps(runs):  # this node may have caught up by a checkpoint, while another one has the values
             self._uploaders.decline(id_)
         await self._requests.put_schemas()
+        # A volume expires as a whole, and a group without snapshots needs all its values for ever.
+        groups = self.backlog.groups
+        lasting = {run.group for run in runs if run.group in groups and not groups[run.group].group.checkpoints.able}
+        await self._put_pack([run for run in runs if run.group in lasting], expires=False)
+        await self._put_pack([run for run in runs if run.group not in lasting], expires=True)
+
+    async def _put_pack(self, runs: list[Run], *, expires: bool) -> None:
         groups = self.backlog.groups
         runs = [run for run in runs if run.group in groups]
         if len(own := [run for run in runs if self._uploaders.uploads(run.group)]) < len(runs):
             self._tail = None
         if not (runs := [run for run in own if run.end > self.backlog.of(run.group).end]):
             return
-        date, volume = self._uploaders.date(), self._volume
+        date, volume = self._uploaders.date(), self._volumes.get(expires)
         is_full = volume is None or volume.packs == PACKS or volume.size >= VOLUME_BYTES
         if volume is None or is_full or date.steady - volume.begun.steady > self._requests.window * LATEST * 1000:
-            volume = self._volume = Volume(self._requests.unique(), date)
+            volume = self._volumes[expires] = Volume(self._requests.unique(), date)
         head = index_of([groups[run.group] for run in runs], date.steady)
         head.reached = self.backlog.reached()
         name, head = volume.add(runs, head)
@@ -226,7 +233,7 @@ class Archiver:
         if self._uploaders.archive is not None:
             self._checkpoints.cancel()
             self.backlog.reset()
-            self._tail = self._volume = None
+            self._tail, self._volumes = None, {}
             self._requests.forget_schemas()
             self._report_gap(self.backlog.groups, "its place was emptied, or is another volume now")
         self._note_all(coverage)

@@ -81,3 +81,27 @@ async def test_a_dropped_group_stays_for_a_window_after_its_drop(sim: Archiving)
     with pytest.raises(paxos.UnknownGroup):
         notes_in(sim.archive, "old")
     assert len(sim.names("checkpoints")) == 1
+
+
+class NoSnapshots(paxos.StateMachine):
+    def __init__(self) -> None:
+        self.items: list[bytes] = []
+
+    def apply(self, instance: int, value: bytes) -> bytes:
+        self.items.append(value)
+        return b""
+
+
+@pytest.mark.proof
+@scene(window=WINDOW, nodes=1, kinds={"plain": NoSnapshots})
+async def test_a_group_without_snapshots_keeps_only_its_own_values(sim: Archiving) -> None:
+    plain = await sim.node(1).create_group("plain", kind="plain")
+    for item in range(6):
+        await plain.propose(b"x")
+        await sim.add(item, pause=0.5)
+    assert len(sim.names("values")) <= 2 * 3
+    await sim.sleep(4 * WINDOW)
+    archive = Catalog(sim.archive, None, silent).archive
+    assert {id_ for _, index in archive.volumes([]) for id_ in index.spans} == {sim.listed("plain").id}
+    assert notes_in(sim.archive) == [*range(6)]
+    assert notes_in(sim.archive, "plain", factory=NoSnapshots) == [b"x"] * 6

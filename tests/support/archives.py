@@ -46,9 +46,8 @@ class Archiving(SimCluster):
     def __init__(self, factory: Any = Notes, window: float = 604800, **options: Any) -> None:
         self.alarms: list[paxos.Alarm] = []
         url = f"s3://bucket?days={window / 86400:.8f}"
-        super().__init__(
-            factory, kinds={"notes": factory}, faults="none", archive=url, on_alarm=self.alarms.append, **options
-        )
+        options.setdefault("kinds", {"notes": factory})
+        super().__init__(factory, faults="none", archive=url, on_alarm=self.alarms.append, **options)
         self.objects = self.cluster.archived
         self.stores = {replica.id: replica.store for replica in self.cluster.replicas}
 
