@@ -18,7 +18,7 @@ from paxos.offline.judgement import beyond_lost_nodes
 from paxos.offline.log_records import batch_value, membership_fields
 from paxos.offline.moments import Moment
 from paxos.offline.newcluster import NewCluster, Origin, Recovered
-from paxos.offline.replay import cluster_state, machines_of
+from paxos.offline.replay import OwnStorage, cluster_state, machines_of
 from paxos.offline.survivors import Checkpoint
 from paxos.system.agreed import FIRST
 from paxos.system.group_table import GroupRow, GroupTable
@@ -96,7 +96,10 @@ class ArchivedCluster:
             checksums = needed.setdefault(kind, {})[version] = ", ".join(each[CODE] for each in stored.values())
             if (factory := code_for(kind)) is None:
                 continue
-            code = code_of(machines_of(factory))
+            try:
+                code = code_of(machines_of(factory))
+            except OwnStorage:  # the new nodes check this code at their start
+                continue
             if stored.keys() != code.schema.keys() or code.lacks(stored):
                 raise UnknownVersion(
                     f"this moment needs the code of version {version} of {kind_title(kind)} (checksum {checksums}), but "

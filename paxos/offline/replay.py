@@ -48,6 +48,7 @@ from paxos.system.system_machine import SystemMachine
 
 __all__ = [
     "GroupSource",
+    "OwnStorage",
     "Replica",
     "StoredGroup",
     "cluster_state",
@@ -58,6 +59,10 @@ __all__ = [
     "rows_by_name",
     "scratch_files",
 ]
+
+
+class OwnStorage(ConfigError):
+    """A state machine stores its state itself, so no tool may make a second object of it."""
 
 
 @contextmanager
@@ -206,7 +211,7 @@ def machines_of(factory: StateMachineFactory) -> Mapping[int, StateMachine]:
 
 def _refuse_own_storage(kind: object) -> None:
     if isinstance(kind, type) and issubclass(kind, StateMachine) and kind.last_applied is not StateMachine.last_applied:
-        raise ConfigError(
+        raise OwnStorage(
             f"{kind.__name__} has last_applied(), so it stores its state itself, and a second object could overwrite that "
             "state. Use the tools of its own storage"
         )

@@ -8,6 +8,7 @@ from functools import partial
 from pathlib import Path
 
 import pytest
+from typing_extensions import override
 
 import paxos
 from archives import Archiving, Notes, notes_in, scene
@@ -189,3 +190,15 @@ async def test_lost_schemas_are_replaced(sim: Archiving) -> None:
     del sim.objects[name]
     await sim.sleep(15)
     assert sim.names("schemas")
+
+
+class SelfStoring(Notes):
+    @override
+    def last_applied(self) -> int:
+        return -1
+
+
+@scene(factory=SelfStoring, nodes=1)
+async def test_a_typed_class_with_its_own_storage_is_restored(sim: Archiving, tmp_path: Path) -> None:
+    await sim.add(1, pause=3)
+    assert restore(sim.archive, to=tmp_path / "new", nodes=[1], copy=False, code=lambda kind: SelfStoring).code
