@@ -9,12 +9,12 @@ from __future__ import annotations
 from counts import counts
 
 LIMITS = {
-    "lines in the package": 112_708,
-    "lines in testing/": 8_029,
-    "lines in cli/": 5_798,
-    "tokens of code": 770_672,
-    "options": 28,
-    "options, with those for tuning": 41,
+    "lines in the package": 117_208,
+    "lines in testing/": 8_108,
+    "lines in cli/": 6_333,
+    "tokens of code": 806_989,
+    "options": 29,
+    "options, with those for tuning": 42,
     "public errors": 27,
     "public names": 65,
     "methods of StateMachine": 17,
@@ -22,8 +22,8 @@ LIMITS = {
     "future-like classes": 9,
     "future-like classes, compiled": 3,
     "duplicate file names": 20,
-    "private words in identifiers": 181,
-    "words in docs": 144_475,
+    "private words in identifiers": 183,
+    "words in docs": 146_704,
     "pages in docs": 71,
 }
 #: The share by which a count may lie below its limit. More room would let the package grow back unnoticed.

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import paxos
-from paxos.archive.objects import PACKS, Archive, ClusterArchive, Date, Index, Run, Volume
+from paxos.archive.archive_format import PACKS, Archive, ClusterArchive, Date, Index, Run, Volume
 from paxos.archive.stores import Folder
 from paxos.log._log_tail import values_of_run
 from paxos.offline.archive_catalog import Catalog

@@ -12,11 +12,13 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
+from msgspec.structs import replace
+
+from paxos.archive.archive_format import PACKS, Run, Volume
 from paxos.archive.backlog import Backlog, Coverage, read_coverage
 from paxos.archive.checkpoint_uploads import LATEST, CheckpointUploads, index_of
-from paxos.archive.objects import PACKS, Run, Volume
 from paxos.archive.pruning import prune
-from paxos.archive.requests import Requests
+from paxos.archive.store_requests import Requests
 from paxos.archive.uploaders import Uploaders
 from paxos.cluster.groups import Groups
 from paxos.errors import StorageError, group_title, listed
@@ -185,16 +187,13 @@ class Archiver:
         if volume is None or is_full or date.steady - volume.begun.steady > self._requests.window * LATEST * 1000:
             volume = self._volumes[expires] = Volume(self._requests.unique(), date)
         head = index_of([groups[run.group] for run in runs], date.steady)
-        head.reached = self.backlog.reached()
-        name, head = volume.add(runs, head)
+        name, head = volume.add(runs, replace(head, reached=self.backlog.reached()))
+        # This process may end before it gets the answer, and no other one would notice the gap.
+        self._report_gap(self._gaps(runs), "the log no longer had these values")
         await self._requests.make(lambda archive: archive.put(name, head, runs), sum(len(run.data) for run in runs))
-        gaps = self._gaps(runs)
-        dropped = {id_ for id_ in gaps if id_ in groups and groups[id_].group.closed}
-        self._report_gap(dropped, "it was dropped meanwhile")  # now, because the backlog forgets it with its last run
         for run in runs:
             coverage = self.backlog.of(run.group).with_values(run, len(run.data), 1, date.steady)
             self._uploaders.uploaded(run.group, coverage)
-        self._report_gap([id_ for id_ in gaps if id_ not in dropped], "the log no longer had these values")
         self._uploaders.tell()
 
     def _gaps(self, runs: list[Run]) -> list[int]:

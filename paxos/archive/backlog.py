@@ -6,7 +6,7 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
-from paxos.archive.objects import GONE, ClusterArchive, Run, Saved, Span
+from paxos.archive.archive_format import GONE, ClusterArchive, Run, Saved, Span
 from paxos.cluster.seeding import CHAIN
 from paxos.group.group import Group
 from paxos.system.group_table import GroupRow, GroupTable

@@ -10,9 +10,9 @@ from typing import Final
 
 import msgspec
 
+from paxos.archive.archive_format import Index, Saved
 from paxos.archive.backlog import Backlog, Tracked
-from paxos.archive.objects import Index, Saved
-from paxos.archive.requests import Requests
+from paxos.archive.store_requests import Requests
 from paxos.archive.uploaders import DECLINED, Uploaders
 from paxos.checkpoints.backup_format import BackupHead, framed, saved_group
 from paxos.checkpoints.manifest import Manifest

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from paxos.archive.objects import GONE, ClusterArchive, Date, Notice, Saved
+from paxos.archive.archive_format import GONE, ClusterArchive, Date, Notice, Saved
 from paxos.errors import DamagedBackup
 from paxos.system.skip_list import SkipList
 

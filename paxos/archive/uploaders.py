@@ -10,8 +10,8 @@ from collections.abc import Callable
 from itertools import chain, islice
 from typing import Final
 
+from paxos.archive.archive_format import Date
 from paxos.archive.backlog import Backlog, Coverage, Tracked
-from paxos.archive.objects import Date
 from paxos.group.group import Group
 from paxos.tasks.messages import MOST_ARCHIVED, ArchiveNews
 
@@ -92,7 +92,9 @@ class Uploaders:
         self._declined = {id_: until for id_, until in self._declined.items() if now < until}
         pending = self._backlog.pending.items()
         overdue = ((id_, self._awaited(each)) for id_, each in pending if now - each.waiting[0][1] > OVERDUE)
-        self._lacking = {id_: None for id_ in self._lacking if id_ in self._declined and id_ not in self._backlog.pending}
+        self._lacking = {
+            id_: None for id_ in self._lacking if id_ in self._declined and id_ not in self._backlog.pending
+        }
         unable = chain(self._lacking, (id_ for id_, each in pending if each.group.state.differs))
         told = {id_: self._backlog.of(id_) for id_ in islice(self._untold, MOST_ARCHIVED)}
         self._untold = {id_: None for id_ in self._untold if id_ not in told}

@@ -11,7 +11,7 @@ from paxos.alarm import Alarms
 from paxos.archive.archiver import Archiver
 from paxos.archive.backlog import Backlog
 from paxos.archive.checkpoint_uploads import CheckpointUploads
-from paxos.archive.requests import Requests
+from paxos.archive.store_requests import Requests
 from paxos.archive.uploaders import Uploaders
 from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.checkpoints.policy import StoredSizes

@@ -7,8 +7,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Protocol
 
-from paxos.archive.objects import Archive
-from paxos.archive.requests import RunApart
+from paxos.archive.archive_format import Archive
+from paxos.archive.store_requests import RunApart
 from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.checkpoints.maker import AppliedState, Maker
 from paxos.checkpoints.manager import CheckpointManager

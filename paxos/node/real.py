@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from paxos.alarm import Alarm, Alarms
-from paxos.archive.objects import Archive
+from paxos.archive.archive_format import Archive
 from paxos.archive.stores import RequestThreads
 from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.checkpoints.maker import AppliedState, Maker

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from paxos.archive.objects import GONE, Archive, ClusterArchive, Index, Notice, Run, Saved, Span, pack_name
+from paxos.archive.archive_format import GONE, Archive, ClusterArchive, Index, Notice, Run, Saved, Span, pack_name
 from paxos.archive.stores import in_parallel
 from paxos.errors import ConfigError, DamagedBackup, RecoveryRefused, UnknownGroup, group_title, listed
 from paxos.log._log_tail import values_of_run

@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from datetime import datetime
 from typing import IO, Final, NamedTuple
 
-from paxos.archive.objects import Run, Saved, Span
+from paxos.archive.archive_format import Run, Saved, Span
 from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.errors import DamagedBackup
 from paxos.log._files import Files

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any, Final, TypeAlias, cast
 
 from paxos.alarm import Alarm, Alarms
-from paxos.archive.objects import Archive
+from paxos.archive.archive_format import Archive
 from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.checkpoints.maker import AppliedState
 from paxos.checkpoints.manager import CheckpointManager

@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, Unpack, cast
 from paxos.alarm import Alarm
 from paxos.api.client import Client
 from paxos.api.node import Node, end_killed
-from paxos.archive.objects import Archive
+from paxos.archive.archive_format import Archive
 from paxos.checkpoints.policy import CheckpointPolicy
 from paxos.cluster.kinds import Kinds
 from paxos.config import NodeOptions, Options, Tuning, engine_options

@@ -38,6 +38,14 @@ def test_restores_equal_the_history_under_all_faults(workload: str, spares: int,
     assert run(plan, 0).hash == outcome.hash
 
 
+@pytest.mark.proof
+@pytest.mark.parametrize(
+    ("seed", "groups", "spares"), [(8907, 1, 0), (9798, 2, 2)], ids=["killed at a gap", "removed uploader"]
+)
+def test_seeds_that_have_failed(seed: int, groups: int, spares: int) -> None:
+    assert run(Plan(seconds=3, rate=3, spares=spares, groups=groups, workload="archives"), seed).violation is None
+
+
 @scene(tuning=paxos.Tuning(segment_bytes=1 << 16))
 async def test_no_gap_arises_while_another_node_has_the_values(sim: Archiving) -> None:
     node = await sim.uploader()

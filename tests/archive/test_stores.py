@@ -14,8 +14,8 @@ import pytest
 
 from archives import Notes, notes_in
 from nodes import Cluster, archived
-from paxos.archive import objects
-from paxos.archive.objects import GONE, Archive, ClusterArchive, Date, Index, Notice, Run, Volume
+from paxos.archive import archive_format
+from paxos.archive.archive_format import GONE, Archive, ClusterArchive, Date, Index, Notice, Run, Volume
 from paxos.archive.pruning import prune
 from paxos.archive.stores import Folder
 from paxos.checkpoints import backup_file
@@ -138,7 +138,7 @@ def test_no_object_can_stand_in_for_another(tmp_path: Path, monkeypatch: pytest.
     plain, encrypted = opened(tmp_path / "archive"), opened(with_key(tmp_path))
     with pytest.raises(DamagedBackup, match="checksum"):
         swapped(plain, "a")
-    monkeypatch.setattr(objects, "Framer", lambda context: Framer(b""))  # an attacker can correct the checksums
+    monkeypatch.setattr(archive_format, "Framer", lambda context: Framer(b""))  # an attacker can correct the checksums
     assert swapped(plain, "b") == 2
     with pytest.raises(StorageError, match="not encrypted"):
         encrypted.body("b", int)

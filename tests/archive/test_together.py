@@ -13,7 +13,7 @@ from typing_extensions import override
 import paxos
 from archives import Archiving, Notes, notes_in, scene
 from campaign.brought_back import call
-from paxos.archive.objects import ClusterArchive, Saved
+from paxos.archive.archive_format import ClusterArchive, Saved
 from paxos.offline import StoppedNode, StoredGroup, group_in_archive, restore
 from paxos.offline.moments import cut, time_text
 from paxos.offline.rehearsal import Rehearsal, replayed

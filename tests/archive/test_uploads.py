@@ -10,7 +10,7 @@ import pytest
 import paxos
 from archives import Archiving, Notes, notes_in, scene
 from paxos.archive import archiver, checkpoint_uploads
-from paxos.archive.objects import Archive
+from paxos.archive.archive_format import Archive
 from paxos.group.checks import Checks
 from paxos.offline import list_archive, restore
 from paxos.testing.simarchive import SimStore

@@ -16,8 +16,8 @@ from typing import Any, Final, NamedTuple
 from unittest.mock import patch
 
 from campaign.restored_states import judge_state, length_of
-from paxos.archive import archiver, checkpoint_uploads, objects
-from paxos.archive.objects import GONE, Archive, ClusterArchive
+from paxos.archive import archive_format, archiver, checkpoint_uploads
+from paxos.archive.archive_format import GONE, Archive, ClusterArchive
 from paxos.errors import RecoveryRefused
 from paxos.offline import ArchivedGroup, group_in_archive, list_archive
 from paxos.offline.archive_catalog import Catalog
@@ -48,7 +48,7 @@ def has_archive(seed: int) -> bool:
 def archiving(seed: int) -> Iterator[Archives]:
     """Makes the objects of archives so small that a short run has all their kinds."""
     archives, dice = Archives(seed), random.Random(f"archive sizes {seed}")
-    packs, summed = dice.choice([(4, 2), (9, 3), (objects.PACKS, objects.SUMMED)])
+    packs, summed = dice.choice([(4, 2), (9, 3), (archive_format.PACKS, archive_format.SUMMED)])
     report_gap = archiver.Archiver._report_gap
 
     def note_gap(self: archiver.Archiver, ids: Iterable[int], why: str) -> None:
@@ -56,7 +56,7 @@ def archiving(seed: int) -> Iterator[Archives]:
         report_gap(self, ids, why)
 
     with (
-        patch.multiple(objects, PACKS=packs, SUMMED=summed),
+        patch.multiple(archive_format, PACKS=packs, SUMMED=summed),
         patch.multiple(archiver, PACKS=packs, PACK_BYTES=dice.choice([8 << 10, 16 << 20])),
         patch.multiple(checkpoint_uploads, PART=dice.choice([500, 8 << 20]), LEAST_COST=dice.choice([1, 64 << 20])),
         patch.object(archiver.Archiver, "_report_gap", note_gap),  # the text of the alarm names only a few groups

@@ -541,9 +541,11 @@ def _run_registers(plan: Plan, outcome: Outcome, inspect: Inspect | None, archiv
             cluster.run(plan.seconds)
             members = (_recovers if brief else _peace)(cluster, faults, workload, moves, groups)
             workload.judge()
-            judge_tables(members)
             if groups is not None:
                 groups.judge(members)
+            if brief:  # parts of a large value may still be on their way
+                cluster.run_until(lambda: cluster.level(members), LEVEL_WITHIN)
+            judge_tables(members)
             if archives is not None:
                 code = dict.fromkeys(range(len(life.modes[0])), RestoredRegisters)
                 archives.judge({"": code, KIND: code}, cluster.run)

@@ -44,7 +44,7 @@ ARCHIVE: Final[tuple[Mutant, ...]] = (
     Mutant(
         "archive-keeps-a-failing-uploader",
         "74: no node takes over from one whose requests fail",
-        "archive/requests.py:_note_failure",
+        "archive/store_requests.py:_note_failure",
         "self._uploaders.step_back()",
         "pass",
         hunt="test archive/test_uploads.py::test_another_node_takes_over",
@@ -76,7 +76,7 @@ ARCHIVE: Final[tuple[Mutant, ...]] = (
     Mutant(
         "archive-trusts-the-wall-clock",
         "76: a clock that is ahead makes objects expire",
-        "archive/objects.py:since",
+        "archive/archive_format.py:since",
         "min(",
         "max(",
         hunt="test archive/test_pruning.py::test_a_wrong_clock_deletes_nothing",

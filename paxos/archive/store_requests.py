@@ -10,7 +10,7 @@ from typing import Any, Final, TypeVar
 
 from msgspec.structs import replace
 
-from paxos.archive.objects import Archive, ClusterArchive
+from paxos.archive.archive_format import Archive, ClusterArchive
 from paxos.archive.uploaders import Uploaders
 from paxos.errors import StorageError
 from paxos.group.group import Group
