@@ -9,10 +9,10 @@ from __future__ import annotations
 from counts import counts
 
 LIMITS = {
-    "lines in the package": 117_208,
+    "lines in the package": 117_212,
     "lines in testing/": 8_108,
     "lines in cli/": 6_333,
-    "tokens of code": 806_989,
+    "tokens of code": 807_033,
     "options": 29,
     "options, with those for tuning": 42,
     "public errors": 27,

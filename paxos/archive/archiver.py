@@ -201,7 +201,8 @@ class Archiver:
         gaps, reached = {}, {run.group: self.backlog.of(run.group) for run in runs}
         for run in runs:
             has = reached[run.group]
-            has_begun = has.restorable or has.first < has.end
+            tracked = self.backlog.groups.get(run.group)
+            has_begun = has.restorable or has.first < has.end or (tracked is not None and tracked.first <= has.end)
             if has_begun and run.first >= has.end and (run.first, run.first_chain) != (has.end, has.chain):
                 gaps[run.group] = True
             reached[run.group] = has.merged(Coverage(run.first, run.end, run.chain))

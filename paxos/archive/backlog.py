@@ -74,10 +74,12 @@ def read_coverage(archive: ClusterArchive) -> tuple[dict[int, Coverage], int]:
 class Tracked:
     """A group of this node. A dropped one stays until the archive has its last values."""
 
-    __slots__ = ("group", "row", "waiting")
+    __slots__ = ("first", "group", "row", "waiting")
 
     def __init__(self, group: Group, row: GroupRow | None) -> None:
         self.group, self.row = group, row
+        #: The first instance of its log at its start. Earlier ones may be older than the archive.
+        self.first = group.engine.recovered().first_instance
         #: Chosen watermarks that are not restorable yet, each with the time in ns since which its first value may wait.
         self.waiting: deque[tuple[int, int]] = deque()
 

@@ -103,6 +103,7 @@ function draw(facts) {
     "Leads": (m) => (facts.group_count ? known(m.leads, (n) => plural(n, "group")) : NONE),
     "Free disk": (m) => known(m.disk_free, size),
     "Log write": (m) => known(m.log_write, duration),
+    "Archive lag": (m) => known(m.archive_lag, duration),
     "Certificate": (m) => known(m.certificate_expires, (at) => left(at - last.at / 1000)),
   }));
   const link = (l) => (l ? `${known(l.round_trip, duration)}, ${number(Math.floor(l.queued / 1024))} KiB` : NONE);
