@@ -87,7 +87,7 @@ def _values(kind: str) -> bytes:
 
 @pytest.mark.parametrize("kind", ["json", "hexadecimal", "random"])
 def test_zstd(benchmark: BenchmarkFixture, kind: str) -> None:
-    """The cost of compressing values of the log in transit, which is not done: see docs/explanation/benchmarks.md."""
+    """The cost of compressing values of the log in transit, which is not done: see docs/internals/benchmarks.md."""
     data = _values(kind)
     compressor = zstandard.ZstdCompressor(level=1)
     benchmark.group = "zstd"

@@ -14,7 +14,7 @@ The roles share one struct, `Replica`, and never call one another. `_finish` end
 one role to the others. `_membership` and `_leadership` keep state that is the same on all nodes. `_read_index` confirms
 reads without a log write.
 
-docs/explanation/protocol.md explains the protocol, docs/glossary.md the terms, and docs/rules.md the safety rules. In
+docs/explanation/protocol.md explains the protocol, docs/glossary.md the terms, and docs/internals/rules.md the safety rules. In
 the charts below, 42 is the number of an instance. Each instance gets one value. A ballot is the number under which a
 node leads.
 

@@ -93,7 +93,7 @@ ADVICE: Final = {
     "insecure": "Use TLS and passwords, and no auto_init; see docs/how-to/security.md",
     "log-lost": "Unless you have replaced the disk, look for the old data directory: a volume may not be mounted",
     "majority-lost": "Keep all data directories, and choose a way out in docs/how-to/groups.md",
-    "mirror-differs": "Find the setting that the child process lacks; see docs/how-to/checks.md",
+    "mirror-differs": "Find the setting that the child process lacks; see docs/how-to/repair.md",
     "other-cluster": "Find the node that runs with the data directory of another cluster",
     "removed": "Stop the node",
     "restart-needed": "Restart the node; see docs/how-to/repair.md",

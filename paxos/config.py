@@ -186,7 +186,7 @@ class Access:
     """The users of a port for clients: the TCP address in the option ``serve``, or the port of a :class:`paxos.kv.KvServer`.
 
     Without arguments, every client has all rights. Arguments that do not fit together raise :exc:`ConfigError`. See
-    docs/how-to/redis-security.md.
+    docs/how-to/security.md.
     """
 
     password_file: str | os.PathLike[str] | None = None

@@ -1,4 +1,4 @@
-"""The safety rules in docs/rules.md: code and a test cite each of them, and all names on the page exist."""
+"""The safety rules in docs/internals/rules.md: code and a test cite each of them, and all names on the page exist."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from collections import defaultdict
 
 from sources import TOP
 
-PAGE = TOP / "docs" / "rules.md"
+PAGE = TOP / "docs/internals/rules.md"
 #: "rule 5", "rules 1 and 2", "rules 7, 8 and 10".
 CITED = re.compile(r"\brules? (\d+(?:(?:, | and |, and | or | to )\d+)*)", re.IGNORECASE)
 #: This file only gives examples of citations.
@@ -47,7 +47,7 @@ def test_rules_are_numbered_without_gaps() -> None:
 
 def test_every_cited_rule_exists() -> None:
     unknown = {number: sorted(files) for number, files in cited().items() if number not in rules()}
-    assert not unknown, f"docs/rules.md has no such rules: {unknown}"
+    assert not unknown, f"docs/internals/rules.md has no such rules: {unknown}"
 
 
 def test_every_rule_is_cited_by_code_and_by_a_test() -> None:

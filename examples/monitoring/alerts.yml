@@ -1,4 +1,4 @@
-# Alert rules for Prometheus. docs/how-to/alerts.md says what to do at each alert.
+# Alert rules for Prometheus. docs/how-to/metrics.md says what to do at each alert.
 # The rules expect one job for each cluster, with a name that begins with "paxos".
 groups:
   - name: paxos

@@ -10,5 +10,5 @@
     curl -X PUT localhost:27611/orders/ada
     curl localhost:27612/orders
 
-Only ``DATABASES`` in settings.py differs from a project on one file. docs/how-to/django.md explains the steps.
+Only ``DATABASES`` in settings.py differs from a project on one file. docs/how-to/sqlite.md explains the steps.
 """

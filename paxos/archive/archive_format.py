@@ -1,4 +1,4 @@
-"""The objects of an archive: their names, their bytes, and their encryption; see docs/reference/backup-format.md.
+"""The objects of an archive: their names, their bytes, and their encryption; see docs/internals/backup-format.md.
 
 A *pack* has the values of all groups from about one second. The packs of one process form *volumes*. The head of a pack says
 what it has, and some heads say so for their whole volume. So a reader finds the values of one group with few requests.

@@ -1,7 +1,7 @@
 """The checkpoints of a group on disk: writing, listing, verifying, reading and removing them.
 
 Checkpoint n is the state of all state machines of the group after the instances 0 … n - 1. A checkpoint exists only if
-its manifest exists; see docs/reference/checkpoint-format.md. ``policy`` decides when checkpoints are made, and ``retention``
+its manifest exists; see docs/internals/checkpoint-format.md. ``policy`` decides when checkpoints are made, and ``retention``
 decides which checkpoints are kept.
 """
 

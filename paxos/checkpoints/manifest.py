@@ -1,6 +1,6 @@
 """Encodes and decodes the manifest of a checkpoint. The manifest lists the data files of the checkpoint.
 
-docs/reference/checkpoint-format.md describes the format. This module does not access the disk.
+docs/internals/checkpoint-format.md describes the format. This module does not access the disk.
 """
 
 from __future__ import annotations

@@ -357,7 +357,7 @@ def reset_time(group: str, at: Target) -> None:
 
     Correct the clocks of all nodes first. Then run this command for each group that has the alarm, at one node of this group.
     The agreed time goes back to the wall clocks of a majority. Leases, timers and keys stay as they are. See
-    docs/how-to/time.md.
+    docs/how-to/state-machine.md.
     """
     at.run(lambda client: _group(client, group).admin.reset_time(timeout=TIMEOUT), late=". You may repeat the command")
     click.echo(f"{group_title(group)}: the agreed time is set to the wall clocks of a majority")

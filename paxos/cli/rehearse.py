@@ -89,7 +89,7 @@ def _findings(reports: list[Rehearsal]) -> Iterator[str]:
             word for key in ("at", "path", "group") if given[key] for word in (f"--{key}", str(given[key]))
         ]
         yield f"`paxos inspect history {shlex.join(words)} --from {found.first} --to {found.last}` shows the commands."
-        yield "The cause may also be an installed library or a setting: see docs/how-to/checks.md."
+        yield "The cause may also be an installed library or a setting: see docs/how-to/repair.md."
 
 
 def _summary(reports: list[Rehearsal], others: dict[str, int]) -> Iterator[str]:

@@ -1,5 +1,5 @@
 # cython: language_level=3
-"""Gives equal calls equal bytes. See the stub _canonical.pyi, and "Fingerprints" in docs/reference/value-format.md."""
+"""Gives equal calls equal bytes. See the stub _canonical.pyi, and "Fingerprints" in docs/internals/value-format.md."""
 cimport cython
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from libc.stdint cimport uint8_t, uint64_t

@@ -1,5 +1,5 @@
 # cython: language_level=3
-"""Writes values as bytes, and reads them. docs/reference/value-format.md describes the bytes; see also _values.pyi.
+"""Writes values as bytes, and reads them. docs/internals/value-format.md describes the bytes; see also _values.pyi.
 
 Neither direction recurses more than DEEPEST levels. The content of a deeper container waits in a queue, and follows after the
 value. So the reader makes each container first, and fills it later. That also closes cycles.

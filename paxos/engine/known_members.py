@@ -30,7 +30,7 @@ __all__ = ["COPY", "Others", "copy_in", "decide", "keep", "newest", "others_of",
 COPY: Final = "members"
 #: The fields of a table before its rows. They change with each leader, and the rows do not.
 ROWS_AT: Final = 56
-#: The part of a manifest before its membership: see docs/reference/checkpoint-format.md.
+#: The part of a manifest before its membership: see docs/internals/checkpoint-format.md.
 MANIFEST: Final = struct.Struct("<4sIIB3sQIIII16s")
 FORMATION, BASE, DROPPED, OF_GROUP = 3, 9, 11, range(5, 10)  # types of log records
 

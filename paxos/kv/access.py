@@ -17,7 +17,7 @@ _PORT: Final = Port(
     acl_file="redis.acl_file",
     tls="redis.tls",
     client_ca="redis.client_ca",
-    page="docs/how-to/redis-security.md",
+    page="docs/how-to/security.md",
     commands_page="docs/reference/redis-commands.md",
     lacking=LACKING | LACKING_SUBCOMMANDS,
 )

@@ -1,5 +1,5 @@
 # cython: language_level=3
-"""The byte layout of the log, without I/O. docs/reference/log-format.md describes every byte.
+"""The byte layout of the log, without I/O. docs/internals/log-format.md describes every byte.
 
 A segment is a file of at most `segment_size` bytes. Segments are usually much shorter, but each log can have one that
 holds the largest value of any node. A segment consists of a header block and writes. Each write begins on a BLOCK

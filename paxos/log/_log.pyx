@@ -1,5 +1,5 @@
 # cython: language_level=3
-"""The byte layout of the log, without I/O. docs/reference/log-format.md describes every byte.
+"""The byte layout of the log, without I/O. docs/internals/log-format.md describes every byte.
 
 _recovery checks the bytes of an existing log. _store and _segments read and write the files.
 """

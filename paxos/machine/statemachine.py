@@ -118,7 +118,7 @@ class StateMachine:
 
     **Determinism.** The result of ``apply`` and the new state must depend on the old state and the value only. Do not
     use clocks, random numbers, ``hash()`` of strings, or the order of a set. The nodes compare their results. If you define a
-    method ``digest()`` that returns a checksum of the state, they compare this, too; see docs/how-to/checks.md.
+    method ``digest()`` that returns a checksum of the state, they compare this, too; see docs/how-to/repair.md.
 
     **Time.** ``self.paxos.instance`` is the number of the present instance, and ``self.paxos.now`` is its date.
     ``self.paxos.steady`` measures durations; see :class:`paxos.Context`. All three are the same on all nodes and in each

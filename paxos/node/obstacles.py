@@ -34,7 +34,7 @@ _CAUSES: Final = {
     ),
     4: ("one side knows the other with another data directory", _TWICE),
     5: ("it has other nodes in cluster=", "Give all nodes the same cluster=, and restart those that you change"),
-    6: ("its release has no version of the protocol in common", "Run the same release; see docs/how-to/upgrade.md"),
+    6: ("its release has no version of the protocol in common", "Run the same release; see docs/how-to/deploy.md"),
     7: ("it knows a newer process or data directory of {own}", _TWICE),
     100: ("it does not have the secret of {own}", _TLS),
     101: ("its certificate is not valid now, or is of another authority or cluster", _CERTIFICATES),

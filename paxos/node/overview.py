@@ -1,6 +1,6 @@
 """The whole cluster as one node sees it, in plain data. ``paxos status`` and the status page show these data.
 
-docs/how-to/status.md describes their form in JSON. All texts are printable, but they are not escaped for HTML.
+docs/how-to/monitor.md describes their form in JSON. All texts are printable, but they are not escaped for HTML.
 """
 
 from __future__ import annotations
@@ -244,7 +244,7 @@ def _outages(
             f"no majority can vote: {node_names(voteless)} lost data or must catch up",
             (f"Bring back {node_names(lost)}. " if lost else "")
             + "If this stays, look for the old data directories: a volume may not be mounted. If those of a majority are "
-            "lost for good, keep all others, and see docs/how-to/recover.md",
+            "lost for good, keep all others, and see docs/how-to/backup.md",
         )
     elif leader is None:
         yield Problem(

@@ -106,7 +106,7 @@ class Doctor:
         else:
             yield Finding("file system", "ok", f"{self._data} is on {found.kind}")
         free = shutil.disk_usage(self._place).free
-        wanted = 2 * self._options.log_budget + 4 * self._options.tuning.segment_bytes  # see docs/how-to/sizing.md
+        wanted = 2 * self._options.log_budget + 4 * self._options.tuning.segment_bytes  # see docs/how-to/deploy.md
         for path in self._data.glob("log/*"):
             with contextlib.suppress(FileNotFoundError):  # a running node deletes segments
                 wanted -= path.stat().st_size

@@ -1,4 +1,4 @@
-"""Decodes and encodes the records of a log; see docs/reference/log-format.md. Recovery has already verified the
+"""Decodes and encodes the records of a log; see docs/internals/log-format.md. Recovery has already verified the
 checksums of the records."""
 
 from __future__ import annotations

@@ -63,7 +63,7 @@ cdef Value *membership_value(const Membership *m) noexcept nogil
 # Reads the rows of a value made by membership_value into *m. Returns 0, or -1 if the rows are invalid.
 cdef int membership_rows(Membership *m, const uint8_t *data, size_t size) noexcept nogil
 
-# ---- tables as bytes: docs/reference/log-format.md ----
+# ---- tables as bytes: docs/internals/log-format.md ----
 
 cdef size_t membership_size(const Membership *m) noexcept nogil
 cdef void membership_write(const Membership *m, uint8_t *out) noexcept nogil

@@ -2,7 +2,7 @@
 """C types that all parts of the core share.
 
 Frames and records are little-endian and have no padding. `_codec` checks their sizes when it is imported.
-docs/reference/wire-format.md and docs/reference/log-format.md describe every field.
+docs/internals/wire-format.md and docs/internals/log-format.md describe every field.
 """
 from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.stdio cimport fprintf, stderr

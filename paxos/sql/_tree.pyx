@@ -1,4 +1,4 @@
-"""Trees of hashes in a file of slots. The stub describes the calls, and docs/reference/sql-format.md the bytes.
+"""Trees of hashes in a file of slots. The stub describes the calls, and docs/internals/sql-format.md the bytes.
 
 Level 0 has the pages. A change copies the path to the root, so no slot of an earlier state is overwritten.
 """

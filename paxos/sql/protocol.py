@@ -1,4 +1,4 @@
-"""The protocol of a database's two ends: pages, their differences, and the write lock. See docs/reference/sql-format.md."""
+"""The protocol of a database's two ends: pages, their differences, and the write lock. See docs/internals/sql-format.md."""
 
 from __future__ import annotations
 

@@ -34,6 +34,6 @@ class KeyStore:
     def forget(self, time: int, most: int) -> None:
         """Removes at most ``most`` keys whose time is before ``time``, in the order of time and key."""
     def save(self, write: Callable[[bytes], object]) -> None:
-        """Writes the keys in pieces. docs/reference/checkpoint-format.md has the layout."""
+        """Writes the keys in pieces. docs/internals/checkpoint-format.md has the layout."""
     def load(self, take: Callable[[int], bytes], states: int) -> None:
         """Reads what ``save`` has written into an empty store. Each state must be below ``states``. Raises ValueError."""

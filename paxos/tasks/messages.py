@@ -1,4 +1,4 @@
-"""All messages between the Python sides of nodes. docs/reference/wire-format.md describes them.
+"""All messages between the Python sides of nodes. docs/internals/wire-format.md describes them.
 
 A message is a MessagePack array: the name of its class, and then its fields. So the name of a class and the order of its
 fields belong to the wire format. A later release may append fields that have a default; this release ignores them.

@@ -1,4 +1,4 @@
-"""The way out for a state machine that was not deterministic, and whose checkpoints differ (docs/how-to/checks.md)."""
+"""The way out for a state machine that was not deterministic, and whose checkpoints differ (docs/how-to/repair.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Pins the bytes of docs/reference/value-format.md. Logs and checkpoints have them, so a change needs a new version."""
+"""Pins the bytes of docs/internals/value-format.md. Logs and checkpoints have them, so a change needs a new version."""
 
 from __future__ import annotations
 

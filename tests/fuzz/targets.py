@@ -1,4 +1,4 @@
-"""The fuzz targets. docs/explanation/simulation.md says what each of them checks."""
+"""The fuzz targets. docs/internals/simulation.md says what each of them checks."""
 
 from __future__ import annotations
 

@@ -60,7 +60,7 @@ class Numbers(paxos.StateMachine):
 
 
 def test_each_alert_has_instructions() -> None:
-    assert re.findall(r"^## (Paxos\w+)$", (TOP / "docs/how-to/alerts.md").read_text(), re.MULTILINE) == list(RULES)
+    assert re.findall(r"^## (Paxos\w+)$", (TOP / "docs/how-to/metrics.md").read_text(), re.MULTILINE) == list(RULES)
 
 
 def test_files_and_pages_name_only_metrics_that_exist() -> None:

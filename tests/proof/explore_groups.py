@@ -11,7 +11,7 @@ for each fault at each moment, and for a crash in each call that changes a disk.
 runs finds the moments for the second fault.
 
 The search is exhaustive only in the faults. One seed decides on the delays, and on the sectors that a torn write keeps.
-docs/explanation/simulation.md lists what is checked and what is left out.
+docs/internals/simulation.md lists what is checked and what is left out.
 """
 
 from __future__ import annotations

@@ -13,7 +13,7 @@ class Mutant:
 
     name: str
     rule: str
-    """The number of the rule in docs/rules.md that the bug breaks, and what the bug does.
+    """The number of the rule in docs/internals/rules.md that the bug breaks, and what the bug does.
 
     Bugs that break no rule have a label instead: "liveness" or "repair".
     """

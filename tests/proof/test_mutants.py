@@ -140,7 +140,7 @@ def test_a_comment_or_a_line_beside_it_does_not_disturb_a_mutant() -> None:
 
 def test_every_rule_that_is_built_has_mutants() -> None:
     """Rule 28 has no mutants, but other tests."""
-    rules = set(re.findall(r"^## (\d+)\. ", (TOP / "docs" / "rules.md").read_text(), re.MULTILINE)) - {"28"}
+    rules = set(re.findall(r"^## (\d+)\. ", (TOP / "docs/internals/rules.md").read_text(), re.MULTILINE)) - {"28"}
     labels = {label_of(mutant) for mutant in MUTANTS}
     assert rules <= labels, f"without mutants: {sorted(rules - labels, key=int)}"
     assert labels <= rules | {"liveness", "repair"}
@@ -149,7 +149,7 @@ def test_every_rule_that_is_built_has_mutants() -> None:
 
 
 def test_the_docs_have_the_number_of_mutants() -> None:
-    text = (TOP / "docs" / "explanation" / "simulation.md").read_text()
+    text = (TOP / "docs/internals/simulation.md").read_text()
     assert f"{len(MUTANTS)} mutants, all caught" in text
     assert f"{len(MUTANTS)} bugs put in on purpose" in (TOP / "README.md").read_text()
 

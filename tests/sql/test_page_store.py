@@ -38,7 +38,7 @@ def upload(bare: Bare, numbers: range, size: int | None = None) -> None:
         assert bare.run("write", 1, following(base, packed, None), pack([]), size, True)[0] == Outcome.DONE
 
 
-# -- docs/reference/sql-format.md
+# -- docs/internals/sql-format.md
 
 
 def test_the_bytes_are_those_of_the_reference(tmp_path: Path) -> None:

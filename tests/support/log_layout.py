@@ -1,4 +1,4 @@
-"""Computes the bytes of a log. This second implementation follows only docs/reference/log-format.md."""
+"""Computes the bytes of a log. This second implementation follows only docs/internals/log-format.md."""
 
 from __future__ import annotations
 

@@ -43,7 +43,7 @@ def test_all_messages_are_listed_and_documented_with_their_fields() -> None:
     """Names and the order of fields are the wire format. So a rename must not pass unnoticed."""
     classes = {kind for kind in vars(messages).values() if isinstance(kind, type) and issubclass(kind, Message)}
     assert classes - {Message, Answer} == set(ALL)
-    page = (TOP / "docs/reference/wire-format.md").read_text().partition("## Messages inside PEER_MESSAGE")[2]
+    page = (TOP / "docs/internals/wire-format.md").read_text().partition("## Messages inside PEER_MESSAGE")[2]
     documented: dict[str, list[str]] = {}
     fields: list[str] = []
     for names, field in re.findall(r"^\| ?(`.*?`)? \| ?(\w*) \|", page, re.MULTILINE):
