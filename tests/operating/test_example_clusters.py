@@ -1,4 +1,4 @@
-"""The settings of the example deployments form a secure cluster, with the files that docs/how-to/deploy.md makes.
+"""The settings of the example deployments form a secure cluster, with the files that the how-to pages make.
 
 Only the addresses and the folders are replaced.
 """
@@ -23,7 +23,10 @@ from process_cluster import wait_until
 from scraping import get
 from sources import TOP
 
-PAGE = (TOP / "docs/how-to/deploy.md").read_text()
+STEPS = {
+    "systemd": (TOP / "docs/how-to/run.md").read_text().partition("\n## Prepare the files\n")[2],
+    "Kubernetes": (TOP / "docs/how-to/deploy.md").read_text().partition("\n## Kubernetes\n")[2],
+}
 
 
 def settings(section: str, id_: int) -> str:
@@ -53,7 +56,7 @@ def command(section: str, id_: int, text: str, folder: Path) -> tuple[list[str],
 @pytest.mark.parametrize("section", ["systemd", "Kubernetes"])
 def test_the_example_forms_a_cluster_that_needs_the_password(tmp_path: Path, section: str) -> None:
     environment = {**os.environ, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
-    prepare = PAGE.partition(f"\n## {section}\n")[2].split("```")[1].removeprefix("sh")
+    prepare = STEPS[section].split("```")[1].removeprefix("sh")
     subprocess.run(["bash", "-euc", prepare], cwd=tmp_path, env=environment, check=True)
     ports = {(id_, port): free_port() for id_ in (1, 2, 3) for port in (7101, 7201, 6379, 9464)}
     (tmp_path / "shop.py").write_text("from paxos.cli.demo_app import Shop")
