@@ -18,7 +18,7 @@ from paxos.archive.archive_format import PACKS, Run, Volume
 from paxos.archive.backlog import Backlog, Coverage, read_coverage
 from paxos.archive.checkpoint_uploads import LATEST, CheckpointUploads, index_of
 from paxos.archive.pruning import prune
-from paxos.archive.store_requests import Requests
+from paxos.archive.store_requests import PAUSES, Requests
 from paxos.archive.uploaders import Uploaders
 from paxos.cluster.groups import Groups
 from paxos.errors import StorageError, group_title, listed
@@ -135,13 +135,16 @@ class Archiver:
             if (tail := self._tail) is None or any(tail.follows(id_) is False for id_ in own):
                 tail = self._tail = self._engine.tail(self._start_of)
             dropped = [id_ for id_ in own if self.backlog.groups[id_].group.closed]
+            runs = []
             try:
                 at_end = await self._read(tail, own)
-                await self._put([Run(*each) for each in tail.take()])
+                await self._put(runs := [Run(*each) for each in tail.take()])
             except OSError as error:
-                self._tail = None  # it may have given out values that the archive lacks
+                if runs:  # the tail would not give them again
+                    self._tail = None
                 self._uploaders.step_back()
                 self._alarms.log(logging.ERROR, "this node cannot read its files for the archive: %s", error)
+                await self._tasks.sleep(PAUSES[-1])
                 return
             if at_end:
                 self._report_gap([id_ for id_ in dropped if id_ in self.backlog.pending], "it was dropped meanwhile")

@@ -34,7 +34,7 @@ class LogTail:
     def read(self, oldest: int, segment: int, offset: int, most: int) -> bool:
         """Reads on, until the runs have ``most`` bytes. Returns whether it has reached the end. Raises OSError.
 
-        The first three arguments come from ``NodeEngine.log_span``.
+        The first three arguments come from ``NodeEngine.log_span``. After an error, the next call tries the same place again.
         """
     @property
     def size(self) -> int:

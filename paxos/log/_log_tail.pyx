@@ -130,6 +130,8 @@ cdef class LogTail:
     """See _log_tail.pyi."""
     cdef DataDir folder
     cdef SegmentReader log
+    cdef uint64_t newest            # the segment that the node writes
+    cdef tuple failed               # the segment and the offset of the last read that has failed
     cdef object start_of
     cdef dict cursors               # by group. None: the group is not wanted
     cdef dict moved                 # the cursors whose run is not taken yet, as an ordered set
@@ -153,6 +155,7 @@ cdef class LogTail:
     def read(self, uint64_t oldest, uint64_t segment, uint64_t offset, Py_ssize_t most):
         cdef uint64_t scanned = 0, before
         cdef size_t i
+        self.newest = segment
         if self.log.number < oldest:
             self._leave_for(oldest)
         try:
@@ -210,11 +213,16 @@ cdef class LogTail:
             return reader_next(&self.log)
 
     cdef int _succeeded(self, int outcome) except -1:
-        if outcome == BAD_DISK and self.log.error not in (EIO, EBADMSG, ENOENT):
-            raise OSError(self.log.error, os.strerror(self.log.error), self.folder.where(f"{self.log.number:016x}.seg"))
-        if outcome != TAKEN:            # the node has deleted the segment, or it is damaged. The runs then show a gap
+        """Leaves out a segment that is deleted, or damaged in two attempts. The runs may then show a gap."""
+        cdef int error = self.log.error if outcome == BAD_DISK else EBADMSG
+        if outcome == TAKEN:
+            return True
+        lasts = error == ENOENT or (error in (EIO, EBADMSG) and self.failed == (self.log.number, self.log.walk.offset))
+        if lasts and self.log.number < self.newest:         # the log may stay in its newest segment for ever
             self._leave_for(self.log.number + 1)
-        return outcome == TAKEN
+            return False
+        self.failed = self.log.number, self.log.walk.offset
+        raise OSError(error, os.strerror(error), self.folder.where(f"{self.log.number:016x}.seg"))
 
     # -- values
 

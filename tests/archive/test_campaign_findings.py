@@ -93,3 +93,8 @@ async def test_a_group_that_was_dropped_without_a_write_has_an_empty_state(sim: 
     await sim.caught_up()
     with group_in_archive(sim.archive, "empty", sim.time()) as source:
         assert source.dropped
+
+
+@pytest.mark.parametrize("seed", [1283, *proofs(1486, 4732)])
+def test_an_uploader_that_cannot_read_its_newest_segment_holds_up_nobody(seed: int) -> None:
+    assert run(Plan(seconds=3, rate=3, workload="archives"), seed).violation is None
