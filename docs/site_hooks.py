@@ -1,4 +1,4 @@
-"""Hooks that tell Sphinx about this project: the navigation, the public names, and the tables of options and metrics."""
+"""Hooks that tell Sphinx about this project: the navigation, the public names, and the tables of options, metrics and alarms."""
 
 from __future__ import annotations
 
@@ -23,6 +23,7 @@ from sphinx.util import logging
 from sphinx.util.docutils import SphinxDirective
 
 import paxos
+from paxos.alarm import HELP
 from paxos.config import BOUNDS, DEFAULTS
 from paxos.metrics import catalog
 
@@ -102,6 +103,15 @@ class Metrics(SphinxDirective):
         table = getattr(catalog, self.arguments[0])
         items = [f"`paxos_{name}` ({catalog.type_of(name)})\n: {text}\n" for name, text in table.items()]
         return self.parse_text_to_nodes("\n".join(items))
+
+
+class Alarms(SphinxDirective):
+    """Shows the table of alarms. A page that the advice names becomes a link."""
+
+    def run(self) -> list[nodes.Node]:
+        rows = [f"| `{kind}` | {meaning} | {advice} |" for kind, (meaning, advice) in HELP.items()]
+        table = "\n".join(["| kind | meaning | what to do |", "| --- | --- | --- |", *rows])
+        return self.parse_text_to_nodes(re.sub(r"(docs/[\w/-]+)\.md", r"{doc}`/\1`", table))
 
 
 # -- docstrings
@@ -234,6 +244,7 @@ def check_public_names(app: Sphinx, env: BuildEnvironment) -> None:
 
 
 def setup(app: Sphinx) -> None:
+    app.add_directive("alarms", Alarms)
     app.add_directive("metrics", Metrics)
     app.connect("source-read", add_navigation)
     app.connect("doctree-read", add_anchors)

@@ -8,14 +8,14 @@ import time
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Final, Literal, cast
+from typing import Final, Literal, NamedTuple, cast
 
 from paxos.errors import error_repr
 from paxos.logs import logger
 
-__all__ = ["ADVICE", "Alarm", "Alarms", "Kind", "Raised", "ends_process", "kind_of", "text_of_peer"]
+__all__ = ["HELP", "Alarm", "Alarms", "Help", "Kind", "Raised", "ends_process", "kind_of", "text_of_peer"]
 
-#: The kinds of alarms. docs/how-to/monitor.md explains each kind and what to do about it.
+#: The kinds of alarms. ``HELP`` explains each.
 Kind = Literal[
     "apply-failed",
     "archive-failed",
@@ -69,38 +69,110 @@ _KIND_OF: Final[dict[str, Kind]] = {
     "unknown-version": "wrong-code",
 }
 
-#: The short advice for each kind. ``paxos status`` shows this below the text of an alarm.
-ADVICE: Final = {
-    "apply-failed": "Remove the cause and restart the node, or skip the value if the alarm names one; see docs/how-to/repair.md",
-    "archive-failed": "Remove the cause. The archive then catches up by itself; see docs/how-to/backup.md",
-    "bug": "Report the bug, with the log of the node",
-    "callback-failed": "Correct the function that has raised the exception",
-    "certificate": "Replace the files that the alarm names; see docs/how-to/security.md",
-    "checkpoint-failed": "Correct the cause. The alarm lasts until a checkpoint succeeds; `paxos admin checkpoint` makes one",
-    "clock-wrong": "Correct the clocks. If the agreed time is ahead, then run `paxos admin reset-time`",
-    "command-failed": "Check what the call has left half done, and deploy a correction; see docs/how-to/repair.md",
-    "data-damaged": (
+
+class Help(NamedTuple):
+    """What a kind of alarm means, and what to do. The site shows both, and ``paxos status`` shows the advice."""
+
+    meaning: str
+    advice: str = "Follow the text of the alarm"
+
+
+HELP: Final[dict[str, Help]] = {
+    "apply-failed": Help(
+        "A state machine has raised, or could not be built. The node applies no values of its group, but still votes",
+        "Remove the cause and restart the node, or skip the value if the alarm names one; see docs/how-to/repair.md",
+    ),
+    "archive-failed": Help(
+        "The archive cannot be used, is two minutes behind, or has a gap. Writes go on",
+        "Remove the cause. The archive then catches up by itself; see docs/how-to/backup.md",
+    ),
+    "bug": Help("The library itself has an error", "Report the bug, with the log of the node"),
+    "callback-failed": Help(
+        "A function that your program has registered has raised. The node continues",
+        "Correct the function that has raised the exception",
+    ),
+    "certificate": Help(
+        "A certificate expires soon, or a new certificate or secret cannot be used",
+        "Replace the files that the alarm names; see docs/how-to/security.md",
+    ),
+    "checkpoint-failed": Help(
+        "A checkpoint has failed or hangs, or the log has more than twice `log_budget`. The log keeps growing",
+        "Correct the cause. The alarm lasts until a checkpoint succeeds; `paxos admin checkpoint` makes one",
+    ),
+    "clock-wrong": Help(
+        "This clock differs from the majority's by over 5 s, or the agreed time is over a minute ahead",
+        "Correct the clocks. If the agreed time is ahead, then run `paxos admin reset-time`",
+    ),
+    "command-failed": Help(
+        "A command or a timer has raised an exception that it does not declare. The group goes on",
+        "Check what the call has left half done, and deploy a correction; see docs/how-to/repair.md",
+    ),
+    "data-damaged": Help(
+        "The log, a checkpoint or a state on disk is damaged, is an old copy, or differs from the majority's",
         "Check the disk, unless the node was started on an old data directory. "
-        "The node repairs itself, unless the alarm says otherwise; see docs/how-to/repair.md"
+        "The node repairs itself, unless the alarm says otherwise; see docs/how-to/repair.md",
     ),
-    "disk-full": (
+    "disk-full": Help(
+        "The disk has no room for the log or a state on disk, or the process has too many open files",
         "Make room on the volume, but delete nothing in the data directory. "
-        "If an alarm names open files, raise their limit instead; see docs/how-to/repair.md"
+        "If an alarm names open files, raise their limit instead; see docs/how-to/repair.md",
     ),
-    "diverged": "Follow the text of the alarm; see docs/how-to/repair.md",
-    "duplicate-node": "Stop the process with the older data directory, and keep that. If it is the other one, restart this one",
-    "few-voters": "Add a node, or change the voters of the group with `paxos member voters`",
-    "insecure": "Use TLS and passwords, and no auto_init; see docs/how-to/security.md",
-    "log-lost": "Unless you have replaced the disk, look for the old data directory: a volume may not be mounted",
-    "majority-lost": "Keep all data directories, and choose a way out in docs/how-to/groups.md",
-    "mirror-differs": "Find the setting that the child process lacks; see docs/how-to/repair.md",
-    "other-cluster": "Find the node that runs with the data directory of another cluster",
-    "removed": "Stop the node",
-    "restart-needed": "Restart the node; see docs/how-to/repair.md",
-    "stuck": "Correct the code that does not return, and restart the node",
-    "upgrade-overdue": "Finish the deployment, or go back to the old code; see docs/how-to/change-your-code.md",
-    "values-differ": "Wait until the wrong node raises the alarm `diverged`",
-    "wrong-code": "Start the node with the right code; see docs/how-to/change-your-code.md",
+    "diverged": Help(
+        "Values, results or state differ from other nodes or an earlier execution. The node applies no more values",
+        "Follow the text of the alarm; see docs/how-to/repair.md",
+    ),
+    "duplicate-node": Help(
+        "Another process with the same id has replaced this node, or one of two nodes runs on an old copy",
+        "Stop the process with the older data directory, and keep that. If it is the other one, restart this one",
+    ),
+    "few-voters": Help(
+        "A group has fewer voters than it wants",
+        "Add a node, or change the voters of the group with `paxos member voters`",
+    ),
+    "insecure": Help(
+        "Strangers can act as a member, or use `serve=` without a password",
+        "Use TLS and passwords, and no auto_init; see docs/how-to/security.md",
+    ),
+    "log-lost": Help(
+        "The earlier log of this node is gone, or was set aside. The node joins the cluster again",
+        "Unless you have replaced the disk, look for the old data directory: a volume may not be mounted",
+    ),
+    "majority-lost": Help(
+        "A named group has lost at least half of its voters for good. It can never elect a leader again",
+        "Keep all data directories, and choose a way out in docs/how-to/groups.md",
+    ),
+    "mirror-differs": Help(
+        "The child process that makes checkpoints has computed other results or another state",
+        "Find the setting that the child process lacks; see docs/how-to/repair.md",
+    ),
+    "other-cluster": Help(
+        "This node has met a node of another cluster, and has refused its data",
+        "Find the node that runs with the data directory of another cluster",
+    ),
+    "removed": Help("This node was removed from the cluster", "Stop the node"),
+    "restart-needed": Help(
+        "The data directory is an old copy, another one has taken its place, or the cluster has skipped a value",
+        "Restart the node; see docs/how-to/repair.md",
+    ),
+    "state-warning": Help(
+        "A state machine reports a problem, such as a long transaction, `maxmemory`, or too many keys"
+    ),
+    "stuck": Help(
+        "A state machine or other code has not returned for `stuck_limit`",
+        "Correct the code that does not return, and restart the node",
+    ),
+    "upgrade-overdue": Help(
+        "This node has had new code for an hour, but the old code is still in force",
+        "Finish the deployment, or go back to the old code; see docs/how-to/change-your-code.md",
+    ),
+    "values-differ": Help(
+        "A message shows that another node has different values",
+        "Wait until the wrong node raises the alarm `diverged`",
+    ),
+    "wrong-code": Help(
+        "The node lacks the code that is in force. It applies no values of this kind, but still votes",
+        "Start the node with the right code; see docs/how-to/change-your-code.md",
+    ),
 }
 #: A node remembers this number of alarms, and this number of characters of each, and of its exception.
 _KEPT, _LONGEST_TEXT, _LONGEST_ERROR = 1000, 2000, 300

@@ -219,7 +219,6 @@ def test_the_booking_service(
 
 #: Values that no example expects.
 UNEXPECTED = [b"", b"five", b"\xff", b"a b c", b"a five", b"add a five", b"9" * 5000, b"a " + b"9" * 5000, b"a 1e999"]
-ON_PURPOSE = {"docs/how-to/monitor.md"}  # shows what happens after an exception
 
 
 def state_machines() -> list[Any]:
@@ -232,7 +231,7 @@ def state_machines() -> list[Any]:
     for name, code in programs:
         tree = ast.parse(code)
         imports = [each for each in tree.body if isinstance(each, ast.Import | ast.ImportFrom)]
-        classes = [each for each in tree.body if isinstance(each, ast.ClassDef) and name not in ON_PURPOSE]
+        classes = [each for each in tree.body if isinstance(each, ast.ClassDef)]
         for each in classes:
             if "StateMachine" in "".join(map(ast.unparse, each.bases)):
                 found.append(pytest.param([*imports, each], id=f"{name}:{each.name}"))

@@ -12,7 +12,7 @@ from typing import Final, Literal
 
 from msgspec import Struct
 
-from paxos.alarm import ADVICE, kind_of
+from paxos.alarm import HELP, Help, kind_of
 from paxos.cluster.groups import Groups
 from paxos.errors import NodeClosed, group_title, no_cluster_advice
 from paxos.group.slow import CAUSES
@@ -207,7 +207,7 @@ def _alarms(facts: dict[int, Facts]) -> Iterator[AlarmView]:
             kind = kind_of(alarm.cause)
             yield AlarmView(
                 node, printable(kind), alarm.group and printable(alarm.group), printable(alarm.text), alarm.age,
-                alarm.active and alarm.cause != ended, ADVICE.get(kind, "Follow the text of the alarm"),
+                alarm.active and alarm.cause != ended, HELP.get(kind, Help("of a newer release")).advice,
                 printable(alarm.cause),
             )  # fmt: skip
 
@@ -237,7 +237,7 @@ def _outages(
         )
     elif full := _too_many_full(voters, facts):
         yield Problem(
-            f"the cluster takes no writes, because the log cannot grow on {node_names(full)}", ADVICE["disk-full"]
+            f"the cluster takes no writes, because the log cannot grow on {node_names(full)}", HELP["disk-full"].advice
         )
     elif leader is None and 2 * len(lost + voteless) >= len(voters):
         yield Problem(
@@ -302,7 +302,7 @@ def _problems_of(node: int, facts: Facts, answering: Collection[int], slow_disk:
     if apart := [other for other in facts.unreached if other in answering and other not in facts.obstacles]:
         yield Problem(f"node {node} cannot reach {node_names(apart)}", _CHECK_NETWORK)
     if facts.disk_free < LITTLE_ROOM and not facts.disk_full:  # a full disk has its alarm
-        yield Problem(f"the disk of node {node} has only {facts.disk_free >> 20} MiB free", ADVICE["disk-full"])
+        yield Problem(f"the disk of node {node} has only {facts.disk_free >> 20} MiB free", HELP["disk-full"].advice)
     if facts.log_write is not None and facts.log_write > slow_disk:
         yield Problem(
             f"the disk of node {node} is slow: a log write takes {facts.log_write * 1000:.0f} ms",

@@ -23,7 +23,7 @@ from campaign.workload import Registers
 from diverging import RIGHT, Net, wrong_from
 from handles import leads, submit
 from nodes import DEADLINE, Cluster, Journal, book, cluster, flip, run, table, until
-from paxos.alarm import Alarms, Kind, kind_of
+from paxos.alarm import HELP, Alarms, Kind, kind_of
 from paxos.checkpoints.scrub import Scrub
 from paxos.cli.running import opened
 from paxos.engine.engine_events import ChainsDiffer, LeaderChanged, LeadershipChosen, LogLine, MembershipChanged
@@ -140,7 +140,8 @@ def test_each_cause_in_the_sources_has_a_kind() -> None:
 
 def test_the_documentation_lists_every_kind_of_alarm() -> None:
     section = (TOP / "docs" / "how-to" / "monitor.md").read_text().split("## Alarms")[1].split("\n## ")[0]
-    assert re.findall(r"^\| `([a-z-]+)` \|", section, re.MULTILINE) == sorted(typing.get_args(Kind))
+    assert "```{alarms}" in section
+    assert list(HELP) == sorted(typing.get_args(Kind))
 
 
 @pytest.mark.parametrize("wrong", ["loud", asyncio.sleep])

@@ -13,7 +13,7 @@ import pytest
 
 import paxos
 from banks import Bank, FeeBank
-from paxos.alarm import ADVICE, Kind
+from paxos.alarm import HELP, Kind
 from paxos.node import survey
 from paxos.node.overview import Overview, take_overview
 from paxos.node.runtime import NodeRuntime
@@ -258,7 +258,7 @@ async def test_a_cause_neither_hides_nor_ends_another_of_its_kind(sim: SimCluste
 
 
 def test_advice_is_only_for_kinds_that_exist() -> None:
-    assert ADVICE.keys() <= set(get_args(Kind))
+    assert HELP.keys() == set(get_args(Kind))
 
 
 class OtherFeeBank(FeeBank):
