@@ -257,7 +257,7 @@ async def test_a_cause_neither_hides_nor_ends_another_of_its_kind(sim: SimCluste
     assert (await sim.node(1).status()).alarms == {"state-warning": 2}
 
 
-def test_advice_is_only_for_kinds_that_exist() -> None:
+def test_each_kind_of_alarm_has_advice() -> None:
     assert HELP.keys() == set(get_args(Kind))
 
 
