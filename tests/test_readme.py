@@ -88,5 +88,5 @@ def test_the_named_commands_and_files_exist() -> None:
 def test_quoted_figures_are_on_the_pages_of_the_benchmarks(page: str) -> None:
     """``make peers ARGS=--publish`` renews only the tables. This test names the figures that it has left behind."""
     figure = r"\b\d+(?:,\d{3})+\b|\b\d+\.\d{2,3}(?= ms| \N{MULTIPLICATION SIGN})"
-    measured = "".join((TOP / f"docs/explanation/{name}.md").read_text() for name in ("peers", "benchmarks"))
+    measured = "".join((TOP / f"docs/{name}.md").read_text() for name in ("explanation/peers", "internals/benchmarks"))
     assert set(re.findall(figure, (TOP / page).read_text())) <= set(re.findall(r"\d+(?:[.,]\d+)*", measured))

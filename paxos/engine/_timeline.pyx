@@ -3,7 +3,7 @@
 
 The steady time is a sum of intervals. One clock has measured each interval. An interval counts only if it has begun after
 all earlier timestamps in the log were made. So the intervals do not overlap, and none lies before an earlier instance.
-docs/explanation/reads-and-time.md has the whole argument.
+Rule 45 has the whole argument.
 """
 import struct
 
