@@ -6,7 +6,7 @@ FROM python:3.11-bookworm AS build
 WORKDIR /src
 COPY LICENSE NOTICE README.md pyproject.toml setup.py ./
 COPY paxos paxos
-RUN python -m venv /opt/paxos && /opt/paxos/bin/pip install --no-cache-dir ".[cli]"
+RUN python -m venv /opt/paxos && /opt/paxos/bin/pip install --no-cache-dir ".[archive,cli]"
 
 FROM python:3.11-slim-bookworm
 COPY --from=build /opt/paxos /opt/paxos

@@ -136,7 +136,7 @@ class Replica:
         self.next += 1
 
     def move(self, kind: str, schemas: Schemas, version: int, newest: int, start: int) -> None:
-        """Makes this the state of a new group before its instance ``start``; see :meth:`Agreed.move`. Raises PaxosError."""
+        """Makes this the state of a new group before its instance ``start``; see ``Agreed.move``. Raises PaxosError."""
         with self._blaming(f"convert the state of version {version}"):
             self.state.agreed.move(start - 1, kind, schemas, version, newest)
         self.apply(start - 1, [])
