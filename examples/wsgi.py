@@ -53,7 +53,8 @@ def app(environ: WSGIEnvironment, start_response: StartResponse) -> Iterable[byt
     try:
         if environ["REQUEST_METHOD"] == "POST":
             line = environ["wsgi.input"].read(int(environ.get("CONTENT_LENGTH") or 0)).decode(errors="replace")
-            answer = f"You are guest {client.execute(GuestBook.sign(line))}"
+            key = environ.get("HTTP_IDEMPOTENCY_KEY")  # with this header, a repeated request signs only once
+            answer = f"You are guest {client.execute(GuestBook.sign(line), key=key)}"
         else:
             answer = "\n".join(client.read(GuestBook.read_all()))
     except paxos.Refused as error:

@@ -147,7 +147,7 @@ class VersionRefused(Refused):
 
 
 class OutcomeUnknown(PaxosError):
-    """The proposal may have been executed, or may be executed later. Read the state before you try again."""
+    """The proposal may have been executed, or may be executed later. Repeat it only with the same ``key``."""
 
 
 class StateMachineFailed(OutcomeUnknown):
