@@ -11,10 +11,7 @@ import sys
 from multiprocessing.process import ORIGINAL_DIR  # type: ignore[attr-defined]
 from typing import Final
 
-__all__ = ["FOLDER", "RUN_MODULE", "environment", "open_standard_streams", "search_path"]
-
-#: The folder that this package was loaded from.
-FOLDER: Final = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
+__all__ = ["RUN_MODULE", "environment", "open_standard_streams", "search_path"]
 
 #: The first words of a command that runs a Python module. Append the name of the module. Pass :func:`environment` to
 #: the new process.

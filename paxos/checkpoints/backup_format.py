@@ -80,10 +80,7 @@ class Section(msgspec.Struct, frozen=True):
     def unpack(self, store: CheckpointStore) -> Manifest:
         """Writes the checkpoint of a saved group to a store."""
         assert self.manifest is not None
-        with store.incoming(self.manifest) as incoming:
-            for piece in self.pieces:
-                incoming.put(*piece)
-            incoming.finish()
+        store.receive(self.manifest, self.pieces)
         return self.manifest
 
 

@@ -185,6 +185,13 @@ class CheckpointStore:
             raise
         return CheckpointWriter(self, head, copy or Copy())
 
+    def receive(self, manifest: Manifest, pieces: Iterable[tuple[int, int, bytes]]) -> None:
+        """Stores a whole checkpoint. ``pieces`` yields (entry, piece, bytes)."""
+        with self.incoming(manifest) as incoming:
+            for piece in pieces:
+                incoming.put(*piece)
+            incoming.finish()
+
     def incoming(self, manifest: Manifest) -> CheckpointReceiver:
         """Begins to receive a checkpoint, or continues an unfinished transfer of the same checkpoint.
 

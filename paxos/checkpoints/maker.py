@@ -177,8 +177,7 @@ class Maker:
 
         ``newest`` is the newest checkpoint of this node. If ``here`` is True, no mirror is used.
         """
-        files = self._engine.node.group(0).files()
-        self._large, self._copy, self._mirror = False, Copy(hurried=lambda: files.hurried), None
+        self._large, self._copy, self._mirror = False, Copy(), None
         if here or self._factory is None:
             self._make_here(cut, done)
             return

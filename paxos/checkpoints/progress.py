@@ -31,13 +31,11 @@ NAP: Final = 0.1
 class Copy:
     """Accompanies work that copies a state: counts its progress, limits its speed, and lets another thread end it.
 
-    ``rate`` is the largest speed of writing, in bytes per second. None: no limit. ``hurried`` returns whether the node closes,
-    so that large files must be freed at once. None: they are freed at once after ``break_off``.
+    ``rate`` is the largest speed of writing, in bytes per second. None: no limit.
     """
 
-    def __init__(self, rate: float | None = None, hurried: Callable[[], bool] | None = None) -> None:
+    def __init__(self, rate: float | None = None) -> None:
         self._rate = rate
-        self._hurried = hurried
         #: Grows as long as the work goes on.
         self.steps = 0
         #: The bytes that state machines have given to the checkpoint.
@@ -58,11 +56,6 @@ class Copy:
         if self.ended is not None:
             raise CheckpointFailed(self.ended)
         self.steps += 1
-
-    def freeing(self) -> bool:
-        """Counts a step in which a part of a file was freed. Returns whether the rest must be freed at once."""
-        self.steps += 1
-        return self.ended is not None if self._hurried is None else self._hurried()
 
     def took(self, size: int) -> None:
         """Is ``step`` for bytes of a state machine."""

@@ -33,9 +33,6 @@ from paxos.offline.stopped_node import Progress
 #: Seconds for one answer. The node may have to read its whole log for it.
 _PATIENCE: Final = 600.0
 
-backup_option = click.option(
-    "--backup", metavar="FILE", type=click.Path(dir_okay=False), help="A file of `paxos backup create`."
-)
 cluster_id_option = click.option("--cluster-id", metavar="ID", help="The cluster, if the archive has several.")
 
 

@@ -19,7 +19,7 @@ from paxos.cli.config_option import app_of, given_again, revision_of
 from paxos.cli.files import refusing, showing_progress
 from paxos.cli.output import printable
 from paxos.cli.params import json_option
-from paxos.cli.places import backup_option, group_at, node_options
+from paxos.cli.places import group_at, node_options
 from paxos.errors import group_title, kind_title, listed
 from paxos.offline.copies import groups_in_backup
 from paxos.offline.rehearsal import Rehearsal, rehearse
@@ -132,7 +132,7 @@ Examples:
 @app_option
 @click.option("--kind", default="", metavar="KIND", help="Rehearse all groups of this kind that the node holds.")
 @click.option("--group", "names", multiple=True, metavar="NAME", help="Rehearse this group. May be repeated.")
-@backup_option
+@click.option("--backup", metavar="FILE", type=click.Path(dir_okay=False), help="A file of `paxos backup create`.")
 @revision_option
 @json_option
 @node_options

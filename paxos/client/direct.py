@@ -176,7 +176,7 @@ class Direct:
     def _dial(self) -> None:
         """Runs in the loop of the link. No call waits for the new line."""
         wire, monkey = self._link.wire, sys.modules.get("gevent.monkey")
-        if monkey is not None and monkey.is_anything_patched():
+        if monkey is not None and monkey.is_anything_patched():  # has_greenlets() would miss patched sockets
             return  # greenlets share a thread with the link, so there is no hand-over to save
         if wire is not None and wire.open and wire.node_id and not self.sockets():
             with suppress(OSError, RuntimeError):  # without a further descriptor or thread, the link makes all calls

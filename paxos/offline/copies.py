@@ -45,10 +45,7 @@ class _Copy(GroupSource):
 
     def take(self, manifest: Manifest, pieces: Iterable[tuple[int, int, bytes]]) -> None:
         self.checkpoints.append(manifest)
-        with self.store.incoming(manifest) as incoming:
-            for piece in pieces:
-                incoming.put(*piece)
-            incoming.finish()
+        self.store.receive(manifest, pieces)
 
     def read_excerpt(self, stream: IO[bytes], stack: ExitStack, again: bool) -> None:
         self._log, records = stream, _records(stream)

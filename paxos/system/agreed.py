@@ -6,7 +6,6 @@ versions of all kinds: see :mod:`paxos.system.version_table`.
 
 from __future__ import annotations
 
-import struct
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final
 
@@ -36,6 +35,8 @@ from paxos.system.records import (
     ResetTime,
     Resume,
     Stamp,
+    sized,
+    take_sized,
 )
 from paxos.system.schemas import FIRST, NO_SCHEMAS, SchemaPending, Schemas, Version, code_of
 from paxos.system.timers import NEVER, Pauses, Timers
@@ -45,8 +46,7 @@ __all__ = ["FIRST", "PAUSED", "Agreed", "is_stamp", "saved_position", "wall_of"]
 
 #: A timestamp with this version wakes no state machine. Its leader lacks the code in force, and waits for the upgrade.
 PAUSED: Final = NEWEST
-_SIZE: Final = struct.Struct("<I")  # bytes of the JSON text in a snapshot
-_LONGEST: Final = 1 << 28  # bytes of this text
+_LONGEST: Final = 1 << 28  # bytes of the JSON text in a snapshot
 
 
 class _Saved(msgspec.Struct, omit_defaults=True):
@@ -70,10 +70,7 @@ class _Saved(msgspec.Struct, omit_defaults=True):
 
 
 def _read_saved(take: Callable[[int], bytes]) -> _Saved:
-    (size,) = _SIZE.unpack(take(_SIZE.size))
-    if size > _LONGEST:
-        raise ValueError(f"the versions in the checkpoint have {size} bytes; the limit is {_LONGEST}")
-    return msgspec.json.decode(take(size), type=_Saved)
+    return msgspec.json.decode(take_sized(take, _LONGEST, "versions"), type=_Saved)
 
 
 def saved_position(take: Callable[[int], bytes]) -> tuple[int, int]:
@@ -440,7 +437,7 @@ class Agreed:
             self._descent[0],
         )
         text = msgspec.json.encode(saved)
-        write(_SIZE.pack(len(text)) + text + self.times.save())
+        write(sized(text) + self.times.save())
         self.keys.snapshot(write)
 
     def restore(self, take: Callable[[int], bytes]) -> None:

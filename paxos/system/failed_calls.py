@@ -6,7 +6,6 @@ A :class:`paxos.system.records.Verdict` names all failed calls of some instances
 
 from __future__ import annotations
 
-import struct
 import zlib
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
@@ -22,15 +21,14 @@ from paxos.machine.undeclared import REPORTS
 from paxos.protocol._codec import checksum
 from paxos.system.agreed import Agreed
 from paxos.system.answers import Runs
-from paxos.system.records import SYSTEM, Check, Failure, Verdict, decode
+from paxos.system.records import SYSTEM, Check, Failure, Verdict, decode, sized, take_sized
 from paxos.system.results import OtherResults
 from paxos.system.skip_list import ValueId
 
 __all__ = ["FailedCalls", "OtherOutcome", "Raised", "as_verdict", "comparisons_in", "first_difference"]
 
 _BEGINNINGS: Final = Check.BEGINNING, Verdict.BEGINNING
-_SIZE: Final = struct.Struct("<I")  # bytes of the JSON text in a snapshot
-_LONGEST: Final = 1 << 28  # bytes of this text
+_LONGEST: Final = 1 << 28  # bytes of the JSON text in a snapshot
 _LONGEST_NAME: Final = 100  # bytes of `Failure.what`
 
 
@@ -174,13 +172,11 @@ class FailedCalls:
     def snapshot(self, write: Callable[[bytes], object]) -> None:
         """Writes the state to a checkpoint."""
         text = msgspec.json.encode((self.judged, list(self.open.values())))
-        write(_SIZE.pack(len(text)) + text)
+        write(sized(text))
 
     def restore(self, take: Callable[[int], bytes]) -> None:
         """Reads the state. ``take(size)`` returns the next bytes. Raises ValueError if the data is not valid."""
-        (size,) = _SIZE.unpack(take(_SIZE.size))
-        if size > _LONGEST:
-            raise ValueError(f"the failed calls in the checkpoint have {size} bytes; the limit is {_LONGEST}")
-        self.judged, failures = msgspec.json.decode(take(size), type=tuple[int, list[Failure]])
+        text = take_sized(take, _LONGEST, "failed calls")
+        self.judged, failures = msgspec.json.decode(text, type=tuple[int, list[Failure]])
         self.open = {each.instance: each for each in failures}
         self.raised, self.doubt = {}, None  # no node makes a checkpoint while it is in doubt

@@ -71,6 +71,8 @@ __all__ = [
     "ValuePart",
     "Verdict",
     "decode",
+    "sized",
+    "take_sized",
 ]
 
 #: The id of the system state machine. protocol/_batch_timestamps.pxd repeats this number.
@@ -566,3 +568,16 @@ def _unknown(what: str) -> UnknownVersion:
     return UnknownVersion(
         f"the log has a record that this release of paxos does not know ({what}). Use the release that wrote the record"
     )
+
+
+def sized(text: bytes) -> bytes:
+    """Returns a part of a snapshot with its length before it."""
+    return struct.pack("<I", len(text)) + text
+
+
+def take_sized(take: Callable[[int], bytes], limit: int, what: str) -> bytes:
+    """Reads what :func:`sized` has made. Raises ValueError if it has more than ``limit`` bytes."""
+    (size,) = struct.unpack("<I", take(4))
+    if size > limit:
+        raise ValueError(f"the {what} in the checkpoint have {size} bytes; the limit is {limit}")
+    return take(size)

@@ -13,7 +13,6 @@ A checksum is None if this copy of the state cannot know it. Such a checksum is 
 
 from __future__ import annotations
 
-import struct
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
@@ -24,14 +23,13 @@ from paxos.logs import logger
 from paxos.machine import samples
 from paxos.machine._checksums import Tally, checksum_of
 from paxos.machine.statemachine import StateMachine, has_marks
-from paxos.system.records import Check, Checksums, Samples
+from paxos.system.records import Check, Checksums, Samples, sized, take_sized
 
 __all__ = ["NO_SAMPLE", "OtherResults", "Results", "describe", "difference", "ways_on"]
 
 #: The field ``sample`` of the checksums of a range whose state is not compared.
 NO_SAMPLE: Final = checksum_of([])
-_SIZE: Final = struct.Struct("<I")  # bytes of the JSON text in a snapshot
-_LONGEST: Final = 1024  # bytes of this text
+_LONGEST: Final = 1024  # bytes of the JSON text in a snapshot
 #: A replay keeps its checksum after each of this many instances before and after the end of its log; see ``Results.marks``.
 MARKED: Final = 64
 
@@ -315,14 +313,11 @@ class Results:
         """Writes the state to a checkpoint."""
         total = self.tally.total if self.tally.known else None
         text = msgspec.json.encode(_Saved(self.revision or 0, self.first, self.tally.used, total, self.closed))
-        write(_SIZE.pack(len(text)) + text)
+        write(sized(text))
 
     def restore(self, take: Callable[[int], bytes]) -> None:
         """Reads the state. ``take(size)`` returns the next bytes. Raises ValueError if the data is not valid."""
-        (size,) = _SIZE.unpack(take(_SIZE.size))
-        if size > _LONGEST:
-            raise ValueError(f"the checksums in the checkpoint have {size} bytes; the limit is {_LONGEST}")
-        saved = msgspec.json.decode(take(size), type=_Saved)
+        saved = msgspec.json.decode(take_sized(take, _LONGEST, "checksums"), type=_Saved)
         same = saved.revision == self.revision
         self.closed = saved.closed if same or saved.closed is None else saved.closed.unknown()
         self._begin(saved.first, saved.used, (saved.total if same else None) if saved.used else 0)
