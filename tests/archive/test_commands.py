@@ -135,6 +135,7 @@ def test_two_clusters_share_an_archive(tool: Tool, tmp_path: Path, mode: str) ->
     assert tool.items("--path third/1 --group acme") == [2, 3, 5]
 
 
+@pytest.mark.proof
 def test_a_dropped_group_comes_back_without_an_alarm(tool: Tool, tmp_path: Path) -> None:
     tool("backup restore --replace --to new")
     shutil.rmtree("archive")

@@ -58,6 +58,7 @@ async def test_a_wrong_clock_deletes_nothing(sim: Archiving) -> None:
     assert not sim.names("expired")
 
 
+@pytest.mark.proof
 @scene(window=WINDOW, nodes=1)
 async def test_nothing_expires_below_a_damaged_checkpoint(sim: Archiving) -> None:
     await sim.add(1, pause=20)
@@ -70,6 +71,7 @@ async def test_nothing_expires_below_a_damaged_checkpoint(sim: Archiving) -> Non
     assert not sim.names("values")
 
 
+@pytest.mark.proof
 @scene(window=WINDOW, nodes=1)
 async def test_a_dropped_group_stays_for_a_window_after_its_drop(sim: Archiving) -> None:
     await sim.nodes[0].create_group("old", kind="notes")

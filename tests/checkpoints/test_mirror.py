@@ -446,8 +446,8 @@ def test_a_mirror_starts_from_the_newest_checkpoint_that_verifies(tmp_path: Path
             (machines.Durable, "has already applied the instances up to 3.*in the node's own process"),
             (machines.Bare, "Bare cannot be put into a checkpoint"),
             (machines.Half, r"Half has snapshot\(\) but no restore\(\)"),
+            (functools.partial(machines.Killed, os.getpid()), "SIGKILL"),
         ),
-        (functools.partial(machines.Killed, os.getpid()), "SIGKILL"),
     ],
 )
 def test_an_error_in_the_child_process_is_reported(tmp_path: Path, factory: Any, message: str) -> None:

@@ -210,6 +210,7 @@ def test_a_node_warns_if_no_copy_has_its_code(
             assert ("no frozen copy has the present code" in caplog.text) == (module == "state")
 
 
+@pytest.mark.proof
 def test_an_old_state_does_not_pass_over_a_pruned_conversion(project: Project, freeze: Freeze, tmp_path: Path) -> None:
     def start() -> None:
         shop = project.load()

@@ -110,10 +110,10 @@ class Checked(Failing):
         return {alarm.node_id: alarm.text for alarm in self.alarms if alarm.kind == "diverged"}
 
 
-groups = pytest.mark.parametrize("group", ["", "a"])
+groups = pytest.mark.parametrize("group", ["", *proofs("a")])
 
 
-@groups
+@pytest.mark.parametrize("group", ["", "a"])
 @pytest.mark.parametrize("busy", [True, *proofs(False)])
 @pytest.mark.parametrize("leads", [False, True])
 @pytest.mark.parametrize("what", ["results", "state", *proofs("state on its own thread")])
@@ -304,7 +304,9 @@ class ThreadDeposits(Deposits):
     own_thread = True
 
 
-@pytest.mark.parametrize(("group", "nodes", "code"), [("", 1, Deposits), ("a", 3, Deposits), ("a", 1, ThreadDeposits)])
+@pytest.mark.parametrize(
+    ("group", "nodes", "code"), [("", 1, Deposits), ("a", 1, ThreadDeposits), *proofs(("a", 3, Deposits))]
+)
 @pytest.mark.parametrize("end", ["kill", "kill while busy", "failure and kill", "failure and close"])
 def test_a_hidden_change_undoes_no_acknowledged_write(
     group: str, nodes: int, code: type[Deposits], end: str, monkeypatch: pytest.MonkeyPatch
@@ -480,7 +482,7 @@ def test_values_of_other_nodes_are_checked_although_no_record_can_ride() -> None
     c.play(story)
 
 
-@pytest.mark.parametrize("hidden", [False, True])
+@pytest.mark.parametrize("hidden", [False, *proofs(True)])
 def test_the_checkpoint_of_a_mirror_that_differs_is_discarded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, hidden: bool
 ) -> None:

@@ -75,7 +75,7 @@ SNAPSHOTS = """
 """
 Release = Callable[..., Any]
 _numbers = itertools.count()
-both_kinds = pytest.mark.parametrize("kind", ["", "bank"])
+both_kinds = pytest.mark.parametrize("kind", ["", *proofs("bank")])
 
 
 @pytest.fixture
@@ -351,8 +351,8 @@ def test_a_new_release_of_a_recipe_needs_no_copy_and_its_rules_begin_at_the_upgr
 # -- without a copy
 
 
-@both_kinds
-@pytest.mark.parametrize("nodes", [1, 3])
+@pytest.mark.parametrize("kind", ["", "bank"])
+@pytest.mark.parametrize("nodes", [1, *proofs(3)])
 @pytest.mark.parametrize("seed", [0, *proofs(*range(1, 8))])
 def test_edit_stop_and_start_need_nothing_more(release: Release, kind: str, nodes: int, seed: int) -> None:
     codes = [release(0, TIMER), release(1, TIMER + IN_CENTS), release(2, TIMER + IN_CENTS)]
@@ -429,6 +429,7 @@ def test_a_close_writes_no_timestamp_shortly_before_a_timer(release: Release, wa
     play(story, release(0, TIMER.replace("0.02", "3")), nodes=1, check_results=False)
 
 
+@pytest.mark.proof
 @pytest.mark.processes
 def test_a_script_that_does_not_close_its_node_can_be_edited(tmp_path: Path) -> None:
     main = f"""

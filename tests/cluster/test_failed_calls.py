@@ -21,6 +21,7 @@ from typing_extensions import override
 
 import paxos
 from failing import Failing
+from marks import proofs
 from mirror_machines import Prices
 from nodes import DEADLINE, Cluster
 from paxos.checkpoints import maker
@@ -247,7 +248,7 @@ def test_nothing_leaves_a_node_before_the_verdict(options: dict[str, Any]) -> No
 
 
 @KINDS
-@pytest.mark.parametrize("taker", [1, 3])
+@pytest.mark.parametrize("taker", [1, *proofs(3)])
 def test_a_node_that_raises_alone_stops_alone(options: dict[str, Any], taker: int) -> None:
     sim = Banks("", "", "KeyError", **options)
 

@@ -11,6 +11,7 @@ import pytest
 
 import paxos
 from banks import Bank, FeeBank
+from marks import proofs
 from paxos.config import DEFAULTS, NodeOptions
 from paxos.node.overview import take_overview
 from paxos.recipes import Effect, Lock, Outbox, run_on_leader, run_outbox
@@ -202,10 +203,11 @@ STORIES: dict[Story, type[paxos.StateMachine]] = {
     settings: Shop, groups: Shop, members: Shop, replacement: Shop, new_node: Shop, upgrade: Bank, failed_call: Shop,
     skip: Fussy, large_value: Depot, lock: Lock, jobs: Shop, usual_calls: Shop,
 }  # fmt: skip
+LONG = (groups, members, new_node)
 
 
 @pytest.mark.parametrize("link", [FAR, pytest.param(THIN, marks=pytest.mark.proof)], ids=["far", "thin"])
-@pytest.mark.parametrize("story", STORIES)
+@pytest.mark.parametrize("story", [*(story for story in STORIES if story not in LONG), *proofs(*LONG)])
 def test_no_call_needs_a_lan(story: Story, link: Link) -> None:
     async def run() -> None:
         await sites.begin()

@@ -13,6 +13,7 @@ import pytest
 
 import paxos
 from banks import Bank, FeeBank
+from marks import first_seeds
 from nodes import book
 from paxos.calls.expiry import Proposing
 from paxos.calls.keyed import HEAD, send_keyed
@@ -63,6 +64,7 @@ def lose_answers(node: paxos.Node) -> None:
     node._calls.group.proposals.end_all(lambda: paxos.OutcomeUnknown("as after a change of the leader"))
 
 
+@first_seeds(1)
 @simulate(Bank, seeds=3, tuning=paxos.Tuning(checkpoint_instances=30, batch_bytes=1 << 12))
 async def test_keys_that_share_batches_count_once_under_faults(world: SimCluster) -> None:
     async def deposit(key: int) -> int:

@@ -12,6 +12,7 @@ import pytest
 
 import paxos
 from banks import Bank
+from marks import first_seeds
 from nodes import DEADLINE, Cluster, Journal, book, run, until
 from paxos.calls.expiry import Expiry, Proposing
 from paxos.system.answers import Verdict
@@ -40,6 +41,7 @@ async def test_each_key_counts_once_under_faults(world: SimCluster) -> None:
         await world.sleep(0.05)
 
 
+@first_seeds(1)
 @simulate(Bank, seeds=6, faults="network,partition,election,leadership")
 async def test_a_call_outlasts_changes_of_the_leader(world: SimCluster) -> None:
     count = 0

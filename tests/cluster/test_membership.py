@@ -13,6 +13,7 @@ import pytest
 
 import paxos
 from fleets import Fleet, Kept, run
+from marks import proofs
 from nodes import DEADLINE, book, leader_of, until
 from paxos.kv import KvStateMachine
 from paxos.tasks.messages import ChangeDenied, ChangeDone, Message, RequestChange, decode, encode
@@ -547,7 +548,7 @@ def test_a_sync_node_has_the_same_membership_calls(tmp_path: Path) -> None:
             node.close()
 
 
-@pytest.mark.parametrize("named_group", [False, True])
+@pytest.mark.parametrize("named_group", [False, *proofs(True)])
 def test_a_finished_replacement_or_removal_may_be_repeated(tmp_path: Path, named_group: bool) -> None:
     addresses = book(2)
     options = {"kinds": {"keys": KvStateMachine}, "mirror": False}

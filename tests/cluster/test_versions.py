@@ -14,6 +14,7 @@ from typing_extensions import override
 
 import paxos
 from banks import Bank, FeeBank
+from marks import first_seeds
 from nodes import DEADLINE, Cluster, run, until
 from paxos.cli import main
 from paxos.engine import formats
@@ -78,11 +79,13 @@ async def roll(world: SimCluster, change: Change = TYPED) -> None:
     assert -await world.node(2).execute(deposit(1)) + await world.node(3).execute(deposit(10)) == 9
 
 
+@first_seeds(1)
 @simulate(Bank, seeds=2, tuning=paxos.Tuning(checkpoint_instances=40))
 async def test_a_rolling_change_under_faults_keeps_all_nodes_equal(world: SimCluster) -> None:
     await roll(world)
 
 
+@first_seeds(1)
 @simulate(Sum, seeds=2, tuning=paxos.Tuning(checkpoint_instances=40))
 async def test_a_rolling_change_of_numbered_rules_keeps_all_nodes_equal(world: SimCluster) -> None:
     await roll(world, BYTES)

@@ -14,6 +14,7 @@ import pytest
 from typing_extensions import override
 
 import paxos
+from marks import first_seeds
 from nodes import DEADLINE, Cluster, book, run
 from paxos.checkpoints import maker
 from paxos.machine.frozen import EARLIER_CLASSES
@@ -282,6 +283,7 @@ def test_a_node_can_go_back_before_the_upgrade() -> None:
     play(story)
 
 
+@first_seeds(1)
 @simulate(OldVenue, seeds=3, tuning=paxos.Tuning(checkpoint_instances=15))
 async def test_a_changed_layout_is_rolled_out_under_faults(world: SimCluster) -> None:
     booked: dict[str, str] = {}

@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 import paxos
+from marks import proofs
 from paxos.machine.source import source_of
 from projects import MART, Project, project_in
 
@@ -34,9 +35,10 @@ def test_each_python_and_each_release_gives_the_same_checksum(project: Project) 
     assert checksum(project) == CHECKSUM
 
 
-def test_all_that_decides_a_result_counts(project: Project) -> None:
+@pytest.mark.parametrize("step", [6, *proofs(1)])
+def test_all_that_decides_a_result_counts(project: Project, step: int) -> None:
     seen = {checksum(project)}
-    for number in range(101, 127):
+    for number in range(101, 127, step):
         project.edit(str(number), str(number + 100))
         found = checksum(project)
         assert found not in seen, number

@@ -266,7 +266,7 @@ def test_the_first_group_needs_a_kind_with_its_code(world: World) -> None:
     world.run(main())
 
 
-@pytest.mark.parametrize("seeds", [range(4), *proofs(range(4, 60))])
+@pytest.mark.parametrize("seeds", [range(2), *proofs(range(2, 60))])
 def test_crashes_at_any_step(seeds: range) -> None:
     for seed in seeds:
         with World(seed, [3, 3, 1, 5][seed % 4]) as world:

@@ -21,6 +21,7 @@ from hypothesis import strategies as st
 
 import paxos
 from cancelling import cancel_at
+from marks import first_seeds
 from nodes import DEADLINE, book, cluster
 from paxos.recipes import AsyncDict, AsyncWatch, Counter, Dict, dictionary
 from paxos.testing import SimCluster, simulate
@@ -380,6 +381,7 @@ async def follow(shared: AsyncDict, world: SimCluster, seen: dict[str, Any]) -> 
 
 @pytest.mark.proof
 @pytest.mark.usefixtures("small_pieces")
+@first_seeds(1)
 @simulate(Dict, seeds=5, faults="network,partition,pause,leadership", seconds=4)
 async def test_simulated_watches_see_the_newest_values(world: SimCluster) -> None:
     groups = [world.node(1), world.node(2), await world.connect(3, 1, 2)]

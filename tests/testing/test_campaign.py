@@ -30,7 +30,7 @@ CHECKED = bool(os.environ.get("PAXOS_DEBUG"))
 # ---- campaigns ----
 
 
-@pytest.mark.parametrize(("first", "seeds"), [(0, 2), *proofs((2, 8), (10, 100)), *nightly((110, 100), (210, 100))])
+@pytest.mark.parametrize(("first", "seeds"), [(0, 1), *proofs((1, 9), (10, 100)), *nightly((110, 100), (210, 100))])
 def test_random_faults_violate_no_guarantee(first: int, seeds: int) -> None:
     """Runs clusters under random faults. ``make campaign`` runs more of them."""
     plan = Plan(nodes=0)

@@ -35,7 +35,7 @@ RARE_FEATURES = (
 @pytest.mark.parametrize(
     ("spares", "first", "seeds"),
     [
-        (0, 0, 2),
+        (0, 0, 1),
         *proofs((0, 0, 6), (2, 6, 3), (2, 300, 50)),
         *nightly((0, 100, 120)),
     ],
