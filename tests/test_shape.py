@@ -62,14 +62,7 @@ def is_own(node: ast.expr) -> bool:
 
 @cache
 def nodes(root: ast.AST) -> list[ast.AST]:
-    """Returns the attributes, calls and from-imports in a tree. ``ast.walk`` would take seconds for the package."""
-    found: list[object] = [root]
-    for node in found:
-        if isinstance(node, list):
-            found += node
-        elif isinstance(node, ast.AST) and not isinstance(node, (ast.Name, ast.Constant)):
-            found += [getattr(node, field) for field in node._fields]
-    return [node for node in found if isinstance(node, (ast.Attribute, ast.Call, ast.ImportFrom))]
+    return list(ast.walk(root))
 
 
 @cache

@@ -24,8 +24,8 @@ from paxos.system.records import Tombstone
     ("workload", "spares", "seeds"),
     [
         ("archives", 0, 1),
-        *proofs(("archives", 0, 25), ("archives", 2, 5), ("sql", 0, 4), ("service", 0, 4)),
-        *nightly(("mixed", 0, 40)),
+        *proofs(("archives", 0, 25), ("archives", 2, 5), ("sql", 0, 4)),
+        *nightly(("service", 0, 4), ("mixed", 0, 40)),
     ],
 )
 def test_restores_equal_the_history_under_all_faults(workload: str, spares: int, seeds: int) -> None:

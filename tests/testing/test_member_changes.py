@@ -18,7 +18,7 @@ def lives(plan: Plan, first: int, count: int) -> Outcome:
     return total
 
 
-@pytest.mark.parametrize("count", [1, *proofs(20)])
+@pytest.mark.parametrize("count", [3, *proofs(20)])
 def test_membership_changes_survive_all_faults(count: int) -> None:
     """Each step is checked for the voters and for what they have promised and accepted. At the end no acknowledged
     value may be lost."""
