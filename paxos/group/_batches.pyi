@@ -67,12 +67,15 @@ class Collector:
     """Collects the calls of a group into batches. Calls with keys need a collector of their own.
 
     Calls whose completions have ``get_loop``, as asyncio futures do, share a batch if they begin in the same iteration of that
-    loop. Each other call is a batch, and may begin on any thread.
+    loop. Other calls may begin on any thread. If many threads have got results, the next caller pauses, so that
+    their next calls can join its batch.
     """
 
     alone: bool
     """Whether the next call is likely to be the only one, so that it must not wait for others."""
 
+    def __init__(self, *, shared: bool) -> None:
+        """``shared``: threads may share a batch. This needs a Python that keeps the GIL while it changes a list."""
     @property
     def sender(self) -> FastSender | None:
         """The one that :meth:`add_checked` has got."""

@@ -13,15 +13,21 @@ from paxos.engine._receiver cimport Callers
 from paxos.engine._timeline cimport Timeline
 from paxos.group._caller cimport Numbers, Series, Ticket, deliver
 
+import asyncio
+from threading import current_thread, main_thread
+from time import sleep
+
 from paxos.errors import PaxosError
 from paxos.machine import commands
 from paxos.system import answers
 from paxos.tasks.completion import nanoseconds
 
 cdef object Command = commands.Command
+cdef object Future = asyncio.Future
 cdef object DONE = answers.Verdict.DONE
 cdef object UNCHECKED = object()        # the owner of no command
 cdef object MOST_SECONDS = nanoseconds(float("inf")) / 1e9
+cdef object PAUSE = 0.0001              # a thread waits so many seconds for the next call of another thread
 
 cdef enum:
     LONGEST_KEY = 1024              # see system/keys.py
@@ -29,6 +35,8 @@ cdef enum:
     # a thin link from the leader would be idle while the link to the leader is busy.
     SLOW = 50000000
     SHORT = 32768
+    CROWD = 8                       # with fewer expected calls, a thread does not wait for them
+    GATHER = 3000000                # a thread begins no further pause after so many ns
 
 
 cdef class FastSender:
@@ -112,7 +120,7 @@ cdef class _Attempt:
     cdef Together batch
     cdef Ticket ticket              # None: the calls have keys
     cdef int64_t proposed_at, until, lifetime_start, expiry
-    cdef readonly int64_t gathered  # for this long, the first call has waited for the event loop to send the batch
+    cdef readonly int64_t gathered  # for this long, the first call has waited for other calls
 
     cdef bytes record(self, uint32_t count, bytes value):
         cdef CallHead head
@@ -165,6 +173,7 @@ cdef class Together:
     cdef readonly Py_ssize_t machine
     cdef Py_ssize_t size            # of the calls in a chunk
     cdef object opened              # time of the first call; None: it has not waited for others
+    cdef bint of_threads
 
     cdef int send(self) except -1:
         if not self.done() and not self.sender.attempt(self):
@@ -179,6 +188,8 @@ cdef class Together:
 
     cpdef set_result(self, list results):
         self.collector.alone = len(results) == 1
+        if self.of_threads:
+            self.collector.expected += len(results)
         deliver(self.completions, self.forms, results, self.sender.proposals.gather)
 
     def set_exception(self, error, /):
@@ -192,9 +203,11 @@ cdef class Collector:
     cdef readonly FastSender sender
     cdef Together batch
     cdef public bint alone
+    cdef bint shared
+    cdef Py_ssize_t expected        # threads that have got a result, and have not called again; 0 after a pause in vain
 
-    def __cinit__(self):
-        self.alone = True
+    def __init__(self, *, bint shared):
+        self.alone, self.shared = True, shared
 
     def add(self, completion, value, timeout, machine):
         return self.add_usual(completion, value, None, timeout, machine)
@@ -254,8 +267,9 @@ cdef class Collector:
         batch.collector, batch.sender, batch.timeout, batch.machine = self, sender, timeout, machine
         batch.values, batch.completions, batch.forms = [value], [completion], [form]
         batch.requests, batch.size = None if request is None else [request], 4 + len(value) + sender.each
-        # A thread does not wait for other calls: to wake another thread for that would cost more than a batch does.
-        if self.alone or not hasattr(completion, "get_loop"):
+        if type(completion) is not Future and not hasattr(completion, "get_loop"):
+            return self.begin_on_thread(batch)
+        if self.alone:
             self.alone = False
             self.send()
             return batch.send()
@@ -265,6 +279,33 @@ cdef class Collector:
             completion.get_loop().call_soon(self.send)
         else:
             earlier.send()          # its callback sends the new batch
+        return 0
+
+    cdef int begin_on_thread(self, Together batch) except -1:
+        batch.of_threads, self.alone = True, False
+        # Ctrl-C may interrupt the main thread, so no other call may depend on it. Another thread may open a batch during
+        # `current_thread`, so the test for an open batch comes last.
+        if self.expected >= CROWD and self.shared and current_thread() is not main_thread() and self.batch is None:
+            return self.wait_for_threads(batch)
+        self.expected = max(self.expected - 1, 0)
+        return batch.send()
+
+    cdef int wait_for_threads(self, Together batch) except -1:
+        """Keeps a batch open while it grows. This thread then sends it, because the applying thread may be busy."""
+        cdef FastSender sender = batch.sender
+        cdef Py_ssize_t calls = 0
+        self.batch = batch
+        try:
+            batch.opened = sender.proposals.meter.call_begins(sender.now())
+            while calls < len(batch.values) < self.expected:
+                calls = len(batch.values)
+                sleep(PAUSE)
+                if sender.now() - batch.opened >= GATHER:
+                    break
+        finally:
+            calls = len(batch.values)
+            self.expected = max(self.expected - calls, 0) if calls > 1 else 0
+            self.send()
         return 0
 
     cpdef send(self):

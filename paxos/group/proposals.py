@@ -133,9 +133,9 @@ class Proposals(Callers):
         self._validating = frozenset(id_ for id_, machine in machines.items() if validates(machine))
         self.large = LargeValues(self, engine, state.node_id, start, budget, background)
         #: The open batch of ``execute``, and the numbers of all batches; see :mod:`paxos.calls.execute`.
-        self.collector, self.numbers = Collector(), Numbers()
+        self.collector, self.numbers = Collector(shared=not FREE_THREADED), Numbers()
         #: The open batch of calls with keys; see :mod:`paxos.calls.keyed`.
-        self.keyed = Collector()
+        self.keyed = Collector(shared=not FREE_THREADED)
         self.machine = next(iter(machines))
         if machines[self.machine].commands_of is None:
             self.submit_one = engine.submit_one

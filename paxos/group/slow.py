@@ -95,7 +95,7 @@ class Course(NamedTuple):
     #: When the state machine ran.
     begun: int
     ended: int
-    #: For how long the call has waited for the event loop to send its batch.
+    #: For how long the call has waited for other calls to join its batch.
     gathered: int = 0
 
 
