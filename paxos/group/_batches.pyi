@@ -74,7 +74,7 @@ class Collector:
     alone: bool
     """Whether the next call is likely to be the only one, so that it must not wait for others."""
 
-    def __init__(self, *, shared: bool) -> None:
+    def __init__(self, shared: bool) -> None:
         """``shared``: threads may share a batch. This needs a Python that keeps the GIL while it changes a list."""
     @property
     def sender(self) -> FastSender | None:

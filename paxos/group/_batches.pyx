@@ -206,7 +206,7 @@ cdef class Collector:
     cdef bint shared
     cdef Py_ssize_t expected        # threads that have got a result, and have not called again; 0 after a pause in vain
 
-    def __init__(self, *, bint shared):
+    def __init__(self, bint shared):
         self.alone, self.shared = True, shared
 
     def add(self, completion, value, timeout, machine):
