@@ -9,10 +9,10 @@ from __future__ import annotations
 from counts import counts
 
 LIMITS = {
-    "lines in the package": 117_212,
+    "lines in the package": 117_329,
     "lines in testing/": 8_108,
-    "lines in cli/": 6_333,
-    "tokens of code": 807_033,
+    "lines in cli/": 6_330,
+    "tokens of code": 807_467,
     "options": 29,
     "options, with those for tuning": 42,
     "public errors": 27,
@@ -23,8 +23,8 @@ LIMITS = {
     "future-like classes, compiled": 3,
     "duplicate file names": 20,
     "private words in identifiers": 183,
-    "words in docs": 146_704,
-    "pages in docs": 71,
+    "words in docs": 102_964,
+    "pages in docs": 53,
 }
 #: The share by which a count may lie below its limit. More room would let the package grow back unnoticed.
 SLACK = 0.01
