@@ -24,6 +24,7 @@ from paxos.errors import (
     AccessDenied,
     Applied,
     ConfigError,
+    DiskFull,
     NodeClosed,
     NotAvailable,
     OutcomeUnknown,
@@ -435,7 +436,7 @@ class Link:
         if call.follows is not None and type(result) is bytes:
             wire.heard_at = self.loop.time()
         # After these errors, the call was not executed, so another node may try. Most results are lists.
-        if type(result) is not list and isinstance(result, NodeClosed | NotAvailable):
+        if type(result) is not list and isinstance(result, DiskFull | NodeClosed | NotAvailable):
             closed = isinstance(result, NodeClosed)
             if closed or len(self.addresses) > 1:
                 self._leave(wire)

@@ -17,6 +17,7 @@ import pytest
 
 import paxos
 from fake_node import Fake, done, hang_up
+from marks import proofs
 from nodes import DEADLINE, Journal, book, until
 from paxos.errors import ValueTooLarge
 from paxos.rpc.replies import encode
@@ -390,6 +391,34 @@ def test_a_refused_proposal_is_tried_at_the_next_node(error: bytes, tmp_path: Pa
             async with paxos.connect(first.address) as client:
                 with pytest.raises(paxos.Refused):
                     await client.propose(b"a", timeout=0.2)
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("write", ["propose", *proofs("execute", "with a key", "execute_many")])
+def test_a_client_leaves_a_node_whose_disk_is_full(write: str, tmp_path: Path) -> None:
+    async def main() -> None:
+        cluster = book(2)
+        serve = {i: f"unix:{tmp_path}/{i}.sock" for i in cluster}
+        same: dict[str, Any] = {"cluster": cluster, "state_machine": Register}
+        async with (
+            paxos.Node.open(tmp_path / "1", node_id=1, serve=serve[1], **same) as full,
+            paxos.Node.open(tmp_path / "2", node_id=2, serve=serve[2], **same) as other,
+        ):
+            await full.wait_ready(DEADLINE)
+            async with paxos.connect(list(serve.values())) as client:
+                full._calls.group.proposals.refuse_values("the disk is full")
+                if write == "propose":
+                    await client.propose(b"a", timeout=DEADLINE)
+                elif write == "execute_many":
+                    await client.execute_many([b"a"])
+                else:
+                    await client.execute(b"a", key="k" if write == "with a key" else None)
+
+                other._calls.group.proposals.refuse_values("the disk is full")
+                with pytest.raises(paxos.DiskFull):
+                    await client.propose(b"b", timeout=DEADLINE)
+                assert await client.read(b"count", timeout=DEADLINE) == 1
 
     asyncio.run(main())
 
