@@ -55,6 +55,8 @@ class StoredSizes:
         self._groups: dict[int, int] = {}
         #: The bytes of these checkpoints. The next ones need as much room.
         self.total = 0
+        #: Whether a group has warned that the volume is small. All groups share the volume.
+        self.told_small = False
 
     def note(self, group: int, newest: Manifest | None) -> None:
         """Call this when a group has another checkpoint, or with None when it has closed."""
@@ -80,7 +82,6 @@ class Schedule:
         "_paused_until",
         "_sizes",
         "_stores",
-        "_told_small",
         "policy",
     )
 
@@ -98,7 +99,6 @@ class Schedule:
         # This group needs no log from before this number of bytes was written. None: it may need the log of earlier processes.
         self._log_bytes: int | None = None
         self._paused_until = 0
-        self._told_small = False
 
     def note_newest(self, manifest: Manifest | None) -> None:
         """Call this when the group has a newer checkpoint, or with None when it closes."""
@@ -154,8 +154,8 @@ class Schedule:
             room = self._engine.node.log_room() // 2
         except OSError:
             return self.policy.budget  # the next write to the volume reports the problem
-        if room < self.policy.budget and not self._told_small:
-            self._told_small = True
+        if room < self.policy.budget and not self._sizes.told_small:
+            self._sizes.told_small = True
             logger.warning(
                 "the volume of %s is small for log_budget=%d: the log will take at most about %d bytes, half of the "
                 "room that is left. The node makes checkpoints more often", self._directory, self.policy.budget, room,

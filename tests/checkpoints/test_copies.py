@@ -613,6 +613,13 @@ def test_the_budget_grows_by_the_sum_of_large_states_as_far_as_the_disk_has_room
         assert one.budget() == budget
 
 
+def test_a_node_with_many_groups_warns_of_its_small_volume_once(caplog: pytest.LogCaptureFixture) -> None:
+    sizes, node = StoredSizes(), Mock(log_room=lambda: 1000)
+    for id_ in range(3):
+        assert Schedule(Mock(id=id_, node=node), CheckpointPolicy(1000), Path(), sizes, False).budget() == 500
+    assert caplog.text.count("is small for log_budget") == 1
+
+
 def test_no_log_is_deleted_below_a_checkpoint_that_the_start_has_not_read(monkeypatch: pytest.MonkeyPatch) -> None:
     """Rule 26."""
     verify, waits = retention.Retention.verify_rest, [True]
