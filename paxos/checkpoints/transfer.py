@@ -226,6 +226,7 @@ class Fetch:
         makes a checkpoint for this transfer. If the task is cancelled, the received pieces are kept, so that a later
         transfer can continue.
         """
+        told: dict[int, str] = {}
         failed: set[int] = set()
         while True:
             asked = None if asked is None else asked + 1
@@ -243,10 +244,10 @@ class Fetch:
             try:
                 return await self._fetch_from(source, instance)
             except _SourceFailed as why:
-                logger.warning(
-                    "the checkpoint of instance %d cannot be fetched from node %d: %s; looking for another source",
-                    instance, source, why,
-                )  # fmt: skip
+                text = f"the checkpoint of instance {instance} cannot be fetched from node {source}: {why}"
+                if told.get(source) != text:  # on a full disk, it comes several times in a second
+                    told[source] = text
+                    logger.warning("%s; looking for another source", text)
                 failed.add(source)
             await self._tasks.sleep(ANSWERS_WITHIN)
 

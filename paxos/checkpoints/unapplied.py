@@ -140,7 +140,7 @@ class Unapplied:
 
     __slots__ = (
         "_alarms", "_background", "_covered", "_end", "_engine", "_file", "_files", "_finishing", "_first", "_moves", "_next",
-        "_parts", "_read_to", "_sizes", "_there", "_trim_log", "_unwritten", "excused", "size",
+        "_parts", "_read_to", "_sizes", "_there", "_told", "_trim_log", "_unwritten", "excused", "size",
     )  # fmt: skip
 
     def __init__(
@@ -171,6 +171,7 @@ class Unapplied:
         self._unwritten = 0  # the bytes of these parts
         self._moves = False  # whether the file has got longer since the last call of `begin`
         self._finishing = False  # whether a complete file is being verified, or a file is being fetched
+        self._told = ""  # the error of the last copy; on a full disk, it comes many times in a second
 
     def excuse(self) -> None:
         """Sets ``excused``."""
@@ -315,6 +316,7 @@ class Unapplied:
             if size is None:
                 self._failed(error)
                 return
+            self._told = ""
             self.add(first, end, size)
             where = self._files.path + ("" if self._files.path.endswith("-") else "/") + name
             self._alarms.log(logging.WARNING,
@@ -339,7 +341,9 @@ class Unapplied:
 
     def _failed(self, error: BaseException | None) -> None:
         self._give_up()
-        self._alarms.log(logging.ERROR, "the values could not be copied, so the log cannot be deleted: %s", error)
+        if str(error) != self._told:
+            self._told = str(error)
+            self._alarms.log(logging.ERROR, "the values could not be copied, so the log cannot be deleted: %s", error)
 
     def covered(self, instance: int) -> None:
         """Removes the files that are not needed any more, because a checkpoint of ``instance`` is durable."""
