@@ -6,7 +6,9 @@ cannot make one, it fetches one (:mod:`paxos.group.fetcher`), or copies its valu
 
 from __future__ import annotations
 
+import errno
 import logging
+import os
 from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
@@ -27,6 +29,7 @@ from paxos.engine._node_engine import GroupEngine
 from paxos.errors import CheckpointFailed, DamagedState, NodeClosed, StorageError, error_repr, error_text
 from paxos.machine.statemachine import has_snapshot
 from paxos.members.member_table import Table, true_from
+from paxos.system.folders import is_full_disk
 from paxos.tasks.peers import Peers
 from paxos.tasks.runner import Tasks
 
@@ -39,6 +42,8 @@ CHECK_EVERY: Final = 0.05
 READ_AGAIN: Final = 2.0
 #: Seconds until the next attempt, if a checkpoint could not be made.
 MAKE_AGAIN: Final = 60.0
+#: A checkpoint that had no room is repeated sooner if its own size and so many more bytes have become free.
+MORE_ROOM: Final = 8 << 20
 
 UNABLE: Final = "no checkpoint is possible: a state machine of this group has no snapshot() and restore()"
 
@@ -417,6 +422,8 @@ class CheckpointManager:
             if not self._progress.given_up:  # otherwise the reason was reported already
                 assert error is not None
                 self.failures.add(error_text(error) or error_repr(error), error)
+                if is_full_disk(error) or os.strerror(errno.ENOSPC) in error_text(error):  # a mirror sends only text
+                    self._tasks.start(self._repeat_with_room(self._begun))
         else:
             self._alarms.log(
                 logging.INFO, "a checkpoint of instance %d is durable (%d bytes)", manifest.instance, manifest.stored
@@ -425,6 +432,20 @@ class CheckpointManager:
             self._keep(manifest)
         self._tell_engine()
         self._answer_callers(manifest, error)
+
+    async def _repeat_with_room(self, attempt: tuple[int, int]) -> None:
+        """Repeats a checkpoint that had no room. With room, none may be due for weeks, and the alarm would last so long."""
+        await self._tasks.sleep(READ_AGAIN)  # the removal of the unfinished files is no new room
+        enough = self._free() + self.size + MORE_ROOM
+        while self._begun is attempt and self.failures.last is not None and not self.closed:
+            if self._free() >= enough:
+                self._schedule.pause(0)
+            if self.newest >= attempt[0]:  # there was room for the checkpoint of another node
+                self.failures.clear()
+                self._tell_engine()
+            elif self.may_make():
+                self.make(lambda manifest, error: None)
+            await self._tasks.sleep(READ_AGAIN)
 
     def _give_up_if_hanging(self) -> None:
         """Gives up the checkpoint that is being made if it hangs."""
