@@ -13,7 +13,7 @@ import pytest
 
 import paxos
 from banks import Bank, FeeBank
-from paxos.alarm import ADVICE, Kind
+from paxos.alarm import HELP, Kind
 from paxos.node import survey
 from paxos.node.overview import Overview, take_overview
 from paxos.node.runtime import NodeRuntime
@@ -257,8 +257,8 @@ async def test_a_cause_neither_hides_nor_ends_another_of_its_kind(sim: SimCluste
     assert (await sim.node(1).status()).alarms == {"state-warning": 2}
 
 
-def test_advice_is_only_for_kinds_that_exist() -> None:
-    assert ADVICE.keys() <= set(get_args(Kind))
+def test_each_kind_of_alarm_has_advice() -> None:
+    assert HELP.keys() == set(get_args(Kind))
 
 
 class OtherFeeBank(FeeBank):
