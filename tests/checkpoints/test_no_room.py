@@ -9,7 +9,6 @@ from unittest.mock import Mock
 
 import pytest
 
-import paxos
 from failing import LARGE, Failing, Sum
 from paxos.checkpoints.unapplied import Unapplied
 
@@ -26,7 +25,7 @@ def test_an_idle_group_repeats_a_checkpoint_that_had_no_room(freed: int, seconds
         checkpoints._free = lambda: 0
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(type(checkpoints._maker), "make", attempts := Mock(side_effect=no_room))
-            with pytest.raises(paxos.StorageError):
+            with pytest.raises(OSError, match="No space"):
                 await node.admin.checkpoint()
             await asyncio.sleep(100)
             assert (await node.status()).checkpoint_error
@@ -45,7 +44,7 @@ def test_a_fetched_checkpoint_ends_the_alarm_too() -> None:
         await node.execute(b"1")
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(type(checkpoints._maker), "make", no_room)
-            with pytest.raises(paxos.StorageError):
+            with pytest.raises(OSError, match="No space"):
                 await node.admin.checkpoint()
         sim.partition([3], [1, 2])
         for _ in range(50):
