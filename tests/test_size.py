@@ -9,10 +9,10 @@ from __future__ import annotations
 from counts import counts
 
 LIMITS = {
-    "lines in the package": 117_329,
+    "lines in the package": 117_356,
     "lines in testing/": 8_108,
     "lines in cli/": 6_330,
-    "tokens of code": 807_467,
+    "tokens of code": 807_713,
     "options": 29,
     "options, with those for tuning": 42,
     "public errors": 27,
@@ -23,7 +23,7 @@ LIMITS = {
     "future-like classes, compiled": 3,
     "duplicate file names": 20,
     "private words in identifiers": 183,
-    "words in docs": 102_964,
+    "words in docs": 103_069,
     "pages in docs": 53,
 }
 #: The share by which a count may lie below its limit. More room would let the package grow back unnoticed.

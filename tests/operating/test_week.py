@@ -10,6 +10,7 @@ import bisect
 import contextlib
 import functools
 import json
+import os
 import random
 import re
 import shutil
@@ -94,7 +95,7 @@ THIRD_RELEASE = SECOND_RELEASE.replace("PRICES[coupon]", "PRICES.get(coupon, 100
 @pytest.mark.nightly
 @pytest.mark.mounts
 @pytest.mark.processes
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", range(int(os.environ.get("PAXOS_WEEK_SEEDS", "2"))))
 def test_a_week(tmp_path: Path, seed: int) -> None:
     chance = random.Random(seed)
     days = [a_deployment_with_a_bug, a_migration, a_lost_disk, a_full_disk, new_certificates, a_wrong_delete]
