@@ -143,6 +143,8 @@ class Archiver:
                 if runs:  # the tail would not give them again
                     self._tail = None
                 self._uploaders.step_back()
+                for id_ in own:  # even a node that has declined them is better
+                    self._uploaders.decline(id_)
                 self._alarms.log(logging.ERROR, "this node cannot read its files for the archive: %s", error)
                 await self._tasks.sleep(PAUSES[-1])
                 return
