@@ -9,10 +9,10 @@ from __future__ import annotations
 from counts import counts
 
 LIMITS = {
-    "lines in the package": 117_358,
+    "lines in the package": 117_362,
     "lines in testing/": 8_108,
     "lines in cli/": 6_330,
-    "tokens of code": 807_726,
+    "tokens of code": 807_761,
     "options": 29,
     "options, with those for tuning": 42,
     "public errors": 27,

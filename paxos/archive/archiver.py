@@ -185,7 +185,7 @@ class Archiver:
         runs = [run for run in runs if run.group in groups]
         if len(own := [run for run in runs if self._uploaders.uploads(run.group)]) < len(runs):
             self._tail = None
-        if not (runs := [run for run in own if run.end > self.backlog.of(run.group).end]):
+        if not (runs := [run for run in own if self.backlog.of(run.group).may_lack(run)]):
             return
         date, volume = self._uploaders.date(), self._volumes.get(expires)
         is_full = volume is None or volume.packs == PACKS or volume.size >= VOLUME_BYTES

@@ -36,6 +36,10 @@ class Coverage(NamedTuple):
         """``end``, or 0 while the checkpoint after a gap is missing."""
         return self.end if self.first <= self.checkpoint else 0
 
+    def may_lack(self, run: Run) -> bool:
+        """Returns whether a run is worth an upload. Values below ``first`` may close a gap that another node has left."""
+        return run.end > self.end or run.first < min(run.end, self.first)
+
     def merged(self, other: Coverage) -> Coverage:
         """Returns what follows from both. The order makes no difference."""
         low, high = (self, other) if self.end < other.end else (other, self)

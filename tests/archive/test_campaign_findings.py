@@ -98,3 +98,9 @@ async def test_a_group_that_was_dropped_without_a_write_has_an_empty_state(sim: 
 @pytest.mark.parametrize("seed", [1283, *proofs(1486, 4732)])
 def test_an_uploader_that_cannot_read_its_newest_segment_holds_up_nobody(seed: int) -> None:
     assert run(Plan(seconds=3, rate=3, workload="archives"), seed).violation is None
+
+
+@pytest.mark.proof
+@pytest.mark.nightly
+def test_a_late_uploader_closes_the_gap_of_another_one() -> None:
+    assert run(Plan(seconds=6, rate=3, groups=None, workload="service", archive=True), 56).violation is None

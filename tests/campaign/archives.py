@@ -227,6 +227,8 @@ def _judge_end(source: ArchiveSource, group: ArchivedGroup, moment: Moment | Non
     if isinstance(moment, datetime):
         times = filter(None, (wall_of(runs) for _, runs in source.instances(source.first)))
         last = [source.time, *times][-1]  # earlier ones may be higher, if the clocks went back
+        if source.dropped:  # they may have gone back just before the tombstone, which is no part of the state
+            last = min(last, group.periods[-1].last_time)
         early, late = source.next_time < wall_at(moment) and not is_newest, last >= wall_at(moment)
     else:
         early, late = (not is_newest, False) if moment is None else (source.end < moment, source.end > moment)
