@@ -1,4 +1,4 @@
-"""What an archive costs, how much it lacks after a disaster, and how long a restore takes.
+"""Measures the cost of an archive, the writes that it lacks after a disaster, and the time of a restore.
 
 The archive is a folder on the disk of the nodes. Loads that are compared take turns, and the figures are medians.
 """

@@ -71,7 +71,7 @@ _KIND_OF: Final[dict[str, Kind]] = {
 
 
 class Help(NamedTuple):
-    """What a kind of alarm means, and what to do. The site shows both, and ``paxos status`` shows the advice."""
+    """The meaning of a kind of alarm, and its advice. The site shows both, and ``paxos status`` shows the advice."""
 
     meaning: str
     advice: str = "Follow the text of the alarm"

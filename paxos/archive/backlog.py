@@ -1,4 +1,4 @@
-"""What the archive has of each group, and what it still lacks."""
+"""Tracks the instances of each group that are archived, and those that still wait."""
 
 from __future__ import annotations
 

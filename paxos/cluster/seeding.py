@@ -39,7 +39,7 @@ CHAIN: Final = 0x5EED5EED
 
 
 class Plan(msgspec.Struct, frozen=True):
-    """What the tool must know to build a seed. A new group of the kind would get ``version``."""
+    """The facts that the tool needs for a seed. A new group of the kind would get ``version``."""
 
     schemas: Schemas
     version: int

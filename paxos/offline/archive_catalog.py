@@ -76,7 +76,7 @@ class ArchivedGroup:
 
 @dataclass(frozen=True, slots=True)
 class ArchiveInfo:
-    """What an archive has of one cluster."""
+    """Describes one cluster in an archive."""
 
     cluster_id: str
     groups: list[ArchivedGroup]

@@ -507,7 +507,7 @@ class SimCluster:
 
     @property
     def archive(self) -> Archive:
-        """What the nodes have uploaded with the option ``archive``. The functions of :mod:`paxos.offline` take it for a URL."""
+        """The archive of the nodes. The functions of :mod:`paxos.offline` take it in place of a URL."""
         return Archive(SimStore(self.cluster.archived), 0)
 
     def history_of(self, group: str) -> list[list[bytes]]:

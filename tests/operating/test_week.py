@@ -342,7 +342,7 @@ class Week:
             customer.wait_for(count)
 
     def sold(self, machine: Machine, customer: Customer) -> Sold:
-        """What a machine has in the state to which this customer writes."""
+        """Reads the state to which this customer writes, at one machine."""
         if customer.name not in TENANTS:
             orders = wait_until(lambda: request(machine.web_port, "GET", "/orders"), "the site answers")
             return list(json.loads(orders).items())
