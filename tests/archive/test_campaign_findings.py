@@ -41,8 +41,8 @@ def test_restores_equal_the_history_under_all_faults(workload: str, spares: int,
 @pytest.mark.proof
 @pytest.mark.parametrize(
     ("seed", "groups", "spares"),
-    [(8907, 1, 0), (9176, 1, 0), (9798, 2, 2), (8282, 1, 0)],
-    ids=["killed at a gap", "first values lost", "removed uploader", "unreadable log"],
+    [(8907, 1, 0), (9798, 2, 2), (8282, 1, 0)],
+    ids=["killed at a gap", "removed uploader", "unreadable log"],
 )
 def test_seeds_that_have_failed(seed: int, groups: int, spares: int) -> None:
     assert run(Plan(seconds=3, rate=3, spares=spares, groups=groups, workload="archives"), seed).violation is None

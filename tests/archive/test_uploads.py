@@ -222,3 +222,16 @@ def test_a_restore_does_not_choose_between_two_histories() -> None:
             forks.append(sim.objects)
     with pytest.raises(paxos.StorageError, match="two histories"):
         notes_in(Archive(SimStore(forks[0] | forks[1]), 0))
+
+
+@scene(nodes=1, **SMALL_LOG)
+async def test_the_loss_of_the_first_values_of_a_group_raises_the_alarm(sim: Archiving) -> None:
+    await sim.caught_up()
+    sim.cut_off(1)
+    await sim.add(0, pause=3)  # its upload fails again and again, so the node reads no further log
+    await sim.node(1).create_group("new", kind="notes")
+    await sim.add(*range(80), group="new", ballast=30_000, pause=0.2)
+    sim.cut_off()
+    await sim.caught_up()
+    assert sim.listed("new").periods[0].first > 0
+    assert any(alarm.cause == "archive-gap" and "'new'" in alarm.text for alarm in sim.alarms)
