@@ -43,8 +43,7 @@ class _Records:
         record: logging.LogRecord = super().makeRecord(*args, **kwargs)  # type: ignore[misc]
         node: int = getattr(record, "node_id", 0) or _NODE.get() or (min(_ids) if len(_ids) == 1 else 0)
         record.node_id = node
-        # The lines of the debug log begin with the node already.
-        if node and (record.levelno > logging.DEBUG or not record.getMessage().startswith(f"node {node} at ")):
+        if node:
             record.msg = f"node {node}: {record.msg}"
         return record
 

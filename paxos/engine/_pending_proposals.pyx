@@ -256,7 +256,7 @@ cdef object to_python(Queues *d, const Event *e):
     if e.type == EVENT_READ_INDEX:
         return ReadAnswer(e.group, e.instance, e.a)
     if e.type == EVENT_STEP:
-        return LogLine(DEBUG, step_text(d, <const Step *>e.value.data, e.a), None)
+        return LogLine(DEBUG, step_text(<const Step *>e.value.data, e.a), None)
     return ChainsDiffer(e.group, e.instance, e.a)
 
 

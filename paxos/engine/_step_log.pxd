@@ -1,7 +1,7 @@
 # cython: language_level=3
 """The debug log of a group. It has a line for each change of ballots, votes, roles, leases and memberships."""
 from libc.stdint cimport uint64_t
-from paxos.engine._queues cimport Queues, Step
+from paxos.engine._queues cimport Step
 from paxos.engine._state cimport Group, Host
 
 # -- engine's thread
@@ -13,4 +13,4 @@ cdef void step_log(Host *h, Group *g) noexcept nogil
 
 # -- Python's threads
 # Returns the text of a line. `lost` is the number of lines that were dropped before this line.
-cdef str step_text(const Queues *d, const Step *s, uint64_t lost)
+cdef str step_text(const Step *s, uint64_t lost)

@@ -9,7 +9,7 @@ The replica does not know about this log. So this module derives the reason for 
 """
 from libc.stdint cimport uint32_t, uint64_t
 from libc.string cimport memset
-from paxos.engine._queues cimport Queues, Step, queues_step
+from paxos.engine._queues cimport Step, queues_step
 from paxos.engine._state cimport Group, Host
 from paxos.protocol._membership cimport membership_index, votes
 from paxos.protocol._replica cimport ROLE_PRE_CANDIDATE, ROLE_LEADER, ROLE_PREPARING, Replica
@@ -243,7 +243,7 @@ cdef str ballot_text(const Ballot *ballot):
     return f"{ballot.round}.{ballot.node}" if ballot.round else "none"
 
 
-cdef str step_text(const Queues *d, const Step *s, uint64_t lost):
+cdef str step_text(const Step *s, uint64_t lost):
     cdef uint32_t i
     nodes = ", ".join([str(s.nodes[i]) for i in range(s.count)]) or "none"
     text = TEXTS[s.what] % {
@@ -251,4 +251,4 @@ cdef str step_text(const Queues *d, const Step *s, uint64_t lost):
         "ballot": ballot_text(&s.ballot), "other": ballot_text(&s.other),
     }
     before = f"({lost} lines of this log were lost here) " if lost else ""
-    return f"{before}node {d.node} at {s.at / 1e9:.6f}: {text}"
+    return f"{before}at {s.at / 1e9:.6f}: {text}"

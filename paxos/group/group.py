@@ -5,6 +5,7 @@ Most chosen values never come here: they take the fast path in ``engine/_receive
 
 from __future__ import annotations
 
+import logging
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
@@ -341,7 +342,7 @@ class Group:
             self.members.mark_changed()
         elif type(event) is LogLine:
             if event.alarm is None:
-                logger.log(event.level, "%s", event.text)
+                self.alarms.log(event.level, "%s", event.text)
             elif event.alarm == "old-copy":
                 self.divergence.old_copy(event.text)
             else:
@@ -374,8 +375,7 @@ class Group:
 
     def _on_leader(self, leader_id: int, settled: bool) -> None:
         if leader_id != self.leadership.leader_id:
-            where = f"group {self.name!r}: " if self.name else ""
-            logger.info("%s%s", where, f"leader is node {leader_id}" if leader_id else "no leader is known")
+            self.alarms.log(logging.INFO, "%s", f"leader is node {leader_id}" if leader_id else "no leader is known")
         self.leadership.heard(leader_id, settled)
         self.last_resort.follow_changes()
         if not settled:

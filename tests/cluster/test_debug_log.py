@@ -18,8 +18,11 @@ PREVOTE = 16
 
 
 def lines(node: Node) -> list[str]:
-    """Returns the node's debug log without node ids and times. Checks that the times never go back."""
-    found = re.findall(rf"DEBUG paxos: node {node.id} at ([\d.]+): (.*)", node.output.read_text())
+    """Returns the debug log of the service's group, without node ids and times. Checks that the times never go back.
+
+    The first group has an election at the same time, and the lines of different groups have no fixed order.
+    """
+    found = re.findall(rf"DEBUG paxos: node {node.id}: group 'redis': at ([\d.]+): (.*)", node.output.read_text())
     assert [float(at) for at, _ in found] == sorted(float(at) for at, _ in found)
     return [text for _, text in found]
 
