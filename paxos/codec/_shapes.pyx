@@ -33,13 +33,14 @@ cdef class Shape:
 
     cdef Sort sort
     cdef readonly str text
-    cdef object classes, parts, more
+    cdef object classes, parts, more, first_class
 
     def __init__(self, str text not None):
         self.text = text
 
     cdef Shape become(self, Sort sort, classes, parts, more):
         self.sort, self.classes, self.parts, self.more = sort, classes, parts, more
+        self.first_class = classes[0] if sort == INSTANCE and classes else None
         return self
 
     def instance(self, tuple classes not None, dict fields not None):
@@ -153,12 +154,15 @@ cdef Misfit _check_fields(dict fields, object value, Py_ssize_t *left):
 
 
 @cython.boundscheck(True)
-def first_misfit(tuple shapes not None, values):
+cpdef first_misfit(tuple shapes, values):
     cdef Py_ssize_t index = 0, left = STEPS
     cdef Misfit found
     cdef Shape shape
     for value in values:
         shape = <Shape?>shapes[index]
+        index += 1
+        if type(value) is shape.first_class and not <dict>shape.more:       # the usual case: a class without fields
+            continue
         try:
             found = shape.check(value, &left)
         except (MemoryError, RecursionError):
@@ -166,6 +170,5 @@ def first_misfit(tuple shapes not None, values):
         except Exception as error:      # a check runs methods such as __iter__, and the object may lack what they need
             found = Misfit(value, f"{shape.text} whose check raises no {type(error).__name__}")
         if found is not None:
-            return found.within(index)
-        index += 1
+            return found.within(index - 1)
     return None

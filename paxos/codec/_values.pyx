@@ -59,6 +59,9 @@ SUMMED = b"\xc1"
 
 #: Stands in a container until the item is read. The garbage collector stops tracking a tuple that holds only None.
 cdef list UNREAD = []
+#: Many commands return None, a bool or a small number. Such a result needs no Writer and no Reader.
+cdef tuple OF_ONE_BYTE = (*range(<int>NONE), None, False, True)
+cdef tuple ONE_BYTE = tuple([bytes([byte]) for byte in range(len(OF_ONE_BYTE))])
 cdef object BY_ADDRESS = object.__hash__
 cdef object DICTS = containers.CONTAINERS[dict]
 cdef tuple LEAVES = leaves.LEAVES
@@ -104,6 +107,15 @@ cdef inline int _set(object target, object name, object setter, object value) ex
 cdef inline bint _is_scalar(object value) noexcept:
     kind = type(value)
     return kind is str or kind is int or kind is bytes or kind is float or kind is bool or value is None
+
+
+cdef inline int _only_byte(object value) except -2:
+    """Returns the encoding of a value if it is a single byte, and otherwise -1."""
+    cdef int overflow
+    if type(value) is not int:
+        return NONE if value is None else TRUE if value is True else FALSE if value is False else -1
+    cdef int64_t number = PyLong_AsLongLongAndOverflow(value, &overflow)        # -1 after an overflow
+    return <int>number if 0 <= number < NONE else -1
 
 
 cdef class Codec:
@@ -163,6 +175,9 @@ cdef class Codec:
         return values
 
     def encode_result(self, value, bint compared):
+        cdef int byte = _only_byte(value)
+        if byte >= 0:
+            return ONE_BYTE[byte]
         cdef Writer writer = new_writer(self, RESULT)
         writer.whole(value)
         if writer.repeated is not None:
@@ -176,6 +191,8 @@ cdef class Codec:
         return b"".join((SUMMED, (checksum.value & 0xFFFFFFFF).to_bytes(4, "little"), b"v", writer.taken()))
 
     def decode_result(self, bytes data not None, Py_ssize_t start=0):
+        if start == 0 and len(data) == 1 and <uint8_t>data[0] <= TRUE:
+            return OF_ONE_BYTE[<uint8_t>data[0]]
         cdef Reader reader = new_reader(self, RESULT, data, start)
         return reader.whole()
 
@@ -234,6 +251,7 @@ cdef bint _fits(object value, int depth, Py_ssize_t *left) except -1:
 
 @cython.final
 @cython.internal
+@cython.no_gc
 @cython.freelist(4)
 cdef class Writer:
     """Writes one state, one result, or the arguments of one call.
@@ -567,6 +585,7 @@ cdef int _raise_malformed(object error, Mode mode) except -1:
 
 @cython.final
 @cython.internal
+@cython.no_gc
 @cython.freelist(4)
 cdef class Reader:
     """Reads one state, one result, or the arguments of one call. The bytes may come from an enemy."""
@@ -678,6 +697,8 @@ cdef class Reader:
 
     cdef int complete(self) except -1:
         """Does the work that runs code of the declared classes: it hashes keys, and calls `after_restore`."""
+        if self.hashed is None and self.rebuilt is None:
+            return 0
         try:
             if self.hashed is not None:
                 self.hash_keys()

@@ -437,6 +437,9 @@ cdef int _events_ahead(Queues *d, const Event *e, dict receivers) except -1:
         prefetch(<void *>(<Receiver?>next).apply_batch, 1)
         prefetch(<void *>(<Receiver>next).callers, 128)
         prefetch(<void *>(<Receiver>next).tally, 1)
+        prefetch(<void *>(<Receiver>next).timeline, 128)
+        prefetch(<void *>(<Receiver>next).calls, 128)
+        prefetch(<void *>(<Receiver>next).failed_calls, 128)
     return 0
 
 

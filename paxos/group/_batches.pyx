@@ -12,6 +12,7 @@ from paxos.engine._call_head cimport CALLS, CALLS_KIND, SYSTEM, CallHead
 from paxos.engine._receiver cimport Callers
 from paxos.engine._timeline cimport Timeline
 from paxos.group._caller cimport Numbers, Series, Ticket, deliver
+from paxos.machine._calls cimport EncodedCall
 
 import asyncio
 from threading import current_thread, main_thread
@@ -35,6 +36,8 @@ cdef enum:
     # a thin link from the leader would be idle while the link to the leader is busy.
     SLOW = 50000000
     SHORT = 32768
+    # If all tasks were in one batch, the event loop would be idle during its round trip. So many calls take about as long.
+    MOST_CALLS = 384
     CROWD = 8                       # with fewer expected calls, a thread does not wait for them
     GATHER = 3000000                # a thread begins no further pause after so many ns
 
@@ -57,6 +60,7 @@ cdef class FastSender:
         self.state, self.agreed, self.group_id = group.state, group.agreed, group.id
         self.bounds, self.owners = bounds, owners
         self.most_bytes, self.most_values, self.largest, self.each = sizes
+        self.most_values = min(self.most_values, <Py_ssize_t>MOST_CALLS)
         self.best_bytes = min(self.most_bytes, <Py_ssize_t>SHORT)
         self.margin, self.longest = margin, longest
 
@@ -224,10 +228,10 @@ cdef class Collector:
             return False
         form = owner = None
         if type(value) is Command:
-            method = value.method
-            form, owner, value = method.result, method.owner, value.data
-        if (type(value) is not bytes or len(value) > sender.largest or sender.owners.get(machine, UNCHECKED) is not owner
-                or not timeout >= 0):
+            method = (<EncodedCall>value).method
+            form, owner, value = method.result, method.owner, (<EncodedCall>value).data
+        if (type(value) is not bytes or len(<bytes>value) > sender.largest
+                or sender.owners.get(machine, UNCHECKED) is not owner or not timeout >= 0):
             return False
         timeout = min(timeout, MOST_SECONDS)
         request = None if key is None else (key, value)

@@ -1,7 +1,9 @@
 # cython: language_level=3
 """Numbers the batches of ``execute``, and delivers their results. Nodes and clients both use this module."""
 cimport cython
+from cpython.list cimport PyList_GET_ITEM
 from libc.stdint cimport uint64_t
+from paxos.engine._prefetch cimport prefetch
 from paxos.engine._wakeups cimport Wakeups, complete, complete_in_row
 
 from paxos.alarm import ends_process
@@ -62,6 +64,8 @@ cpdef deliver(list completions, list forms, list results, gather):
     cdef Wakeups wakeups = None
     cdef Py_ssize_t i
     for i in range(len(completions)):
+        if i + 2 < len(completions):
+            prefetch(PyList_GET_ITEM(completions, i + 2), 128)
         result, form = results[i], forms[i]
         if form is not None:
             try:

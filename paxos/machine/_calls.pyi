@@ -15,16 +15,21 @@ _R_co = TypeVar("_R_co", covariant=True)
 #: The queries that run now, by the id of their state machine.
 ANSWERING: dict[int, Method]
 
-@final
-class Query(Generic[_R_co]):
-    """A call of a query, ready for ``node.read(Bank.balance("alice"))``."""
+@disjoint_base
+class EncodedCall:
+    """A method with its encoded arguments: the base class of commands and queries."""
 
     def __init__(self, method: Method, data: bytes) -> None: ...
-    def __class_getitem__(cls, item: Any, /) -> GenericAlias: ...
     @property
     def method(self) -> Method: ...
     @property
     def data(self) -> bytes: ...
+
+@final
+class Query(EncodedCall, Generic[_R_co]):
+    """A call of a query, ready for ``node.read(Bank.balance("alice"))``."""
+
+    def __class_getitem__(cls, item: Any, /) -> GenericAlias: ...
 
 @disjoint_base
 class MethodOrMaker:

@@ -2,17 +2,18 @@
 """The work that is done for each call of a command or a query. See the stub _calls.pyi."""
 cimport cython
 from cpython.bytes cimport PyBytes_FromStringAndSize
-from cpython.object cimport PyObject_TypeCheck, PyTypeObject
+from cpython.object cimport PyObject, PyObject_TypeCheck, PyTypeObject
+from cpython.sequence cimport PySequence_Fast_ITEMS
 from libc.stdint cimport int64_t
 from libc.string cimport memchr, memcmp
 from paxos.codec._objects cimport Access, access_of
+from paxos.codec._shapes cimport first_misfit
 from paxos.machine._command_timer cimport CommandTimer, command_timer_used
 
 from collections import defaultdict
 from types import GenericAlias
 
 from paxos.alarm import ends_process
-from paxos.codec._shapes import first_misfit
 from paxos.codec.errors import Malformed, Unavailable, Unstorable
 from paxos.errors import DamagedState
 from paxos.machine import outcomes as _outcomes
@@ -20,6 +21,7 @@ from paxos.machine.undeclared import fails_call, is_declared
 
 cdef extern from "Python.h":
     object PyObject_GenericGetDict(object value, void *context)
+    object PyObject_Vectorcall(object function, PyObject **arguments, size_t count, PyObject *names)
 
 cdef type DefaultDict = defaultdict
 cdef dict answering = {}
@@ -32,26 +34,27 @@ cdef enum:
 
 # A query lives as long as its read. Objects from the free list do not count for the garbage collector, which would
 # otherwise run during each burst of reads.
-@cython.final
 @cython.freelist(2048)
-cdef class Query:
-    """A call of a query, ready for ``node.read(Bank.balance("alice"))``."""
-
-    cdef readonly object method
-    cdef readonly bytes data
+cdef class EncodedCall:
+    """See the stub _calls.pyi."""
 
     def __init__(self, method, bytes data not None):
         self.method, self.data = method, data
 
-    @classmethod
-    def __class_getitem__(cls, item, /):
-        return GenericAlias(cls, item)
-
     def __reduce__(self):
-        return Query, (self.method, self.data)
+        return type(self), (self.method, self.data)
 
     def __repr__(self):
         return self.method.shown(self.data)
+
+
+@cython.final
+cdef class Query(EncodedCall):
+    """A call of a query, ready for ``node.read(Bank.balance("alice"))``."""
+
+    @classmethod
+    def __class_getitem__(cls, item, /):
+        return GenericAlias(cls, item)
 
 
 cdef class MethodOrMaker:
@@ -71,11 +74,10 @@ cdef class MethodOrMaker:
         return maker
 
 
-def usual_maker(method, makes, encode, form, Py_ssize_t count, general):
+def usual_maker(method, type makes not None, encode, form, Py_ssize_t count, general):
     head, shapes, defaults = form.head, form.shapes, form.defaults
 
     def make(*values, **named):
-        cdef Query query
         if named or len(values) != count:
             return general(*values, **named)
         try:
@@ -84,11 +86,7 @@ def usual_maker(method, makes, encode, form, Py_ssize_t count, general):
             data = None
         if data is None or first_misfit(shapes, values) is not None:
             return general(*values)
-        if makes is Query:
-            query = Query.__new__(Query)
-            query.method, query.data = method, data
-            return query
-        call = makes.__new__(makes)
+        cdef EncodedCall call = <EncodedCall?>makes.__new__(makes)
         call.method, call.data = method, data
         return call
 
@@ -193,7 +191,7 @@ cdef class Decoder:
             values.insert(0, machine)
             emitting.refusal = None
             try:
-                result = plan.run(*values)
+                result = PyObject_Vectorcall(plan.run, PySequence_Fast_ITEMS(values), <size_t>len(values), NULL)
             except BaseException as error:
                 declared = is_declared(error, plan.method.raises)
                 if not declared and not fails_call(root, machine, plan.method.name, len(outcomes), error):

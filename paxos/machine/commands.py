@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Concatenate, Generic, ParamSpec
 from paxos.codec.classes import type_name
 from paxos.codec.errors import Malformed, Unavailable
 from paxos.errors import InvalidValue
-from paxos.machine._calls import ANSWERING, MethodOrMaker, Query
+from paxos.machine._calls import ANSWERING, EncodedCall, MethodOrMaker, Query
 from paxos.machine.methods import Declaration, Method
 from paxos.machine.rules import rules_of
 from paxos.machine.statemachine import NoMachine, StateMachine, command_check
@@ -37,16 +37,14 @@ S = TypeVar("S")
 R_co = TypeVar("R_co", covariant=True)
 
 
-class Command(Generic[R_co]):
+class Command(EncodedCall, Generic[R_co]):
     """A call of a command, ready for ``node.execute(Bank.transfer("alice", "bob", 10))``."""
 
-    __slots__ = ("data", "method")
+    __slots__ = ()
 
-    def __init__(self, method: Method, data: bytes) -> None:
-        self.method = method
-        self.data = data
-        """The bytes that are proposed. You may also propose them yourself, for example after another process has sent
-        them. The result then is the encoded one."""
+    data: bytes
+    """The bytes that are proposed. You may also propose them yourself, for example after another process has sent
+    them. The result then is the encoded one."""
 
     @staticmethod
     def decode(kind: type[StateMachine], data: bytes) -> Command[Any]:
@@ -71,9 +69,6 @@ class Command(Generic[R_co]):
     def arguments(self) -> dict[str, Any]:
         """Copies of the arguments that the caller has given, by name."""
         return self.method.arguments(self.data)
-
-    def __repr__(self) -> str:
-        return self.method.shown(self.data)
 
 
 class _Descriptor(Declaration, MethodOrMaker, Generic[S, P, R]):

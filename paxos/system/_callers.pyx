@@ -110,6 +110,9 @@ cdef class CallerStore:
     cdef dict shares
     cdef list queue                 # a heap with (due, id) of each caller
     cdef list entered
+    # With many groups, each object that a batch visits is a miss of the processor's cache. These two fields save seven.
+    cdef uint64_t first_due         # no caller is due before this time
+    cdef Caller last                # the caller of the last batch, or None
 
     def __cinit__(self):
         self.callers, self.shares, self.queue, self.entered = {}, {}, [], []
@@ -121,9 +124,11 @@ cdef class CallerStore:
         cdef Batch batch
         if number < watermark or number - watermark >= NUMBERS:
             return answers.MALFORMED
-        self.forget(time)
-        cdef bytes id = _id_in(name)
-        cdef Caller caller = self.callers.get(id)
+        if self.first_due < time:
+            self.forget(time)
+        if self.last is None or self.last.name != name:
+            self.last = self.callers.get(_id_in(name))
+        cdef Caller caller = self.last
         if caller is not None:
             self.acknowledge(caller, watermark)
             if number < caller.watermark:
@@ -157,6 +162,7 @@ cdef class CallerStore:
         caller.share.callers += 1
         self.callers[caller.id] = caller
         heappush(self.queue, (due, caller.id))
+        self.first_due = min(self.first_due, due)
         return caller
 
     cpdef Batch add_batch(self, Caller caller, number):
@@ -181,7 +187,9 @@ cdef class CallerStore:
 
     cpdef store(self, Batch batch, list stored):
         (<Batch?>batch).given = None
-        cdef Caller caller = self.callers.get(batch.caller)
+        cdef Caller caller = self.last
+        if caller is None or caller.id is not batch.caller:
+            caller = self.callers.get(batch.caller)
         if caller is None or caller.batches.get(batch.number) is not batch:
             return                  # a later record has acknowledged the batch
         batch.stored, batch.size = stored, EACH * len(stored)
@@ -258,6 +266,7 @@ cdef class CallerStore:
             caller.share.callers -= 1
             if not caller.share.callers:
                 del self.shares[caller.name[:PREFIX]]
+        self.first_due, self.last = self.queue[0][0] if self.queue else 0, None
         return 0
 
     # -- the fast path

@@ -1,0 +1,3 @@
+# cython: language_level=3
+
+cpdef first_misfit(tuple shapes, values)
