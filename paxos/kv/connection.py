@@ -30,7 +30,6 @@ from paxos.rpc.tls_contexts import reason_of
 from paxos.server._requests import ProtocolError, RequestReader
 from paxos.server.budgets import BYTE, MANY, SMALL, Account, Budgets
 from paxos.server.permits import error_without_data
-from paxos.server.strangers import Stranger
 from paxos.server.tls_transport import Certificates, Handshakes, Tunnel
 from paxos.server.users import NOBODY
 
@@ -123,7 +122,6 @@ class Connection(asyncio.Protocol):
         self._ready: deque[object] = deque()
         self._transport: asyncio.Transport | None = None
         self._tunnel: Tunnel | None = None
-        self._stranger: Stranger | None = None
         self._protocol = 2  # RESP version of the next reply to send; session.protocol is that of the newest command
         self._reading = True
         self._writable = True
@@ -181,7 +179,7 @@ class Connection(asyncio.Protocol):
     def _receive(self, data: bytes) -> None:
         if self._closing:
             return
-        if (stranger := self._stranger) is not None:
+        if (stranger := self.account.stranger) is not None:
             if len(data) > (left := stranger.bytes_left):  # the rest is taken only if the first part authenticates
                 self._receive(data[:left])
                 self._receive(data[left:])
@@ -221,19 +219,8 @@ class Connection(asyncio.Protocol):
             self._take()
 
     def _limit_stranger(self, commands: int) -> None:
-        """Begins, enforces or ends the limits for a stranger. ``commands``: how many the client has just sent."""
-        clients, stranger = self._clients, self._stranger
-        known = self.session.user is not NOBODY and (self._tunnel is None or self._tunnel.open)
-        # A client whose user has no room stays a stranger, because it may still log in as another user.
-        if (known and not self.account.enter(self.session.user)) or self._transport is None:
-            if stranger is not None:
-                stranger.leave()
-                self._stranger = None
-        elif stranger is None:
-            crowded = len(clients.connections) >= clients.most or clients.budgets.crowded()
-            self._stranger = Stranger(clients.budgets.strangers, crowded, self._reject)
-        else:
-            stranger.count_commands(commands)
+        full = len(self._clients.connections) >= self._clients.most
+        self.account.limit_stranger(self.session.user, self._tunnel, commands, full)
 
     def _reject(self, why: str) -> None:
         self._clients.warn(f"{self.session.address} was disconnected: {why}")
@@ -247,7 +234,7 @@ class Connection(asyncio.Protocol):
         session = self.session
         max_value = self._server.max_value
         queue = self._queue
-        account, stranger = self.account, self._stranger
+        account, stranger = self.account, self.account.stranger
         paced = (self._clients.budgets.alone is not account.share or account.heavy) and stranger is None
         most = account.time_slice(_PAUSE_COMMANDS) if paced else stranger.commands_left if stranger else _PAUSE_COMMANDS
         try:

@@ -24,6 +24,7 @@ from paxos.errors import Overloaded
 from paxos.kernel import available_memory
 from paxos.node.runtime import RUNTIMES
 from paxos.server.strangers import Stranger
+from paxos.server.tls_transport import Tunnel
 from paxos.server.users import NOBODY, User
 
 #: The totals of a node. Few descriptors lower the connections.
@@ -240,7 +241,7 @@ class Account:
     """One connection's use of the budgets. ``take`` goes on after a wait. ``drop`` must call :meth:`close`."""
 
     def __init__(
-        self, budgets: Budgets, port: str, take: Callable[[], None], drop: Callable[[Overloaded], None]
+        self, budgets: Budgets, port: str, take: Callable[[], None], drop: Callable[[str | Overloaded], None]
     ) -> None:
         self._budgets, self._port, self._take, self._drop = budgets, port, take, drop
         self._now = asyncio.get_running_loop().time
@@ -252,7 +253,23 @@ class Account:
         self.heavy = False
         self._begun = self._owed = 0.0
         self._left: tuple[Share, int] | None = None
+        #: The limits of a client that has not logged in.
+        self.stranger: Stranger | None = None
         budgets._accounts[self] = None
+
+    def limit_stranger(self, user: User, tunnel: Tunnel | None, commands: int, port_is_full: bool = False) -> None:
+        """Begins, enforces or ends the limits for a stranger. ``commands``: how many the client has just sent."""
+        budgets, stranger = self._budgets, self.stranger
+        known = user is not NOBODY and (tunnel is None or tunnel.open)
+        # A client whose user has no room stays a stranger, because it may still log in as another user.
+        if (known and not self.enter(user)) or self not in budgets._accounts:
+            if stranger is not None:
+                stranger.leave()
+                self.stranger = None
+        elif stranger is None:
+            self.stranger = Stranger(budgets.strangers, port_is_full or budgets.crowded(), self._drop)
+        else:
+            stranger.count_commands(commands)
 
     def enter(self, user: User) -> Overloaded | None:
         """Counts the connection for a user, or returns why that user has no room for it."""

@@ -68,7 +68,6 @@ from paxos.server.listener import Listener
 from paxos.server.new_groups import NewGroups
 from paxos.server.permits import error_without_data, hidden, lacking_group
 from paxos.server.publishing import Channels
-from paxos.server.strangers import Stranger
 from paxos.server.tls_transport import Handshakes, Tunnel
 from paxos.server.users import DEFAULT, NOBODY, digest_of
 from paxos.server.verb_handlers import serve_verb
@@ -199,7 +198,6 @@ class _Connection(asyncio.BufferedProtocol):
         self.user = gate.first_user()
         self._digest = b""  # the hash of the password with which the client has logged in
         self._tunnel: Tunnel | None = None
-        self._stranger: Stranger | None = None
         self._lock = threading.Lock()  # for the next five attributes
         self._out: list[bytes] = []
         self._sending = False  # whether `_flush` will be called soon
@@ -219,7 +217,7 @@ class _Connection(asyncio.BufferedProtocol):
         server.connections.add(self)
         if (certificates := self.gate.certificates) is not None:
             self._tunnel = Tunnel(certificates.context, self.transport)
-        self._limit_stranger(0)
+        self.account.limit_stranger(self.user, self._tunnel, 0)
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.gone = True
@@ -232,7 +230,7 @@ class _Connection(asyncio.BufferedProtocol):
         self.account.leave_behind(self._asked)
         self.account.close()
         self.server.handshakes.discard(self)
-        self._limit_stranger(0)
+        self.account.limit_stranger(self.user, self._tunnel, 0)
         with self._lock:
             self.held += _RESULT_BYTES  # so the calls under way make no more replies
 
@@ -240,11 +238,12 @@ class _Connection(asyncio.BufferedProtocol):
         self.server.loop.call_soon(self._flush)  # the transport has not finished its own step
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        return self.server.buffer if self._stranger is None else self.server.buffer[: self._stranger.bytes_left]
+        stranger = self.account.stranger
+        return self.server.buffer if stranger is None else self.server.buffer[: stranger.bytes_left]
 
     def buffer_updated(self, nbytes: int) -> None:
-        if self._stranger is not None:
-            self._stranger.count_bytes(nbytes)
+        if self.account.stranger is not None:
+            self.account.stranger.count_bytes(nbytes)
         elif nbytes > _FEW_BYTES:
             self.account.owe(nbytes * BYTE)
         if (tunnel := self._tunnel) is None:
@@ -272,20 +271,6 @@ class _Connection(asyncio.BufferedProtocol):
             self.end()
 
     # -- the user
-
-    def _limit_stranger(self, commands: int) -> None:
-        """Begins, enforces or ends the limits for a stranger. ``commands``: how many the client has just sent."""
-        server, stranger = self.server, self._stranger
-        known = self.user is not NOBODY and (self._tunnel is None or self._tunnel.open)
-        # A client whose user has no room stays a stranger, because it may still log in as another user.
-        if (known and not self.account.enter(self.user)) or self not in server.connections:
-            if stranger is not None:
-                stranger.leave()
-                self._stranger = None
-        elif stranger is None:
-            self._stranger = Stranger(server.budgets.strangers, server.budgets.crowded(), self._reject)
-        else:
-            stranger.count_commands(commands)
 
     def _reject(self, why: str | PaxosError) -> None:
         self.server.warn(f"{self.address} was disconnected: {why}")
@@ -363,8 +348,8 @@ class _Connection(asyncio.BufferedProtocol):
             if one is self:  # it still gets the reply
                 if self.user is NOBODY:
                     self.channels.end_all()
-                self._limit_stranger(0)
-            elif one.user is NOBODY and one._stranger is None:
+                self.account.limit_stranger(self.user, self._tunnel, 0)
+            elif one.user is NOBODY and one.account.stranger is None:
                 one._drop("the password or the rights of this user have changed: connect again")
 
     # -- calls and commands
@@ -380,12 +365,12 @@ class _Connection(asyncio.BufferedProtocol):
         todo, closing, account = self._todo, self.transport.is_closing, self.account
         self._taking = True
         arrived: list[list[bytes]] = []
-        paced = (self.server.budgets.alone is not account.share or account.heavy) and self._stranger is None
+        paced = (self.server.budgets.alone is not account.share or account.heavy) and account.stranger is None
         most = account.time_slice(_AT_ONCE) if paced else _AT_ONCE
         partial = self._reader.held if todo or not most else 0
         try:
             if len(todo) < most:
-                arrived = self._reader.commands(self._stranger.commands_left if self._stranger else most)
+                arrived = self._reader.commands(account.stranger.commands_left if account.stranger else most)
                 todo += arrived
                 partial = self._reader.held
                 if partial or not arrived:
@@ -400,8 +385,8 @@ class _Connection(asyncio.BufferedProtocol):
                 break
             self._run(todo.popleft())
         self._taking = False
-        if self._stranger is not None:
-            self._limit_stranger(len(arrived))
+        if account.stranger is not None:
+            account.limit_stranger(self.user, self._tunnel, len(arrived))
         if paced:
             account.spend(len(arrived))
         elif count > MANY:
