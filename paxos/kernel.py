@@ -38,6 +38,7 @@ __all__ = [
     "share_byte",
     "sync_all",
     "sync_data",
+    "sync_path",
 ]
 
 PORTABLE: Final = sys.platform != "linux" or os.environ.get("PAXOS_PORTABLE", "") not in ("", "0")
@@ -68,6 +69,15 @@ def sync_all(fd: int) -> None:
         fcntl.fcntl(fd, fcntl.F_FULLFSYNC)  # fsync() leaves the bytes in the cache of the drive
     else:
         os.fsync(fd)
+
+
+def sync_path(path: str | os.PathLike[str]) -> None:
+    """Does :func:`sync_all` for a file or a directory that is not open."""
+    fd = os.open(path, os.O_RDONLY)
+    try:
+        sync_all(fd)
+    finally:
+        os.close(fd)
 
 
 def sync_data(fd: int) -> None:

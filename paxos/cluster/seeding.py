@@ -17,7 +17,6 @@ from functools import partial
 from typing import Final
 
 import msgspec
-from msgspec.structs import replace
 
 from paxos.checkpoints.checkpoint import CheckpointReceiver, Manifest
 from paxos.cluster.groups import Groups
@@ -26,7 +25,7 @@ from paxos.group.group import Group
 from paxos.system.group_names import checked_name
 from paxos.system.group_table import GroupRow
 from paxos.system.records import EMPTY, EndRestore
-from paxos.system.schemas import Schemas
+from paxos.system.schemas import Schemas, with_leave
 from paxos.system.version_table import VersionTable
 from paxos.tasks.runner import Future, Tasks
 
@@ -114,8 +113,8 @@ class Seeding:
         if not self._table.has_groups(kind):  # its first group may bring new code into force
             founders = [(each.node_id, each.incarnation) for each in members.members if each.node_id in wanted]
             then.begin_kind(kind, founders, self._table.nodes_with(kind), first.node_id)
-        accepted = Schemas.read(first.engine.files(), first.engine.node.signature()).accepted
-        return Plan(replace(then.schemas, accepted=accepted), then.version_of(kind), self._stride)
+        schemas = with_leave(then.schemas, first.engine.files(), first.engine.node.signature())
+        return Plan(schemas, then.version_of(kind), self._stride)
 
     async def begin(
         self, ticket: str, name: str, kind: str, voters: list[int] | None, start: int, epoch: int, deadline: int

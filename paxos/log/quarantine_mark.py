@@ -11,11 +11,12 @@ as a new incarnation. The mark is removed last. So if a crash interrupts these s
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from typing import Final
 
 from paxos.log._files import Files
 
-__all__ = ["NONE_WRONG", "distrusted", "mark", "replace", "set_aside"]
+__all__ = ["NONE_WRONG", "distrusted", "hide_checkpoints", "mark", "replace", "set_aside"]
 
 MARK: Final = "distrust"
 ASIDE: Final = "distrusted-"
@@ -51,6 +52,15 @@ def distrusted(files: Files) -> tuple[int, str] | None:
     return int(first) if first.isascii() and first.isdigit() else 0, why.strip() or "the mark left no reason"
 
 
+def hide_checkpoints(files: Files, prefix: str, is_wrong: Callable[[int], bool]) -> None:
+    """Durably puts a prefix before the names of some checkpoints. ``is_wrong`` gets the instance of each."""
+    # A checkpoint without a manifest is ignored. So the manifest is renamed first.
+    for name in sorted(files.names(), key=lambda name: not name.endswith(".manifest")):
+        if re.match("[0-9a-f]{16}", name) and is_wrong(int(name[:16], 16)):
+            files.rename(name, prefix + name)
+    files.sync_directory()
+
+
 def set_aside(files: Files) -> None:
     """Renames the checkpoints that contain a wrong instance, so that no node uses them. Then removes the mark.
 
@@ -62,10 +72,6 @@ def set_aside(files: Files) -> None:
     for name in files.names():
         if found := re.fullmatch(f"(g[0-9]+-){MARK}", name):
             set_aside(files.part(found[1]))  # the checkpoints of another group
-    # A checkpoint without a manifest is ignored. So the manifest is renamed first.
-    for name in sorted(files.names(), key=lambda name: not name.endswith(".manifest")):
-        if re.match("[0-9a-f]{16}", name) and int(name[:16], 16) > marked[0]:
-            files.rename(name, ASIDE + name)
-    files.sync_directory()
+    hide_checkpoints(files, ASIDE, lambda instance: instance > marked[0])
     files.remove(MARK)
     files.sync_directory()

@@ -18,7 +18,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from paxos.config import AUTHORITIES, CERTIFICATE, KEY, SECRET_BYTES, address_text, parse_address
 from paxos.errors import ConfigError
-from paxos.kernel import sync_all
+from paxos.kernel import sync_all, sync_path
 
 AUTHORITY_KEY: Final = "ca.key"
 AUTHORITY_DAYS: Final = 7300
@@ -34,11 +34,7 @@ def _write(path: Path, data: bytes, *, private: bool = False, replace: bool = Fa
             file.flush()
             sync_all(file.fileno())
         (os.replace if replace else os.link)(file.name, path)
-    folder = os.open(path.parent, os.O_RDONLY)
-    try:
-        sync_all(folder)
-    finally:
-        os.close(folder)
+    sync_path(path.parent)
 
 
 def make_secret(path: Path) -> None:

@@ -26,8 +26,9 @@ from paxos.checkpoints.files import PieceFile, StreamReader
 from paxos.checkpoints.manifest import Entry, Manifest
 from paxos.checkpoints.snapshot import TABLE_FILE, table_in
 from paxos.errors import ConfigError, DamagedBackup, RecoveryRefused, StorageError, listed
-from paxos.log._data_dir import DataDir, segment_number
+from paxos.log._data_dir import DataDir
 from paxos.log._files import Files
+from paxos.mounts import has_log
 from paxos.offline.archive_catalog import ArchivePlace, Catalog, is_archive
 from paxos.offline.archive_origin import ArchivedCluster, CodeOf
 from paxos.offline.judgement import beyond_lost_nodes
@@ -93,7 +94,7 @@ def restore(
     """
     if not backups:
         raise ConfigError("no backup was named: name a file that `paxos backup create` has written")
-    place = free_place(to, nodes, filter(_has_log, Path(os.path.realpath(to)).parents))
+    place = free_place(to, nodes, filter(has_log, Path(os.path.realpath(to)).parents))
     room = f"The restore needs {len(nodes) + 1} times the size of the backup, and a segment of the log for each node"
     with ExitStack() as stack:
         catalog, readers = None, []
@@ -116,11 +117,6 @@ def restore(
                 made = write_nodes(replace(found.origin(), copy=copy), folder, place, nodes, progress)
             shutil.rmtree(directory.path)
     return found.described(made)
-
-
-def _has_log(directory: Path) -> bool:
-    """Returns whether this is the data directory of a node."""
-    return any(segment_number(file.name) is not None for file in directory.glob("log/*"))
 
 
 @contextmanager

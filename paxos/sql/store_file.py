@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from paxos.errors import DamagedState
-from paxos.kernel import sync_all, sync_data
+from paxos.kernel import sync_data, sync_path
 
 __all__ = ["StoreFile"]
 
@@ -46,11 +46,7 @@ class StoreFile:
     def rename(self, path: Path) -> None:
         """Gives the file another name, durably."""
         self.path = self.path.rename(path)
-        folder = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY)
-        try:
-            sync_all(folder)
-        finally:
-            os.close(folder)
+        sync_path(path.parent)
 
     def close(self) -> None:
         descriptor, self.descriptor = self.descriptor, -1

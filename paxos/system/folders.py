@@ -21,7 +21,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from paxos.kernel import clock_name, sync_all
+from paxos.kernel import clock_name, sync_path
 from paxos.log.freeing import remove_tree
 
 __all__ = ["DISCARDED", "SET_ASIDE", "STATE", "Folders", "is_full_disk", "lacks_descriptors"]
@@ -88,7 +88,7 @@ class Folders:
         """Empties a folder. Until ``end_restore``, its content does not count."""
         self._make(folder.parent)
         _flag(folder).touch(0o600)
-        self.sync(folder.parent)
+        sync_path(folder.parent)
         remove_tree(folder, self._freeing)
         self._make(folder)
 
@@ -97,10 +97,10 @@ class Folders:
         for place, _, names in os.walk(folder, topdown=False):
             for name in names:
                 if (path := Path(place, name)).is_file():
-                    self.sync(path)
-            self.sync(Path(place))
+                    sync_path(path)
+            sync_path(Path(place))
         _flag(folder).unlink()
-        self.sync(folder.parent)
+        sync_path(folder.parent)
 
     def is_ahead(self, folder: Path) -> bool:
         """Returns what ``note_ahead`` has noted last."""
@@ -112,7 +112,7 @@ class Folders:
             _flag(folder, "ahead").touch(0o600)
         else:
             _flag(folder, "ahead").unlink(missing_ok=True)
-        self.sync(folder.parent)
+        sync_path(folder.parent)
 
     def share_lease(self, folder: Path, share: Callable[[int], None]) -> Path:
         """Makes the file for the lease, and returns it. ``share`` gets its descriptor."""
@@ -146,10 +146,10 @@ class Folders:
         """Moves a folder away, and leaves an empty one. Returns the new place."""
         place = self._new_place(SET_ASIDE)
         (place / "why.txt").write_text(f"{folder.relative_to(self.root)}: {why}\n", "utf-8", "replace")
-        self.sync(place / "why.txt")
-        self.sync(place.parent)
+        sync_path(place / "why.txt")
+        sync_path(place.parent)
         folder.rename(place / "state")
-        self.sync(place)
+        sync_path(place)
         self._make(folder)
         return place
 
@@ -169,7 +169,7 @@ class Folders:
     def discard(self, folder: Path) -> None:
         """Moves a folder to the place that is deleted later. To delete it here would take too long."""
         folder.rename(self._new_place(DISCARDED) / "state")
-        self.sync(folder.parent)  # the deletion must not reach the disk first
+        sync_path(folder.parent)  # the deletion must not reach the disk first
 
     def _new_place(self, name: str) -> Path:
         top = self.root / name
@@ -187,15 +187,7 @@ class Folders:
         if not folder.is_dir():
             self._make(folder.parent)
             folder.mkdir(0o700, exist_ok=True)
-            self.sync(folder.parent)
-
-    def sync(self, path: Path) -> None:
-        """Makes a file durable, or the names in a directory."""
-        descriptor = os.open(path, os.O_RDONLY)
-        try:
-            sync_all(descriptor)
-        finally:
-            os.close(descriptor)
+            sync_path(folder.parent)
 
 
 def _flag(folder: Path, what: str = "restoring") -> Path:

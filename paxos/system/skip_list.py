@@ -17,6 +17,7 @@ from typing import Final, NamedTuple, cast
 from msgspec.structs import replace
 
 from paxos.errors import ConfigError, StorageError, UnknownVersion, how_to_name
+from paxos.log import quarantine_mark
 from paxos.log._files import Files
 from paxos.logs import logger
 from paxos.system.answers import Runs
@@ -39,7 +40,6 @@ __all__ = ["UNDECIDED", "SkipList", "ValueId", "advice", "skipped_by", "value_id
 
 UNDECIDED: Final = (1 << 64) - 1
 FILE: Final = "skipped"
-NEW: Final = "skipped.new"
 ASIDE: Final = "contains-skipped-"
 
 
@@ -167,13 +167,7 @@ class SkipList:
                 for each in skips.values()
                 for value, at in each.items()
             ]
-            if NEW in self._files.names():
-                self._files.remove(NEW)
-            with self._files.create(NEW) as file:
-                file.append("".join(lines).encode())
-                file.sync()
-            self._files.rename(NEW, FILE)
-            self._files.sync_directory()
+            quarantine_mark.replace(self._files, FILE, "".join(lines).encode())
         self.instances, self._applied = skips, applied
 
     def decide(self, value: ValueId, instance: int, applied: bool) -> None:
@@ -231,13 +225,8 @@ class SkipList:
                 )
         if self._applied:
             self._write(self.instances, frozenset())
-        if self._files is None or not self.instances:
-            return
-        # A checkpoint without a manifest is ignored. So the manifest is renamed first.
-        for name in sorted(self._files.names(), key=lambda name: not name.endswith(".manifest")):
-            if re.match("[0-9a-f]{16}", name) and self.contains_skipped(int(name[:16], 16)):
-                self._files.rename(name, ASIDE + name)
-        self._files.sync_directory()
+        if self._files is not None and self.instances:
+            quarantine_mark.hide_checkpoints(self._files, ASIDE, self.contains_skipped)
 
     def leave_out(self, instance: int, runs: Runs) -> Runs:
         """Returns the values of an instance without the skipped ones. The other values keep their places."""
