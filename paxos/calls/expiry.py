@@ -1,32 +1,20 @@
-"""The expiry and the repeated attempts of ``execute`` and ``abandon`` (rule 39), and the settings for keys."""
+"""The expiry and the repeated attempts of ``execute`` and ``abandon`` (rule 39)."""
 
 from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from paxos.errors import ConfigError, NotAvailable, OutcomeUnknown, Overloaded, PaxosError, no_cluster_advice
+from paxos.errors import NotAvailable, OutcomeUnknown, Overloaded, PaxosError
 from paxos.group.group import Group
 from paxos.group.numbers import MARGIN
 from paxos.node.runtime import NodeRuntime
 from paxos.system.answers import Answer
-from paxos.system.records import EMPTY, EVENT_LIMITS, EventLimit, KeyLimit, Lifetime, Quota, ResetTime, Resume
-from paxos.tasks.completion import Completion
+from paxos.system.records import EMPTY
 from paxos.tasks.retry import Retry
 from paxos.tasks.runner import Future
 
-__all__ = [
-    "Expiry",
-    "Proposing",
-    "reset_time",
-    "resume",
-    "set_event_limit",
-    "set_key_lifetime",
-    "set_key_limit",
-    "set_quota",
-]
+__all__ = ["Expiry", "Proposing"]
 
-YEAR: Final = 365 * 86400
-MOST_KEYS: Final = 10**9
 
 _NO_MAJORITY: Final = "this node has not reached a majority in time; the value was not executed"
 
@@ -116,55 +104,3 @@ class Proposing:
             await over
         except PaxosError as closing:
             raise self.retry.for_caller(closing) from None
-
-
-def set_key_lifetime(node: NodeRuntime, group: Group, completion: Completion, seconds: float, timeout: float) -> None:
-    """Sets the lifetime of new keys; see :meth:`paxos.Admin.set_key_lifetime`."""
-    if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not 1 <= seconds <= YEAR:
-        raise ConfigError(f"the lifetime of keys must be from 1 to {YEAR} seconds, not {seconds!r}")
-    _set(node, group, completion, Lifetime(int(seconds * 1e9)), timeout)
-
-
-def set_key_limit(node: NodeRuntime, group: Group, completion: Completion, keys: int, timeout: float) -> None:
-    """Sets the limit for the number of keys; see :meth:`paxos.Admin.set_key_limit`."""
-    if type(keys) is not int or not 1 <= keys <= MOST_KEYS:
-        raise ConfigError(f"the limit of keys must be a whole number from 1 to {MOST_KEYS}, not {keys!r}")
-    _set(node, group, completion, KeyLimit(keys), timeout)
-
-
-def set_event_limit(node: NodeRuntime, group: Group, completion: Completion, size: int, timeout: float) -> None:
-    """Sets the bytes of events that a group keeps; see :meth:`paxos.Admin.set_event_limit`."""
-    low, high = EVENT_LIMITS
-    if type(size) is not int or not low <= size <= high:
-        raise ConfigError(f"the limit of events must be a whole number of bytes from {low} to {high}, not {size!r}")
-    _set(node, group, completion, EventLimit(size), timeout)
-
-
-def set_quota(node: NodeRuntime, group: Group, completion: Completion, size: int, timeout: float) -> None:
-    """See :meth:`paxos.Admin.set_quota`."""
-    if type(size) is not int or not 0 <= size < 1 << 63:
-        raise ConfigError(f"a quota must be a whole number of bytes, or 0 for none, not {size!r}")
-    _set(node, group, completion, Quota(size), timeout)
-
-
-def _set(
-    node: NodeRuntime,
-    group: Group,
-    completion: Completion,
-    record: Lifetime | KeyLimit | EventLimit | Quota,
-    timeout: float,
-) -> None:
-    if not node.cluster.versions.formed:
-        advice = no_cluster_advice(node.engine.knows_cluster())
-        raise NotAvailable(f"the cluster has not been formed yet: call this after wait_ready() has returned. {advice}")
-    group.proposals.submit_record(completion, record.encode(), timeout)
-
-
-def resume(group: Group, completion: Completion, timeout: float) -> None:
-    """Ends the pause of a group; see :meth:`paxos.Admin.resume`."""
-    group.proposals.submit_record(completion, Resume().encode(), timeout)
-
-
-def reset_time(group: Group, completion: Completion, timeout: float) -> None:
-    """Sets the agreed time back to the wall clocks; see :meth:`paxos.Admin.reset_time`."""
-    group.proposals.submit_record(completion, ResetTime().encode(), timeout)

@@ -11,10 +11,9 @@ from typing import Any, ClassVar, Final, NoReturn, cast
 
 from paxos.calls import execute, keyed
 from paxos.calls.backup_stream import BackupStream
-from paxos.calls.expiry import reset_time, resume, set_event_limit, set_key_lifetime, set_key_limit, set_quota
 from paxos.cluster.lookups import Absent, Reference
 from paxos.engine._receiver import raw_size
-from paxos.errors import NodeClosed, PaxosError, UnknownGroup
+from paxos.errors import ConfigError, NodeClosed, NotAvailable, PaxosError, UnknownGroup, no_cluster_advice
 from paxos.group.group import Group
 from paxos.group.leader_calls import hand_over, set_lease
 from paxos.machine.commands import Command, Query, method_for, value_bytes
@@ -23,6 +22,7 @@ from paxos.members.member_table import Members, MembershipChange
 from paxos.node.runtime import NodeRuntime
 from paxos.system.group_names import FIND_GROUP
 from paxos.system.outcome import required_key
+from paxos.system.records import EVENT_LIMITS, EventLimit, KeyLimit, Lifetime, Quota, Record, ResetTime, Resume
 from paxos.system.skip_list import value_id
 from paxos.tasks.completion import Completion, Then, ThenEach, complete, complete_with, nanoseconds
 from paxos.tasks.feeds import Feed
@@ -30,6 +30,8 @@ from paxos.tasks.subscriptions import ENDED, NextChange
 
 __all__ = ["ELSEWHERE", "Applying", "LocalGroup", "LocalNode"]
 
+YEAR: Final = 365 * 86400
+MOST_KEYS: Final = 10**9
 _CALLS: Final = (Command, Query)
 
 _Value = bytes | Command[Any]
@@ -329,22 +331,46 @@ class LocalGroup:
         self._end_after(done, timeout, lambda: lease_not_chosen(timeout))
 
     def set_event_limit(self, done: Completion, size: int, timeout: float) -> None:
-        self._call(done, timeout, lambda group, done, left: set_event_limit(self._runtime, group, done, size, left))
+        low, high = EVENT_LIMITS
+        if type(size) is not int or not low <= size <= high:
+            raise ConfigError(f"the limit of events must be a whole number of bytes from {low} to {high}, not {size!r}")
+        self._set(done, EventLimit(size), timeout)
 
     def set_quota(self, done: Completion, size: int, timeout: float) -> None:
-        self._call(done, timeout, lambda group, done, left: set_quota(self._runtime, group, done, size, left))
+        if type(size) is not int or not 0 <= size < 1 << 63:
+            raise ConfigError(f"a quota must be a whole number of bytes, or 0 for none, not {size!r}")
+        self._set(done, Quota(size), timeout)
 
     def set_key_limit(self, done: Completion, keys: int, timeout: float) -> None:
-        self._call(done, timeout, lambda group, done, left: set_key_limit(self._runtime, group, done, keys, left))
+        if type(keys) is not int or not 1 <= keys <= MOST_KEYS:
+            raise ConfigError(f"the limit of keys must be a whole number from 1 to {MOST_KEYS}, not {keys!r}")
+        self._set(done, KeyLimit(keys), timeout)
 
     def set_key_lifetime(self, done: Completion, seconds: float, timeout: float) -> None:
-        self._call(done, timeout, lambda group, done, left: set_key_lifetime(self._runtime, group, done, seconds, left))
+        if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not 1 <= seconds <= YEAR:
+            raise ConfigError(f"the lifetime of keys must be from 1 to {YEAR} seconds, not {seconds!r}")
+        self._set(done, Lifetime(int(seconds * 1e9)), timeout)
+
+    def _set(self, done: Completion, record: Lifetime | KeyLimit | EventLimit | Quota, timeout: float) -> None:
+        def begin(group: Group, done: Completion, left: float) -> None:
+            if not self._runtime.cluster.versions.formed:
+                advice = no_cluster_advice(self._runtime.engine.knows_cluster())
+                raise NotAvailable(
+                    f"the cluster has not been formed yet: call this after wait_ready() has returned. {advice}"
+                )
+            _submit(record, group, done, left)
+
+        self._call(done, timeout, begin)
 
     def resume(self, done: Completion, timeout: float) -> None:
-        self._call(done, timeout, resume)
+        self._call(done, timeout, partial(_submit, Resume()))
 
     def reset_time(self, done: Completion, timeout: float) -> None:
-        self._call(done, timeout, reset_time)
+        self._call(done, timeout, partial(_submit, ResetTime()))
+
+
+def _submit(record: Record, group: Group, done: Completion, timeout: float) -> None:
+    group.proposals.submit_record(done, record.encode(), timeout)
 
 
 def _tell(done: Completion, fact: object, timeout: float) -> None:
