@@ -147,12 +147,7 @@ class Node(FirstGroup, AnyNode):
         refuse_greenlets()
         checked = Options.make(**options)
         with logs_as(node_id), metrics_server(node_id, checked) as metrics, Endpoints(path, checked) as endpoints:
-            node = await cls._open(path, node_id, cluster, state_machine, bind, kinds, checked, endpoints.danger)
-            try:
-                endpoints.add_shared()
-            except BaseException:
-                await node.close()
-                raise
+            node = await cls._open(path, node_id, cluster, state_machine, bind, kinds, checked, endpoints)
             if endpoints.open:
                 node._server = server_of(node, endpoints.open)
                 await node._server.start()
@@ -168,7 +163,7 @@ class Node(FirstGroup, AnyNode):
         bind: str | None,
         kinds: Mapping[str, StateMachineFactory] | None,
         checked: Options,
-        exposed: str | None = None,
+        endpoints: Endpoints,
     ) -> Self:
         loop = asyncio.get_running_loop()
         known, waited = Kinds(state_machine, kinds), 0  # the cluster must not add a node that cannot start
@@ -187,7 +182,7 @@ class Node(FirstGroup, AnyNode):
                     known,
                     checked,
                     loop.call_soon_threadsafe,
-                    exposed,
+                    endpoints.danger,
                 )
             )
 
@@ -206,6 +201,7 @@ class Node(FirstGroup, AnyNode):
         try:
             while node._runtime.cluster.is_opening():
                 await asyncio.sleep(0.01)
+            endpoints.add_shared()
         except BaseException:
             await node.close()
             raise

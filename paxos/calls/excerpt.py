@@ -128,10 +128,9 @@ def _records(
     manifests = [each.encode() for each in starts]
     yield _encode(Head(row, schemas, skipped, manifests, oldest, status.chosen, kinds, held, earliest))
     for start in starts:
-        for index, entry in enumerate(start.entries):
-            for piece in range(len(entry.pieces)):
-                pace()
-                yield store.piece(start, index, piece)
+        for index, piece in start.pieces():
+            pace()
+            yield store.piece(start, index, piece)
     pins.close()
     if end is None:
         first, end = 0 if oldest == 0 else None, status.chosen

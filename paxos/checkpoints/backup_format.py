@@ -109,9 +109,8 @@ def saved_group(id_: int, name: str, manifest: Manifest, read: Callable[[int, in
     """Yields the records of one group. ``read(entry, piece)`` returns a piece of its checkpoint."""
     yield msgspec.json.encode(GroupHead(id_, name, "saved"))
     yield manifest.encode()
-    for index, entry in enumerate(manifest.entries):
-        for piece in range(len(entry.pieces)):
-            yield read(index, piece)
+    for index, piece in manifest.pieces():
+        yield read(index, piece)
 
 
 class BackupReader:

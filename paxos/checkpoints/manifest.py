@@ -96,6 +96,10 @@ class Manifest(Struct, frozen=True):
         """The size of all data files in bytes."""
         return sum(entry.stored for entry in self.entries)
 
+    def pieces(self) -> list[tuple[int, int]]:
+        """Returns all pieces in order: the index of the entry, and the index of the piece in it."""
+        return [(index, piece) for index, entry in enumerate(self.entries) for piece in range(len(entry.pieces))]
+
     def inflated(self) -> str | None:
         """Returns the reason to refuse this manifest if it comes from another node: a file is compressed too much."""
         for entry in self.entries:

@@ -194,12 +194,11 @@ class RemoteGroup:
             return answers[0] if single else answers
 
         if with_cursor:
-            words = *_receiver(machine, queries), consistency, staleness, 3, *data
             done = Then(done, lambda pair: (formed(pair[0][0] if single else pair[0]), pair[1].decode()))
-            self._begin(Call(done, self._target, "READ", timeout, words, False))
-            return
-        words = *_receiver(machine, queries), consistency, staleness, int(single), *data
-        self._begin(Call(Then(done, formed), self._target, "READ", timeout, words, False))
+        else:
+            done = Then(done, formed)
+        words = *_receiver(machine, queries), consistency, staleness, 3 if with_cursor else int(single), *data
+        self._begin(Call(done, self._target, "READ", timeout, words, False))
 
     def subscribe(self, done: Completion, feed: Feed) -> None:
         self._post(subscribe, done, self._target, feed)

@@ -62,7 +62,7 @@ class _Copy(GroupSource):
             shutil.copyfileobj(stream, self._log)
 
     def _pieces(self, manifest: Manifest, records: Iterator[bytes]) -> Iterator[tuple[int, int, bytes]]:
-        places = [(at, piece) for at, entry in enumerate(manifest.entries) for piece in range(len(entry.pieces))]
+        places = manifest.pieces()
         for done, place in enumerate(places):
             self.progress("fetching a checkpoint", done, len(places))
             yield *place, next(records)

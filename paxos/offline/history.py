@@ -14,7 +14,7 @@ from paxos.machine.statemachine import RESERVED, StateMachine, StateMachineFacto
 from paxos.offline.log_records import value_checksum
 from paxos.offline.moments import Moment, has_reached
 from paxos.offline.replay import GroupSource, machines_of
-from paxos.system.agreed import FIRST, wall_of
+from paxos.system.agreed import wall_of
 from paxos.system.answers import Runs
 from paxos.system.callers import NODES, WINDOW
 from paxos.system.parts import PartTable
@@ -73,7 +73,7 @@ def history(
     :raises SchemaDiffers: the state machines of ``factory`` are not those of the group.
     """
     machines = {} if factory is None else machines_of(factory)
-    kind, schemas = FIRST if source.row is None else source.row.kind, source.schemas
+    kind, schemas = source.kind, source.schemas
     if machines and (refusal := schemas.refusal(kind, code_of(machines), used=True)) is not None:
         raise refusal
     typed = set(schemas.schema(kind, schemas.newest(kind)))

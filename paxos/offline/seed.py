@@ -170,7 +170,7 @@ class GroupRestore:
 
     async def _send(self, store: CheckpointStore, manifest: Manifest) -> None:
         await self._call("SEEDMANIFEST", PATIENCE, ticket=self._ticket, data=manifest.encode())
-        places = [(at, piece) for at, entry in enumerate(manifest.entries) for piece in range(len(entry.pieces))]
+        places = manifest.pieces()
         for done, (entry, piece) in enumerate(places, 1):
             data = store.piece(manifest, entry, piece)
             await self._call("SEEDPIECE", PATIENCE, ticket=self._ticket, entry=entry, piece=piece, data=data)

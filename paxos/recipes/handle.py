@@ -10,7 +10,6 @@ import msgspec
 from paxos import (
     Command,
     ConfigError,
-    Consistency,
     DiskFull,
     Event,
     Group,
@@ -82,8 +81,8 @@ class Handle:
         called = self._group.execute(call, key=key, timeout=self._timeout, machine=self._machine)
         return cast("R", await self._runner.result(called))
 
-    async def _read(self, call: Query[R], consistency: Consistency = "linearizable") -> R:
-        called = self._group.read(call, consistency=consistency, timeout=self._timeout, machine=self._machine)
+    async def _read(self, call: Query[R]) -> R:
+        called = self._group.read(call, timeout=self._timeout, machine=self._machine)
         return cast("R", await self._runner.result(called))
 
     async def _read_with_cursor(self, call: Query[R]) -> tuple[R, str]:

@@ -125,13 +125,14 @@ class _Replica:
     def __init__(self, machine: StateMachine) -> None:
         self.machine = machine
         self._files = TemporaryFolder()
+        self._folder = self._files.path / "state"
         self._restarts = has_marks(machine)  # whether the next object takes over the folder, and not a snapshot
         if has_marks(machine):
-            machine.open_files(self._empty("state"))
+            machine.open_files(self._empty())
 
-    def _empty(self, name: str) -> Path:
-        put_image(self._files.path / name, {})
-        return self._files.path / name
+    def _empty(self) -> Path:
+        put_image(self._folder, {})
+        return self._folder
 
     def apply(self, instance: int, values: Sequence[bytes]) -> list[object]:
         self.machine.paxos.instance = instance
@@ -149,7 +150,7 @@ class _Replica:
         if has_marks(new) and last < 0:
             return  # a node makes no checkpoint before the first instance
         if self._restarts:
-            self._replace(new, self._files.path / "state")
+            self._replace(new, self._folder)
             if (marks := [*map(tuple, new.marks())]) != [(last, b"mark of instance %d" % last)]:
                 raise ConfigError(
                     f"{type(new).__name__}.marks() must return only the mark of instance {last}, but returns {marks!r:.200}. "
@@ -172,7 +173,7 @@ class _Replica:
         old, self.machine = self.machine, new
         if has_marks(new):
             old.close_files()
-            new.open_files(folder or self._empty("state"))
+            new.open_files(folder or self._empty())
 
     def close(self) -> None:
         if has_marks(self.machine):

@@ -28,25 +28,25 @@ NOOP, BATCH = 0, 1
 FAR: Final = 1 << 40
 
 
-def _ballot(node: int = 999) -> bytes:
+def _ballot() -> bytes:
     """Returns a ballot of a node that does not exist."""
-    return struct.pack("<QQQII", FAR, 7, 7, node, 0)
+    return struct.pack("<QQQII", FAR, 7, 7, 999, 0)
 
 
 def _accept(size: int, count: int, kind: int, data: bytes = b"", zero: int = 0) -> Forged:
     return ACCEPT, _ballot() + struct.pack("<QQIIII", 0, 0, size, count, kind, zero) + data, False, {}
 
 
-def _chunk(size: int, count: int, data: bytes, *, origin: int = 999) -> bytes:
-    return struct.pack("<IIIIQII", size, count, origin, 1, FAR, 0, 0) + data
+def _chunk(size: int, count: int, data: bytes) -> bytes:
+    return struct.pack("<IIIIQII", size, count, 999, 1, FAR, 0, 0) + data
 
 
 def _batch(chunks: bytes, count: int) -> Forged:
     return _accept(len(chunks), count, BATCH, chunks)
 
 
-def _learned(count: int, data: bytes, first: int = FAR) -> Forged:
-    return LEARNED, struct.pack("<QII", first, count, 0) + data, False, {}
+def _learned(count: int, data: bytes) -> Forged:
+    return LEARNED, struct.pack("<QII", FAR, count, 0) + data, False, {}
 
 
 def _head(size: int, count: int, kind: int) -> bytes:
