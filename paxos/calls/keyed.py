@@ -27,6 +27,7 @@ from paxos.group.numbers import Ticket
 from paxos.machine._fingerprints import key_bytes, key_checksum
 from paxos.machine.fingerprints import Request, fingerprints
 from paxos.machine.replicated import misfits, refusal
+from paxos.machine.statemachine import unwrapped
 from paxos.node.runtime import NodeRuntime
 from paxos.system.answers import Answer, Verdict
 from paxos.system.outcome import Outcome, required_key
@@ -146,8 +147,7 @@ class _KeyedBatch:
     def _take(self, indexes: Sequence[int], outcomes: list[object]) -> None:
         """Notes the outcomes of an attempt. A call gets none if another version has come into force, and takes its command."""
         group = self._call.group
-        machine = group.proposals.machines[self._machine]
-        machine = getattr(machine, "__wrapped__", machine)  # the simulator wraps state machines
+        machine = unwrapped(group.proposals.machines[self._machine])
         for index, outcome in zip(indexes, outcomes, strict=True):
             if type(outcome) is not Verdict:
                 self._outcomes[index] = outcome

@@ -27,7 +27,7 @@ from paxos.checkpoints.transfer import Server
 from paxos.checkpoints.unapplied import Unapplied
 from paxos.engine._node_engine import GroupEngine
 from paxos.errors import CheckpointFailed, DamagedState, NodeClosed, StorageError, error_repr, error_text
-from paxos.machine.statemachine import has_snapshot
+from paxos.machine.statemachine import has_snapshot, unwrapped
 from paxos.members.member_table import Table, true_from
 from paxos.system.folders import is_full_disk
 from paxos.tasks.peers import Peers
@@ -259,7 +259,7 @@ class CheckpointManager:
 
     def stored_bytes(self) -> int:
         """Returns the size of the states on disk, as far as they tell it. Any thread may ask."""
-        return sum([getattr(each, "__wrapped__", each).stored_bytes() for each in self._state.by_id.values()])
+        return sum([unwrapped(each).stored_bytes() for each in self._state.by_id.values()])
 
     def follow_shrinking(self) -> None:
         """Replaces the checkpoints of a state on disk that has become much smaller. Call this at intervals."""

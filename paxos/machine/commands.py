@@ -16,7 +16,7 @@ from paxos.errors import InvalidValue
 from paxos.machine._calls import ANSWERING, MethodOrMaker, Query
 from paxos.machine.methods import Declaration, Method
 from paxos.machine.rules import rules_of
-from paxos.machine.statemachine import NoMachine, StateMachine, command_check
+from paxos.machine.statemachine import NoMachine, StateMachine, command_check, unwrapped
 
 __all__ = [
     "Command",
@@ -150,7 +150,7 @@ def wrong_machine(call: str, machine: StateMachine) -> TypeError:
     """Returns the error for a command or query that a state machine does not take."""
     owner = machine.commands_of
     why = f"the state machine {'takes bytes' if owner is None else f'is a {owner.__name__}'}"
-    if isinstance(getattr(machine, "__wrapped__", machine), NoMachine):  # the simulator wraps state machines
+    if isinstance(unwrapped(machine), NoMachine):
         why = NoMachine.WHY
     return TypeError(f"{call} has done nothing, because {why}")
 

@@ -413,6 +413,11 @@ def has_snapshot(machine: StateMachine) -> bool:
     return writes
 
 
+def unwrapped(machine: StateMachine) -> StateMachine:
+    """Returns the state machine of the user. The simulator wraps state machines."""
+    return getattr(machine, "__wrapped__", machine)
+
+
 def start_hook(machine: StateMachine) -> Callable[..., None]:
     """Returns the function that a node calls when the group has started."""
     return machine._paxos_start
@@ -420,8 +425,7 @@ def start_hook(machine: StateMachine) -> Callable[..., None]:
 
 def scrub_hook(machine: StateMachine) -> Callable[[int], Callable[[], int] | None]:
     """Returns the function that the scrub calls between two instances."""
-    machine = getattr(machine, "__wrapped__", machine)
-    return machine._paxos_scrub
+    return unwrapped(machine)._paxos_scrub
 
 
 def share_hook(machine: StateMachine) -> Callable[[Path], list[Path]]:

@@ -10,7 +10,7 @@ from paxos.errors import InvalidValue, VersionRefused, error_text
 from paxos.machine.agreed_random import VALIDATING
 from paxos.machine.commands import Command
 from paxos.machine.methods import name_in
-from paxos.machine.statemachine import StateMachine, command_check
+from paxos.machine.statemachine import StateMachine, command_check, unwrapped
 
 __all__ = ["validated"]
 
@@ -72,5 +72,5 @@ def _misfit(machine: StateMachine, value: bytes, other: bytes) -> str | None:
 def _invalid(machine: StateMachine, did: str, index: int, count: int, value: bytes, why: str) -> InvalidValue:
     which = f"value {index} of {count}" if count > 1 else "the value"
     shown = f"{value[:40]!r}" + (f"... ({len(value)} bytes)" if len(value) > 40 else "")
-    name = type(getattr(machine, "__wrapped__", machine)).__name__  # the simulator wraps state machines
+    name = type(unwrapped(machine)).__name__
     return InvalidValue(f"{name}.validate has {did} {which}, {shown}: {why}. Nothing was proposed")

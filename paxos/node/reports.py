@@ -9,7 +9,7 @@ from typing import Final
 from weakref import WeakKeyDictionary
 
 from paxos.group.group import Group
-from paxos.machine.statemachine import StateMachine
+from paxos.machine.statemachine import StateMachine, unwrapped
 
 __all__ = ["Reports"]
 
@@ -55,7 +55,7 @@ class _Report:
 
 
 def _has_report(group: Group) -> bool:
-    kinds = [type(getattr(each, "__wrapped__", each)) for each in group.applier.machines.machines.values()]
+    kinds = [type(unwrapped(each)) for each in group.applier.machines.machines.values()]
     return any([kind.local_status is not StateMachine.local_status for kind in kinds])
 
 

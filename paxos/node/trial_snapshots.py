@@ -13,6 +13,7 @@ from paxos.errors import error_text
 from paxos.group.group import Group
 from paxos.machine.replicated import storing
 from paxos.machine.samples import is_small
+from paxos.machine.statemachine import unwrapped
 
 __all__ = ["TrialSnapshots"]
 
@@ -44,7 +45,7 @@ class TrialSnapshots:
         failures = group.checkpoints.failures
         if not group.state.serves or failures.last not in (None, self._failed.get(group)):
             return  # a real checkpoint has failed, and only a real one ends that alarm
-        machines = [getattr(each, "__wrapped__", each) for each in group.applier.by_id.values()]  # of the simulator
+        machines = [unwrapped(each) for each in group.applier.by_id.values()]
         try:
             small = [machine for machine in machines if is_small(machine)]
             for machine in small:

@@ -17,7 +17,7 @@ from paxos.errors import SchemaDiffers, UnknownVersion
 from paxos.machine.context import Context, GroupContext
 from paxos.machine.inspection import NEWEST, known_versions, span_text
 from paxos.machine.replicated import serving
-from paxos.machine.statemachine import StateMachine, has_marks
+from paxos.machine.statemachine import StateMachine, has_marks, unwrapped
 from paxos.system.answers import Answer, GivenMany, Runs, Step
 from paxos.system.code_in_force import CodeInForce
 from paxos.system.keys import KeyTable
@@ -105,7 +105,7 @@ class Agreed:
 
     def __init__(self, machines: Mapping[int, StateMachine], last: Mapping[int, int], *, first: bool = False) -> None:
         # The simulator wraps state machines, to check their results. The order of the ids is the order of their events.
-        bare = {id_: getattr(machines[id_], "__wrapped__", machines[id_]) for id_ in sorted(machines)}
+        bare = {id_: unwrapped(machines[id_]) for id_ in sorted(machines)}
         self.classes: dict[int, type] = {id_: type(machine) for id_, machine in bare.items()}
         #: The versions that the code of this process knows.
         self.known = known_versions(self.classes)

@@ -16,7 +16,7 @@ import msgspec
 
 from paxos.codec.classes import type_name
 from paxos.machine.replicated import Replicated
-from paxos.machine.statemachine import StateMachine, stores_state
+from paxos.machine.statemachine import StateMachine, stores_state, unwrapped
 from paxos.machine.undeclared import REPORTS
 from paxos.protocol._codec import checksum
 from paxos.system.agreed import Agreed
@@ -98,7 +98,7 @@ class FailedCalls:
             map(stores_state, machines.values())
         ):  # a state on disk would commit the instance before its verdict
             for id_, machine in machines.items():
-                root = getattr(machine, "__wrapped__", machine)  # the simulator wraps state machines
+                root = unwrapped(machine)
                 if isinstance(root, Replicated):
                     REPORTS[id(root)] = report = partial(self._note, id_, root)
                     self._reports.append(report)

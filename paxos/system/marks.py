@@ -28,7 +28,7 @@ from paxos.engine._node_engine import GroupEngine
 from paxos.errors import ConfigError, DamagedState, NodeClosed, caught_damage, error_repr, error_text
 from paxos.machine._checksums import Tally
 from paxos.machine.replicated import emit_into
-from paxos.machine.statemachine import StateMachine, has_marks, share_hook, stores_state
+from paxos.machine.statemachine import StateMachine, has_marks, share_hook, stores_state, unwrapped
 from paxos.protocol._codec import checksum
 from paxos.system.answers import MAX_RESULT, Runs, packed
 from paxos.system.folders import Folders
@@ -219,8 +219,8 @@ class MarkedMachines(Machines):
         self._closed = False
         #: Whether the files are closed for good. May be read on any thread.
         self.ended = False
-        for id_, machine in machines.items():  # the simulator wraps state machines
-            emit_into(getattr(machine, "__wrapped__", machine), partial(self._emit, id_))
+        for id_, machine in machines.items():
+            emit_into(unwrapped(machine), partial(self._emit, id_))
 
     # -- the start
 

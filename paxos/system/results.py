@@ -22,7 +22,7 @@ from paxos.errors import DamagedState, Diverged
 from paxos.logs import logger
 from paxos.machine import samples
 from paxos.machine._checksums import Tally, checksum_of
-from paxos.machine.statemachine import StateMachine, has_marks
+from paxos.machine.statemachine import StateMachine, has_marks, unwrapped
 from paxos.system.records import Check, Checksums, Samples, sized, take_sized
 
 __all__ = ["NO_SAMPLE", "OtherResults", "Results", "describe", "difference", "ways_on"]
@@ -155,7 +155,7 @@ class Results:
         for turn in range(len(ids)):
             id_ = ids[(seed + turn) % len(ids)]  # if there is too little room, the state machines take turns
             try:
-                sample = samples.choose(self._bare(id_), seed)
+                sample = samples.choose(unwrapped(self._machines[id_]), seed)
             except Exception as error:
                 self._warn(id_, error)
                 continue
@@ -170,15 +170,12 @@ class Results:
         begun, taken = self._now(), []
         for id_, sample in chosen:
             try:
-                taken.append(samples.take(self._bare(id_), sample))
+                taken.append(samples.take(unwrapped(self._machines[id_]), sample))
             except Exception as error:  # a check must not stop a node whose state may be right
                 self._warn(id_, error)
                 return None
         self.cost = self._now() - begun
         return None if None in taken else checksum_of(taken)
-
-    def _bare(self, id_: int) -> StateMachine:
-        return getattr(self._machines[id_], "__wrapped__", self._machines[id_])  # the simulator wraps state machines
 
     def take_damage(self) -> DamagedState | None:
         """Returns the damage that a sample of a stored state has found since the last call, or None."""
@@ -191,7 +188,7 @@ class Results:
         elif not self._warned:
             self._warned = True
             logger.warning(
-                "the state of %s is not compared, because a sample of it has raised %r", type(self._bare(id_)).__name__,
+                "the state of %s is not compared, because a sample of it has raised %r", type(unwrapped(self._machines[id_])).__name__,
                 error,
             )  # fmt: skip
 

@@ -14,7 +14,7 @@ from typing import Final
 
 from paxos.errors import UnknownVersion
 from paxos.machine.replicated import emit_into
-from paxos.machine.statemachine import RESERVED, SnapshotReader, SnapshotWriter, StateMachine, read_exactly
+from paxos.machine.statemachine import RESERVED, SnapshotReader, SnapshotWriter, StateMachine, read_exactly, unwrapped
 from paxos.system import records as r
 from paxos.system.agreed import Agreed, is_stamp, saved_position
 from paxos.system.answers import DONE, LOST, MALFORMED, TAKEN, Answer, Given, GivenMany, Runs, Step
@@ -70,8 +70,8 @@ class SystemMachine(StateMachine):
         self.results = results or Results(machines)
         self.failed_calls = FailedCalls(machines, self.agreed, self.results.revision)
         self.events = EventLog(self.agreed.context, self.results.tally)
-        for id_, machine in machines.items():  # the simulator wraps state machines
-            emit_into(getattr(machine, "__wrapped__", machine), partial(self.events.add, id_))
+        for id_, machine in machines.items():
+            emit_into(unwrapped(machine), partial(self.events.add, id_))
         self.callers = CallerTable()
         self.parts = PartTable()
         self.table = table
