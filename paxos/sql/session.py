@@ -8,17 +8,12 @@ from __future__ import annotations
 
 import atexit
 import contextlib
-import copy
 import logging
-import math
 import os
-import secrets
 import sqlite3
 import threading
-from collections.abc import Callable, Container, Iterable, Iterator
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator
 from itertools import islice
-from time import monotonic
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -30,11 +25,9 @@ from paxos.rpc.missing_rights import SHARE, missing_right
 from paxos.sql.commit_chain import Chain
 from paxos.sql.database import Database
 from paxos.sql.errors import MayBeCommitted, NotCommitted
-from paxos.sql.presence import GRACE, LINGER, LONG, Presence
 from paxos.sql.protocol import (
     LEASES,
     MOST_PAGES,
-    MOST_WAITERS,
     PAGE,
     PART_TIME,
     ZEROS,
@@ -43,26 +36,10 @@ from paxos.sql.protocol import (
     WriteLock,
     following,
     pack,
-    topic,
 )
+from paxos.sql.write_lock import UNASKED, WriteLocks
 
 __all__ = ["Location", "Session", "disconnect"]
-
-_SLICE: Final = 10  # a busy process keeps the write lock for the time of so many hand-overs while others wait
-#: A commit asks for room if it has more pages, or if the database grows past a multiple of this number.
-_UNASKED: Final = 64
-# All times are seconds. None of them matters for safety.
-_ROUND: Final = 0.25  # for the slices of all processes in the queue together
-#: A process is busy if it begins its next transaction sooner than a hand-over would take. That time is within these bounds.
-_LINGER: Final = 0.005, LINGER
-_GATHER: Final = 0.02  # a commit waits at most so long for the statements of its guests
-_SILENT: Final = 0.25  # a holder whose node says nothing for so long counts as one in a transaction
-_GONE: Final = 0.05  # a connection that was refused, and does not wait, keeps its place so long
-_COMING: Final = 0.5  # a connection that has waited keeps its place so long
-_ATTEMPT: Final = 0.25  # for giving the write lock back at the exit; the distance adds to it
-_LEASE: Final = 2.0  # a process whose node is silent keeps its place so long, or for a thirtieth of its limit
-_SUBSCRIBED: Final = 10.0  # a subscription outlasts the last wait by so long
-_JOIN: Final = 5.0  # for a place in the queue
 
 _REFUSALS: Final = {
     Outcome.OUTDATED: (
@@ -110,27 +87,13 @@ class Location(NamedTuple):
     position: int
 
 
-@dataclass(slots=True)
-class _Place:
-    """A connection that wants the write lock."""
-
-    until: float = math.inf
-    #: Whether it waits, or has just waited. Otherwise it may have given up, so others may pass it.
-    coming: bool = False
-    waited: bool = False
-    #: Whether a commit of another process has caused its last refusal.
-    overtaken: bool = False
-    #: Whether it may join a chain.
-    lone: bool = False
-
-
 class _Shared:
     """The state that the sessions of a process share for one database."""
 
     def __init__(self, process: _Process, client: paxos.SyncClient, address: str, name: str, limit: float) -> None:
         self.title = f"the database {name!r} at {address}"
         self.group = client.group(name) if name else client
-        self._process, self.write_locks = process, _WriteLocks(self, limit)
+        self._process, self.write_locks = process, WriteLocks(self, limit)
         #: Whether the group was dropped. New sessions then need another object.
         self.gone = False
         self.most_pages = MOST_PAGES
@@ -221,323 +184,6 @@ class _Shared:
             f"this process does not see the file {path} of {self.title}. In a container, mount the whole folder of the "
             "socket: PATH.share/DATABASE of the node's option `share`, or a folder that also has the data directory"
         )
-
-
-class _WriteLocks:
-    """The place of a process in the queue of a database, and the queue of its own connections."""
-
-    def __init__(self, shared: _Shared, limit: float) -> None:
-        self._shared, self._limit = shared, limit
-        self.owner = secrets.randbelow((1 << 63) - 1) + 1
-        self.write_lock = WriteLock(-1, 0, 0, b"", 0, (), False, False)
-        self._lock = threading.RLock()  # Ctrl-C could leave it held in `with self._changed`, which is written in Python
-        self._changed = threading.Condition(self._lock)
-        self._places: dict[object, _Place] = {}
-        #: The connection that speaks for the process.
-        self.active: object = None
-        self._chain: Chain | None = None  # that of the active connection
-        self._presence, self._site = Presence(self.owner), ""  # the site is that of the last `take`
-        self._grace = 0.0  # the node overlooks one absence of this length
-        self._back_by = -math.inf
-        self._missed = False  # whether the node may have seen an absence, and may be giving the place up
-        self._asked_at = math.inf  # since when others wait for this holder
-        self._begun_at = self._ended_at = self._waited_at = -math.inf
-        self._quick = False  # whether the last transaction has begun soon after the one before it
-        self._linger = _LINGER[0]
-        # The shortest time of a `take`, or 0. A read or the answer of a far node may need twice as long.
-        self._quickest = 0.0
-        self._events: paxos.SyncSubscription | None = None
-        self._listener: object = None  # the connection that takes the events for all
-        self._timer: threading.Timer | None = None
-
-    def _holds(self) -> bool:
-        return self.write_lock.holder == self.owner
-
-    def _delay(self) -> float:
-        return min(2 * self._quickest, _LEASE)
-
-    def _queued(self) -> bool:
-        return self.owner in self.write_lock.queue
-
-    def learn(self, write_lock: WriteLock) -> None:
-        with self._lock:
-            if write_lock.order() <= self.write_lock.order():
-                return
-            if self._places and not self._holds():
-                self._changed.notify_all()
-            self.write_lock = write_lock
-            self._asked_at = min(self._asked_at, monotonic()) if self._holds() and write_lock.queue else math.inf
-
-    def _first(self) -> object:
-        """Returns the first connection that is coming for the write lock, or None."""
-        now = monotonic()
-        for who in [who for who, place in self._places.items() if place.until < now]:
-            del self._places[who]
-        return next((who for who, place in self._places.items() if place.coming), None)
-
-    def _show(self) -> None:
-        if not self._presence.shown:
-            try:
-                self._presence.show(self._shared.folder)
-            except OSError as error:
-                raise NotAvailable(f"cannot lock the folder of {self._shared.title}: {error}") from error
-            self._missed |= monotonic() >= self._back_by
-
-    def _hide_if_idle(self) -> None:
-        if self._first() is None and self.active is None:
-            if self._presence.shown:
-                self._back_by = monotonic() + self._grace
-                if self._holds():  # the node could take two short absences for a long one
-                    self._grace = 0.0
-            self._presence.hide()
-
-    def take(self, who: object, base: bytes) -> bool:
-        with self._lock:
-            if self.active is who:
-                return True
-            first = self._first()
-            place = self._places.setdefault(who, _Place())
-            if self.active is not None or first not in (None, who):
-                place.until, place.coming = monotonic() + _GONE, False
-                self._hide_if_idle()
-                return False
-            if not place.waited:
-                self._quick = monotonic() < self._ended_at + self._linger
-            self.active, place.until, self._begun_at = who, math.inf, monotonic()
-        got = False
-        try:
-            got = self._claim(who, base, place.waited)
-        finally:
-            with self._lock:
-                if got:
-                    self._places.pop(who, None)
-                else:
-                    self.active, place.until, place.coming = None, monotonic() + _GONE, False
-                    place.overtaken = self.write_lock.base != base
-                    self._changed.notify_all()
-                    self._hide_if_idle()
-        return got
-
-    def _claim(self, who: object, base: bytes, waited: bool) -> bool:
-        """Waits until the process has the write lock, or another transaction is in the way, or the holder is silent."""
-
-        def is_decided() -> bool:
-            return not self._queued() or self.write_lock.base != base or self.write_lock.busy
-
-        with self._lock:
-            self._show()
-        if self._missed and (self._holds() or self._queued()):
-            self._shared.locate(True)  # from now on the node sees this process. So far, it has only looked if asked
-            self._missed = self.write_lock.asked
-        if self._ended_at > self._asked_at and not self._in_slice(0):  # no commit has handed the write lock on
-            self._leave(_JOIN)
-        if self._missed or self._site != self._presence.site or not (self._holds() or (waited and self._queued())):
-            self._join()
-        elif self._holds() and self.write_lock.base != base:
-            self._shared.locate(False)
-        if self._queued():
-            if self._events is None:
-                self._waited_at = monotonic()
-                self._events = self._shared.group.events(topic(self.owner), machine=Database)
-                self._tidy_later()
-                self._shared.locate(True)
-            self._await(who, is_decided, monotonic() + (0 if waited else _SILENT + self._delay()))
-        return self._holds() and self.write_lock.base == base
-
-    def _join(self) -> None:
-        begun, site = monotonic(), self._presence.site
-        seconds = min(max(_LEASE, self._limit / 30), PART_TIME)
-        command = Database.take(self.owner, seconds, self._limit, _process_name(), site)
-        self.learn(self._shared.group.execute(command, timeout=_JOIN))
-        took = monotonic() - begun
-        self._quickest = min(self._quickest or took, took)
-        self._linger = min(max(2 * took, _LINGER[0]), _LINGER[1])
-        self._missed, self._site, self._grace = False, site, GRACE
-
-    def _leave(self, timeout: float) -> None:
-        self._missed = True  # a call that fails may still be applied
-        self.learn(self._shared.group.propose(Database.leave(self.owner, self.write_lock.serial), timeout=timeout))
-
-    def _await(self, who: object, has_come: Callable[[], bool], until: float) -> None:
-        """One of the waiting connections takes the events itself, so a hand-over needs no other thread."""
-        while True:
-            try:
-                with self._lock:
-                    if has_come() or (left := until - monotonic()) <= 0:
-                        return
-                    if (events := self._events) is None or self._listener is not None or not self._queued():
-                        self._pause(left)
-                        continue
-                    self._listener, self._waited_at = who, until
-                if (event := events.get(left)) is not None:
-                    self.learn(event.value)
-            except PaxosError as error:  # the next attempt subscribes again, and reads what it has missed
-                logger.debug("%s: the events of the write lock have ended: %s", self._shared.title, error)
-                self._unsubscribe()
-                return
-            finally:
-                with self._lock:
-                    if self._listener is who:
-                        self._listener = None
-                        self._changed.notify_all()
-
-    def _pause(self, seconds: float) -> None:
-        try:
-            self._changed.wait(seconds)
-        except BaseException:
-            try:
-                self._changed.notify(0)  # it raises unless this thread has the lock
-            except RuntimeError:  # a time limit of gevent has ended the wait for the lock
-                self._lock.acquire()
-            raise
-
-    def _is_next(self, who: object) -> bool:
-        return self.active is None and self._first() is who and not self._queued()
-
-    def refuses(self, who: object) -> bool:
-        with self._lock:
-            deaf = self._queued() and self._events is None
-            if deaf or self._is_next(who) or (place := self._places.get(who)) is None:
-                return False
-            place.until, place.coming = monotonic() + _GONE, False
-            self._hide_if_idle()
-            return True
-
-    def wait(self, who: object, seconds: float, lone: bool) -> None:
-        def has_come() -> bool:
-            if self.invitation(who):
-                return True
-            return self._is_next(who) and (len(self.write_lock.queue) < MOST_WAITERS or self._holds())
-
-        with self._lock:
-            place = self._places.setdefault(who, _Place())
-            # SQLite begins with very short waits, but a hand-over takes some time.
-            until = monotonic() + (seconds if place.waited else max(seconds, LONG))
-            round_ends = monotonic() + _ROUND if place.overtaken and not place.waited else until
-            place.until, place.coming, place.waited, place.lone = until + _COMING, True, True, lone
-            self._tidy_later()
-            with contextlib.suppress(NotAvailable):  # the next attempt reports it
-                self._show()
-        try:
-            self._await(who, has_come, until)
-            self._await(who, lambda: has_come() or self.write_lock.busy, round_ends)
-        finally:
-            place.until = monotonic() + _COMING + self._delay()  # SQLite reads before it comes
-
-    def invitation(self, who: object) -> Chain | None:
-        return chain if (chain := self._chain) is not None and chain.guest is who else None
-
-    def next_guest(self, asked: Container[object] = ()) -> object:
-        """Returns the first waiting connection if it has a lone write. So a chain passes nobody."""
-        with self._lock:
-            for who, place in self._places.copy().items():
-                if place.coming and who not in asked:
-                    return who if place.lone else None
-        return None
-
-    def gather(self, chain: Chain) -> None:
-        asked: set[object] = set()
-        with self._lock:
-            self._chain, until = chain, monotonic() + _GATHER
-            while len(chain.pages) < _UNASKED and monotonic() < until and (guest := self.next_guest(asked)):
-                asked.add(guest)
-                chain.invite(guest)
-                self._changed.notify_all()
-                self._changed.wait_for(lambda: chain.guest is None, until - monotonic())
-                chain.invite(None)
-
-    def extend(self, who: object, chain: Chain, size: int, changes: list[Change]) -> bytes:
-        """Adds the write of a guest, and waits for the outcome of the chain."""
-        with self._lock:
-            if self.invitation(who) is not chain or size < chain.size or len(changes) > _UNASKED:
-                raise NotCommitted("not committed: this write is too late or too large to share a commit")
-            chain.add(size, changes)
-            self._changed.notify_all()
-            while self._chain is chain:
-                if self._shared.closed:  # a signal handler has forked
-                    raise MayBeCommitted("may be committed: the transaction belongs to the parent of this process")
-                self._changed.wait(1)
-        if isinstance(chain.outcome, bytes):
-            return chain.outcome
-        raise copy.copy(chain.outcome)
-
-    def _in_slice(self, ahead: float) -> bool:
-        seconds = min(_SLICE * self._linger, _ROUND / max(len(self.write_lock.queue), 1))
-        return monotonic() + ahead < self._asked_at + seconds
-
-    def keeps(self) -> bool:
-        """Decides whether the process keeps the write lock after this commit, although others may wait.
-
-        A commit hands the write lock on at no cost. So it does that if the slice may end while it is under way.
-        """
-        with self._lock:
-            keep = (self._quick or self._first() is not None) and self._in_slice(self._linger)
-            self._grace = LINGER if keep else GRACE
-            return keep
-
-    def end(self, who: object) -> None:
-        """Ends a transaction or a wait. It sends nothing, because a finalizer may call it on the thread of the client.
-
-        A signal may break it off anywhere. A second call then does the rest.
-        """
-        with self._lock:
-            self._changed.notify_all()
-            self._places.pop(who, None)
-            if chain := self.invitation(who):
-                chain.invite(None)
-            if self.active is who:
-                self._chain = None
-                self._ended_at, self.active = monotonic(), None
-            self._hide_if_idle()
-
-    def holder(self) -> str:
-        if self._holds() and self.active is not None:
-            age = monotonic() - self._begun_at
-            return f"another connection of this {_process_name()} has had the write lock for {age:.1f} s"
-        try:
-            return self._shared.group.read(Database.holder(), consistency="stale", timeout=_ATTEMPT)
-        except PaxosError as error:
-            return f"the node does not name the holder: {error}"
-
-    def _tidy_later(self) -> None:
-        with self._lock:
-            if self._timer is None:
-                timer = threading.Timer(2 * _COMING, self._tidy)
-                timer.name, timer.daemon = "paxos-sql", True
-                timer.start()
-                self._timer = timer
-
-    def _tidy(self) -> None:
-        """Ends what waits have left behind. SQLite does not say that it has given up."""
-        with self._lock:
-            self._timer = None
-            self._hide_if_idle()
-            if not self._places and monotonic() >= self._waited_at + _SUBSCRIBED:
-                self._unsubscribe()
-            if self._places or self._events is not None:
-                self._tidy_later()
-
-    def _unsubscribe(self) -> None:
-        events, self._events = self._events, None
-        if events is not None:
-            events.close()
-
-    def close(self) -> None:
-        with self._lock:
-            self._presence.hide()
-            self._unsubscribe()
-            if self._timer is not None:
-                self._timer.cancel()
-        self.give_back()
-
-    def give_back(self) -> None:
-        if self._holds() and not self._shared.gone:
-            with contextlib.suppress(PaxosError):  # this only saves time if the node ends, too
-                self._leave(_ATTEMPT + self._quickest)
-
-
-def _process_name() -> str:
-    return f"process {os.getpid()} on {ascii(os.uname().nodename)[1:-1]:.64}"
 
 
 class _Process:
@@ -714,7 +360,7 @@ class Session:
             onto = base
             frees = size < write_lock.size
             # An upload asks before each part, because other databases take room meanwhile.
-            asks = written > _UNASKED or size // _UNASKED > write_lock.size // _UNASKED
+            asks = written > UNASKED or size // UNASKED > write_lock.size // UNASKED
             while True:
                 waiting += islice(pages, max(shared.most_pages + 1 - len(waiting), 0))
                 if not waiting and size == write_lock.size:
@@ -774,7 +420,7 @@ class Session:
 
     def has_guests(self, written: int) -> bool:
         """Whether a commit of so many pages should begin a chain."""
-        return self._lone and written < _UNASKED and self._shared.write_locks.next_guest() is not None
+        return self._lone and written < UNASKED and self._shared.write_locks.next_guest() is not None
 
     def commit_chain(self, chain: Chain) -> bytes:
         """Like :meth:`commit`, with the waiting lone writes. They get the outcome when the write lock is released."""
@@ -790,7 +436,7 @@ class Session:
     def commit_as_guest(self, chain: Chain, size: int, changes: Iterable[Change]) -> bytes:
         """Like :meth:`commit`, for changes to the pending pages."""
         try:
-            return self._shared.write_locks.extend(self, chain, size, list(islice(changes, _UNASKED + 1)))
+            return self._shared.write_locks.extend(self, chain, size, list(islice(changes, UNASKED + 1)))
         except BaseException as error:
             if not isinstance(error, sqlite3.Error):
                 error.add_note("the transaction may be committed")

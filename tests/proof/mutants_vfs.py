@@ -81,7 +81,7 @@ VFS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "sql-guest-returns-early",
         "70: a guest does not wait for the outcome",
-        "sql/session.py:extend",
+        "sql/write_lock.py:extend",
         "while self._chain is chain:",
         "while False:",
         hunt=f"{_CHAIN}test_all_connections_of_a_chain_see_its_end",
@@ -89,7 +89,7 @@ VFS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "sql-guest-comes-late",
         "70: a write joins a chain that has left",
-        "sql/session.py:extend",
+        "sql/write_lock.py:extend",
         "self.invitation(who) is not chain or ",
         "",
         hunt=f"{_CHAIN}test_a_late_guest_commits_alone",

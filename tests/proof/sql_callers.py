@@ -29,7 +29,7 @@ from pathlib import Path
 from typing import Any
 
 import paxos.sql
-from paxos.sql import session
+from paxos.sql import session, write_lock
 from proof.sql_judge import ACCOUNTS, ACKNOWLEDGED, BALANCE, BROKEN, NOT_COMMITTED, UNKNOWN, Transaction
 
 GROUP = "bank"
@@ -238,7 +238,7 @@ def callers(name: str, audits: bool, **settings: Any) -> None:
         os._exit(1)
 
     assert session.PART_TIME > GIVES_UP
-    session.PART_TIME = GIVES_UP
+    session.PART_TIME = write_lock.PART_TIME = GIVES_UP
     threading.excepthook = end_process
     faulthandler.register(signal.SIGUSR1)
     for number in range(THREADS):

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from paxos.sql import MayBeCommitted, NotCommitted, file, session
+from paxos.sql import MayBeCommitted, NotCommitted, file, session, write_lock
 from paxos.sql.commit_chain import Chain
 from paxos.sql.session import Session
 from process_cluster import DEADLINE, wait_until
@@ -99,8 +99,8 @@ def test_a_late_guest_commits_alone(site: Site) -> None:
         wait_until(lambda: locks._chain is None, "the chain has ended")
         return real(locks, who, chain, *arguments)
 
-    real = session._WriteLocks.extend
-    site.patch.setattr(session._WriteLocks, "extend", late)
+    real = write_lock.WriteLocks.extend
+    site.patch.setattr(write_lock.WriteLocks, "extend", late)
     assert run(site, [ADD]) == ([1, 1], 2)
 
 
@@ -110,8 +110,8 @@ def test_guests_run_again_after_an_interrupt_before_the_chain_is_sent(site: Site
         site.patch.setattr(Session, "commit", commit)
         raise Interrupt
 
-    real, commit = session._WriteLocks.gather, Session.commit
-    site.patch.setattr(session._WriteLocks, "gather", gather)
+    real, commit = write_lock.WriteLocks.gather, Session.commit
+    site.patch.setattr(write_lock.WriteLocks, "gather", gather)
     assert run(site, [ADD, ADD]) == ([Interrupt, 1, 1], 2)
 
 
@@ -176,7 +176,7 @@ def test_greenlets_share_no_commit(site: Site) -> None:
     """A time limit of one greenlet would leave the outcome of all others unknown."""
     db = site.connect()
     db.executescript("create table t (v); insert into t values (0)")
-    site.patch.setattr(session._WriteLocks, "next_guest", lambda _, asked=None: object() if asked is None else None)
+    site.patch.setattr(write_lock.WriteLocks, "next_guest", lambda _, asked=None: object() if asked is None else None)
     site.patch.setattr(Session, "commit_chain", lambda *_: pytest.fail("a chain has begun"))
     site.patch.setattr(session, "has_greenlets", lambda: True)
     assert db.execute(ADD).rowcount == 1

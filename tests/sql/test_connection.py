@@ -30,7 +30,7 @@ import paxos.sql
 from marks import proofs
 from nodes import DEADLINE, book
 from paxos.offline import restore
-from paxos.sql import Database, MayBeCommitted, NotCommitted, Unavailable, file, session
+from paxos.sql import Database, MayBeCommitted, NotCommitted, Unavailable, file, session, write_lock
 from paxos.sql.open_stores import Seat
 from paxos.sql.page_store import Reader, Store
 from paxos.sql.session import Session
@@ -488,7 +488,7 @@ def test_a_writer_waits_for_its_timeout(site: Site) -> None:
 
 def test_a_waiting_writer_makes_no_reads(site: Site) -> None:
     holder, waiter, locate, reads = table(site), site.connect(1, timeout=0.02), Session.locate, []
-    for module, name in ((file, "_TRUSTED"), (session, "_GONE"), (session, "_COMING")):
+    for module, name in ((file, "_TRUSTED"), (write_lock, "_GONE"), (write_lock, "_COMING")):
         site.patch.setattr(module, name, DEADLINE)
     holder.execute("begin immediate")
     site.patch.setattr(Session, "locate", lambda *arguments: reads.append(0) or locate(*arguments))  # type: ignore[func-returns-value]
@@ -500,7 +500,7 @@ def test_a_waiting_writer_makes_no_reads(site: Site) -> None:
 
 def test_a_silent_holder_does_not_lengthen_the_timeout(site: Site) -> None:
     site.node.group("shop").execute(Database.take(7, LONG))
-    site.patch.setattr(session, "_SILENT", 0.01)
+    site.patch.setattr(write_lock, "_SILENT", 0.01)
     for timeout in (0, 0.05):
         with pytest.raises(sqlite3.OperationalError, match="database is locked"):
             site.connect(timeout=timeout).execute("begin immediate")

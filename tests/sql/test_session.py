@@ -16,7 +16,7 @@ import paxos
 from nodes import DEADLINE, PATIENT, book
 from paxos.cluster.groups import Groups
 from paxos.metrics import Collector
-from paxos.sql import Database, MayBeCommitted, NotCommitted, session
+from paxos.sql import Database, MayBeCommitted, NotCommitted, session, write_lock
 from paxos.sql.protocol import MOST_PAGES, PAGE, ZEROS
 from paxos.sql.session import Session
 from process_cluster import wait_until
@@ -27,7 +27,7 @@ from stored_pages import damage_page, seen_in
 
 @pytest.fixture(autouse=True)
 def patient(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(session, "_ATTEMPT", DEADLINE)
+    monkeypatch.setattr(write_lock, "_ATTEMPT", DEADLINE)
 
 
 def view(each: Session) -> tuple[bytes, list[bytes]]:
@@ -101,7 +101,7 @@ def test_the_connections_of_a_process_get_their_turns_in_order(site: Site) -> No
         return increase(each)
 
     with pytest.MonkeyPatch.context() as patch, ThreadPoolExecutor(3) as pool:
-        patch.setattr(session, "_COMING", DEADLINE)
+        patch.setattr(write_lock, "_COMING", DEADLINE)
         results = []
         for each in others:
             results.append(pool.submit(wait_and_write, each))
@@ -242,10 +242,10 @@ PROGRAM = """
 import sys
 {before}
 import paxos.sql
-from paxos.sql import session
+from paxos.sql import session, write_lock
 
 def write():
-    session._ATTEMPT = 60
+    write_lock._ATTEMPT = 60
     paxos.sql.connect(sys.argv[1], "shop", lock_timeout=500, timeout=60).execute("create table t (a)")
 
 {run}

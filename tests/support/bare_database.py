@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 import paxos
-from paxos.sql import Database, database, file, presence, session
+from paxos.sql import Database, database, file, presence, session, write_lock
 from paxos.sql.protocol import PAGE, ZEROS, Outcome, WriteLock, pack
 from stored_pages import seen_in
 
@@ -152,13 +152,14 @@ class Stage:
             return SimpleNamespace(start=lambda: self.later(seconds, call), cancel=lambda: None)
 
         fakes = {"Condition": Condition, "Timer": timer}
-        patch.setattr(session, "threading", SimpleNamespace(**vars(threading) | fakes))
+        patch.setattr(write_lock, "threading", SimpleNamespace(**vars(threading) | fakes))
         patch.setattr(presence, "monotonic", lambda: self.now)
         patch.setattr(database, "Database", _Calls())
         bare.machine._paxos_start(self.later, self._propose_at_node)
-        patch.setattr(session, "monotonic", lambda: self.now)
+        patch.setattr(write_lock, "monotonic", lambda: self.now)
         patch.setattr(file, "time", SimpleNamespace(monotonic=lambda: self.now, sleep=sleep))
         patch.setattr(session, "Database", _Calls())
+        patch.setattr(write_lock, "Database", _Calls())
         patch.setattr(session, "_LOCATE", SimpleNamespace(data=("locate",), method=SimpleNamespace(result=bytes)))
         patch.setattr(paxos, "connect_sync", lambda at, **options: self.clients.append((at, options)) or self)
 
