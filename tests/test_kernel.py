@@ -15,7 +15,7 @@ from unittest.mock import Mock
 import pytest
 
 from paxos import kernel
-from paxos.cli.running import raise_file_limit
+from paxos.cli.run_process import raise_file_limit
 from proof.mutating import without_comments
 from sources import TOP
 

@@ -22,7 +22,7 @@ from paxos.machine.statemachine import StateMachineFactory
 from paxos.network._engine import Engine
 from paxos.node.closing import SETTLE_STEP
 from paxos.node.joining import Sockets
-from paxos.node.real import may_open, open_node
+from paxos.node.open_node import may_open, open_node
 from paxos.node.runtime import NodeRuntime
 from paxos.node.stopping import LOOK_EVERY
 from paxos.tasks.greenlets import refuse_greenlets

@@ -10,7 +10,7 @@ from typing import Final
 
 import paxos
 from paxos.cli.node_settings import REDIS, RedisSettings, Settings
-from paxos.cli.running import WATCH_PERIOD, raise_file_limit
+from paxos.cli.run_process import WATCH_PERIOD, raise_file_limit
 from paxos.config import DEFAULTS, own_name_known, parse_address, reachable_from
 from paxos.kv import KvServer
 from paxos.kv.access import RedisGate

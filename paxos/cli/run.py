@@ -18,7 +18,7 @@ from paxos.children import open_standard_streams
 from paxos.cli import redis_port
 from paxos.cli.app_option import load_app
 from paxos.cli.node_settings import REDIS, SQL, Settings, settings_options
-from paxos.cli.running import Say, keep_running, opened, raise_file_limit, run, until
+from paxos.cli.run_process import Say, keep_running, opened, raise_file_limit, run, until
 from paxos.config import all_loopback
 from paxos.kv import KvStateMachine
 from paxos.server.endpoint import make_folder_above

@@ -19,7 +19,7 @@ from paxos.errors import ConfigError, PaxosError, SchemaDiffers, UnknownVersion,
 from paxos.group.group import Group
 from paxos.logs import logger
 from paxos.machine.frozen import lacks_own_copy
-from paxos.machine.mistakes import refusal_of
+from paxos.machine.nondeterminism import refusal_of
 from paxos.system.agreed import FIRST
 from paxos.system.records import Bind, Knows
 from paxos.system.schemas import BYTES, NO_SCHEMAS, Accepted, Code, Schemas, Stop

@@ -14,8 +14,8 @@ from paxos.codec.classes import type_name
 from paxos.codec.errors import Malformed, Unavailable
 from paxos.errors import InvalidValue
 from paxos.machine._calls import ANSWERING, MethodOrMaker, Query
+from paxos.machine.declarations import rules_of
 from paxos.machine.methods import Declaration, Method
-from paxos.machine.rules import rules_of
 from paxos.machine.statemachine import NoMachine, StateMachine, command_check, unwrapped
 
 __all__ = [

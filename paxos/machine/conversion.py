@@ -27,9 +27,9 @@ from paxos.codec.table import resets_of
 from paxos.codec.texts import path_to
 from paxos.hints import annotations_of, signature_of
 from paxos.machine.bytecode import is_own_function, named_by, uses_of
-from paxos.machine.changes import ANY, Changes, defaults_of, undeclared
+from paxos.machine.declarations import CONVERT, rules_of
 from paxos.machine.old_state import OldReader, OldWriter, can_hold, fill
-from paxos.machine.rules import CONVERT, rules_of
+from paxos.machine.schema_changes import ANY, Changes, defaults_of, undeclared
 from paxos.machine.state import State, next_piece
 from paxos.machine.statemachine import SnapshotReader
 

@@ -12,7 +12,7 @@ from paxos.codec.errors import Unstorable
 from paxos.codec.texts import brief, path_to
 from paxos.machine import outcomes
 from paxos.machine.commands import classes_of, with_copies
-from paxos.machine.rules import Rules, own_events, rules_of, subclasses
+from paxos.machine.declarations import Rules, own_events, rules_of, subclasses
 from paxos.machine.statemachine import StateMachine
 
 __all__ = [

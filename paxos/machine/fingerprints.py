@@ -17,7 +17,7 @@ from paxos.codec.errors import Malformed, Unknown
 from paxos.codec.ordered_set import FrozenOrderedSet, OrderedSet
 from paxos.codec.table import Table, read_layout
 from paxos.machine._fingerprints import digests
-from paxos.machine.rules import rules_of
+from paxos.machine.declarations import rules_of
 
 __all__ = ["Request", "fingerprints"]
 

@@ -24,8 +24,8 @@ import msgspec
 
 from paxos.codec.caching import cached
 from paxos.errors import ConfigError, error_text
+from paxos.machine.declarations import rules_of
 from paxos.machine.imported import FROZEN, defining_file, is_standard
-from paxos.machine.rules import rules_of
 from paxos.machine.source import checksum_of, source_of
 from paxos.machine.syntax import says_nothing, text_of
 

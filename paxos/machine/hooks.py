@@ -10,8 +10,8 @@ from typing import Final
 
 from paxos.codec.classes import is_foreign
 from paxos.hints import annotated_names
+from paxos.machine.declarations import CONVERT
 from paxos.machine.methods import Declaration
-from paxos.machine.rules import CONVERT
 from paxos.machine.statemachine import StateMachine
 
 __all__ = ["check_attributes", "check_hooks", "hooks_of"]

@@ -26,12 +26,12 @@ from paxos.machine._calls import ANSWERING, Answerer, Emitting
 from paxos.machine.commands import Command, Query, takes_calls_of
 from paxos.machine.context import attach
 from paxos.machine.conversion import convert, new_like
+from paxos.machine.declarations import CONVERT, Rules, rules_of
 from paxos.machine.events import LONGEST_TOPIC, Record, Unfit, encoded, event_value, topic_bytes
 from paxos.machine.hooks import check_attributes, check_hooks
 from paxos.machine.imported import note_files
 from paxos.machine.inspection import of_library
 from paxos.machine.methods import Declaration, name_in
-from paxos.machine.rules import CONVERT, Rules, rules_of
 from paxos.machine.schema import IN_ATTRIBUTES, STORAGE, Schema
 from paxos.machine.state import State, state_of
 from paxos.machine.statemachine import (

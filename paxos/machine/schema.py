@@ -19,8 +19,8 @@ from paxos.codec.classes import describe, is_foreign, type_name
 from paxos.codec.table import names_for
 from paxos.codec.texts import exact
 from paxos.hints import annotated_names
-from paxos.machine.changes import notes
 from paxos.machine.inspection import of_library
+from paxos.machine.schema_changes import notes
 from paxos.machine.state import State
 from paxos.machine.statemachine import StateMachine
 

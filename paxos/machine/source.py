@@ -22,10 +22,10 @@ from typing import Any, Final, NamedTuple
 from paxos.codec.caching import cached
 from paxos.codec.classes import is_foreign, type_name
 from paxos.hints import is_type
+from paxos.machine.declarations import CONVERT, rules_of, subclasses
 from paxos.machine.imported import files_at, is_standard
 from paxos.machine.methods import Declaration
 from paxos.machine.program import Module, Program, Target, Trail, functions_in
-from paxos.machine.rules import CONVERT, rules_of, subclasses
 from paxos.machine.syntax import FUNCTIONS, Use, bindings, in_order, is_ordinary_method, lines_of, locals_of, text_of
 
 __all__ = ["ROOTS", "Definition", "Reach", "Source", "checksum_of", "reached", "source_of"]

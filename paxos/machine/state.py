@@ -19,7 +19,7 @@ from paxos.codec.leaves import LEAVES
 from paxos.codec.table import Table
 from paxos.codec.texts import holder_of, path_to
 from paxos.hints import is_type, resolved
-from paxos.machine.rules import Rules, rules_of, subclasses, unnamed_subclasses
+from paxos.machine.declarations import Rules, rules_of, subclasses, unnamed_subclasses
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine, read_exactly
 
 __all__ = ["State", "next_piece", "state_of"]

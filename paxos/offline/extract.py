@@ -11,9 +11,9 @@ from typing import Final
 import msgspec
 
 from paxos.errors import ConfigError
+from paxos.machine.declarations import rules_of
 from paxos.machine.frozen import INIT, Facts, text_checksum
 from paxos.machine.program import Module, Target
-from paxos.machine.rules import rules_of
 from paxos.machine.source import ROOTS, Reach, source_of
 from paxos.machine.syntax import FUNCTIONS, bindings, lines_of, text_of
 

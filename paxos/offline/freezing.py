@@ -14,12 +14,12 @@ from paxos.codec.classes import type_name
 from paxos.codec.leaves import leaf_of
 from paxos.errors import ConfigError, error_text, listed
 from paxos.machine.conversion import check_conversion
+from paxos.machine.declarations import CONVERT
 from paxos.machine.frozen import INIT, PRUNED, Package, folder_of, packages_in, series_of
 from paxos.machine.imported import is_installed, is_standard
-from paxos.machine.mistakes import refusal_of
+from paxos.machine.nondeterminism import refusal_of
 from paxos.machine.program import Target
 from paxos.machine.replicated import new_object, state_in
-from paxos.machine.rules import CONVERT
 from paxos.machine.schema import CODE, IN_ATTRIBUTES, STORAGE, Schema, differences, identity, schema_of
 from paxos.machine.source import ROOTS, Reach
 from paxos.machine.statemachine import StateMachine, StateMachineFactory, make_machines

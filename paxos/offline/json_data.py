@@ -17,8 +17,8 @@ from paxos.codec.classes import describe
 from paxos.codec.errors import Unstorable
 from paxos.codec.leaves import leaf_of
 from paxos.errors import ConfigError, listed
+from paxos.machine.declarations import rules_of
 from paxos.machine.replicated import Replicated, serving
-from paxos.machine.rules import rules_of
 from paxos.machine.statemachine import StateMachine
 
 __all__ = ["DEEPEST", "part_of", "state_of", "to_json"]

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from paxos.checkpoints.checkpoint import CheckpointStore, Manifest
 from paxos.checkpoints.snapshot import has_checkpoints
 from paxos.errors import DamagedState, PaxosError, StateMachineFailed, StorageError, UnknownVersion
-from paxos.machine.mistakes import refusal_of
+from paxos.machine.nondeterminism import refusal_of
 from paxos.machine.statemachine import RESERVED, StateMachineFactory
 from paxos.offline.replay import GroupSource, Replica, machines_of, raised_at, replica, scratch_files
 from paxos.system.answers import Runs

@@ -7,7 +7,7 @@ from typing import Final, overload
 from paxos import Group, SyncGroup, command, query
 from paxos.recipes.base import Recipe
 from paxos.recipes.handle import AnyGroup, Handle
-from paxos.recipes.waiting import blocking
+from paxos.recipes.loop_or_thread import blocking
 
 __all__ = ["AsyncCounter", "Counter", "SyncCounter"]
 

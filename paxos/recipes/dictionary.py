@@ -27,7 +27,7 @@ from paxos import (
 )
 from paxos.recipes.base import Recipe
 from paxos.recipes.handle import AnyGroup, AnySubscription, Handle, Seconds, wait_limit
-from paxos.recipes.waiting import blocking, finish
+from paxos.recipes.loop_or_thread import blocking, finish
 
 __all__ = ["AsyncDict", "AsyncWatch", "Change", "Dict", "SyncDict", "SyncWatch"]
 

@@ -22,7 +22,7 @@ from paxos import (
     SyncGroup,
     SyncSubscription,
 )
-from paxos.recipes.waiting import runner_for
+from paxos.recipes.loop_or_thread import runner_for
 
 __all__ = [
     "TEMPORARY_ERRORS",
@@ -67,7 +67,7 @@ def wait_limit(timeout: float | None) -> float:
 class Handle:
     """Makes calls of the state machine ``machine`` in ``group``. Each call may take ``timeout`` seconds.
 
-    Its coroutines also serve threads; see :mod:`paxos.recipes.waiting`.
+    Its coroutines also serve threads; see :mod:`paxos.recipes.loop_or_thread`.
     """
 
     def __init__(self, group: AnyGroup, machine: int | None, timeout: float) -> None:

@@ -11,7 +11,7 @@ from typing import Any, TypeVar, overload
 from paxos import ConfigError, Context, Group, Leader, NodeClosed, PaxosError, Refused, SyncGroup
 from paxos.hints import signature_of
 from paxos.recipes.handle import AnyGroup
-from paxos.recipes.waiting import finish, runner_for
+from paxos.recipes.loop_or_thread import finish, runner_for
 
 __all__ = ["run_on_leader"]
 

@@ -40,7 +40,7 @@ from paxos import (
 )
 from paxos.recipes.base import Recipe
 from paxos.recipes.handle import TEMPORARY_ERRORS, AnyGroup, AnySubscription, Handle, Seconds, check_options, is_number
-from paxos.recipes.waiting import finish, runner_for
+from paxos.recipes.loop_or_thread import finish, runner_for
 
 __all__ = ["AsyncLock", "Lock", "LockBusy", "LockLost", "SyncLock"]
 

@@ -38,7 +38,7 @@ from paxos.hints import choices_of
 from paxos.recipes.base import named_classes
 from paxos.recipes.handle import TEMPORARY_ERRORS, AnyGroup, AnySubscription
 from paxos.recipes.jobs import Counts, Job, JobMachine, JobReady
-from paxos.recipes.waiting import finish, runner_for
+from paxos.recipes.loop_or_thread import finish, runner_for
 from paxos.recipes.workers import AsyncJobs, Rules, SyncJobs, Worker, logger
 
 __all__ = ["Effect", "Outbox", "effect_id", "run_outbox"]

@@ -12,7 +12,7 @@ from typing_extensions import TypeVar
 from paxos import Group, SyncGroup, command
 from paxos.recipes.handle import AnyGroup, wait_limit
 from paxos.recipes.jobs import Delay, Job, JobMachine, Name
-from paxos.recipes.waiting import blocking, finish
+from paxos.recipes.loop_or_thread import blocking, finish
 from paxos.recipes.workers import AsyncJobs, Jobs, Rules, SyncJobs, Worker
 
 __all__ = ["AsyncQueue", "Queue", "SyncQueue"]

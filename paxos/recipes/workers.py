@@ -26,7 +26,7 @@ from paxos import (
 )
 from paxos.recipes.handle import TEMPORARY_ERRORS, AnyGroup, Handle
 from paxos.recipes.jobs import CALLS, LONGEST_ERROR, Counts, DeadLetter, Job, JobMachine
-from paxos.recipes.waiting import Flag, blocking
+from paxos.recipes.loop_or_thread import Flag, blocking
 
 __all__ = ["AsyncJobs", "Jobs", "Rules", "SyncJobs", "Worker", "logger"]
 

@@ -57,7 +57,7 @@ from paxos.rpc.replies import LARGEST, VERSION, Outcomes, Raised, encode, final,
 from paxos.rpc.rights import ANY_USER, CREATE, EVERYBODY, FOR_PROGRAMS, READ, WRITE
 from paxos.rpc.tls_contexts import reason_of
 from paxos.rpc.verbs import VERBS, Scope, Verb
-from paxos.server import answering
+from paxos.server import repeated_writes
 from paxos.server._requests import ProtocolError, RequestReader
 from paxos.server.access import Gate
 from paxos.server.backups import BackupSender
@@ -761,7 +761,7 @@ def _proposing(client: _Connection, group: Group, reply: Completion, timeout: fl
 
 
 def _limits(client: _Connection, group: Group, reply: Completion, timeout: float) -> None:
-    run_call(answering.limits(_proposing(client, group, reply, timeout)), reply)
+    run_call(repeated_writes.limits(_proposing(client, group, reply, timeout)), reply)
 
 
 def _batch(
@@ -777,7 +777,7 @@ def _batch(
 ) -> None:
     into = _machine(group, machine, classes, values)
     call = _proposing(client, group, reply, timeout)
-    run_call(answering.batch(call, client.user, int(expiry), into, name, values), reply)
+    run_call(repeated_writes.batch(call, client.user, int(expiry), into, name, values), reply)
 
 
 def _keyed(
@@ -791,11 +791,13 @@ def _keyed(
     *words: bytes,
 ) -> None:
     into = _machine(group, machine, classes, words[len(words) // 2 :])  # the keys come first
-    run_call(answering.keyed(_proposing(client, group, reply, timeout), client.user, int(expiry), into, words), reply)
+    run_call(
+        repeated_writes.keyed(_proposing(client, group, reply, timeout), client.user, int(expiry), into, words), reply
+    )
 
 
 def _abandon(client: _Connection, group: Group, reply: Completion, timeout: float, expiry: bytes, key: bytes) -> None:
-    run_call(answering.abandon(_proposing(client, group, reply, timeout), client.user, int(expiry), key), reply)
+    run_call(repeated_writes.abandon(_proposing(client, group, reply, timeout), client.user, int(expiry), key), reply)
 
 
 def _read(

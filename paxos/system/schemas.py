@@ -20,11 +20,11 @@ from paxos.log import quarantine_mark
 from paxos.log._files import Files
 from paxos.logs import logger
 from paxos.machine.conversion import check_conversion
+from paxos.machine.declarations import CONVERT
 from paxos.machine.frozen import copies_of, history_of
 from paxos.machine.imported import file_of, is_standard
 from paxos.machine.inspection import NEWEST
 from paxos.machine.replicated import new_object, state_in
-from paxos.machine.rules import CONVERT
 from paxos.machine.schema import CODE, HOOK, IN_ATTRIBUTES, ON_DISK, STORAGE, Schema, differences, identity, schema_of
 from paxos.machine.state import State
 from paxos.machine.statemachine import StateMachine

@@ -27,7 +27,7 @@ from paxos.errors import WrongDirectory
 from paxos.kv import KvStateMachine
 from paxos.members.member_table import ChangeKind, Table
 from paxos.node.joining import joined_addresses
-from paxos.node.real import may_open
+from paxos.node.open_node import may_open
 from paxos.offline.authority import Authority
 from paxos.system.group_table import GroupTable
 from paxos.system.records import NodeRemoved
@@ -163,7 +163,7 @@ def test_a_node_takes_neither_the_id_nor_the_address_of_a_member(site: Site) -> 
 @pytest.mark.proof
 def test_a_node_with_join_forms_no_cluster(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     """Whatever an earlier answer was: all members that it has named may be empty by now."""
-    monkeypatch.setattr("paxos.node.real.has_place", lambda *arguments, **more: True)
+    monkeypatch.setattr("paxos.node.open_node.has_place", lambda *arguments, **more: True)
     site.open(1, join=5).close()
     site.open(1, join=5).close()
     assert not site.open(1, join=5).status().formed

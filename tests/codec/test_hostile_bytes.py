@@ -19,7 +19,7 @@ import pytest
 import paxos
 from drawn_values import STYLES, Drawn, Values, restored, rounds, snapshot_of
 from paxos.codec.errors import Unavailable
-from paxos.machine.rules import rules_of
+from paxos.machine.declarations import rules_of
 
 INT, STR, BYTES, TUPLE, LIST, DICT, OBJECT, LEAF, CLASS, SHARED, AGAIN = (
     bytes([tag]) for tag in (0x83, 0x86, 0x87, 0x88, 0x89, 0x8A, 0x8B, 0x8C, 0x8E, 0x8F, 0x90)

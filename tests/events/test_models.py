@@ -16,8 +16,8 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 import paxos
 from emitting import MIB, Board, Said
 from paxos.machine._checksums import Tally
+from paxos.machine.declarations import rules_of
 from paxos.machine.events import Unfit, encoded
-from paxos.machine.rules import rules_of
 from paxos.machine.statemachine import read_exactly
 from paxos.system import event_log
 from paxos.system.event_log import EventLog

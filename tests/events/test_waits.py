@@ -15,8 +15,8 @@ import paxos
 from emitting import Board, Said
 from paxos.api.subscription import Subscription, SyncSubscription
 from paxos.api.waiting import _finish
+from paxos.machine.declarations import rules_of
 from paxos.machine.events import encoded
-from paxos.machine.rules import rules_of
 from paxos.tasks.cursors import cursor_text, origin_of
 from paxos.tasks.feeds import Feed
 

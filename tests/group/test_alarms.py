@@ -25,7 +25,7 @@ from handles import leads, submit
 from nodes import DEADLINE, Cluster, Journal, book, cluster, flip, run, table, until
 from paxos.alarm import HELP, Alarms, Kind, kind_of
 from paxos.checkpoints.scrub import Scrub
-from paxos.cli.running import opened
+from paxos.cli.run_process import opened
 from paxos.engine.engine_events import ChainsDiffer, LeaderChanged, LeadershipChosen, LogLine, MembershipChanged
 from paxos.errors import DamagedCheckpoint
 from paxos.group.divergence import MARK_AGAIN

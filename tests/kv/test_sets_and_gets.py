@@ -16,7 +16,7 @@ from kv_fakes import FakeNode
 from kv_paths import compare_commands, compare_machines, compare_replies
 from kv_wire import Wire, until, with_server
 from paxos import Access
-from paxos.cli.running import new_loop
+from paxos.cli.run_process import new_loop
 from paxos.kv import OK, ErrorReply, KvServer, connection
 from paxos.kv import values as v
 

@@ -174,7 +174,10 @@ def test_a_spinning_engine_polls_and_keeps_its_timers(make_engines: MakeEngines)
 
 
 def test_the_option_spin_reaches_the_engine(tmp_path: Path) -> None:
-    with mock.patch("paxos.node.real.Engine", side_effect=InterruptedError) as engine, pytest.raises(InterruptedError):
+    with (
+        mock.patch("paxos.node.open_node.Engine", side_effect=InterruptedError) as engine,
+        pytest.raises(InterruptedError),
+    ):
         paxos.SyncNode.open(
             tmp_path, node_id=1, cluster=book(1), state_machine=Journal, tuning=paxos.Tuning(spin=0.002)
         )

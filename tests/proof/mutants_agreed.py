@@ -482,7 +482,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "keys-count-for-no-user",
         "39: the keys of a client count like those of a node",
-        "server/answering.py:keyed",
+        "server/repeated_writes.py:keyed",
         "_share(user)",
         "0",
         hunt="test cluster/test_caller_limits.py::test_the_login_decides_whose_keys_a_client_takes",
@@ -546,7 +546,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "client-chooses-its-user",
         "39: a client takes the place of a node",
-        "server/answering.py:batch",
+        "server/repeated_writes.py:batch",
         "(caller, number, watermark)",
         "(secret, number, watermark)",
         hunt="test cluster/test_caller_limits.py::test_the_login_decides_whose_place_a_client_takes",

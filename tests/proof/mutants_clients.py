@@ -116,7 +116,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "any-expiry-of-a-client",
         "39: a client can make the group keep a caller for ever",
-        "server/answering.py:_allowed",
+        "server/repeated_writes.py:_allowed",
         " <= latest.lifetime_start + FURTHEST",
         "",
         hunt="test client/test_batches.py::test_a_node_refuses_an_expiry_that_is_far_away",
@@ -148,7 +148,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "node-renews-an-expiry",
         "39: a node counts the expiry of a late request from its arrival",
-        "server/answering.py:_allowed",
+        "server/repeated_writes.py:_allowed",
         "Expiry(latest.lifetime_start, expires)",
         "Expiry(latest.lifetime_start, latest.lifetime_start + 10**10)",
         hunt="clients",

@@ -623,7 +623,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "joiner-forms-a-cluster",
         "63: a node with join= forms a cluster",
-        "node/real.py:open_node",
+        "node/open_node.py:open_node",
         "joins=options.join is not None",
         "joins=False",
         hunt="test cluster/test_joining.py::test_a_node_with_join_forms_no_cluster",
@@ -631,7 +631,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "forms-without-init",
         "66: nodes with other addresses than loopback form a cluster by themselves",
-        "node/real.py:open_node",
+        "node/open_node.py:open_node",
         "auto_init=auto_init",
         "auto_init=True",
         hunt="test cluster/test_init.py::test_empty_nodes_wait_for_init",

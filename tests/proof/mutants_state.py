@@ -107,7 +107,7 @@ STATE: Final = (
     Mutant(
         "conversion-calls-any-factory",
         "46: a new field gets another random default on each node",
-        "machine/changes.py:defaults_of",
+        "machine/schema_changes.py:defaults_of",
         " and is_deterministic(factory)",
         "",
         hunt=_BY_NAMES + "test_a_loss_is_refused_without_the_state",

@@ -20,9 +20,9 @@ from paxos.codec.classes import class_constants, describe, own_classes
 from paxos.codec.ordered_set import OrderedSet
 from paxos.errors import ConfigError
 from paxos.hints import annotated_names
+from paxos.machine.declarations import CONVERT, rules_of
 from paxos.machine.flow import ALLOW, Flow, Storage, called
 from paxos.machine.hooks import hooks_of
-from paxos.machine.rules import CONVERT, rules_of
 from paxos.machine.source import reached
 from paxos.machine.syntax import path_of
 
