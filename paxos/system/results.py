@@ -188,8 +188,8 @@ class Results:
         elif not self._warned:
             self._warned = True
             logger.warning(
-                "the state of %s is not compared, because a sample of it has raised %r", type(unwrapped(self._machines[id_])).__name__,
-                error,
+                "the state of %s is not compared, because a sample of it has raised %r",
+                type(unwrapped(self._machines[id_])).__name__, error,
             )  # fmt: skip
 
     # -- checksums

@@ -86,7 +86,7 @@ def test_writers_of_several_processes_and_threads_lose_nothing(site: Site) -> No
     with ThreadPoolExecutor(6) as pool:
         counts = list(pool.map(work, [site.session(n // 2) for n in range(6)]))
     assert sorted(count for own in counts for count in own) == list(range(1, 91))
-    wait_until(lambda: not (write_lock := site.write_lock()).queue and not write_lock.asked, "an idle database")
+    wait_until(lambda: not (lock := site.write_lock()).queue and not lock.asked, "an idle database")
 
 
 @pytest.mark.proof
@@ -242,7 +242,7 @@ PROGRAM = """
 import sys
 {before}
 import paxos.sql
-from paxos.sql import session, write_lock
+from paxos.sql import write_lock
 
 def write():
     write_lock._ATTEMPT = 60
