@@ -11,8 +11,6 @@ import sys
 from multiprocessing.process import ORIGINAL_DIR  # type: ignore[attr-defined]
 from typing import Final
 
-__all__ = ["RUN_MODULE", "environment", "open_standard_streams", "search_path"]
-
 #: The first words of a command that runs a Python module. Append the name of the module. Pass :func:`environment` to
 #: the new process.
 RUN_MODULE: Final = (sys.executable, "-P", "-m")

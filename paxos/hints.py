@@ -15,19 +15,6 @@ import typing
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-__all__ = [
-    "alias_value",
-    "annotated_names",
-    "annotations_of",
-    "bounds_of",
-    "choices_of",
-    "is_alias",
-    "is_type",
-    "is_unpacked",
-    "resolved",
-    "signature_of",
-]
-
 _TYPING: Final = ("typing", "typing_extensions", "annotationlib")
 _BODY: Final = "__classdict__"  # through this cell, late annotations see the body of their class
 

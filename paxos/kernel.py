@@ -18,29 +18,6 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final
 
-__all__ = [
-    "DATA_SYNC",
-    "LONGEST_SOCKET_PATH",
-    "PORTABLE",
-    "available_memory",
-    "boot_name",
-    "byte_is_locked",
-    "clock_is_synchronized",
-    "clock_name",
-    "defer_accept",
-    "has_greenlets",
-    "is_open_only_here",
-    "keep_alive",
-    "mounted",
-    "offer_to_oom_killer",
-    "process_start",
-    "process_work",
-    "share_byte",
-    "sync_all",
-    "sync_data",
-    "sync_path",
-]
-
 PORTABLE: Final = sys.platform != "linux" or os.environ.get("PAXOS_PORTABLE", "") not in ("", "0")
 #: The name of the call that makes written bytes durable.
 DATA_SYNC: Final = "F_FULLFSYNC" if sys.platform == "darwin" else "fdatasync"

@@ -8,8 +8,6 @@ from collections.abc import Iterator
 from contextvars import ContextVar
 from typing import Any, Final
 
-__all__ = ["logger", "logs_as"]
-
 #: The node that the present thread or callback works for. 0: not known.
 _NODE: Final = ContextVar("paxos-node", default=0)
 _ids: Final[set[int]] = set()  # the nodes that this process has opened

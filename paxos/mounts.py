@@ -11,9 +11,6 @@ from paxos.errors import ConfigError, StorageError
 from paxos.kernel import mounted
 from paxos.logs import logger
 
-__all__ = ["check_mount", "file_system", "has_log", "misplaced", "warn_of_volume"]
-
-
 #: File systems that lose their files, and the time when this happens.
 _FLEETING: Final = {
     "overlay": "belongs to a container, and is deleted with it. Mount a volume",

@@ -5,8 +5,6 @@ from __future__ import annotations
 import os
 import time
 
-__all__ = ["age_of", "id_of", "made_at", "new_signature"]
-
 
 def new_signature() -> bytes:
     """Returns the signature for a cluster that is made now."""

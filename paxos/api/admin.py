@@ -15,8 +15,6 @@ from paxos.members.member_table import ChangeKind, Members, MembershipChange
 from paxos.status import BackupInfo, GroupInfo, Leader
 from paxos.tasks.subscriptions import checked_callback
 
-__all__ = ["Admin", "SyncAdmin"]
-
 
 class _Admin:
     """The base of the two public classes. ``node`` is None for a named group."""

@@ -19,8 +19,6 @@ from paxos.tasks.completion import Completion
 from paxos.tasks.feeds import Feed
 from paxos.tasks.subscriptions import NextChange
 
-__all__ = ["GroupCalls", "NodeCalls"]
-
 
 class GroupCalls(Protocol):
     """The calls of one group."""

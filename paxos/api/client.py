@@ -24,8 +24,6 @@ from paxos.rpc.cluster_identity import ClusterIdentity
 from paxos.rpc.login import File, Login
 from paxos.tasks.completion import Completion, complete_with
 
-__all__ = ["Client", "SyncClient", "connect", "connect_sync"]
-
 
 class _InLoop:
     """The connection of a :class:`Client`. Only the client and its groups refer to this object."""

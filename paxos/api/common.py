@@ -19,8 +19,6 @@ if TYPE_CHECKING:
     from paxos.server.endpoint import Endpoint
     from paxos.server.server import Server
 
-__all__ = ["AnyNode", "Endpoints", "Process", "metrics_server"]
-
 
 @contextmanager
 def metrics_server(node_id: int, options: Options) -> Iterator[MetricsServer | None]:

@@ -31,8 +31,6 @@ if TYPE_CHECKING:
     from paxos.server.endpoint import Endpoint
     from paxos.server.server import Server
 
-__all__ = ["Node", "end_killed", "server_of"]
-
 
 async def _may_open(
     path: str | os.PathLike[str], node: int, cluster: Mapping[int, str], bind: str | None, options: Options, waited: int

@@ -7,8 +7,6 @@ from collections.abc import Callable, Coroutine, Generator
 from types import TracebackType
 from typing import Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar
 
-__all__ = ["Opening", "opening"]
-
 P = ParamSpec("P")
 
 

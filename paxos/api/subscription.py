@@ -21,8 +21,6 @@ from paxos.tasks.cursors import cursor_text
 from paxos.tasks.feeds import Entry, Feed
 from paxos.tasks.runner import Future, run_call
 
-__all__ = ["Event", "Subscription", "SyncSubscription"]
-
 _UNREAD: Final = object()
 #: Seconds for which a subscriber bears a blocked node, at least. A node that works shows this once in a second.
 _LEAST_PATIENCE: Final = 2.0

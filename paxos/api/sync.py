@@ -27,8 +27,6 @@ from paxos.tasks.completion import FOREVER
 from paxos.tasks.greenlets import refuse_greenlets
 from paxos.tasks.loop_thread import LoopThread
 
-__all__ = ["SyncNode", "close_at_exit"]
-
 #: The exit of the process waits this many seconds for a method of a state machine.
 _AT_EXIT: Final = 5.0
 _open: Final[set[SyncNode]] = set()

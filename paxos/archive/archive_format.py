@@ -26,8 +26,6 @@ from paxos.system.group_table import GroupRow
 from paxos.system.schemas import Schemas
 from paxos.system.skip_list import ValueId
 
-__all__ = ["GONE", "PACKS", "Archive", "ClusterArchive", "Date", "Index", "Notice", "Run", "Saved", "Span", "Volume"]
-
 T = TypeVar("T")
 
 MAGIC: Final = b"PXARCHIV"

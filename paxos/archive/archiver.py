@@ -25,8 +25,6 @@ from paxos.errors import StorageError, group_title, listed
 from paxos.log._log_tail import LogTail
 from paxos.tasks.runner import Task, Tasks
 
-__all__ = ["Archiver"]
-
 #: The bytes of values from which on a pack is full, and a volume. A restore may read a whole volume for one value.
 PACK_BYTES, VOLUME_BYTES = 16 << 20, 512 << 20
 #: ns after which an uploader looks again whether its archive is still the same. Somebody may have emptied the place.

@@ -11,8 +11,6 @@ from paxos.cluster.seeding import CHAIN
 from paxos.group.group import Group
 from paxos.system.group_table import GroupRow, GroupTable
 
-__all__ = ["Backlog", "Coverage", "Tracked", "read_coverage"]
-
 #: For the work of a restore, an instance and a pack count as so many bytes of a checkpoint.
 INSTANCE_COST, PACK_COST = 2 << 10, 64 << 10
 

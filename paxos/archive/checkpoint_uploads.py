@@ -23,8 +23,6 @@ from paxos.system.records import CheckAgain
 from paxos.system.skip_list import UNDECIDED
 from paxos.tasks.runner import Future, Task, Tasks
 
-__all__ = ["CheckpointUploads", "index_of"]
-
 #: The bytes of a checkpoint in one object.
 PART = 8 << 20
 #: A checkpoint is due when the values after the last one cost as much as that one, and at least so many bytes.

@@ -13,8 +13,6 @@ from paxos.archive.archive_format import GONE, ClusterArchive, Date, Notice, Sav
 from paxos.errors import DamagedBackup
 from paxos.system.skip_list import SkipList
 
-__all__ = ["prune"]
-
 #: Seconds between a notice and the deletion, unless the window is shorter.
 GRACE: Final = 86400
 

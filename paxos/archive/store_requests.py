@@ -18,8 +18,6 @@ from paxos.signatures import id_of
 from paxos.system.schemas import Schemas, with_leave
 from paxos.tasks.runner import Future, Tasks
 
-__all__ = ["Requests", "RunApart"]
-
 T = TypeVar("T")
 #: Like ``Background.run``.
 RunApart = Callable[[Callable[[], Any], Callable[[Any, BaseException | None], object]], object]

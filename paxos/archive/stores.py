@@ -20,8 +20,6 @@ from paxos.errors import ConfigError, StorageError
 from paxos.log._data_dir import sync_directory
 from paxos.tasks.background import Background
 
-__all__ = ["RequestThreads", "Store", "in_parallel", "open_store"]
-
 T = TypeVar("T")
 R = TypeVar("R")
 

@@ -15,8 +15,6 @@ from paxos.archive.backlog import Backlog, Coverage, Tracked
 from paxos.group.group import Group
 from paxos.tasks.messages import MOST_ARCHIVED, ArchiveNews
 
-__all__ = ["Uploaders"]
-
 #: Seconds after which a silent node leaves the queue.
 SILENT: Final = 3.5
 #: After so many ns, a node tells the others that a group still waits. Their news may be lost, or they may lack the values.

@@ -40,8 +40,6 @@ from paxos.group.group import Group
 from paxos.group.state import dropped
 from paxos.system.group_table import GroupRow
 
-__all__ = ["BackupStream"]
-
 T = TypeVar("T")
 Wait = Callable[[list[Future[Any]]], None]
 

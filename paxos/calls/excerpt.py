@@ -31,8 +31,6 @@ from paxos.system.group_table import GroupRow
 from paxos.system.schemas import Schemas, with_leave
 from paxos.system.skip_list import SkipList, ValueId
 
-__all__ = ["Head", "earliest_state", "excerpt_of"]
-
 #: The thread shares the GIL with the node. After this many seconds of processor time it rests so many times as long.
 WORK, REST = 0.001, 9
 

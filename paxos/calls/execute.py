@@ -40,8 +40,6 @@ from paxos.tasks.completion import (
 )
 from paxos.tasks.runner import Future, run_call
 
-__all__ = ["Sender", "checked", "execute", "execute_many", "limits", "outcomes_of", "send_batch"]
-
 #: The bytes that the record adds to a batch.
 HEAD: Final = Calls.LAYOUT.size
 

@@ -13,9 +13,6 @@ from paxos.system.records import EMPTY
 from paxos.tasks.retry import Retry
 from paxos.tasks.runner import Future
 
-__all__ = ["Expiry", "Proposing"]
-
-
 _NO_MAJORITY: Final = "this node has not reached a majority in time; the value was not executed"
 
 

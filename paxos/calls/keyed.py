@@ -36,8 +36,6 @@ from paxos.tasks.completion import Completion, copied, nanoseconds
 from paxos.tasks.retry import in_doubt
 from paxos.tasks.runner import Future, run_call
 
-__all__ = ["abandon", "execute", "send_abandon", "send_keyed"]
-
 #: The bytes that the record adds to a value that travels alone.
 HEAD: Final = KeyedCalls.LAYOUT.size + KeyedCalls.EACH
 

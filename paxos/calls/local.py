@@ -28,8 +28,6 @@ from paxos.tasks.completion import Completion, Then, ThenEach, complete, complet
 from paxos.tasks.feeds import Feed
 from paxos.tasks.subscriptions import ENDED, NextChange
 
-__all__ = ["ELSEWHERE", "Applying", "LocalGroup", "LocalNode"]
-
 YEAR: Final = 365 * 86400
 MOST_KEYS: Final = 10**9
 _CALLS: Final = (Command, Query)

@@ -19,8 +19,6 @@ from paxos.kernel import sync_all, sync_data
 from paxos.log._data_dir import sync_directory
 from paxos.status import BackupInfo
 
-__all__ = ["new_file", "save_apart", "save_backup"]
-
 
 def save_backup(
     read: Callable[[int], bytes],

@@ -21,20 +21,6 @@ from paxos.protocol._codec import checksum
 from paxos.status import BackupInfo
 from paxos.system.group_table import MAX_GROUPS
 
-__all__ = [
-    "END",
-    "FRAME",
-    "MAGIC",
-    "VERSION",
-    "BackupHead",
-    "BackupReader",
-    "Framer",
-    "GroupHead",
-    "Section",
-    "framed",
-    "saved_group",
-]
-
 T = TypeVar("T")
 
 VERSION: Final = 3

@@ -20,8 +20,6 @@ from paxos.log._logreader import LogReader
 from paxos.system.answers import Runs
 from paxos.system.skip_list import SkipList
 
-__all__ = ["ChosenLog", "usable_checkpoints"]
-
 #: A reader gives up if it finds no new data in the log for this number of seconds.
 LOG_LIMIT = 30.0
 

@@ -23,8 +23,6 @@ from paxos.errors import DamagedCheckpoint, StorageError
 from paxos.log._files import File, Files
 from paxos.protocol._codec import checksum
 
-__all__ = ["CheckpointReceiver"]
-
 
 class CheckpointReceiver:
     """Receives the pieces of one checkpoint, and writes them to the disk. To create a receiver, call

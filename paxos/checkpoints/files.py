@@ -17,24 +17,6 @@ from paxos.errors import DamagedCheckpoint
 from paxos.log._files import File, Files
 from paxos.protocol._codec import checksum
 
-__all__ = [
-    "DATA",
-    "MANIFEST",
-    "MANIFEST_NEW",
-    "MANIFEST_PART",
-    "PART",
-    "SYNC_BYTES",
-    "Name",
-    "PieceFile",
-    "StreamReader",
-    "erase",
-    "file_name",
-    "found",
-    "parse_name",
-    "read_manifest",
-    "write_manifest",
-]
-
 DATA: Final = "data"
 PART: Final = "part"
 MANIFEST: Final = "manifest"

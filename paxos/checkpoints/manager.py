@@ -33,9 +33,6 @@ from paxos.system.folders import is_full_disk
 from paxos.tasks.peers import Peers
 from paxos.tasks.runner import Tasks
 
-__all__ = ["CheckpointManager"]
-
-
 #: Seconds between two checks whether a checkpoint is due.
 CHECK_EVERY: Final = 0.05
 #: Seconds until a checkpoint that seems damaged is read again.

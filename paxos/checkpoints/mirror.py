@@ -58,9 +58,6 @@ from paxos.system.records import Check, Failure, Verdict
 from paxos.system.results import OtherResults, Results
 from paxos.system.skip_list import SkipList
 
-__all__ = ["Mirror", "MirrorDiffers", "MirrorJob", "OtherCode", "obstacle", "refuse_in_child"]
-
-
 NICE: Final = 10
 #: Time limit for the child to import the state machines, in seconds.
 BEGIN_LIMIT = 120.0

@@ -12,8 +12,6 @@ from paxos.config import DEFAULTS, Options
 from paxos.engine._node_engine import GroupEngine
 from paxos.logs import logger
 
-__all__ = ["CheckpointPolicy", "Schedule", "StoredSizes"]
-
 #: While the log exceeds its budget, the group that holds it acts again after this many ns, even if the log does not grow.
 OVERDUE: Final = 2_000_000_000
 

@@ -12,9 +12,6 @@ from paxos.alarm import Alarms
 from paxos.errors import CheckpointFailed
 from paxos.tasks.background import Background
 
-__all__ = ["HANGS", "STALLS", "Copy", "Failures", "FolderWatch", "Progress"]
-
-
 #: If a checkpoint makes no progress for this number of seconds, the node gives it up.
 HANGS: Final = 30.0
 #: If a checkpoint makes no progress for this number of seconds, the node no longer relies on it.

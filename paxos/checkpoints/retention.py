@@ -17,9 +17,6 @@ from paxos.errors import DamagedCheckpoint, WrongDirectory
 from paxos.logs import logger
 from paxos.tasks.runner import Tasks
 
-__all__ = ["Retention", "is_oversized"]
-
-
 DAMAGED: Final = "the checkpoint of instance %d does not verify, so the node uses or fetches another one: %s"
 #: A start reads a checkpoint of at most this many bytes in any case.
 READ_AT_ONCE = 16 << 20

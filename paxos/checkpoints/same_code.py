@@ -17,8 +17,6 @@ from msgspec import Struct
 
 from paxos.kernel import process_start
 
-__all__ = ["Code", "loaded_code"]
-
 
 def _process_start() -> int:
     """Returns the time in ns since the epoch at which this process has begun."""

@@ -27,8 +27,6 @@ from paxos.log._scrub import SegmentScrub
 from paxos.logs import logger
 from paxos.tasks.runner import Future, Tasks
 
-__all__ = ["Scrub", "StateScrub"]
-
 #: Verifies the piece with a number of a state on disk, and returns its size; 0 at the end. Raises DamagedState.
 StateScrub = Callable[[int], Awaitable[int]]
 

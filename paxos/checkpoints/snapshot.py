@@ -26,20 +26,6 @@ from paxos.system.group_table import GroupTable
 from paxos.system.records import SYSTEM
 from paxos.system.system_machine import SystemMachine, position_in
 
-__all__ = [
-    "TABLE_FILE",
-    "Cut",
-    "Held",
-    "TooLong",
-    "Writing",
-    "bytes_below",
-    "can_be_held",
-    "has_checkpoints",
-    "position_of",
-    "restore_machines",
-    "table_in",
-]
-
 #: The file of the system state machine that has the table of groups. ``recover`` and ``restore`` read and replace this
 #: file. So they never need the rest of the system state, which may be large.
 TABLE_FILE: Final = "groups"

@@ -27,9 +27,6 @@ from paxos.tasks.messages import Answer, AskManifestPart, AskOffer, AskPiece, Ma
 from paxos.tasks.peers import TRICKLE, Peers
 from paxos.tasks.runner import Future, Tasks
 
-__all__ = ["PART", "Fetch", "Server"]
-
-
 T = TypeVar("T")
 A = TypeVar("A", bound=Answer)
 

@@ -30,9 +30,6 @@ from paxos.protocol._codec import checksum
 from paxos.system.answers import Runs
 from paxos.tasks.background import Background
 
-__all__ = ["FILE", "Unapplied", "reach", "unapplied_in", "values_in"]
-
-
 _BLOCK: Final = struct.Struct("<II")  # size and checksum of the rest
 _HEAD: Final = struct.Struct("<QQ16s")  # first instance, end, incarnation
 _INSTANCE: Final = struct.Struct("<QII")  # instance, chain checksum, number of runs

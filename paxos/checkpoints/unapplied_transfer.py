@@ -20,8 +20,6 @@ from paxos.tasks.messages import AskCopy, CopyPart
 from paxos.tasks.peers import Peers
 from paxos.tasks.runner import Tasks
 
-__all__ = ["fetch_copy", "send_copy"]
-
 
 def send_copy(peers: Peers, background: Background, unapplied: Unapplied, node: int, question: AskCopy) -> None:
     """Answers a request for a part of a file."""

@@ -16,8 +16,6 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, Final
 
-__all__ = ["Output", "columns", "complain", "member_cells", "printable"]
-
 #: Number of messages that may wait. Further ones are lost.
 _MOST: Final = 10_000
 #: Seconds to wait at the end of the process for a reader.

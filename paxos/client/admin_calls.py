@@ -18,8 +18,6 @@ from paxos.tasks.completion import NOBODY, Completion, Then, complete, complete_
 from paxos.tasks.runner import Future, run_call
 from paxos.tasks.subscriptions import ENDED
 
-__all__ = ["Post", "Watch", "ask"]
-
 #: ``post(begin, done, *arguments)`` calls ``begin(link, done, *arguments)`` in the event loop of a link.
 Post = Callable[..., None]
 

@@ -22,8 +22,6 @@ from paxos.tasks.completion import BatchRefused, Completion
 from paxos.tasks.retry import Retry
 from paxos.tasks.runner import Future
 
-__all__ = ["Attempts"]
-
 #: Seconds for which the first attempt may make no progress. A node that hangs must leave time for the other nodes. After an
 #: attempt that has taken long, the next attempt gets twice as much time.
 FIRST: Final = 2.0

@@ -32,8 +32,6 @@ from paxos.rpc.cluster_identity import Identity
 from paxos.rpc.replies import VERSION, decode_error
 from paxos.tasks.completion import NOBODY, Completion, Then, nanoseconds
 
-__all__ = ["Direct"]
-
 #: A client opens its line after so many calls. Most short programs thus need no second connection.
 WARM: Final = 16
 #: Seconds for which all calls use the link after two of them have met. There they share requests.

@@ -15,8 +15,6 @@ from paxos.client.link import Call, Link, Target
 from paxos.errors import NotAvailable, OutcomeUnknown, PaxosError
 from paxos.tasks.completion import NOBODY, Completion, ThreadFuture, complete
 
-__all__ = ["FetchedBackup"]
-
 
 class FetchedBackup(io.RawIOBase):
     """The bytes of a backup at a client; see :meth:`paxos.Admin.open_backup`.

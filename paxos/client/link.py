@@ -44,8 +44,6 @@ from paxos.tasks._pending import is_foreign
 from paxos.tasks.completion import Completion, complete, complete_raised, complete_with
 from paxos.tasks.runner import Future
 
-__all__ = ["GRACE", "KEEPALIVE", "Call", "Heard", "Link", "Sent", "Target", "Wire", "Word"]
-
 #: A call waits this number of seconds longer than its time limit, because the node knows best how the call has ended.
 GRACE: Final = 0.5
 _RECEIVED: Final = 1 << 16  # bytes that are received at once

@@ -14,8 +14,6 @@ from paxos.errors import NodeClosed, OutcomeUnknown
 from paxos.tasks.completion import Completion, complete_with
 from paxos.tasks.loop_thread import LoopThread
 
-__all__ = ["LinkThread"]
-
 
 async def _end_tasks() -> None:
     tasks = asyncio.all_tasks() - {asyncio.current_task()}

@@ -27,8 +27,6 @@ from paxos.tasks.completion import Completion, Then, ThenEach, nanoseconds
 from paxos.tasks.feeds import Feed
 from paxos.tasks.subscriptions import NextChange
 
-__all__ = ["Connection", "RemoteGroup", "RemoteNode"]
-
 _MOST: Final = 90_000  # values in one call
 
 _Value = bytes | Command[Any]

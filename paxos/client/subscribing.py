@@ -20,8 +20,6 @@ from paxos.tasks.cursors import cursor_text
 from paxos.tasks.feeds import Entry, Feed, size_of
 from paxos.tasks.runner import Future, run_call
 
-__all__ = ["subscribe"]
-
 #: Seconds within which a call must reach a node.
 _REACH: Final = 1.0
 #: Seconds before a channel begins again after an error.

@@ -36,8 +36,6 @@ from paxos.tasks.completion import (
 from paxos.tasks.retry import Retry, in_doubt
 from paxos.tasks.runner import Future, run_call
 
-__all__ = ["abandon", "execute", "execute_many", "read", "resume"]
-
 #: The bytes that a key adds to a batch in the log.
 _EACH_KEY: Final = 36
 #: The most queries in one request. The node answers them without a pause.

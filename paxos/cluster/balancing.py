@@ -21,8 +21,6 @@ from paxos.tasks.completion import Completion, nanoseconds
 from paxos.tasks.messages import Appointed, SpareMe
 from paxos.tasks.runner import Tasks
 
-__all__ = ["Balancer"]
-
 #: ns for which a node gets no groups after it has handed over all its own.
 SPARED: Final = 60 * 10**9
 #: ns until a node that has taken over none of the groups offered to it may get groups again.

@@ -44,8 +44,6 @@ from paxos.tasks.completion import Completion, nanoseconds
 from paxos.tasks.runner import Task, Tasks
 from paxos.tasks.subscriptions import Subscriptions
 
-__all__ = ["Cluster"]
-
 #: Seconds between two attempts to report the own kinds.
 REPORT_AGAIN: Final = 0.25
 #: A refused request for a group is repeated only while this many ns, or half of its time, are left. A later attempt would

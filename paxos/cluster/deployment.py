@@ -25,8 +25,6 @@ from paxos.system.schemas import BYTES, GUIDE
 from paxos.tasks.completion import NOBODY
 from paxos.tasks.runner import Task, Tasks
 
-__all__ = ["Deployment"]
-
 #: ``open`` waits this many ns for connections to the other members. A node that is alone waits longer, for its own upgrade.
 CONNECTING, ALONE = 10**9, 60 * 10**9
 #: Deployed code that is not in force after this many ns raises an alarm.

@@ -15,9 +15,6 @@ from paxos.system.group_table import GroupTable, group_of_file
 from paxos.system.marks import MarkedMachines
 from paxos.tasks.runner import Task, Tasks
 
-__all__ = ["DroppedFiles"]
-
-
 #: Seconds until the files of a dropped group are deleted, and until the next attempt after a failure.
 AFTER: Final = 1.0
 AGAIN: Final = 60.0

@@ -23,8 +23,6 @@ from paxos.system.group_table import GroupAnswer, GroupRow
 from paxos.system.records import BeginDrop, DropGroup, Tombstone
 from paxos.tasks.runner import Future, Signal, Tasks
 
-__all__ = ["Drops"]
-
 #: The time limit of one attempt to get a record chosen, and the pause between two attempts, in seconds.
 ATTEMPT: Final = 2.0
 PAUSE: Final = 0.1

@@ -24,9 +24,6 @@ from paxos.members.group_members import staying_voters, wanted_everywhere
 from paxos.status import GroupInfo
 from paxos.system.group_table import GroupRow, GroupTable
 
-__all__ = ["SLICE", "Groups", "TableChanges"]
-
-
 #: After this many ns of work, other tasks of the event loop get their turn.
 SLICE: Final = 20_000_000
 

@@ -18,8 +18,6 @@ from paxos.system.agreed import FIRST
 from paxos.system.group_names import checked_name
 from paxos.system.schemas import BYTES, Code, code_of
 
-__all__ = ["Kinds"]
-
 
 def _classes(factory: object) -> list[type[StateMachine] | None]:
     """Returns the class of each state machine that a factory makes. None: only a call of a function can tell."""

@@ -16,8 +16,6 @@ from msgspec.structs import replace
 from paxos.group.group import Group
 from paxos.tasks.messages import AskDelays, Delays
 
-__all__ = ["Scores", "Voters", "beats"]
-
 Voters: TypeAlias = tuple[int, ...]
 
 #: A score beats another one if it is lower by this factor, and by this many seconds.

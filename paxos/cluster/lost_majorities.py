@@ -12,8 +12,6 @@ from typing import Final
 from paxos.group.group import Group
 from paxos.system.group_table import GroupTable
 
-__all__ = ["LostMajorities"]
-
 #: A group raises the alarm after this many ns. A node that has just got a group knows only its first members for a moment.
 PATIENCE: Final = 10 * 10**9
 #: The largest number of groups that one call checks again.

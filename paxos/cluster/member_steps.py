@@ -24,8 +24,6 @@ from paxos.system.group_table import GroupRow, GroupTable
 from paxos.system.records import NodeJoining, NodeLeaving, NodeRemoved, ReportVoters, SetHosts
 from paxos.tasks.completion import NOBODY
 
-__all__ = ["MemberSteps"]
-
 #: Seconds until a record that was not chosen is proposed again.
 ASK_AGAIN: Final = 2
 #: The largest number of groups whose members a node changes in one second.

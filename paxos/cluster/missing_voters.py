@@ -9,8 +9,6 @@ from paxos.group.group import Group
 from paxos.members.group_members import staying_voters, wanted_everywhere
 from paxos.system.group_table import GroupTable
 
-__all__ = ["MissingVoters"]
-
 #: A group raises the alarm after it has missed voters for this many ns, if the cluster has no node for it.
 WITHOUT_NODES: Final = 3 * 10**9
 #: The same if the cluster has enough nodes. A new voter needs some time to catch up.

@@ -25,8 +25,6 @@ from paxos.system.records import Bind, Knows
 from paxos.system.schemas import BYTES, NO_SCHEMAS, Accepted, Code, Schemas, Stop
 from paxos.tasks.runner import Tasks
 
-__all__ = ["SchemaChecks"]
-
 #: Seconds for which the leader alone tries to bind the first schema, and the time limit of one attempt.
 AGAIN: Final = 0.5
 #: Seconds between two attempts.

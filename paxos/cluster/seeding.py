@@ -29,8 +29,6 @@ from paxos.system.schemas import Schemas, with_leave
 from paxos.system.version_table import VersionTable
 from paxos.tasks.runner import Future, Tasks
 
-__all__ = ["CHAIN", "STRIDE", "Plan", "Seeding"]
-
 #: The instance of a seed is a multiple of this number.
 STRIDE: Final = 10**9
 #: The chain checksum before that instance. testing/_judge.pyx repeats this number.

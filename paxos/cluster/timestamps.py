@@ -18,8 +18,6 @@ from paxos.system.agreed import PAUSED
 from paxos.tasks.messages import Closes
 from paxos.tasks.runner import Tasks
 
-__all__ = ["Timestamps"]
-
 #: The shortest wait for a timer, in seconds. It limits the instances of a state machine that always wants to be woken.
 SOON: Final = 0.01
 #: Seconds until a node looks again whether a due stamp was chosen.

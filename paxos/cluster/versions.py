@@ -42,9 +42,6 @@ from paxos.tasks.peers import TRIPS
 from paxos.tasks.retry import in_doubt
 from paxos.tasks.runner import Task, Tasks
 
-__all__ = ["AGAIN", "PATIENCE", "Versions"]
-
-
 #: Seconds until a row that was not chosen is proposed again, and between two attempts of the option auto_upgrade.
 AGAIN: Final = 0.5
 #: Seconds between two checks while an upgrade waits.

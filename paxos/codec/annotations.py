@@ -24,8 +24,6 @@ from paxos.codec.ordered_set import FrozenOrderedSet, OrderedSet
 from paxos.codec.texts import exact
 from paxos.hints import alias_value, annotations_of, bounds_of, is_alias, is_unpacked
 
-__all__ = ["MODEL_BASES", "Annotations", "Place"]
-
 _SETS: Final = (set, frozenset, OrderedSet, FrozenOrderedSet)
 #: Classes whose objects the codec writes without a layout.
 _PLAIN: Final = (type(None), bool, int, float, str, bytes, list, tuple, dict)

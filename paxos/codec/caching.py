@@ -6,8 +6,6 @@ import functools
 from collections.abc import Callable
 from typing import TypeVar, cast
 
-__all__ = ["cached"]
-
 F = TypeVar("F", bound=Callable[..., object])
 
 

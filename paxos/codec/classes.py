@@ -24,22 +24,6 @@ from paxos.codec.errors import Unstorable
 from paxos.codec.leaves import leaf_of
 from paxos.hints import alias_value, annotations_of, is_alias, resolved
 
-__all__ = [
-    "FIELDS_SET",
-    "OLD_MEMBER_NAMES",
-    "Description",
-    "Transient",
-    "class_constants",
-    "describe",
-    "is_foreign",
-    "is_immutable",
-    "name_of_member",
-    "own_classes",
-    "slots_in",
-    "type_name",
-    "written_defaults",
-]
-
 T = TypeVar("T")
 
 _TRANSIENT: Final = "paxos.Transient"

@@ -16,8 +16,6 @@ from typing import Any, Final, NamedTuple
 
 from paxos.codec.errors import Unstorable
 
-__all__ = ["CONTAINERS", "Container"]
-
 _PIECE: Final = 1 << 16  # bytes of an item of a buffer
 
 

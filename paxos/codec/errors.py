@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-__all__ = ["IN_THE_BODY", "OR_TRANSIENT", "Malformed", "Unavailable", "Undeclared", "Unknown", "Unstorable"]
-
 #: Many people annotate attributes where they set them. So advice about such an annotation says where it must stand.
 IN_THE_BODY: Final = "in the body of its class (Python drops an annotation in __init__)"
 OR_TRANSIENT: Final = (

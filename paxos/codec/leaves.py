@@ -19,8 +19,6 @@ import msgspec
 
 from paxos.codec.errors import Malformed, Unavailable, Unstorable
 
-__all__ = ["LEAVES", "Leaf", "leaf_of"]
-
 _DATE: Final = struct.Struct("<HBB")
 _TIME: Final = struct.Struct("<BBBIB")  # the last byte is the fold
 _DATETIME: Final = struct.Struct("<HBBBBBIB")

@@ -10,8 +10,6 @@ from uuid import UUID
 
 from paxos.codec._checksum import Checksum
 
-__all__ = ["FrozenOrderedSet", "OrderedSet", "in_order"]
-
 T = TypeVar("T")
 
 _STEPS: Final = 1 << 16  # for the checksum of one item

@@ -26,8 +26,6 @@ from paxos.codec.leaves import leaf_of
 from paxos.codec.ordered_set import FrozenOrderedSet, OrderedSet
 from paxos.codec.texts import brief
 
-__all__ = ["Table", "names_for", "read_layout", "resets_of", "setter_of"]
-
 #: Classes that need no annotation.
 _ALWAYS: Final = (
     collections.defaultdict, collections.OrderedDict, collections.Counter, collections.deque, OrderedSet, FrozenOrderedSet,

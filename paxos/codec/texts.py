@@ -13,8 +13,6 @@ from paxos.codec.classes import name_of_member, type_name
 from paxos.codec.errors import Unstorable
 from paxos.codec.leaves import leaf_of
 
-__all__ = ["brief", "exact", "holder_of", "path_text", "path_to"]
-
 _STEPS: Final = 1 << 14  # for the checksum of a value
 _SHORT: Final = 40  # characters of a value in a message
 _SCALARS: Final = (type(None), bool, int, float, str, bytes)

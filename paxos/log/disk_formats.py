@@ -13,8 +13,6 @@ from typing import Final, NamedTuple
 from paxos.errors import StorageError
 from paxos.protocol._codec import checksum
 
-__all__ = ["MANIFEST_MAGIC", "MANIFEST_VERSION", "MAX_MANIFEST", "refuse_unknown_formats", "unknown_version"]
-
 MANIFEST_MAGIC: Final = b"PXCP"
 #: The version of checkpoints. It also covers the system state in them.
 MANIFEST_VERSION: Final = 2

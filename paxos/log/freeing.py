@@ -16,9 +16,6 @@ from typing import Final
 from paxos.kernel import is_open_only_here
 from paxos.logs import logger
 
-__all__ = ["freed_in_steps", "remove_tree"]
-
-
 STEP: Final = 4 << 20
 
 

@@ -16,8 +16,6 @@ from typing import Final
 
 from paxos.log._files import Files
 
-__all__ = ["NONE_WRONG", "distrusted", "hide_checkpoints", "mark", "replace", "set_aside"]
-
 MARK: Final = "distrust"
 ASIDE: Final = "distrusted-"
 #: A mark with this instance says that no value is wrong. The node only must not vote with this log any more.

@@ -10,8 +10,6 @@ import threading
 from collections.abc import Callable, Iterable, MutableSequence, Sequence
 from typing import Any, Final, TypeVar
 
-__all__ = ["VALIDATING", "AgreedRandom", "rewind"]
-
 T = TypeVar("T")
 
 #: The threads that run ``validate`` now. Another thread may apply an instance meanwhile, and must get all of its numbers.

@@ -13,8 +13,6 @@ from typing import Any, Final, NamedTuple
 from paxos.codec.caching import cached
 from paxos.codec.classes import is_foreign, is_immutable, own_classes, written_defaults
 
-__all__ = ["Uses", "is_deterministic", "is_own_function", "named_by", "set_by_constructor", "uses_of"]
-
 _CONSTRUCTORS: Final = ("__init__", "__post_init__", "__attrs_post_init__", "model_post_init")
 #: The classes of these modules make equal objects on all nodes.
 _DETERMINISTIC: Final = ("builtins", "collections", "decimal", "fractions", "functools", "paxos.codec.ordered_set")

@@ -10,8 +10,6 @@ from paxos.errors import ConfigError
 from paxos.machine.commands import Command, Query, classes_of, wrong_machine
 from paxos.machine.statemachine import StateMachine
 
-__all__ = ["Choice", "class_names", "machine_id"]
-
 
 def machine_id(machine: object) -> int:
     """Returns the argument ``machine`` as a plain number. Raises TypeError if it is none."""

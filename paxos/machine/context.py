@@ -11,8 +11,6 @@ from typing import Any, Final
 from paxos.machine.agreed_random import AgreedRandom, rewind
 from paxos.machine.inspection import known_versions
 
-__all__ = ["COUNTER_BITS", "Context", "GroupContext", "attach", "context_of", "read_without_node"]
-
 #: The numbers of an epoch begin at ``epoch << COUNTER_BITS``. No group gives out so many numbers in a millisecond.
 COUNTER_BITS: Final = 22
 _FACTS: Final = "emitted", "epoch", "instance", "now", "paused", "quota", "steady", "version"

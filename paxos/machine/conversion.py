@@ -33,8 +33,6 @@ from paxos.machine.schema_changes import ANY, Changes, defaults_of, undeclared
 from paxos.machine.state import State, next_piece
 from paxos.machine.statemachine import SnapshotReader
 
-__all__ = ["check_conversion", "convert", "new_like"]
-
 
 def check_conversion(schema: Mapping[str, str], new_schema: Mapping[str, str], after: State, *, hook: bool) -> None:
     """Raises TypeError if a state of the old ``schema`` would lose a value, or lack one. ``hook``: ``upgrade_from`` will run."""

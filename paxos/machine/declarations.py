@@ -20,8 +20,6 @@ from paxos.machine.inspection import UNVERSIONED, known_versions
 from paxos.machine.methods import Calls, Declaration, Method, Signature
 from paxos.machine.statemachine import StateMachine
 
-__all__ = ["CONVERT", "Rules", "own_events", "rules_of", "subclasses", "unnamed_subclasses"]
-
 #: The name of the method that converts the state of the previous version.
 CONVERT: Final = "upgrade_from"
 #: Attributes that configure a state machine.

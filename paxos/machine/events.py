@@ -15,20 +15,6 @@ from paxos.machine.commands import classes_of, with_copies
 from paxos.machine.declarations import Rules, own_events, rules_of, subclasses
 from paxos.machine.statemachine import StateMachine
 
-__all__ = [
-    "LARGEST_EVENT",
-    "LONGEST_TOPIC",
-    "ClassNames",
-    "Record",
-    "Unfit",
-    "encoded",
-    "event_value",
-    "loaded_class",
-    "names_of",
-    "topic_bytes",
-    "topic_text",
-]
-
 #: The most bytes in the value of an event, and in its topic.
 LARGEST_EVENT: Final = 256 << 10
 LONGEST_TOPIC: Final = 8 << 10

@@ -19,8 +19,6 @@ from paxos.codec.table import Table, read_layout
 from paxos.machine._fingerprints import digests
 from paxos.machine.declarations import rules_of
 
-__all__ = ["Request", "fingerprints"]
-
 _CACHED: Final = 256  # heads, and layouts
 _LONGEST_CACHED: Final = 1 << 14  # bytes of one of them
 _label: Final = msgspec.msgpack.encode

@@ -10,8 +10,6 @@ from typing import Any, Final, Literal
 from paxos.machine.source import Definition
 from paxos.machine.syntax import FUNCTIONS, bindings, path_of
 
-__all__ = ["ALLOW", "Flow", "Storage", "called"]
-
 ALLOW: Final = "# paxos: allow"
 #: To what a value belongs. A "shared" one is in a module or in a class. "": to the running call, or it is not known.
 Storage = Literal["state", "transient", "shared", ""]

@@ -29,22 +29,6 @@ from paxos.machine.imported import FROZEN, defining_file, is_standard
 from paxos.machine.source import checksum_of, source_of
 from paxos.machine.syntax import says_nothing, text_of
 
-__all__ = [
-    "EARLIER_CLASSES",
-    "INIT",
-    "PRUNED",
-    "Copy",
-    "Facts",
-    "Package",
-    "copies_of",
-    "folder_of",
-    "history_of",
-    "lacks_own_copy",
-    "packages_in",
-    "series_of",
-    "text_checksum",
-]  # fmt: skip
-
 #: Classes in memory that count as copies of a class, the oldest first. The simulator and tests fill it.
 EARLIER_CLASSES: Final[dict[type, tuple[type, ...]]] = {}
 INIT: Final = "__init__.py"

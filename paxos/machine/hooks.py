@@ -14,8 +14,6 @@ from paxos.machine.declarations import CONVERT
 from paxos.machine.methods import Declaration
 from paxos.machine.statemachine import StateMachine
 
-__all__ = ["check_attributes", "check_hooks", "hooks_of"]
-
 #: These methods run the commands and the queries, so no class may replace them.
 _FINAL: Final = frozenset({"apply", "apply_batch", "read", "read_batch"})
 #: Nobody defines both of these by accident.

@@ -17,19 +17,6 @@ from typing import Any, Final
 
 from paxos.errors import ConfigError
 
-__all__ = [
-    "FROZEN",
-    "File",
-    "defining_file",
-    "file_of",
-    "files_at",
-    "is_installed",
-    "is_standard",
-    "loaded_files",
-    "note_files",
-    "original",
-]
-
 #: The names of the modules of a frozen copy begin with this. After the first dot follows the name of the original.
 FROZEN: Final = "_paxos_frozen_"
 

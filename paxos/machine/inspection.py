@@ -9,15 +9,6 @@ from typing import Final
 
 from paxos.errors import ConfigError
 
-__all__ = [
-    "NEWEST",
-    "UNVERSIONED",
-    "Span",
-    "known_versions",
-    "of_library",
-    "span_text",
-]
-
 #: The lowest and the highest version of the rules that some code knows.
 Span = tuple[int, int]
 UNVERSIONED: Final[Span] = 1, 1

@@ -25,8 +25,6 @@ from paxos.hints import annotations_of, is_unpacked, signature_of
 from paxos.machine import outcomes
 from paxos.machine._calls import Decoder, Plan, Query, usual_maker, usual_reader
 
-__all__ = ["Calls", "Declaration", "Method", "Signature", "name_in", "parsed_head"]
-
 _NO_DEFAULT: Final = inspect.Parameter.empty
 
 

@@ -26,8 +26,6 @@ from paxos.machine.hooks import hooks_of
 from paxos.machine.source import reached
 from paxos.machine.syntax import path_of
 
-__all__ = ["mistakes_in", "refusal_of"]
-
 _CLOCK: Final = "reads the clock of one node. Use self.paxos.now for a date, or self.paxos.steady for a duration"
 _DATE: Final = "reads the clock of one node. Use datetime.fromtimestamp(self.paxos.now, UTC)"
 _ZONE: Final = "uses the time zone of one node. Name a zone, as in datetime.fromtimestamp(seconds, UTC)"

@@ -19,8 +19,6 @@ from paxos.codec.texts import exact
 from paxos.machine.schema_changes import MODEL, Changes, OldClass, defaults_of, literal
 from paxos.machine.state import State
 
-__all__ = ["OldReader", "OldWriter", "can_hold", "fill"]
-
 _EXTRA, _PRIVATE = "__pydantic_extra__", "__pydantic_private__"
 
 

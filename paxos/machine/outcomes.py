@@ -23,18 +23,6 @@ from paxos.codec.texts import path_to
 from paxos.errors import Applied, CommandFailed, EventRefused, VersionRefused, error_text
 from paxos.machine.imported import FROZEN, is_standard, original
 
-__all__ = [
-    "compared",
-    "decoded",
-    "event_refused",
-    "of_command",
-    "of_event",
-    "of_query",
-    "raised",
-    "raised_by_query",
-    "refused",
-]
-
 _VALUE, _RAISED, _REFUSED, _UNSENDABLE, _EVENT_REFUSED, _FAILED = b"v", b"e", b"r", b"u", b"n", b"f"
 _HEAD: Final = 6  # bytes
 _GROUPS: Final = 8  # levels of exception groups

@@ -37,8 +37,6 @@ from paxos.machine.imported import (
 from paxos.machine.methods import Declaration
 from paxos.machine.syntax import FUNCTIONS, Import, Use, bindings, effects_of
 
-__all__ = ["Module", "Program", "Target", "Trail", "functions_in"]
-
 _CONSTRUCTORS: Final = ("__new__", "__init__", "__post_init__", "__call__")
 
 

@@ -43,22 +43,6 @@ from paxos.machine.statemachine import (
     stores_state,
 )
 
-__all__ = [
-    "Replicated",
-    "convert_files",
-    "convert_state",
-    "emit_into",
-    "misfits",
-    "new_object",
-    "refusal",
-    "serve_new",
-    "serve_with",
-    "serving",
-    "state_in",
-    "storing",
-    "wake",
-]
-
 M = TypeVar("M", bound=StateMachine)
 
 _FORMAT: Final = 3  # of the snapshots

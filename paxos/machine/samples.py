@@ -24,8 +24,6 @@ from paxos.machine._checksums import checksum_of
 from paxos.machine.replicated import Replicated, serving, state_in
 from paxos.machine.statemachine import StateMachine, has_marks
 
-__all__ = ["LARGEST", "choose", "is_small", "take"]
-
 #: The largest number of bytes that name a sample.
 LARGEST: Final = 64 << 10
 

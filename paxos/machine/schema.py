@@ -24,19 +24,6 @@ from paxos.machine.schema_changes import notes
 from paxos.machine.state import State
 from paxos.machine.statemachine import StateMachine
 
-__all__ = [
-    "CODE",
-    "HOOK",
-    "IN_ATTRIBUTES",
-    "ON_DISK",
-    "STORAGE",
-    "TIMER",
-    "Schema",
-    "differences",
-    "identity",
-    "schema_of",
-]
-
 #: The type of each place, as text. It is the same on every Python. A place is a noun and a name, such as ``class Order``.
 #: A part of a place follows after ``_PART``, as in ``class Order/field note``.
 Schema = Mapping[str, str]

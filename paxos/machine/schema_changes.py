@@ -26,8 +26,6 @@ from paxos.codec.texts import exact
 from paxos.machine.bytecode import is_deterministic, set_by_constructor
 from paxos.machine.state import State
 
-__all__ = ["ANY", "MODEL", "Changes", "OldClass", "defaults_of", "literal", "notes", "undeclared"]
-
 ANY: Final = "Any"
 MODEL: Final = "a pydantic model"
 _NOTE: Final = "note"

@@ -28,8 +28,6 @@ from paxos.machine.methods import Declaration
 from paxos.machine.program import Module, Program, Target, Trail, functions_in
 from paxos.machine.syntax import FUNCTIONS, Use, bindings, in_order, is_ordinary_method, lines_of, locals_of, text_of
 
-__all__ = ["ROOTS", "Definition", "Reach", "Source", "checksum_of", "reached", "source_of"]
-
 #: Where the library enters the code. "hook" includes ``wake``. "class" is the rest of the class body, with the classes of the
 #: state, the arguments and the events.
 ROOTS: Final = ("class", "__init__", "command", "hook", CONVERT, "query")

@@ -22,8 +22,6 @@ from paxos.hints import is_type, resolved
 from paxos.machine.declarations import Rules, rules_of, subclasses, unnamed_subclasses
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine, read_exactly
 
-__all__ = ["State", "next_piece", "state_of"]
-
 _SIZE: Final = struct.Struct("<I")  # of a piece
 _LARGEST_PIECE: Final = 8 << 20  # bytes
 #: Attributes that abc, namedtuple and pydantic put into classes.

@@ -13,28 +13,6 @@ from paxos.hints import annotated_names, signature_of
 from paxos.machine.context import Context, context_of, read_without_node
 from paxos.machine.inspection import known_versions, of_library
 
-__all__ = [
-    "CONSISTENCIES",
-    "RESERVED",
-    "Consistency",
-    "NoMachine",
-    "SnapshotReader",
-    "SnapshotWriter",
-    "StateMachine",
-    "StateMachineFactory",
-    "check_consistency",
-    "command_check",
-    "has_marks",
-    "has_snapshot",
-    "make_machines",
-    "read_exactly",
-    "scrub_hook",
-    "share_hook",
-    "start_hook",
-    "stores_state",
-    "validates",
-]
-
 #: State machine ids from this number on are reserved for the library.
 RESERVED: Final = 0xFFFF_FF00
 

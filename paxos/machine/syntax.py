@@ -13,11 +13,6 @@ from typing import Any, Final, Literal, NamedTuple, TypeGuard
 
 from paxos.codec.caching import cached
 
-__all__ = [
-    "FUNCTIONS", "Import", "Use", "bindings", "effects_of", "in_order", "is_ordinary_method", "lines_of", "locals_of",
-    "path_of", "says_nothing", "text_of",
-]  # fmt: skip
-
 FUNCTIONS: Final = (ast.FunctionDef, ast.AsyncFunctionDef, ast.Lambda)
 _COMPREHENSIONS: Final = (ast.ListComp, ast.SetComp, ast.DictComp, ast.GeneratorExp)
 _WITHOUT_MEANING: Final = frozenset({"ctx", "kind", "type_comment", "simple", "str"})

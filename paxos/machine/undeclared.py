@@ -9,8 +9,6 @@ from weakref import WeakValueDictionary
 from paxos.codec.errors import Unavailable
 from paxos.errors import DamagedState
 
-__all__ = ["REPORTS", "fails_call", "goes_on", "is_declared"]
-
 #: These exceptions tell of the machine, and not of the call. Even if all nodes have one now, a replay may not.
 _LOCAL: Final = MemoryError, RecursionError, ImportError, OSError, SystemError, DamagedState, Unavailable
 

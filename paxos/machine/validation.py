@@ -12,8 +12,6 @@ from paxos.machine.commands import Command
 from paxos.machine.methods import name_in
 from paxos.machine.statemachine import StateMachine, command_check, unwrapped
 
-__all__ = ["validated"]
-
 
 def validated(machine: StateMachine, values: Sequence[bytes]) -> list[bytes]:
     """Calls ``validate`` once for each value, and returns the values to propose.

@@ -48,9 +48,6 @@ from paxos.tasks.messages import ChangeDenied, ChangeDone, RequestChange
 from paxos.tasks.peers import Peers
 from paxos.tasks.runner import Signal, Task, Tasks
 
-__all__ = ["MembershipChanges"]
-
-
 #: Seconds between two checks of the leader's requests. The other groups do not report their progress.
 EVERY: Final = 0.05
 #: Seconds after which a node sends an unanswered request again, or gives the engine an unchosen change again.

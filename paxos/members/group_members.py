@@ -16,16 +16,6 @@ from typing import Final
 
 from paxos.members.member_table import LEARNER, OBSERVER, VOTER, Members, Row, Table
 
-__all__ = [
-    "dispensable",
-    "next_members",
-    "observers",
-    "staying_voters",
-    "wanted_everywhere",
-    "wanted_hosts",
-    "wanted_voters",
-]
-
 #: The smallest number of voters with which a group survives the loss of one of them.
 ENOUGH: Final = 3
 

@@ -14,8 +14,6 @@ from paxos.tasks.messages import AskToJoin, JoinAnswer
 from paxos.tasks.peers import Peers
 from paxos.tasks.runner import Future, Tasks
 
-__all__ = ["admit_nodes"]
-
 #: Seconds for which a member waits for the leader. The node that asks waits a little longer, and then asks again.
 WITHIN: Final = 3.0
 #: The engine sends the messages for this id to all nodes that ask to join.

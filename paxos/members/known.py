@@ -14,9 +14,6 @@ from paxos.tasks.messages import AskMembers, MemberTable
 from paxos.tasks.peers import Peers
 from paxos.tasks.subscriptions import Subscriptions
 
-__all__ = ["KnownMembers"]
-
-
 NO_MEMBERS = Members(0, (), False)
 
 

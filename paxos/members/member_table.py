@@ -20,23 +20,6 @@ from msgspec.structs import replace
 from paxos.config import MAX_MEMBERS, address_text, member_id, parse_address, reachable_from
 from paxos.errors import WAS_REMOVED, ChangeRefused, ConfigError
 
-__all__ = [
-    "ALPHA",
-    "MAX_NAME",
-    "ChangeKind",
-    "ClusterView",
-    "Member",
-    "Members",
-    "MembershipChange",
-    "Role",
-    "Table",
-    "called",
-    "judge",
-    "member_address",
-    "node_names",
-    "true_from",
-]
-
 #: The role of a member: see :class:`Member`.
 Role = Literal["voter", "learner", "observer", "leaving"]
 

@@ -12,9 +12,6 @@ from paxos.members.known import KnownMembers
 from paxos.tasks.completion import nanoseconds
 from paxos.tasks.runner import Signal, Tasks
 
-__all__ = ["keep_copy"]
-
-
 AGAIN: Final = 10.0  # seconds until the node tries again after a failure
 
 

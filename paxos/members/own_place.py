@@ -11,8 +11,6 @@ from paxos.log.quarantine_mark import NONE_WRONG
 from paxos.members.known import KnownMembers
 from paxos.members.known_leader import Leader, Leadership
 
-__all__ = ["OwnPlace"]
-
 #: After this many ns with a leader, another process that replaces this node cannot be an earlier one.
 SERVED: Final = 2 * 10**9
 

@@ -9,8 +9,6 @@ from paxos.errors import listed
 from paxos.members.member_table import Members, node_names
 from paxos.status import GroupInfo
 
-__all__ = ["group_waits_for", "waits_for"]
-
 
 def waits_for(members: Members, groups: Sequence[GroupInfo], reached: Collection[int]) -> list[str]:
     """Returns a sentence for each change that is under way. ``reached``: this node, and the nodes connected to it."""

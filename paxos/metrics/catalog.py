@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-__all__ = ["OF_GROUP", "OF_NODE", "type_of"]
-
 #: The metrics of a whole node, without the prefix ``paxos_``.
 OF_NODE: Final = {
     "healthy": "1 if the threads of the node work, as /healthz says.",

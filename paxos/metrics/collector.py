@@ -19,8 +19,6 @@ from paxos.node.runtime import RUNTIMES
 if TYPE_CHECKING:
     from paxos.engine._meter import Meter, _Histogram
 
-__all__ = ["Collector"]
-
 #: The first class that fits an error decides, so subclasses come first.
 _OUTCOMES: Final = {
     DiskFull: "disk_full", Overloaded: "overloaded", NotAvailable: "unavailable", StateMachineFailed: "failed",

@@ -16,8 +16,6 @@ from paxos.metrics.trends import EVERY, Point, Trends
 from paxos.node.overview import take_overview
 from paxos.node.runtime import NodeRuntime
 
-__all__ = ["PATHS", "POLICY", "REUSE", "Page"]
-
 #: An answer is used again for this multiple of the processor time that it took. So making it takes at most 2 % of the GIL,
 #: however often clients ask.
 REUSE: Final = 50

@@ -28,8 +28,6 @@ from paxos.server.listener import Listener, listen
 from paxos.server.strangers import SECONDS, Stranger, takes_too_many_files
 from paxos.tasks.loop_thread import LoopThread
 
-__all__ = ["MetricsServer"]
-
 #: Largest number of answers that wait in the memory of the node for slow clients. A further one ends the oldest.
 MAX_UNSENT: Final = 16
 #: Largest size of a request in bytes.

@@ -8,8 +8,6 @@ from typing import Final, NamedTuple
 
 from paxos.node.runtime import NodeRuntime
 
-__all__ = ["EVERY", "Point", "Trends"]
-
 #: Seconds between two points, and the number of points that are kept.
 EVERY: Final = 1.0
 RETAINED: Final = 300

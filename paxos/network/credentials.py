@@ -13,8 +13,6 @@ from paxos.config import AUTHORITIES, CERTIFICATE, KEY, SECRET_BYTES, Options
 from paxos.errors import ConfigError
 from paxos.network._tls import check_credentials, holders
 
-__all__ = ["CLIENTS", "Credentials", "Expiry", "Sources", "read_for_clients"]
-
 #: Takes the place of the id of a node, for the credentials of a port for clients.
 CLIENTS: Final = 0
 _DAY: Final = 86_400

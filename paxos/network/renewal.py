@@ -11,8 +11,6 @@ from paxos.errors import ConfigError
 from paxos.logs import logger
 from paxos.network.credentials import Credentials, Expiry
 
-__all__ = ["PERIOD", "Renewal"]
-
 #: Seconds between two reads of the files.
 PERIOD = 2.0
 

@@ -63,8 +63,6 @@ from paxos.tasks.background import Guard, Shared
 from paxos.tasks.peers import Peers
 from paxos.tasks.runner import Tasks
 
-__all__ = ["assemble"]
-
 
 def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms) -> NodeRuntime:
     """Returns a node that is not started yet; see :meth:`NodeRuntime.start`. Makes the state machines of the first group."""

@@ -13,8 +13,6 @@ from paxos.network._engine import Engine
 from paxos.network.credentials import Credentials, Sources
 from paxos.tasks.runner import Tasks
 
-__all__ = ["CertificateAlarms", "NodeCertificates"]
-
 _DAY: Final = 86_400
 
 

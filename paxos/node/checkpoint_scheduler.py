@@ -12,8 +12,6 @@ from paxos.engine._node_engine import NodeEngine
 from paxos.group.group import Group
 from paxos.node.trial_snapshots import TrialSnapshots
 
-__all__ = ["CheckpointScheduler"]
-
 #: The largest number of timed checkpoints that begin in one second.
 TIMED: Final = 20
 #: The largest number of groups that make a checkpoint at the same time.

@@ -24,8 +24,6 @@ from paxos.members.member_table import true_from
 from paxos.tasks.background import Workers
 from paxos.tasks.messages import Closes
 
-__all__ = ["SETTLE", "SETTLE_STEP", "Closing"]
-
 #: The longest wait for the values under way, and the time between two looks at them, in seconds.
 SETTLE = 2.0
 SETTLE_STEP: Final = 0.002

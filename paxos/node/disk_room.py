@@ -9,8 +9,6 @@ from paxos.checkpoints.policy import CheckpointPolicy
 from paxos.group.group import Group
 from paxos.tasks.messages import RoomLeft
 
-__all__ = ["Room"]
-
 #: Bytes for further spare segments of the log, and for the small writes that ask nobody.
 RESERVE: Final = 64 << 20
 #: A sum over all groups is used for this many ns for each group. So thousands of groups take a small share of the time.

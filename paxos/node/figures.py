@@ -19,8 +19,6 @@ from paxos.status import NodeStatus
 if TYPE_CHECKING:
     from paxos.engine._meter import _Histogram
 
-__all__ = ["GroupSnapshot", "NodeSnapshot", "take_snapshot"]
-
 
 class GroupSnapshot:
     """The figures of a group that are cheap enough to copy them for many thousand groups."""

@@ -22,8 +22,6 @@ from paxos.node.joining import ANSWER_WITHIN, CONNECT_WITHIN, why_closed
 from paxos.signatures import new_signature
 from paxos.tasks.completion import nanoseconds
 
-__all__ = ["form_cluster", "init"]
-
 EMPTY, FORMING, FORMED, LOST = range(4)
 #: Seconds between two rounds of questions.
 AGAIN: Final = 0.2

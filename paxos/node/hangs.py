@@ -19,8 +19,6 @@ from paxos.engine._node_engine import NodeEngine
 from paxos.group.group import Group
 from paxos.tasks.background import Background
 
-__all__ = ["Hangs"]
-
 #: The regular work of a healthy node may pause for this many seconds.
 USUAL_PAUSE: Final = 1.5
 #: Seconds between two checks while the regular work is late.

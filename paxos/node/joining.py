@@ -30,8 +30,6 @@ from paxos.network._join_request import ask
 from paxos.network.credentials import Credentials, Sources
 from paxos.tasks.messages import JoinAnswer, decode
 
-__all__ = ["Sockets", "has_place", "joined_addresses", "refuse_half_moved", "why_closed"]
-
 #: Seconds for a connection, and then for the answer. A member closes the connection after 5 s.
 CONNECT_WITHIN: Final = 2.0
 ANSWER_WITHIN: Final = 4.0

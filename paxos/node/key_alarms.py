@@ -8,8 +8,6 @@ from typing import Final
 
 from paxos.group.group import Group
 
-__all__ = ["KeyAlarms"]
-
 #: Parts of the limit. The alarm sounds at the first, and can sound again after the table was below the second.
 HIGH: Final = 0.75
 LOW: Final = 0.6

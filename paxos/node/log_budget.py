@@ -16,8 +16,6 @@ from paxos.errors import group_title
 from paxos.group.group import Group
 from paxos.system.group_table import GroupTable
 
-__all__ = ["LogBudget"]
-
 #: A log is too long if it has more than this many times its budget for ``PATIENCE`` ns.
 TOO_LONG: Final = 2
 PATIENCE: Final = 5_000_000_000

@@ -9,8 +9,6 @@ from typing import Final
 
 from paxos.members.member_table import node_names
 
-__all__ = ["OTHER_CLUSTER", "explain"]
-
 OTHER_CLUSTER: Final = 2
 _ADDRESS: Final = (
     "Correct node_id= or cluster= of the wrong node, and restart it. If a member has moved: `paxos member move`"

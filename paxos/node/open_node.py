@@ -48,8 +48,6 @@ from paxos.node.runtime import NodeRuntime
 from paxos.system.shared_folders import prepare_shared, shared_folders
 from paxos.tasks.background import Background, Threads
 
-__all__ = ["may_open", "open_node"]
-
 #: Size of the segment that the largest value of any node needs, in bytes.
 LARGEST_FILE: Final = int(BOUNDS["max_value"].most) + (128 << 10)
 FORMS_ITSELF: Final = (

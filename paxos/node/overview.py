@@ -26,8 +26,6 @@ from paxos.status import GroupInfo
 from paxos.system.group_table import GroupRow
 from paxos.tasks.messages import MOST_FACTS, Facts, LinkFact
 
-__all__ = ["AlarmView", "GroupView", "MemberView", "Overview", "Problem", "take_overview"]
-
 #: Seconds to wait for the members that have a connection.
 WAIT: Final = 2.0
 #: A member counts as silent if it has answered no question of the last ns.

@@ -20,8 +20,6 @@ from paxos.machine.statemachine import StateMachineFactory
 from paxos.system.shared_folders import SharedFolder
 from paxos.tasks.background import Background, NodeBackground, Workers
 
-__all__ = ["NewMaker", "Platform"]
-
 
 class NewMaker(Protocol):
     """Returns the object that makes the checkpoints of one group. It decides whether and how a mirror is started."""

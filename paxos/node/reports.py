@@ -11,8 +11,6 @@ from weakref import WeakKeyDictionary
 from paxos.group.group import Group
 from paxos.machine.statemachine import StateMachine, unwrapped
 
-__all__ = ["Reports"]
-
 #: Seconds between two calls in an idle group. Its files may change without values.
 _IDLE: Final = 10
 

@@ -27,8 +27,6 @@ from paxos.protocol._codec import checksum
 from paxos.system.records import Check
 from paxos.tasks.background import Background, Serial
 
-__all__ = ["ShutdownChecksums", "stored_checksums"]
-
 FILE: Final = "shutdown_checksums"
 RECENT: Final = "shutdown_checksums.recent"
 #: After this many ns, a closing node takes no more samples of states. The results of all groups are still covered.

@@ -8,8 +8,6 @@ from weakref import WeakKeyDictionary
 
 from paxos.node.runtime import RUNTIMES, NodeRuntime
 
-__all__ = ["LOOK_EVERY", "STOPS", "Stop", "announce_stop"]
-
 #: Longest time in seconds for the calls that are under way at the end of the delay.
 GRACE: Final = 2.0
 #: Seconds between two calls of ``Stop.waits``.

@@ -27,8 +27,6 @@ from paxos.node.obstacles import OTHER_CLUSTER
 from paxos.release import __version__
 from paxos.tasks.messages import MOST_FACTS, AlarmFact, AskFacts, Facts, LinkFact
 
-__all__ = ["FAILED", "HANGS", "MAX_LAG", "NO_VOTE", "Survey", "printable"]
-
 #: A group counts as caught up while at most this number of chosen instances is not applied.
 MAX_LAG: Final = 1000
 #: ns between two questions. Callers in between share the answers, so many callers cost the members no more than one.

@@ -15,8 +15,6 @@ from paxos.machine.replicated import storing
 from paxos.machine.samples import is_small
 from paxos.machine.statemachine import unwrapped
 
-__all__ = ["TrialSnapshots"]
-
 #: The largest number of groups that are tried in one second.
 MOST: Final = 10
 _NOWHERE: Final = types.SimpleNamespace(write=len)

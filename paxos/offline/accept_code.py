@@ -10,8 +10,6 @@ from paxos.errors import ConfigError
 from paxos.offline.stopped_node import StoppedNode
 from paxos.system.schemas import GUIDE, Accepted, Schemas
 
-__all__ = ["accept_code"]
-
 
 def accept_code(directory: str | os.PathLike[str]) -> dict[str, Accepted]:
     """Notes the operator's leave in a data directory, and returns it by kind.

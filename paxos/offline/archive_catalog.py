@@ -21,17 +21,6 @@ from paxos.system.epochs import epoch_at
 from paxos.system.group_table import GroupRow
 from paxos.system.skip_list import SkipList
 
-__all__ = [
-    "ArchiveInfo",
-    "ArchivePlace",
-    "ArchivedGroup",
-    "Catalog",
-    "Period",
-    "choose_cluster",
-    "is_archive",
-    "list_archive",
-]
-
 ArchivePlace = str | os.PathLike[str] | Archive
 
 

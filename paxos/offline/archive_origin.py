@@ -25,8 +25,6 @@ from paxos.system.group_table import GroupRow, GroupTable
 from paxos.system.records import RARE, SKIPS, Skip
 from paxos.system.schemas import Schemas, code_of
 
-__all__ = ["ArchivedCluster", "CodeOf"]
-
 #: Returns the state machines that the new nodes will have for a kind, or None if they are not known.
 CodeOf = Callable[[str], StateMachineFactory | None]
 

@@ -27,8 +27,6 @@ from paxos.system.answers import Runs
 from paxos.system.records import SKIPS, Tombstone, decode
 from paxos.system.skip_list import skipped_by
 
-__all__ = ["ArchiveSource", "Limit", "fetch_values", "group_in_archive", "runs_of"]
-
 _SKIPS: Final = SKIPS.to_bytes(4, "little")
 
 

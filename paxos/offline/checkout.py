@@ -18,8 +18,6 @@ from paxos.machine.imported import file_of, is_installed
 from paxos.offline.extract import Extract
 from paxos.offline.freezing import proven_files, typed_machines
 
-__all__ = ["earlier_files"]
-
 
 def _run(*words: str | Path, folder: Path, failure: str) -> str:
     done = subprocess.run(words, cwd=folder, capture_output=True, text=True, stdin=subprocess.DEVNULL)

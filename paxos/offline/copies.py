@@ -20,8 +20,6 @@ from paxos.offline.stopped_node import Progress, silent
 from paxos.system.answers import Runs
 from paxos.system.skip_list import SkipList
 
-__all__ = ["fetched_group", "group_in_backup", "groups_in_backup"]
-
 #: No record of an excerpt has more bytes.
 _LARGEST: Final = 1 << 28
 _instance: Final = msgspec.msgpack.Decoder(tuple[int, list[tuple[int, list[bytes]]]]).decode

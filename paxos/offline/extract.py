@@ -17,8 +17,6 @@ from paxos.machine.program import Module, Target
 from paxos.machine.source import ROOTS, Reach, source_of
 from paxos.machine.syntax import FUNCTIONS, bindings, lines_of, text_of
 
-__all__ = ["Extract"]
-
 _HEAD: Final = """\
 # Written by `paxos freeze`. Commit this file, and do not edit it.
 # flake8: noqa

@@ -26,8 +26,6 @@ from paxos.machine.statemachine import StateMachine, StateMachineFactory, make_m
 from paxos.offline.copies import group_in_backup
 from paxos.offline.extract import Extract
 
-__all__ = ["Series", "code_in_backup", "proven_files", "typed_machines"]
-
 _ABOUT: Final = (
     '"""Frozen copies of state machines, written by `paxos freeze`. Deploy them with the rest of the code."""\n'
 )

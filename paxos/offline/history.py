@@ -33,8 +33,6 @@ from paxos.system.records import (
 from paxos.system.schemas import code_of
 from paxos.system.skip_list import ValueId
 
-__all__ = ["Entry", "history"]
-
 #: Returns the name and the arguments of a value for a state machine that takes bytes. None: they are not known.
 Describe = Callable[[StateMachine, bytes], tuple[str, dict[str, object]] | None]
 

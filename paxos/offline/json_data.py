@@ -21,8 +21,6 @@ from paxos.machine.declarations import rules_of
 from paxos.machine.replicated import Replicated, serving
 from paxos.machine.statemachine import StateMachine
 
-__all__ = ["DEEPEST", "part_of", "state_of", "to_json"]
-
 #: Python's stack has room for this many levels.
 DEEPEST = 100
 #: An object that is in several places is repeated if it has at most this many parts, and these have no parts.

@@ -70,18 +70,6 @@ from paxos.offline.log_records import Value, leadership_of, membership_fields
 from paxos.offline.stopped_node import Progress
 from paxos.offline.survivors import Ballot, Checkpoint, Run, Survivor
 
-__all__ = [
-    "Electorate",
-    "Found",
-    "Judgement",
-    "LostGroup",
-    "Member",
-    "NoBeginning",
-    "RecoveryReport",
-    "Source",
-    "beyond_lost_nodes",
-]
-
 #: This number is added to the highest round found. The new cluster uses only rounds above the sum. The lost nodes
 #: cannot have held so many elections.
 LEAP: Final = 1 << 32

@@ -11,8 +11,6 @@ from typing import Any, Final
 from paxos.members.member_table import ALPHA, CHANGE, HEAD, ROLES, ROW
 from paxos.protocol._codec import checksum
 
-__all__ = ["TYPES", "WITH_INSTANCE", "Record", "Value", "ballot_text", "incarnation_text"]
-
 #: The name of each type of record, by its number.
 TYPES: Final = {
     1: "write",

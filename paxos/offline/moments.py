@@ -11,19 +11,6 @@ from paxos.offline.replay import GroupSource
 from paxos.system.agreed import wall_of
 from paxos.system.epochs import epoch_at
 
-__all__ = [
-    "SHOWN",
-    "Moment",
-    "TooEarly",
-    "cut",
-    "has_reached",
-    "position_text",
-    "require_group",
-    "require_values",
-    "time_text",
-    "wall_at",
-]
-
 #: An instance, or a time with a zone. The state before a time ends before the first instance whose timestamp has reached it.
 #: That timestamp does not count if a later one is below the time again: the clocks were ahead, and ``reset_time`` has followed.
 Moment = int | datetime

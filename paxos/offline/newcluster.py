@@ -76,8 +76,6 @@ from paxos.system.records import (
 )
 from paxos.system.skip_list import SkipList, ValueId, skipped_by
 
-__all__ = ["NewCluster", "Origin", "Recovered", "building", "check_place", "free_place", "make_cluster", "write_nodes"]
-
 #: Name of the file that marks a directory as made by this module. A process that writes to the directory holds a lock
 #: on this file.
 MARKER: Final = "paxos-recover"

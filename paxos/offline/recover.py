@@ -23,8 +23,6 @@ from paxos.offline.survivors import Survivor, survivors_of
 from paxos.system.group_table import GroupRow, GroupTable
 from paxos.system.records import SYSTEM, TableRecord, decode
 
-__all__ = ["Recovery"]
-
 _SYSTEM: Final = SYSTEM.to_bytes(4, "little")
 
 

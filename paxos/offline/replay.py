@@ -46,20 +46,6 @@ from paxos.system.schemas import Schemas, with_leave
 from paxos.system.skip_list import SkipList
 from paxos.system.system_machine import SystemMachine
 
-__all__ = [
-    "GroupSource",
-    "OwnStorage",
-    "Replica",
-    "StoredGroup",
-    "cluster_state",
-    "known_name",
-    "machines_of",
-    "raised_at",
-    "replica",
-    "rows_by_name",
-    "scratch_files",
-]
-
 
 class OwnStorage(ConfigError):
     """A state machine stores its state itself, so no tool may make a second object of it."""

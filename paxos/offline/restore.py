@@ -43,8 +43,6 @@ from paxos.system.group_names import checked_name
 from paxos.system.group_table import MAX_GROUPS, GroupRow, GroupTable
 from paxos.system.records import SYSTEM
 
-__all__ = ["opened_backup", "restore", "verify_backup"]
-
 Backup = str | os.PathLike[str] | BinaryIO
 
 #: The numbers in a membership are below these limits; see protocol/_types.pxd. The new cluster needs room to count on.

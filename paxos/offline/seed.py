@@ -26,8 +26,6 @@ from paxos.rpc.login import Login
 from paxos.rpc.verbs import VERBS
 from paxos.system.records import SYSTEM, NewEpoch
 
-__all__ = ["GroupRestore", "RestoredGroup", "restore_group"]
-
 #: Seconds for one call.
 PATIENCE: Final = 10.0
 

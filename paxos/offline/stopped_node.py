@@ -23,8 +23,6 @@ from paxos.protocol._codec import checksum
 from paxos.system.group_table import files_of_group
 from paxos.system.records import Check
 
-__all__ = ["Place", "Progress", "Segment", "StoppedNode", "System", "Write"]
-
 #: Function that shows progress. Its arguments are the name of the present step, how much of this step is done, and the
 #: total (for example in bytes or in records).
 Progress = Callable[[str, int, int], object]

@@ -27,8 +27,6 @@ from paxos.offline.log_records import Record, Value
 from paxos.offline.stopped_node import Progress, StoppedNode, System, silent
 from paxos.system.group_table import group_of_file
 
-__all__ = ["Accepted", "Ballot", "Checkpoint", "Run", "Survivor", "survivors_of"]
-
 #: A ballot: (round, node, incarnation). Comparing two such tuples gives the same result as comparing the two ballots in
 #: the core.
 Ballot = tuple[int, int, str]

@@ -24,8 +24,6 @@ from paxos.system.folders import SET_ASIDE
 from paxos.system.group_table import group_of_file
 from paxos.system.schemas import FILE as SCHEMAS
 
-__all__ = ["Checked", "Finding", "Report", "newest_checkpoint", "verify"]
-
 #: Rows of the table in log/_recovery.pyx that mean no damage if recovery gets a single segment. They only show that the
 #: rest of the log is missing.
 ENDED, OLDEST_MISSING = 7, 5

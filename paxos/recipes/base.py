@@ -13,8 +13,6 @@ from typing_extensions import override
 from paxos import ConfigError, InvalidValue, Replicated, query
 from paxos.hints import annotated_names, choices_of
 
-__all__ = ["Recipe", "named_classes"]
-
 #: Private names that several bases of a class may have.
 _SHARED: Final = frozenset({"_abc_impl", "_became_ready", "_paxos_timers", "_set_up", "_upgrade_items"})
 

@@ -9,8 +9,6 @@ from paxos.recipes.base import Recipe
 from paxos.recipes.handle import AnyGroup, Handle
 from paxos.recipes.loop_or_thread import blocking
 
-__all__ = ["AsyncCounter", "Counter", "SyncCounter"]
-
 _LARGEST: Final = (1 << 63) - 1  # larger numbers could not be in a checkpoint
 
 

@@ -29,8 +29,6 @@ from paxos.recipes.base import Recipe
 from paxos.recipes.handle import AnyGroup, AnySubscription, Handle, Seconds, wait_limit
 from paxos.recipes.loop_or_thread import blocking, finish
 
-__all__ = ["AsyncDict", "AsyncWatch", "Change", "Dict", "SyncDict", "SyncWatch"]
-
 V = TypeVar("V", default=Any)
 
 #: The most bytes of a value in an event. Larger values would push the other events of the group out too soon.

@@ -24,17 +24,6 @@ from paxos import (
 )
 from paxos.recipes.loop_or_thread import runner_for
 
-__all__ = [
-    "TEMPORARY_ERRORS",
-    "AnyGroup",
-    "AnySubscription",
-    "Handle",
-    "Seconds",
-    "check_options",
-    "is_number",
-    "wait_limit",
-]
-
 R = TypeVar("R")
 
 AnyGroup: TypeAlias = Group | SyncGroup

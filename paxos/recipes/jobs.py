@@ -20,8 +20,6 @@ from typing_extensions import TypeVar
 from paxos import Transient, command, query
 from paxos.recipes.base import Recipe
 
-__all__ = ["CALLS", "LONGEST_ERROR", "Counts", "DeadLetter", "Delay", "Job", "JobMachine", "Name"]
-
 T = TypeVar("T", default=Any)
 
 #: The topic that calls a ticket is this text, and the ticket.

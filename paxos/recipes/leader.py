@@ -13,8 +13,6 @@ from paxos.hints import signature_of
 from paxos.recipes.handle import AnyGroup
 from paxos.recipes.loop_or_thread import finish, runner_for
 
-__all__ = ["run_on_leader"]
-
 T = TypeVar("T")
 
 

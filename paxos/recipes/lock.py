@@ -42,8 +42,6 @@ from paxos.recipes.base import Recipe
 from paxos.recipes.handle import TEMPORARY_ERRORS, AnyGroup, AnySubscription, Handle, Seconds, check_options, is_number
 from paxos.recipes.loop_or_thread import finish, runner_for
 
-__all__ = ["AsyncLock", "Lock", "LockBusy", "LockLost", "SyncLock"]
-
 Name: TypeAlias = Annotated[str, msgspec.Meta(max_length=1000)]
 ClaimId: TypeAlias = Annotated[bytes, msgspec.Meta(max_length=32)]
 

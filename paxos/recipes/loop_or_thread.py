@@ -19,8 +19,6 @@ from typing import Any, Concatenate, Final, ParamSpec, Protocol, TypeVar, cast
 
 from paxos import Group, SyncGroup
 
-__all__ = ["Flag", "Runner", "blocking", "finish", "runner_for"]
-
 P = ParamSpec("P")
 T = TypeVar("T")
 

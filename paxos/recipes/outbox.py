@@ -41,8 +41,6 @@ from paxos.recipes.jobs import Counts, Job, JobMachine, JobReady
 from paxos.recipes.loop_or_thread import finish, runner_for
 from paxos.recipes.workers import AsyncJobs, Rules, SyncJobs, Worker, logger
 
-__all__ = ["Effect", "Outbox", "effect_id", "run_outbox"]
-
 T = TypeVar("T", default=Any)
 
 _TOPIC: Final = "outbox/"

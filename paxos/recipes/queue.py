@@ -15,8 +15,6 @@ from paxos.recipes.jobs import Delay, Job, JobMachine, Name
 from paxos.recipes.loop_or_thread import blocking, finish
 from paxos.recipes.workers import AsyncJobs, Jobs, Rules, SyncJobs, Worker
 
-__all__ = ["AsyncQueue", "Queue", "SyncQueue"]
-
 T = TypeVar("T", default=Any)
 
 

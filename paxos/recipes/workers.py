@@ -28,8 +28,6 @@ from paxos.recipes.handle import TEMPORARY_ERRORS, AnyGroup, Handle
 from paxos.recipes.jobs import CALLS, LONGEST_ERROR, Counts, DeadLetter, Job, JobMachine
 from paxos.recipes.loop_or_thread import Flag, blocking
 
-__all__ = ["AsyncJobs", "Jobs", "Rules", "SyncJobs", "Worker", "logger"]
-
 T = TypeVar("T", default=Any)
 
 logger: Final = logging.getLogger("paxos")

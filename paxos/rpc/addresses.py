@@ -10,8 +10,6 @@ from paxos.config import parse_address
 from paxos.errors import ConfigError
 from paxos.kernel import LONGEST_SOCKET_PATH
 
-__all__ = ["give_up", "parse_endpoint"]
-
 _UNIX: Final = "unix:"
 
 

@@ -14,8 +14,6 @@ import msgspec
 
 from paxos.tasks.feeds import Entry
 
-__all__ = ["HOLD", "MOST_ADDED", "Added", "FeedNews", "News", "Request", "read_news", "read_request"]
-
 #: The most seconds between two answers on a connection. They show the client that the node still works.
 HOLD: Final = 3.0
 #: The most new feeds in one call.

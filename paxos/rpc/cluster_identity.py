@@ -10,8 +10,6 @@ import msgspec
 from paxos.errors import PaxosError
 from paxos.logs import logger
 
-__all__ = ["ClusterIdentity", "Identity"]
-
 
 class Identity(msgspec.Struct, frozen=True):
     """The identity of a cluster, which a node sends to a client."""

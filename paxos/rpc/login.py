@@ -10,8 +10,6 @@ from typing import Final, TypeAlias
 from paxos.errors import ConfigError
 from paxos.rpc.tls_contexts import client_context
 
-__all__ = ["MAX_PASSWORD", "File", "Login"]
-
 MAX_PASSWORD: Final = 4096
 File: TypeAlias = str | os.PathLike[str] | None
 

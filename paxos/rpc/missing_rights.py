@@ -8,8 +8,6 @@ import stat
 from pathlib import Path
 from typing import Final
 
-__all__ = ["SHARE", "missing_right", "obstacle_to_socket"]
-
 SHARE: Final = (
     "Run this process as the user of the node, or in the group that the node's option `share` names for the database. "
     "That group uses the socket PATH.share/DATABASE/sock"

@@ -18,20 +18,6 @@ from paxos.config import BOUNDS
 from paxos.errors import Applied, Overloaded, PartialOutcome, PaxosError, error_repr, error_text
 from paxos.machine import outcomes
 
-__all__ = [
-    "LARGEST",
-    "NAME",
-    "VERSION",
-    "Limits",
-    "Outcomes",
-    "Raised",
-    "decode_error",
-    "encode",
-    "final",
-    "size_of",
-    "unsent",
-]
-
 #: Version of the calls in :mod:`paxos.server.server`. A client sends it first.
 VERSION: Final = 7
 #: Largest total size of the values in one call, in bytes. It is the largest ``max_value`` that a node may have.

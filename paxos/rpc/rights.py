@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-__all__ = ["ANY_USER", "CREATE", "EVERYBODY", "FOR_PROGRAMS", "READ", "STATUS", "WRITE"]
-
 #: The rights that a call may need, besides those of an operator. ``EVERYBODY`` includes strangers.
 READ: Final = b"READ"
 WRITE: Final = b"WRITE"

@@ -19,8 +19,6 @@ from paxos.members.member_table import ChangeKind, Members
 from paxos.rpc.rights import ANY_USER, CREATE, STATUS
 from paxos.status import GroupInfo, Leader, NodeStatus
 
-__all__ = ["HOLD", "VERBS", "Effect", "Scope", "Verb"]
-
 #: Seconds for which a node keeps a call that waits for a change. Its answer then shows the client that the node still works.
 HOLD: Final = 5.0
 

@@ -25,8 +25,6 @@ from typing import Final
 from paxos.calls.backup_stream import BackupStream
 from paxos.errors import ConfigError, PaxosError
 
-__all__ = ["BackupSender"]
-
 #: Bytes in one reply. Other clients wait while the event loop copies them.
 PART: Final = 1 << 18
 #: Each part costs a round trip. So the parts grow up to this size, while the client asks again after a time within FAR.

@@ -22,8 +22,6 @@ from paxos.server.access import Gate
 from paxos.server.listener import Listener
 from paxos.server.users import DEFAULT, Port, Right, User
 
-__all__ = ["Endpoint", "ServeGate", "ShareGate", "make_folder_above"]
-
 _FOR_ADMINS: Final = sorted({b"BACKUP", *(verb.right for verb in VERBS.values())} - FOR_PROGRAMS)
 _PORT: Final = Port(
     rights={

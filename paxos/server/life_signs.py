@@ -18,8 +18,6 @@ from paxos.group.group import Group
 from paxos.node.runtime import NodeRuntime
 from paxos.tasks.completion import Completion
 
-__all__ = ["LifeSigns"]
-
 #: Seconds between two signs.
 EVERY: Final = 0.25
 

@@ -18,9 +18,6 @@ from paxos.errors import ConfigError
 from paxos.kernel import keep_alive
 from paxos.logs import logger
 
-__all__ = ["Listener", "listen"]
-
-
 #: Number of clients that may wait until they are accepted. The system may lower this number (net.core.somaxconn).
 _BACKLOG: Final = 4096
 #: Number of clients that are accepted before the event loop can run other tasks.

@@ -12,8 +12,6 @@ from paxos.node.runtime import NodeRuntime
 from paxos.server.budgets import Share, budgets_of
 from paxos.tasks.completion import Completion, complete, complete_with
 
-__all__ = ["NewGroups"]
-
 #: After a new group, its user gives way for so many times the duration of the call, but at most for so many seconds.
 _PAUSE, _LONGEST_PAUSE = 3, 0.1
 

@@ -21,8 +21,6 @@ from paxos.rpc.verbs import VERBS, Scope
 from paxos.server.users import User
 from paxos.status import NodeStatus
 
-__all__ = ["error_without_data", "hidden", "lacking_group", "shown_to", "status_without_data"]
-
 _HIDDEN: Final = "the text may quote data that this user has no right to read: see the log of the node"
 #: Each user may ask these of the node itself. After `shown_to`, their results have no data and name no foreign group.
 _SHARED: Final = frozenset(

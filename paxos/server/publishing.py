@@ -19,8 +19,6 @@ from paxos.tasks.background import Background
 from paxos.tasks.completion import Completion, complete, complete_with
 from paxos.tasks.feeds import Entry, Feed
 
-__all__ = ["Channels"]
-
 #: The feeds of one connection take no more events while they hold this many bytes.
 MOST_HELD: Final = 32 << 20
 #: The connection hears of these bytes in such steps. While its user is tight, one step is the limit.

@@ -22,8 +22,6 @@ from paxos.system.callers import client_name
 from paxos.system.records import KeyedCalls
 from paxos.tasks.completion import FOREVER
 
-__all__ = ["abandon", "batch", "keyed", "limits"]
-
 #: A node refuses an expiry that is more than this many ns away. Otherwise a client could take memory on all nodes for ever.
 #: It is more than a client asks for, because the nodes and the client only estimate the steady time.
 FURTHEST: Final = 2 * LONGEST

@@ -75,9 +75,6 @@ from paxos.server.waves import FEW, WAVE, pause_after
 from paxos.tasks.completion import Completion, Then, nanoseconds
 from paxos.tasks.runner import run_call
 
-__all__ = ["Server"]
-
-
 _FEW_BYTES: Final = 1 << 14  # a connection that holds no more is not counted
 _RECEIVED: Final = 1 << 18  # bytes that a connection receives at once
 _WARN_PERIOD: Final = 60.0  # seconds

@@ -22,8 +22,6 @@ from paxos.server.users import User
 from paxos.tasks.completion import Completion, Then, complete, complete_raised, complete_with, nanoseconds
 from paxos.tasks.subscriptions import ENDED
 
-__all__ = ["serve_verb"]
-
 #: The overviews that are being made, by their node and ``every_group``.
 _overviews: Final[WeakKeyDictionary[LocalNode, dict[bool, asyncio.Future[Any]]]] = WeakKeyDictionary()
 

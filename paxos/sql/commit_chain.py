@@ -8,8 +8,6 @@ from collections.abc import Sequence
 from paxos.sql.errors import NotCommitted
 from paxos.sql.protocol import Change
 
-__all__ = ["Chain"]
-
 
 class Chain:
     """The pending pages. The connection with the write lock invites one guest after the other, and then sends all."""

@@ -20,8 +20,6 @@ from paxos.sql.file import OPTIONS, READS, File, opening
 from paxos.sql.protocol import LEASES
 from paxos.sql.write_thread import Definitions, Runner
 
-__all__ = ["Connection", "Cursor", "connect", "mixed", "uri", "with_callbacks"]
-
 T = TypeVar("T")
 Reads = Literal["linearizable", "lease", "request", "stale"]
 _WRITES = re.compile(r"\s*(insert|update|delete|replace)\b", re.IGNORECASE).match

@@ -33,8 +33,6 @@ from paxos.sql.protocol import (
 )
 from paxos.sql.store_file import StoreFile
 
-__all__ = ["Database", "pages_of"]
-
 _FORMAT: Final = 1  # of the store and of snapshots
 _LENGTH: Final = struct.Struct("<I")
 _LONGEST_STATE: Final = 1 << 16  # bytes

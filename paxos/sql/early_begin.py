@@ -23,8 +23,6 @@ from typing import Any, Final
 from paxos.sql.connection import Connection, Cursor, mixed
 from paxos.sql.errors import NotCommitted
 
-__all__ = ["ANNOUNCEMENT", "EarlyConnection"]
-
 #: Tells a connection that a transaction of SQLAlchemy begins. Only a statement passes through the adapters for asyncio.
 ANNOUNCEMENT: Final = "-- a transaction begins"
 _COMMENT: Final = re.compile(r"--[^\n]*|/\*.*?\*/", re.DOTALL)

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import sqlite3
 
-__all__ = ["MayBeCommitted", "NotCommitted", "Unavailable"]
-
 
 class _Explained(sqlite3.OperationalError):
     # Handlers may expect these in each error that SQLite has reported.

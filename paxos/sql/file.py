@@ -29,8 +29,6 @@ from paxos.sql.request_block import note_commit, reached
 from paxos.sql.session import Location, Session
 from paxos.sql.store_file import StoreFile
 
-__all__ = ["OPTIONS", "READS", "File", "last_error", "last_writer", "opening"]
-
 #: The options of a session.
 OPTIONS: Final = ("lock_timeout", "user", "password", "tls_ca", "tls_cert", "tls_key")
 READS: Final = ("linearizable", "lease", "request", "stale")

@@ -12,8 +12,6 @@ import threading
 from collections.abc import Callable
 from typing import Final
 
-__all__ = ["Seat"]
-
 #: One store may be open for so many descriptors of the process. It takes one, and so does each of its readers.
 _SHARE: Final = 32
 _MOST: Final = 2048  # each open store also has a cache

@@ -10,8 +10,6 @@ from paxos.sql.connection import uri
 if TYPE_CHECKING:
     from sqlalchemy import URL
 
-__all__ = ["django_settings", "sqlalchemy_url"]
-
 
 def _checked_uri(address: str, group: str, **options: Any) -> str:
     name = uri(address, group, **options)

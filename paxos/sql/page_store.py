@@ -22,8 +22,6 @@ from paxos.sql._tree import Slots, Trees, hash64
 from paxos.sql.protocol import PAGE
 from paxos.sql.store_file import StoreFile
 
-__all__ = ["AT_ONCE", "EMPTY", "Opener", "Reader", "Root", "Store", "create"]
-
 #: A tree: its hash, its place in the file, and the number of its pages. Only the place differs between nodes.
 Root = tuple[int, int, int]
 Opener = Callable[[Path, int], StoreFile]

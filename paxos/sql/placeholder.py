@@ -13,8 +13,6 @@ from typing import Final
 from paxos.errors import ConfigError
 from paxos.kernel import sync_data
 
-__all__ = ["is_placeholder", "put_placeholder", "refuse_real_file"]
-
 #: SQLite quotes this name of a table in its error, in each driver and each language.
 _NOTE: Final = (
     "this file stands for a replicated database. Only sqlite3.connect reaches it, in a Python under `paxos sql exec`. "

@@ -17,8 +17,6 @@ from typing import Final, NamedTuple
 
 from paxos.kernel import boot_name, byte_is_locked, share_byte
 
-__all__ = ["GRACE", "LINGER", "LONG", "Presence", "Watched", "Watcher"]
-
 # All times are seconds. None of them matters for safety.
 GRACE: Final = 0.002  # a holder may be absent so long
 LINGER: Final = 0.02  # a waiter may be absent so long, and so may a holder whose commit has announced another one

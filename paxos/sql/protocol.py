@@ -14,22 +14,6 @@ import zstandard
 
 from paxos.sql._tree import differences
 
-__all__ = [
-    "LEASES",
-    "MOST_PAGES",
-    "MOST_WAITERS",
-    "PAGE",
-    "PART_TIME",
-    "ZEROS",
-    "Change",
-    "Outcome",
-    "WriteLock",
-    "following",
-    "pack",
-    "topic",
-    "unpack",
-]
-
 PAGE: Final = 4096
 ZEROS: Final = bytes(PAGE)
 #: The pages in one value. They bound the memory and the time of a command.

@@ -10,8 +10,6 @@ from paxos.sql.errors import Unavailable
 from paxos.sql.file import File
 from paxos.sql.placeholder import is_placeholder
 
-__all__ = ["translate"]
-
 _FACTORY, _URI = 5, 7  # their places among the arguments
 
 

@@ -17,8 +17,6 @@ from paxos.sql.errors import Unavailable
 from paxos.sql.placeholder import is_placeholder, put_placeholder, refuse_real_file
 from paxos.sql.startup.sitecustomize import FOLDER, VARIABLE, install
 
-__all__ = ["redirect"]
-
 
 def redirect(path: str | os.PathLike[str], address: str, group: str, *, create: bool = False, **options: Any) -> None:
     """Makes ``sqlite3.connect`` return a connection to a replicated database wherever it is given this path.

@@ -12,8 +12,6 @@ from typing import Final
 
 from paxos.sql.session import Location
 
-__all__ = ["Reached", "note_commit", "reached", "request"]
-
 #: By address and group: the oldest state that a block may read.
 Reached = dict[tuple[str, str], Location]
 

@@ -39,8 +39,6 @@ from paxos.sql.protocol import (
 )
 from paxos.sql.write_lock import UNASKED, WriteLocks
 
-__all__ = ["Location", "Session", "disconnect"]
-
 _REFUSALS: Final = {
     Outcome.OUTDATED: (
         "the database has changed since this transaction has read it, or the write lock was lost halfway. "

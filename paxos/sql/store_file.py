@@ -12,8 +12,6 @@ from typing import Final
 from paxos.errors import DamagedState
 from paxos.kernel import sync_data, sync_path
 
-__all__ = ["StoreFile"]
-
 _PAUSE: Final = 0.001  # seconds between two steps, in which the applying thread can get the store
 
 

@@ -14,8 +14,6 @@ from typing import Any
 from paxos.sql.errors import NotCommitted
 from paxos.sql.file import File, last_writer
 
-__all__ = ["Definitions", "Runner"]
-
 Definitions = dict[object, Callable[[sqlite3.Connection], object]]
 
 

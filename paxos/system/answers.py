@@ -10,26 +10,6 @@ import msgspec
 
 from paxos.machine.statemachine import StateMachine
 
-__all__ = [
-    "ACKNOWLEDGED",
-    "DONE",
-    "EXPIRED",
-    "FULL",
-    "LOST",
-    "MALFORMED",
-    "MAX_RESULT",
-    "NOT_KEPT",
-    "TAKEN",
-    "Answer",
-    "Given",
-    "GivenMany",
-    "Runs",
-    "Step",
-    "Verdict",
-    "answer_of",
-    "packed",
-]
-
 #: The values of an instance in order, as (state machine, values).
 Runs = Sequence[tuple[int, list[bytes]]]
 

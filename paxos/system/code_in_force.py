@@ -21,8 +21,6 @@ from paxos.system.records import GroupSchema
 from paxos.system.schemas import FIRST, GUIDE, NO_SCHEMAS, Code, NodeCode, Schemas, Stop, Version
 from paxos.system.version_table import VersionTable
 
-__all__ = ["CodeInForce", "Taking"]
-
 
 class Taking(NamedTuple):
     """A version, and the classes that take the commands in it, by the id of the state machine."""

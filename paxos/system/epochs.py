@@ -6,8 +6,6 @@ from typing import Final
 
 from paxos.machine.context import COUNTER_BITS
 
-__all__ = ["epoch_at"]
-
 #: Epochs count milliseconds from 2020 on. This is that time, in ns since 1970.
 _BEGIN: Final = 1_577_836_800 * 10**9
 #: A wall clock after the year 2087 counts as that year. So a wrong clock leaves room for 2**36 further epochs.

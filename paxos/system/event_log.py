@@ -12,8 +12,6 @@ from paxos.machine._checksums import Tally
 from paxos.machine.context import Context
 from paxos.tasks.feeds import EACH_EVENT, Entry, size_of
 
-__all__ = ["DEFAULT_LIMIT", "EventLog"]
-
 #: The bytes of events that a group keeps.
 DEFAULT_LIMIT: Final = 4 << 20
 _HEAD: Final = struct.Struct("<QQqQ")  # `limit`, `end`, `dropped_at`, the count of kept events

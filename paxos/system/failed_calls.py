@@ -25,8 +25,6 @@ from paxos.system.records import SYSTEM, Check, Failure, Verdict, decode, sized,
 from paxos.system.results import OtherResults
 from paxos.system.skip_list import ValueId
 
-__all__ = ["FailedCalls", "OtherOutcome", "Raised", "as_verdict", "comparisons_in", "first_difference"]
-
 _BEGINNINGS: Final = Check.BEGINNING, Verdict.BEGINNING
 _LONGEST: Final = 1 << 28  # bytes of the JSON text in a snapshot
 _LONGEST_NAME: Final = 100  # bytes of `Failure.what`

@@ -24,8 +24,6 @@ from typing import Final
 from paxos.kernel import clock_name, sync_path
 from paxos.log.freeing import remove_tree
 
-__all__ = ["DISCARDED", "SET_ASIDE", "STATE", "Folders", "is_full_disk", "lacks_descriptors"]
-
 STATE: Final = "state"
 SET_ASIDE: Final = "set-aside"
 DISCARDED: Final = "discarded"

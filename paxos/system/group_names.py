@@ -7,8 +7,6 @@ from typing import Final
 from paxos.errors import ConfigError
 from paxos.members.member_table import MAX_NAME
 
-__all__ = ["FIND_GROUP", "checked_name"]
-
 #: A call without a time limit waits this many seconds for the table, if its node does not know its group yet.
 FIND_GROUP: Final = 10.0
 

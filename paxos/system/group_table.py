@@ -25,15 +25,6 @@ from paxos.members.member_table import VOTER, Row, Table
 from paxos.system import records as r
 from paxos.system.group_names import checked_name
 
-__all__ = [
-    "GroupAnswer",
-    "GroupRow",
-    "GroupTable",
-    "TableListener",
-    "files_of_group",
-    "group_of_file",
-]
-
 #: The version of the snapshot.
 VERSION: Final = 3
 #: The largest number of groups of a cluster.

@@ -21,8 +21,6 @@ from paxos.system.answers import EXPIRED, FULL, MALFORMED, Answer, GivenMany, St
 from paxos.system.callers import LEFT_OUT
 from paxos.system.records import AbandonKey, KeyedCalls
 
-__all__ = ["KeyTable"]
-
 _SETTINGS: Final = struct.Struct("<QQQ")  # lifetime, limit, the latest expiry under an earlier lifetime
 _NEVER: Final = (1 << 64) - 1
 _EACH: Final = KeyedCalls.EACH

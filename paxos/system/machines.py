@@ -21,8 +21,6 @@ from paxos.system.skip_list import SkipList, ValueId, skipped_by
 from paxos.system.storage import Storage
 from paxos.system.system_machine import SystemMachine
 
-__all__ = ["Machines"]
-
 
 class Machines(Storage):
     """All state machines of a group in a node or a mirror, including the system state machine. Applies whole instances.

@@ -39,8 +39,6 @@ from paxos.system.results import Results
 from paxos.system.shared_folders import SharedFolder
 from paxos.system.skip_list import SkipList
 
-__all__ = ["NEVER_COMPARED", "REPAIRS", "MarkedMachines", "apply_watched", "computed", "watched"]
-
 T = TypeVar("T")
 
 FORMAT: Final = 1

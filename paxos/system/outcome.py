@@ -7,8 +7,6 @@ from dataclasses import dataclass
 from paxos.errors import ConfigError
 from paxos.machine._fingerprints import key_bytes
 
-__all__ = ["Outcome", "required_key"]
-
 
 @dataclass(frozen=True, slots=True)
 class Outcome:

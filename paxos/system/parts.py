@@ -18,8 +18,6 @@ from typing import Final
 
 from paxos.system.records import JoinParts, ValuePart
 
-__all__ = ["PartTable"]
-
 #: The largest size in bytes of the parts of a value, and the number of instances after which they are dropped. Both are
 #: part of the format, because all nodes must use the same limits.
 MOST: Final = 1 << 27

@@ -25,8 +25,6 @@ from paxos.machine._checksums import Tally, checksum_of
 from paxos.machine.statemachine import StateMachine, has_marks, unwrapped
 from paxos.system.records import Check, Checksums, Samples, sized, take_sized
 
-__all__ = ["NO_SAMPLE", "OtherResults", "Results", "describe", "difference", "ways_on"]
-
 #: The field ``sample`` of the checksums of a range whose state is not compared.
 NO_SAMPLE: Final = checksum_of([])
 _LONGEST: Final = 1024  # bytes of the JSON text in a snapshot

@@ -31,23 +31,6 @@ from paxos.machine.statemachine import StateMachine
 from paxos.protocol._codec import checksum
 from paxos.system.records import GroupSchema
 
-__all__ = [
-    "BYTES",
-    "FILE",
-    "FIRST",
-    "GUIDE",
-    "NO_SCHEMAS",
-    "Accepted",
-    "Code",
-    "NodeCode",
-    "SchemaPending",
-    "Schemas",
-    "Stop",
-    "Version",
-    "code_of",
-    "with_leave",
-]
-
 #: The kind of the first group.
 FIRST: Final = ""
 #: The cluster keeps the schemas of this many versions of a kind, and those of all versions whose code a member has.

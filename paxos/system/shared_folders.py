@@ -24,8 +24,6 @@ from paxos.kernel import LONGEST_SOCKET_PATH
 from paxos.logs import logger
 from paxos.system.folders import is_full_disk
 
-__all__ = ["SharedFolder", "prepare_shared", "shared_folders"]
-
 _LINKS: Final = "[0-9]*.lease", f"[0-9]*/{'[0-9a-f]' * 16}.db"
 
 

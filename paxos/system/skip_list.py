@@ -35,9 +35,6 @@ from paxos.system.records import (
     decode,
 )
 
-__all__ = ["UNDECIDED", "SkipList", "ValueId", "advice", "skipped_by", "value_id"]
-
-
 UNDECIDED: Final = (1 << 64) - 1
 FILE: Final = "skipped"
 ASIDE: Final = "contains-skipped-"

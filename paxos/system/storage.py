@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Container
 from contextlib import AbstractContextManager, nullcontext
 
-__all__ = ["Storage"]
-
 
 class Storage:
     """Gives the answers for a state without marks, which needs no care. :mod:`paxos.system.marks` has those for one on disk."""

@@ -26,8 +26,6 @@ from paxos.system.parts import PartTable
 from paxos.system.results import Results
 from paxos.system.skip_list import ValueId
 
-__all__ = ["SystemMachine", "position_in"]
-
 #: The version of the snapshot.
 VERSION: Final = 8
 _VERSION: Final = struct.Struct("<I")

@@ -11,8 +11,6 @@ from paxos.machine.replicated import serving, wake
 from paxos.machine.statemachine import StateMachine
 from paxos.machine.undeclared import fails_call, goes_on
 
-__all__ = ["NEVER", "Pauses", "Timers"]
-
 NEVER: Final = 9e9  # seconds; later times do not fit into a timestamp
 #: Seconds of steady time after the first exception of a timer. Each later pause is twice as long, up to ``LONGEST_PAUSE``.
 FIRST_PAUSE: Final = 1.0

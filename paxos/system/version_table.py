@@ -15,8 +15,6 @@ from paxos.machine.schema import CODE, identity
 from paxos.system.records import GroupSchema, Incarnation, Knows
 from paxos.system.schemas import FIRST, NO_SCHEMAS, Schemas, Version
 
-__all__ = ["VersionTable"]
-
 
 class VersionTable:
     """``of_first()`` returns the version that is in force in the first group. Other threads may read the attributes."""

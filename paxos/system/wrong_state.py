@@ -13,8 +13,6 @@ from paxos.errors import StorageError
 from paxos.log._files import Files
 from paxos.log.quarantine_mark import replace
 
-__all__ = ["note_wrong", "refuse_if_wrong", "why_wrong"]
-
 FILE: Final = "wrong-state"
 
 

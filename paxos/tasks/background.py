@@ -18,8 +18,6 @@ from typing import Final, Protocol, TypeVar
 from paxos.alarm import Alarms, ends_process
 from paxos.logs import logger
 
-__all__ = ["Background", "Guard", "NodeBackground", "Serial", "Shared", "Threads", "Workers"]
-
 T = TypeVar("T")
 
 #: A mirror occupies one thread. The checkpoints of small groups mostly wait for the disk, which syncs several files at once.

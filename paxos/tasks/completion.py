@@ -21,26 +21,6 @@ from paxos.errors import (
     error_repr,
 )
 
-__all__ = [
-    "NOBODY",
-    "BatchRefused",
-    "Completion",
-    "Many",
-    "Part",
-    "Then",
-    "ThenEach",
-    "ThreadFuture",
-    "UserError",
-    "complete",
-    "complete_raised",
-    "complete_with",
-    "copied",
-    "cuts",
-    "fail",
-    "in_batches",
-    "nanoseconds",
-]
-
 T = TypeVar("T")
 
 #: asyncio takes these exceptions for the end of a coroutine. A caller would wait for ever, get None, or seem cancelled.

@@ -12,8 +12,6 @@ from typing import Final
 
 from paxos.errors import ConfigError
 
-__all__ = ["cursor_text", "origin_of", "parse_cursor", "same_group"]
-
 _CURSOR: Final = re.compile(r"([0-9a-f]{8}-[0-9a-f]{8})-([0-9]{1,18})-[0-9a-f]{8}")
 
 

@@ -18,8 +18,6 @@ from paxos.tasks.completion import NOBODY, Completion, UserError, complete
 from paxos.tasks.cursors import cursor_text, parse_cursor
 from paxos.tasks.runner import Future, run_call
 
-__all__ = ["EACH_EVENT", "ROOM", "Entry", "Feed", "Source", "size_of"]
-
 #: An event: its number, its instance, the id of its state machine, its topic, and its value. An empty value was refused.
 Entry: TypeAlias = tuple[int, int, int, bytes, bytes]
 #: The bytes that an event counts besides its topic and its value. They pay for its objects.

@@ -15,8 +15,6 @@ from typing import Any
 from paxos.errors import ConfigError
 from paxos.kernel import has_greenlets
 
-__all__ = ["greenlet_loop", "refuse_greenlets"]
-
 
 def refuse_greenlets() -> None:
     """Raises ConfigError under gevent. The threads of a node wait in native code, which would stop all greenlets."""

@@ -11,8 +11,6 @@ from typing import Any, TypeVar
 from paxos.kernel import has_greenlets
 from paxos.tasks.greenlets import greenlet_loop
 
-__all__ = ["LoopThread"]
-
 T = TypeVar("T")
 
 

@@ -6,8 +6,6 @@ from typing import Final
 
 from paxos.errors import Applied, DiskFull, Fenced, KeyReused, NotAvailable, OutcomeUnknown, Overloaded
 
-__all__ = ["FIRST_PAUSE", "LONGEST_PAUSE", "Retry", "in_doubt"]
-
 #: Seconds before the second attempt. The pauses then double, up to the longest one.
 FIRST_PAUSE: Final = 0.005
 LONGEST_PAUSE: Final = 0.25

@@ -22,9 +22,6 @@ from paxos.tasks.background import Background
 from paxos.tasks.completion import FOREVER, NOBODY, Completion, UserError, complete, complete_with
 from paxos.tasks.retry import FIRST_PAUSE, LONGEST_PAUSE
 
-__all__ = ["Future", "Signal", "Task", "Tasks", "run_call"]
-
-
 T = TypeVar("T")
 
 #: A task that catches the error of ``Tasks.close`` may await this many more times. Then it is ended by force.

@@ -9,8 +9,6 @@ from typing import Final, Generic, TypeAlias, TypeVar
 from paxos.alarm import Alarms
 from paxos.tasks.completion import Completion
 
-__all__ = ["ENDED", "NextChange", "Subscriptions", "checked_callback"]
-
 T = TypeVar("T")
 
 #: A caller gets this object in place of the next change, if there will be none.

@@ -25,8 +25,6 @@ from paxos.testing.cluster import Violation
 from paxos.testing.loop import SimLoop
 from paxos.testing.simlinks import Link
 
-__all__ = ["Connections"]
-
 #: The shortest and the longest way of a write without faults, in seconds.
 DELAY: Final = 0.00005, 0.0005
 #: The share of the writes that arrive in two pieces. This is no fault.

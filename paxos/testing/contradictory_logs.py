@@ -9,8 +9,6 @@ from typing import Final
 from paxos.protocol._codec import checksum
 from paxos.testing._simdisk import SimDataDir
 
-__all__ = ["BLOCK", "RECORD", "contradict", "seal", "seed_of", "writes_of"]
-
 #: The size of a segment's header.
 BLOCK: Final = 4096
 #: The position of the first record in a write. The write itself begins with a record that describes the write.

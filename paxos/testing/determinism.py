@@ -29,8 +29,6 @@ from paxos.machine.outcomes import compared
 from paxos.machine.statemachine import StateMachine, has_marks, has_snapshot
 from paxos.testing.simfolders import TemporaryFolder, put_image
 
-__all__ = ["Nondeterministic", "UnsupportedResult", "canonical", "check_determinism"]
-
 #: Processes that were started to replay a history have this environment variable. They must not start such processes
 #: themselves.
 CHILD: Final = "PAXOS_TESTING_REPLAY"

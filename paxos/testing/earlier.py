@@ -8,8 +8,6 @@ from paxos.machine.frozen import copies_of
 from paxos.machine.replicated import Replicated
 from paxos.machine.source import source_of
 
-__all__ = ["frozen_copies"]
-
 
 def frozen_copies(machine: type[Replicated]) -> list[type[Any]]:
     """Returns the classes that ``paxos freeze`` has copied from a class, the oldest first, without that of the present code.

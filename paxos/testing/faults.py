@@ -21,8 +21,6 @@ from paxos.testing.contradictory_logs import contradict
 from paxos.testing.forged_frames import FORGED
 from paxos.testing.simfolders import Image, image_of
 
-__all__ = ["GROUPS", "KINDS", "Fault", "Faults", "draw", "fewest"]
-
 T = TypeVar("T")
 R = TypeVar("R")
 #: The maximum number of runs in the search for the faults that cause a failure.

@@ -16,8 +16,6 @@ from __future__ import annotations
 import struct
 from typing import Final, TypeAlias
 
-__all__ = ["FORGED"]
-
 #: type, body, own, header
 Forged: TypeAlias = tuple[int, bytes, bool, dict[str, int]]
 

@@ -22,8 +22,6 @@ from paxos.errors import PaxosError
 from paxos.tasks.completion import complete_with
 from paxos.testing._sim import World
 
-__all__ = ["Blocking", "NotEnded", "NotSimulated", "SimLoop"]
-
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 #: Connects a new protocol to a path. Returns the transport and the protocol, or None if the path is not a simulated one.

@@ -21,8 +21,6 @@ if TYPE_CHECKING:
 
     MakeSimCluster: TypeAlias = Callable[..., SimCluster]
 
-__all__: list[str] = []
-
 SETTINGS = pytest.StashKey[Settings]()
 
 

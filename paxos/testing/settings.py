@@ -10,8 +10,6 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any, Final
 
-__all__ = ["Settings", "current", "parse_keep"]
-
 
 @dataclass(frozen=True, slots=True)
 class Settings:

@@ -9,8 +9,6 @@ from typing import Final
 
 from paxos.errors import StorageError
 
-__all__ = ["REQUEST_TAKES", "SimStore"]
-
 #: The seconds that the requests of a node take, one after the other.
 REQUEST_TAKES: Final = (0.1, 0.02, 0.1, 0.3, 0.002)
 

@@ -20,8 +20,6 @@ from paxos.machine.statemachine import has_marks
 from paxos.tasks.background import Background
 from paxos.testing._sim import SimEngine, World
 
-__all__ = ["SimBackground", "SimMaker", "SimWorkers", "hang_while"]
-
 SECOND: Final = 1_000_000_000
 #: The ns between two checks whether a method still hangs.
 HANG_CHECKED: Final = SECOND // 10

@@ -55,8 +55,6 @@ if TYPE_CHECKING:
     from paxos.testing._sim import SimEngine
     from paxos.testing.cluster import Watched
 
-__all__ = ["Invariant", "SimCluster", "fault_kinds", "schedule_for"]
-
 T = TypeVar("T")
 #: A function that is called with the cluster and the id of a node that has just applied an instance. It raises an error
 #: or returns False if the invariant does not hold.

@@ -15,8 +15,6 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final, TypeAlias
 
-__all__ = ["Folder", "Image", "TemporaryFolder", "image_of", "put_image"]
-
 #: The content of a folder: the bytes of each file by its relative path. None stands for a folder.
 Image: TypeAlias = dict[str, bytes | None]
 

@@ -9,8 +9,6 @@ from typing import TypeAlias
 
 from paxos.errors import ConfigError
 
-__all__ = ["Link", "Links", "each_direction"]
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Link:

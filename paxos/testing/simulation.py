@@ -31,8 +31,6 @@ from paxos.testing.simcluster import Invariant, SimCluster, fault_kinds, schedul
 from paxos.testing.simlinks import Links
 from paxos.testing.trace import write as write_trace
 
-__all__ = ["NothingChosen", "Report", "Simulated", "SimulationFailed", "simulate"]
-
 P = ParamSpec("P")
 Body = Callable[Concatenate[SimCluster, P], Coroutine[Any, Any, object]]
 

@@ -15,8 +15,6 @@ from paxos.testing._sim import FRAME_NAMES
 from paxos.testing.cluster import Cluster
 from paxos.testing.faults import Faults
 
-__all__ = ["events", "write"]
-
 FRAME: Final = 0
 WRITTEN: Final = 3
 LEADER: Final = 100

@@ -10,8 +10,6 @@ from django.utils.decorators import sync_and_async_middleware
 
 from paxos.sql.request_block import request
 
-__all__ = ["request_reads"]
-
 
 def request_reads(get_response: Callable[[Any], Any]) -> Callable[[Any], Any]:
     """Runs each request in :func:`paxos.sql.request`. The body of a streaming response is outside."""
