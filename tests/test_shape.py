@@ -23,7 +23,7 @@ NO_PARTS = {
     "paxos.kv.machine": {"state", "self._state"},  # the data of the service, without methods
     "paxos.offline.recover": {"found", "report"},  # the report that it is writing
     "paxos.server.tls_transport": {"context"},  # of the standard library
-    "paxos.sql.session": {"timer"},  # of the standard library
+    "paxos.sql.write_lock": {"timer"},  # of the standard library
     "paxos.logs": {"record"},  # of the standard library
     "paxos.machine.methods": {"make"},  # a function
     "paxos.testing.simulation": {"done"},  # a function
