@@ -5,7 +5,6 @@ A group first does a linearizable read. So its checkpoint has all values that an
 
 from __future__ import annotations
 
-import io
 import threading
 import time
 from collections.abc import Callable, Generator, Iterator
@@ -16,7 +15,6 @@ from functools import partial
 from typing import Any, Final, TypeVar
 
 import msgspec
-from typing_extensions import Buffer
 
 from paxos.calls.excerpt import excerpt_of
 from paxos.checkpoints.backup_format import BackupHead, GroupHead, framed, saved_group
@@ -39,6 +37,7 @@ from paxos.errors import (
 from paxos.group.group import Group
 from paxos.group.state import dropped
 from paxos.system.group_table import GroupRow
+from paxos.tasks.part_stream import PartStream
 
 T = TypeVar("T")
 Wait = Callable[[list[Future[Any]]], None]
@@ -53,7 +52,12 @@ def _wait_for_one(waiting: list[Future[Any]]) -> None:
     futures.wait(waiting, return_when=futures.FIRST_COMPLETED)
 
 
-class BackupStream(io.RawIOBase):
+def _refuse_thread(applying: threading.Thread | None) -> None:
+    if threading.current_thread() is applying:
+        raise RuntimeError("this thread applies values, so it would wait for itself: read the backup on another one")
+
+
+class BackupStream(PartStream):
     """The bytes of a backup; see :meth:`paxos.Admin.open_backup`.
 
     A read waits for the thread ``applying``, so another thread must do it. ``close`` may be called on any thread, never waits,
@@ -68,17 +72,11 @@ class BackupStream(io.RawIOBase):
         applying: threading.Thread | None = None,
         wait: Wait = _wait_for_one,
     ) -> None:
-        self._groups, self._applying = groups, applying
-        self._stop: Future[None] = Future()
+        super().__init__(lambda: _refuse_thread(applying))
+        self._groups = groups
         self._taking = _Taking(groups, partial, timeout, self._stop, wait)
         self._parts = self._taking.parts()
-        self._rest = memoryview(b"")
-        self._reading = threading.Lock()
         self._closing = threading.Lock()
-
-    def readable(self) -> bool:
-        """Returns True."""
-        return True
 
     def excerpt(self, name: str, first: int | None, end: int | None, wall: int | None = None) -> BackupStream:
         """Makes this stream an excerpt of one group; see :mod:`paxos.calls.excerpt`. Call it before the first read."""
@@ -89,27 +87,8 @@ class BackupStream(io.RawIOBase):
         """Returns the bytes that the awaited checkpoint has, and about how many it will have. None: no checkpoint advances."""
         return None if (group := self._taking.awaited) is None else group.checkpoints.advance()
 
-    def readinto(self, buffer: Buffer, /) -> int:
-        """Fills the buffer, and returns the number of bytes. Returns a smaller number only at the end."""
-        if threading.current_thread() is self._applying:
-            raise RuntimeError(
-                "this thread applies values, so it would wait for itself: read the backup on another one"
-            )
-        room, at = memoryview(buffer).cast("B"), 0
-        try:
-            with self._reading:
-                if self._stop.done():  # a backup that has failed must not seem to be complete
-                    raise PaxosError("this backup was closed, or has failed: begin another one")
-                while at < len(room) and (rest := self._rest or memoryview(next(self._parts, b""))):
-                    size = min(len(room) - at, len(rest))
-                    room[at : at + size], self._rest = rest[:size], rest[size:]
-                    at += size
-        except BaseException:
-            self.close()
-            raise
-        if self._stop.done():
-            self.close()
-        return at
+    def _fetch(self) -> bytes:
+        return next(self._parts, b"")
 
     def close(self) -> None:
         """Ends the backup. The node may then remove the checkpoint that was being read."""

@@ -2,21 +2,18 @@
 
 from __future__ import annotations
 
-import io
 import math
-import threading
 from collections.abc import Callable
 from concurrent import futures
 from typing import Any
 
-from typing_extensions import Buffer
-
 from paxos.client.link import Call, Link, Target
 from paxos.errors import NotAvailable, OutcomeUnknown, PaxosError
 from paxos.tasks.completion import NOBODY, Completion, ThreadFuture, complete
+from paxos.tasks.part_stream import PartStream
 
 
-class FetchedBackup(io.RawIOBase):
+class FetchedBackup(PartStream):
     """The bytes of a backup at a client; see :meth:`paxos.Admin.open_backup`.
 
     The backup has a connection of its own. So it delays no calls, and stays at its node when the client goes on at another
@@ -34,38 +31,11 @@ class FetchedBackup(io.RawIOBase):
         stall: float | None = None,
         progress: Callable[[int, int], object] | None = None,
     ) -> None:
-        self._post, self._refuse_own_thread, self._timeout = post, refuse_own_thread, timeout
+        super().__init__(refuse_own_thread)
+        self._post, self._timeout = post, timeout
         self._words, self._stall, self._progress = words, stall, progress
         self._is_excerpt = words[0] != "BEGIN"
         self._own: list[Link] = []  # the link of this backup, after the first read
-        self._stop: futures.Future[None] = futures.Future()
-        self._rest: memoryview | None = memoryview(b"")  # None after the last part
-        self._reading = threading.Lock()
-
-    def readable(self) -> bool:
-        """Returns True."""
-        return True
-
-    def readinto(self, buffer: Buffer, /) -> int:
-        """Fills the buffer, and returns the number of bytes. Returns a smaller number only at the end."""
-        self._refuse_own_thread()
-        room, at = memoryview(buffer).cast("B"), 0
-        try:
-            with self._reading:
-                self._check_open()
-                while at < len(room) and self._rest is not None:
-                    rest = self._rest or memoryview(self._fetch())
-                    size = min(len(room) - at, len(rest))
-                    room[at : at + size], self._rest = rest[:size], rest[size:] if rest else None
-                    at += size
-        except BaseException:
-            self.close()
-            raise
-        return at
-
-    def _check_open(self) -> None:
-        if self._stop.done():  # a backup that has failed must not seem to be complete
-            raise PaxosError("this backup was closed, or has failed: begin another one")
 
     def _fetch(self) -> bytes:
         while isinstance(reply := self._reply(), list):
