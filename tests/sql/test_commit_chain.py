@@ -48,7 +48,7 @@ def run(site: Site, guests: list[str], send: Callable[[Any], bytes] = lambda com
     dbs, futures, real = [site.connect(check_same_thread=False) for _ in range(2 + len(guests))], [], Session.commit
     dbs[0].executescript("create table t (v unique); insert into t values (0); create table u (v)")
     for name in ("_GATHER", "LONG"):
-        site.patch.setattr(session, name, DEADLINE)
+        site.patch.setattr(write_lock, name, DEADLINE)
     site.patch.setattr(Session, "has_guests", start_guests)
     site.patch.setattr(Session, "commit", commit)
     with ThreadPoolExecutor() as threads:
@@ -163,7 +163,7 @@ def test_an_invitation_ends_with_its_statement(site: Site) -> None:
     guest.execute("create table t (v)")
     host.execute("create table u (v)")
     for name in ("_GATHER", "LONG"):
-        site.patch.setattr(session, name, DEADLINE)
+        site.patch.setattr(write_lock, name, DEADLINE)
     site.patch.setattr(file.File, "start_reading", interrupt)
     site.patch.setattr(Session, "has_guests", start_guest)
     with ThreadPoolExecutor() as threads:

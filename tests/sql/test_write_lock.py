@@ -11,7 +11,7 @@ import pytest
 
 import paxos
 from bare_database import Stage
-from paxos.sql import database, file, session
+from paxos.sql import database, file, session, write_lock
 from paxos.sql.protocol import PAGE, PART_TIME, ZEROS, pack
 from paxos.sql.session import Session
 
@@ -258,7 +258,7 @@ def test_an_overtaken_writer_waits_for_a_round_of_short_transactions(
 
 
 def test_a_full_queue_refuses_without_a_flood_of_calls(stage: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in (session, database):
+    for module in (write_lock, database):
         monkeypatch.setattr(module, "MOST_WAITERS", 1)
     (each,) = sessions(stage)
     other_asks(stage)
