@@ -22,7 +22,7 @@ from paxos.machine.statemachine import StateMachineFactory
 from paxos.network._engine import Engine
 from paxos.node.closing import SETTLE_STEP
 from paxos.node.joining import Sockets
-from paxos.node.real import may_open, open_node
+from paxos.node.open_node import may_open, open_node
 from paxos.node.runtime import NodeRuntime
 from paxos.node.stopping import LOOK_EVERY
 from paxos.tasks.greenlets import refuse_greenlets
@@ -30,8 +30,6 @@ from paxos.tasks.greenlets import refuse_greenlets
 if TYPE_CHECKING:
     from paxos.server.endpoint import Endpoint
     from paxos.server.server import Server
-
-__all__ = ["Node", "end_killed", "server_of"]
 
 
 async def _may_open(
@@ -147,12 +145,7 @@ class Node(FirstGroup, AnyNode):
         refuse_greenlets()
         checked = Options.make(**options)
         with logs_as(node_id), metrics_server(node_id, checked) as metrics, Endpoints(path, checked) as endpoints:
-            node = await cls._open(path, node_id, cluster, state_machine, bind, kinds, checked, endpoints.danger)
-            try:
-                endpoints.add_shared()
-            except BaseException:
-                await node.close()
-                raise
+            node = await cls._open(path, node_id, cluster, state_machine, bind, kinds, checked, endpoints)
             if endpoints.open:
                 node._server = server_of(node, endpoints.open)
                 await node._server.start()
@@ -168,7 +161,7 @@ class Node(FirstGroup, AnyNode):
         bind: str | None,
         kinds: Mapping[str, StateMachineFactory] | None,
         checked: Options,
-        exposed: str | None = None,
+        endpoints: Endpoints,
     ) -> Self:
         loop = asyncio.get_running_loop()
         known, waited = Kinds(state_machine, kinds), 0  # the cluster must not add a node that cannot start
@@ -187,7 +180,7 @@ class Node(FirstGroup, AnyNode):
                     known,
                     checked,
                     loop.call_soon_threadsafe,
-                    exposed,
+                    endpoints.danger,
                 )
             )
 
@@ -206,6 +199,7 @@ class Node(FirstGroup, AnyNode):
         try:
             while node._runtime.cluster.is_opening():
                 await asyncio.sleep(0.01)
+            endpoints.add_shared()
         except BaseException:
             await node.close()
             raise

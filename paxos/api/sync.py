@@ -20,14 +20,12 @@ from paxos.logs import logs_as
 from paxos.machine.statemachine import StateMachineFactory
 from paxos.network._engine import Engine
 from paxos.node.closing import SETTLE, SETTLE_STEP
-from paxos.node.real import may_open, open_node
+from paxos.node.open_node import may_open, open_node
 from paxos.node.runtime import NodeRuntime
 from paxos.node.stopping import LOOK_EVERY
 from paxos.tasks.completion import FOREVER
 from paxos.tasks.greenlets import refuse_greenlets
 from paxos.tasks.loop_thread import LoopThread
-
-__all__ = ["SyncNode", "close_at_exit"]
 
 #: The exit of the process waits this many seconds for a method of a state machine.
 _AT_EXIT: Final = 5.0

@@ -31,8 +31,6 @@ from paxos.system.group_table import GroupRow
 from paxos.system.schemas import Schemas, with_leave
 from paxos.system.skip_list import SkipList, ValueId
 
-__all__ = ["Head", "earliest_state", "excerpt_of"]
-
 #: The thread shares the GIL with the node. After this many seconds of processor time it rests so many times as long.
 WORK, REST = 0.001, 9
 
@@ -128,10 +126,9 @@ def _records(
     manifests = [each.encode() for each in starts]
     yield _encode(Head(row, schemas, skipped, manifests, oldest, status.chosen, kinds, held, earliest))
     for start in starts:
-        for index, entry in enumerate(start.entries):
-            for piece in range(len(entry.pieces)):
-                pace()
-                yield store.piece(start, index, piece)
+        for index, piece in start.pieces():
+            pace()
+            yield store.piece(start, index, piece)
     pins.close()
     if end is None:
         first, end = 0 if oldest == 0 else None, status.chosen

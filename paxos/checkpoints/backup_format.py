@@ -21,20 +21,6 @@ from paxos.protocol._codec import checksum
 from paxos.status import BackupInfo
 from paxos.system.group_table import MAX_GROUPS
 
-__all__ = [
-    "END",
-    "FRAME",
-    "MAGIC",
-    "VERSION",
-    "BackupHead",
-    "BackupReader",
-    "Framer",
-    "GroupHead",
-    "Section",
-    "framed",
-    "saved_group",
-]
-
 T = TypeVar("T")
 
 VERSION: Final = 3
@@ -109,9 +95,8 @@ def saved_group(id_: int, name: str, manifest: Manifest, read: Callable[[int, in
     """Yields the records of one group. ``read(entry, piece)`` returns a piece of its checkpoint."""
     yield msgspec.json.encode(GroupHead(id_, name, "saved"))
     yield manifest.encode()
-    for index, entry in enumerate(manifest.entries):
-        for piece in range(len(entry.pieces)):
-            yield read(index, piece)
+    for index, piece in manifest.pieces():
+        yield read(index, piece)
 
 
 class BackupReader:

@@ -19,13 +19,11 @@ from paxos.errors import ConfigError, PaxosError, SchemaDiffers, UnknownVersion,
 from paxos.group.group import Group
 from paxos.logs import logger
 from paxos.machine.frozen import lacks_own_copy
-from paxos.machine.mistakes import refusal_of
+from paxos.machine.nondeterminism import refusal_of
 from paxos.system.agreed import FIRST
 from paxos.system.records import Bind, Knows
 from paxos.system.schemas import BYTES, NO_SCHEMAS, Accepted, Code, Schemas, Stop
 from paxos.tasks.runner import Tasks
-
-__all__ = ["SchemaChecks"]
 
 #: Seconds for which the leader alone tries to bind the first schema, and the time limit of one attempt.
 AGAIN: Final = 0.5

@@ -12,22 +12,8 @@ from paxos.codec.errors import Unstorable
 from paxos.codec.texts import brief, path_to
 from paxos.machine import outcomes
 from paxos.machine.commands import classes_of, with_copies
-from paxos.machine.rules import Rules, own_events, rules_of, subclasses
+from paxos.machine.declarations import Rules, own_events, rules_of, subclasses
 from paxos.machine.statemachine import StateMachine
-
-__all__ = [
-    "LARGEST_EVENT",
-    "LONGEST_TOPIC",
-    "ClassNames",
-    "Record",
-    "Unfit",
-    "encoded",
-    "event_value",
-    "loaded_class",
-    "names_of",
-    "topic_bytes",
-    "topic_text",
-]
 
 #: The most bytes in the value of an event, and in its topic.
 LARGEST_EVENT: Final = 256 << 10

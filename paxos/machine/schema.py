@@ -19,23 +19,10 @@ from paxos.codec.classes import describe, is_foreign, type_name
 from paxos.codec.table import names_for
 from paxos.codec.texts import exact
 from paxos.hints import annotated_names
-from paxos.machine.changes import notes
 from paxos.machine.inspection import of_library
+from paxos.machine.schema_changes import notes
 from paxos.machine.state import State
 from paxos.machine.statemachine import StateMachine
-
-__all__ = [
-    "CODE",
-    "HOOK",
-    "IN_ATTRIBUTES",
-    "ON_DISK",
-    "STORAGE",
-    "TIMER",
-    "Schema",
-    "differences",
-    "identity",
-    "schema_of",
-]
 
 #: The type of each place, as text. It is the same on every Python. A place is a noun and a name, such as ``class Order``.
 #: A part of a place follows after ``_PART``, as in ``class Order/field note``.

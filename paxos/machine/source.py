@@ -22,13 +22,11 @@ from typing import Any, Final, NamedTuple
 from paxos.codec.caching import cached
 from paxos.codec.classes import is_foreign, type_name
 from paxos.hints import is_type
+from paxos.machine.declarations import CONVERT, rules_of, subclasses
 from paxos.machine.imported import files_at, is_standard
 from paxos.machine.methods import Declaration
 from paxos.machine.program import Module, Program, Target, Trail, functions_in
-from paxos.machine.rules import CONVERT, rules_of, subclasses
 from paxos.machine.syntax import FUNCTIONS, Use, bindings, in_order, is_ordinary_method, lines_of, locals_of, text_of
-
-__all__ = ["ROOTS", "Definition", "Reach", "Source", "checksum_of", "reached", "source_of"]
 
 #: Where the library enters the code. "hook" includes ``wake``. "class" is the rest of the class body, with the classes of the
 #: state, the arguments and the events.

@@ -13,28 +13,6 @@ from paxos.hints import annotated_names, signature_of
 from paxos.machine.context import Context, context_of, read_without_node
 from paxos.machine.inspection import known_versions, of_library
 
-__all__ = [
-    "CONSISTENCIES",
-    "RESERVED",
-    "Consistency",
-    "NoMachine",
-    "SnapshotReader",
-    "SnapshotWriter",
-    "StateMachine",
-    "StateMachineFactory",
-    "check_consistency",
-    "command_check",
-    "has_marks",
-    "has_snapshot",
-    "make_machines",
-    "read_exactly",
-    "scrub_hook",
-    "share_hook",
-    "start_hook",
-    "stores_state",
-    "validates",
-]
-
 #: State machine ids from this number on are reserved for the library.
 RESERVED: Final = 0xFFFF_FF00
 
@@ -413,6 +391,11 @@ def has_snapshot(machine: StateMachine) -> bool:
     return writes
 
 
+def unwrapped(machine: StateMachine) -> StateMachine:
+    """Returns the state machine of the user. The simulator wraps state machines."""
+    return getattr(machine, "__wrapped__", machine)
+
+
 def start_hook(machine: StateMachine) -> Callable[..., None]:
     """Returns the function that a node calls when the group has started."""
     return machine._paxos_start
@@ -420,8 +403,7 @@ def start_hook(machine: StateMachine) -> Callable[..., None]:
 
 def scrub_hook(machine: StateMachine) -> Callable[[int], Callable[[], int] | None]:
     """Returns the function that the scrub calls between two instances."""
-    machine = getattr(machine, "__wrapped__", machine)
-    return machine._paxos_scrub
+    return unwrapped(machine)._paxos_scrub
 
 
 def share_hook(machine: StateMachine) -> Callable[[Path], list[Path]]:

@@ -20,8 +20,6 @@ from paxos.offline.stopped_node import Progress, silent
 from paxos.system.answers import Runs
 from paxos.system.skip_list import SkipList
 
-__all__ = ["fetched_group", "group_in_backup", "groups_in_backup"]
-
 #: No record of an excerpt has more bytes.
 _LARGEST: Final = 1 << 28
 _instance: Final = msgspec.msgpack.Decoder(tuple[int, list[tuple[int, list[bytes]]]]).decode
@@ -62,7 +60,7 @@ class _Copy(GroupSource):
             shutil.copyfileobj(stream, self._log)
 
     def _pieces(self, manifest: Manifest, records: Iterator[bytes]) -> Iterator[tuple[int, int, bytes]]:
-        places = [(at, piece) for at, entry in enumerate(manifest.entries) for piece in range(len(entry.pieces))]
+        places = manifest.pieces()
         for done, place in enumerate(places):
             self.progress("fetching a checkpoint", done, len(places))
             yield *place, next(records)

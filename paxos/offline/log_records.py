@@ -11,8 +11,6 @@ from typing import Any, Final
 from paxos.members.member_table import ALPHA, CHANGE, HEAD, ROLES, ROW
 from paxos.protocol._codec import checksum
 
-__all__ = ["TYPES", "WITH_INSTANCE", "Record", "Value", "ballot_text", "incarnation_text"]
-
 #: The name of each type of record, by its number.
 TYPES: Final = {
     1: "write",
@@ -269,9 +267,9 @@ def membership_fields(data: bytes) -> dict[str, Any]:
 # -- encoding, for the logs of a new cluster (see newcluster.py)
 
 
-def ballot_bytes(round_: int, node: int = 0) -> bytes:
+def ballot_bytes(round_: int) -> bytes:
     """Encodes a ballot. By default, the ballot belongs to no node."""
-    return _BALLOT.pack(round_, 0, 0, node, 0)
+    return _BALLOT.pack(round_, 0, 0, 0, 0)
 
 
 def formation_bytes(signature: bytes, alpha: int, members: Mapping[int, tuple[int, int]]) -> bytes:

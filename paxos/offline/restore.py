@@ -26,8 +26,9 @@ from paxos.checkpoints.files import PieceFile, StreamReader
 from paxos.checkpoints.manifest import Entry, Manifest
 from paxos.checkpoints.snapshot import TABLE_FILE, table_in
 from paxos.errors import ConfigError, DamagedBackup, RecoveryRefused, StorageError, listed
-from paxos.log._data_dir import DataDir, segment_number
+from paxos.log._data_dir import DataDir
 from paxos.log._files import Files
+from paxos.mounts import has_log
 from paxos.offline.archive_catalog import ArchivePlace, Catalog, is_archive
 from paxos.offline.archive_origin import ArchivedCluster, CodeOf
 from paxos.offline.judgement import beyond_lost_nodes
@@ -41,8 +42,6 @@ from paxos.status import BackupInfo
 from paxos.system.group_names import checked_name
 from paxos.system.group_table import MAX_GROUPS, GroupRow, GroupTable
 from paxos.system.records import SYSTEM
-
-__all__ = ["opened_backup", "restore", "verify_backup"]
 
 Backup = str | os.PathLike[str] | BinaryIO
 
@@ -93,7 +92,7 @@ def restore(
     """
     if not backups:
         raise ConfigError("no backup was named: name a file that `paxos backup create` has written")
-    place = free_place(to, nodes, filter(_has_log, Path(os.path.realpath(to)).parents))
+    place = free_place(to, nodes, filter(has_log, Path(os.path.realpath(to)).parents))
     room = f"The restore needs {len(nodes) + 1} times the size of the backup, and a segment of the log for each node"
     with ExitStack() as stack:
         catalog, readers = None, []
@@ -116,11 +115,6 @@ def restore(
                 made = write_nodes(replace(found.origin(), copy=copy), folder, place, nodes, progress)
             shutil.rmtree(directory.path)
     return found.described(made)
-
-
-def _has_log(directory: Path) -> bool:
-    """Returns whether this is the data directory of a node."""
-    return any(segment_number(file.name) is not None for file in directory.glob("log/*"))
 
 
 @contextmanager

@@ -7,9 +7,7 @@ from typing import Final, overload
 from paxos import Group, SyncGroup, command, query
 from paxos.recipes.base import Recipe
 from paxos.recipes.handle import AnyGroup, Handle
-from paxos.recipes.waiting import blocking
-
-__all__ = ["AsyncCounter", "Counter", "SyncCounter"]
+from paxos.recipes.loop_or_thread import blocking
 
 _LARGEST: Final = (1 << 63) - 1  # larger numbers could not be in a checkpoint
 

@@ -10,7 +10,6 @@ import msgspec
 from paxos import (
     Command,
     ConfigError,
-    Consistency,
     DiskFull,
     Event,
     Group,
@@ -23,18 +22,7 @@ from paxos import (
     SyncGroup,
     SyncSubscription,
 )
-from paxos.recipes.waiting import runner_for
-
-__all__ = [
-    "TEMPORARY_ERRORS",
-    "AnyGroup",
-    "AnySubscription",
-    "Handle",
-    "Seconds",
-    "check_options",
-    "is_number",
-    "wait_limit",
-]
+from paxos.recipes.loop_or_thread import runner_for
 
 R = TypeVar("R")
 
@@ -68,7 +56,7 @@ def wait_limit(timeout: float | None) -> float:
 class Handle:
     """Makes calls of the state machine ``machine`` in ``group``. Each call may take ``timeout`` seconds.
 
-    Its coroutines also serve threads; see :mod:`paxos.recipes.waiting`.
+    Its coroutines also serve threads; see :mod:`paxos.recipes.loop_or_thread`.
     """
 
     def __init__(self, group: AnyGroup, machine: int | None, timeout: float) -> None:
@@ -82,8 +70,8 @@ class Handle:
         called = self._group.execute(call, key=key, timeout=self._timeout, machine=self._machine)
         return cast("R", await self._runner.result(called))
 
-    async def _read(self, call: Query[R], consistency: Consistency = "linearizable") -> R:
-        called = self._group.read(call, consistency=consistency, timeout=self._timeout, machine=self._machine)
+    async def _read(self, call: Query[R]) -> R:
+        called = self._group.read(call, timeout=self._timeout, machine=self._machine)
         return cast("R", await self._runner.result(called))
 
     async def _read_with_cursor(self, call: Query[R]) -> tuple[R, str]:

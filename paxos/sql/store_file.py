@@ -10,9 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from paxos.errors import DamagedState
-from paxos.kernel import sync_all, sync_data
-
-__all__ = ["StoreFile"]
+from paxos.kernel import sync_data, sync_path
 
 _PAUSE: Final = 0.001  # seconds between two steps, in which the applying thread can get the store
 
@@ -46,11 +44,7 @@ class StoreFile:
     def rename(self, path: Path) -> None:
         """Gives the file another name, durably."""
         self.path = self.path.rename(path)
-        folder = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY)
-        try:
-            sync_all(folder)
-        finally:
-            os.close(folder)
+        sync_path(path.parent)
 
     def close(self) -> None:
         descriptor, self.descriptor = self.descriptor, -1
