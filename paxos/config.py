@@ -135,9 +135,9 @@ class Tuning:
     heartbeat: float = _number(0.05, Bounds(0.001, 20, "seconds"))
     """Time between two heartbeats while this node is the leader. The other nodes adapt to it. Without writes and
     leases the time doubles, up to a third of ``election_timeout``."""
-    segment_bytes: int = _number(64 << 20, Bounds(64 << 10, 1 << 30, "bytes"))
+    segment_bytes: int = _number(16 << 20, Bounds(64 << 10, 1 << 30, "bytes"))
     """Length up to which the segments of the log grow, a multiple of 4096. Segments begin shorter and grow with the log.
-    A larger value gets a longer segment."""
+    A larger value gets a longer segment. On some disks, all writes wait while a segment is deleted, and a long one takes longer."""
     direct_io: bool = True
     """Write the log with ``O_DIRECT|O_DSYNC`` if the file system allows it. Otherwise ``fdatasync`` is used."""
     spin: float = _number(0.0, Bounds(0, 0.01, "seconds"))

@@ -29,6 +29,8 @@ from .worker import resolved
 TIMED = 32
 #: Seconds that a client waits after an error.
 PAUSE = 0.001
+#: A long run counts the calls that take more seconds than this. The name of each count is SLOW and a cause.
+SLOW_CALL, SLOW = 0.05, "slow: "
 #: A client counts these errors and continues. Any other error ends the process.
 COUNTED = (paxos.Refused, paxos.OutcomeUnknown, paxos.PartialOutcome)
 
@@ -184,10 +186,24 @@ async def fill(node: Any, size: int = 100) -> None:
         await resolved(node.execute_many([Store.put(key, b"v" * size) for key in range(first, first + 5000)]))
 
 
+def count_slow_calls(node: paxos.Node) -> Counter[str]:
+    """Counts each slow batch of a node from now on, by the longest part of its time. The node's log would leave most out."""
+    slow, causes = node._runtime.slow, Counter[str]()
+
+    def count(group: str, kind: str, took: int, parts: dict[str, int | None], *_: object, **__: object) -> None:
+        known = {name: part for name, part in parts.items() if part is not None}
+        known["unknown"] = took - sum(known.values())
+        causes[SLOW + max(known, key=known.get)] += 1
+
+    slow._report = count
+    slow._limit = slow.meter.limit = int(SLOW_CALL * 1e9)
+    return causes
+
+
 async def run_long(
     node: paxos.Node, *, call: str, clients: int, seconds: float, warmup: float, size: int
 ) -> dict[str, Any]:
-    """Runs a load, and returns the rates of its median and its worst second, and its longest call.
+    """Runs a load, and returns the rates of its median and its worst second, its longest call, and its slow calls.
 
     It keeps no samples, because they would look like a growth of the node's memory.
     """
@@ -197,7 +213,7 @@ async def run_long(
     try:
         await asyncio.sleep(warmup)
         del load.samples[:]
-        before, began = sum(load.completed), time.perf_counter()
+        before, began, causes = sum(load.completed), time.perf_counter(), count_slow_calls(node)
         for _ in range(math.ceil(seconds)):
             await asyncio.sleep(min(seconds, 1))
             calls, now = sum(load.completed), time.perf_counter()
@@ -211,4 +227,5 @@ async def run_long(
     return {
         "seconds": seconds, "values_per_s": statistics.median(rates), "worst_per_s": min(rates),
         "max_ms": 1000 * max(longest, *load.samples, 0.0), "checkpoints": len(checkpoints) - 1, "errors": Counter(load.errors),
+        **causes,
     }  # fmt: skip

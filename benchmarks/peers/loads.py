@@ -33,6 +33,7 @@ LOADS = {
     "client": Load("1,000 calls under way at a client in another process", 1000, remote=True),
     "key": Load("1,000 calls with keys under way", 1000, call="execute(command, key)"),
     "threads": Load("16 threads, 100 bytes", 16),
+    "threads100": Load("100 threads, 100 bytes", 100),
     "groups1": Load("1,000 calls under way in 1 named group", 1000, groups=1),
     "groups100": Load("1,000 calls under way in 100 groups", 1000, groups=100),
     "groups1000": Load("1,000 calls under way in 1,000 groups", 1000, groups=1000),

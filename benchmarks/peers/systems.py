@@ -44,7 +44,9 @@ def ours(name: str, checkout: Path, options: Mapping[str, object]) -> dict[str, 
         if not options:
             program = partial(programs.service, checkout, loop == "uvloop")
             systems[f"{prefix}serve-{loop}"] = System(f"{name or 'paxos'} run, {loop}", program, Service, SETS, column)
-    systems[f"{prefix}threads-execute"] = harness("execute(command), threads", ("threads",), typed=True, threads=True)
+    systems[f"{prefix}threads-execute"] = harness(
+        "execute(command), threads", ("threads", "threads100"), typed=True, threads=True
+    )
     systems[f"{prefix}threads"] = harness("propose(bytes), threads", ("threads",), typed=False, threads=True)
     systems[f"{prefix}groups"] = harness("propose(bytes), named groups", GROUPS, typed=False)
     return systems

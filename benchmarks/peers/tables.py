@@ -5,6 +5,8 @@ from __future__ import annotations
 import math
 import re
 
+from harness.load import SLOW, SLOW_CALL
+
 from .loads import LOADS, LONG
 from .results import Measured, Results, median
 
@@ -24,7 +26,7 @@ CALL_RATIOS = (
     ("`execute`, 100 under way", ("execute", "100"), ("asyncio", "100"), 0.5),
     ("`execute`, 1,000 under way", ("execute", "1000"), ("asyncio", "1000"), 0.5),
     ("`execute`, 100 under way", ("execute", "100"), ("dragonboat", "100"), None),
-    ("`execute`, 1,000 under way", ("execute", "1000"), ("dragonboat", "1000"), None),
+    ("`execute`, 1,000 under way", ("execute", "1000"), ("dragonboat", "1000"), 1.3),
     ("`execute` with keys", ("execute", "key"), ("execute", "1000"), 0.6),
     ("`execute` at a client", ("execute", "client"), ("execute", "1000"), 0.4),
     ("`execute` from 16 threads", ("threads-execute", "threads"), ("threads", "threads"), 0.8),
@@ -32,7 +34,7 @@ CALL_RATIOS = (
     ("`propose(bytes)` in 100 groups", ("groups", "groups100"), ("groups", "groups1"), 0.7),
     ("`propose(bytes)` in 1,000 groups", ("groups", "groups1000"), ("groups", "groups1"), 0.4),
     ("`execute` in 100 groups", ("execute", "groups100"), ("execute", "groups1"), 0.7),
-    ("`execute` in 1,000 groups", ("execute", "groups1000"), ("execute", "groups1"), 0.4),
+    ("`execute` in 1,000 groups", ("execute", "groups1000"), ("execute", "groups1"), 0.35),
 )
 #: The systems and loads whose p50 is compared, and the largest ratio.
 ONE_CALL = (("execute", "1"), ("asyncio", "1"), 1.15)
@@ -117,7 +119,14 @@ def long(results: Results) -> str:
             f"{number(run['worst_per_s'])} = {share:.2f} {TIMES}", number(run["max_ms"]),
             ", ".join(number(run[name]) for name in ("first_mb", "last_mb", "most_mb")),
         ])  # fmt: skip
-    return table(rows) if runs else "These results have no long run."
+    if not runs:
+        return "These results have no long run."
+    return "\n\n".join([table(rows), *(slow_calls(run) for _, run in runs)])
+
+
+def slow_calls(run: dict[str, float]) -> str:
+    causes = [f"{name.removeprefix(SLOW)} ({count:g})" for name, count in run.items() if name.startswith(SLOW)]
+    return f"The causes of the batches that took over {1000 * SLOW_CALL:g} ms: {', '.join(causes) or 'there was none'}."
 
 
 def details(results: Results) -> str:

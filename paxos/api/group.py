@@ -20,8 +20,6 @@ from paxos.system.outcome import Outcome
 from paxos.tasks._pending import Pending, pending
 from paxos.tasks.subscriptions import checked_callback
 
-__all__ = ["FirstGroup", "Group", "SyncFirstGroup", "SyncGroup"]
-
 P = ParamSpec("P")
 R = TypeVar("R")
 

@@ -26,18 +26,6 @@ from paxos.tasks._pending import FutureMaker
 from paxos.tasks.completion import complete, nanoseconds
 from paxos.tasks.subscriptions import ENDED, NextChange
 
-__all__ = [
-    "LoopWaiter",
-    "ThreadAnswer",
-    "ThreadWaiter",
-    "Waiter",
-    "blocking",
-    "blocking_iterator",
-    "changes",
-    "then_blocking",
-    "unchanged",
-]
-
 P = ParamSpec("P")
 T = TypeVar("T")
 

@@ -31,9 +31,6 @@ from paxos.system.machines import Machines
 from paxos.system.records import Check
 from paxos.tasks.background import Background, Workers
 
-__all__ = ["CLOSED", "AppliedState", "Made", "Maker"]
-
-
 #: Function that the maker calls at the end. After success, the function gets the manifest and None, and the checkpoint
 #: is durable and verified. After a failure, the function gets None and the error.
 Made = Callable[[Manifest | None, BaseException | None], object]

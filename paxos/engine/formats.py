@@ -9,8 +9,6 @@ from __future__ import annotations
 
 from typing import Final
 
-__all__ = ["NEWEST", "OLDEST"]
-
 #: The oldest and the newest format that this build knows.
 OLDEST: Final = 5
 NEWEST: Final = 5

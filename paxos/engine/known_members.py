@@ -25,8 +25,6 @@ from paxos.log._recovery import Recovered, recover
 from paxos.log.quarantine_mark import replace
 from paxos.protocol._codec import checksum
 
-__all__ = ["COPY", "Others", "copy_in", "decide", "keep", "newest", "others_of", "owner_of", "save", "signature_of"]
-
 COPY: Final = "members"
 #: The fields of a table before its rows. They change with each leader, and the rows do not.
 ROWS_AT: Final = 56

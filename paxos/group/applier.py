@@ -28,9 +28,6 @@ from paxos.system.machines import Machines
 from paxos.system.marks import MarkedMachines, apply_watched, watched
 from paxos.system.records import Check
 
-__all__ = ["LEFT_BEHIND", "Applier"]
-
-
 T = TypeVar("T")
 
 #: A mirror exists so that the node does not pause. So the node takes a sample for it only if this takes fewer ns.

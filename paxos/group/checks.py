@@ -29,8 +29,6 @@ from paxos.tasks.messages import AskResults, Objection, ResultChecksums
 from paxos.tasks.peers import Peers
 from paxos.tasks.runner import Future
 
-__all__ = ["OVERHEAD", "TIMEOUT", "Checks"]
-
 #: A group is idle after this many ns without an instance.
 IDLE: Final = 1_900_000_000
 #: A busy group needs a record after this many ns. Steps are a second apart, so both times are a little below whole seconds.
@@ -41,6 +39,8 @@ ALONE_NS: Final = 10 * 10**9
 #: The time between two samples is at least this many times as long as a sample takes: in a busy group, and in an idle one.
 SPACING: Final = 100
 IDLE_SPACING: Final = 10
+#: The busy groups of a node share that time, as if they were one state. But the other groups delay a sample by at most so many ns.
+SHARED_NS: Final = 30 * 10**9
 #: The time limit for a record, in seconds.
 TIMEOUT: Final = 10.0
 #: The bytes of a record without its samples are below this number.
@@ -66,6 +66,8 @@ class _Round:
         self.proposed: Future[Any] | None = None
         #: The number of questions in a row after which the nodes differed, but no majority agreed.
         self.undecided = 0
+        #: The number of other groups of this node that are busy.
+        self.others = 0
 
 
 class Checks:
@@ -105,8 +107,11 @@ class Checks:
 
     # -- the leader
 
-    def step(self, leads: bool) -> bool:
-        """Call this about once in a second after the group had events. Returns whether another step must follow."""
+    def step(self, leads: bool, others: int) -> bool:
+        """Call this about once in a second after the group had events. Returns whether another step must follow.
+
+        ``others`` is the number of other busy groups of this node.
+        """
         applier, results = self._applier, self._results
         self.follow_objections()
         if not results.unrecorded or results.revision is None or applier.stopped or not applier.state.serves:
@@ -117,6 +122,7 @@ class Checks:
                 self._round.asked = self._round.proposed = None
             return False
         round_, now = self._present_round(), self._engine.now()
+        round_.others = others
         if round_.applied != applier.applied:
             round_.applied, round_.moved = applier.applied, now
         idle = now - round_.moved >= IDLE
@@ -137,8 +143,9 @@ class Checks:
             self._ask(round_, idle)
         return True
 
-    def _may_sample(self, spacing: int) -> bool:
-        return self._engine.now() - self._sampled >= spacing * self._results.cost
+    def _may_sample(self, spacing: int, others: int = 0) -> bool:
+        pause = spacing * self._results.cost
+        return self._engine.now() - self._sampled >= pause + min(others * pause, SHARED_NS)
 
     def _choose(self) -> Samples:
         if not self._results.tally.used:
@@ -181,7 +188,9 @@ class Checks:
                 values.append(value if count >= majority else None)
             agreed.append(Checksums(*own.key, *values))
         round_.asked = None
-        samples = question.samples if question.end else self._choose() if self._may_sample(SPACING) else []
+        samples = (
+            question.samples if question.end else self._choose() if self._may_sample(SPACING, round_.others) else []
+        )
         record = Check(round_.first, question.revision, samples, agreed)
         self._propose(round_, record.encode(), ride=not question.end)
 

@@ -35,8 +35,6 @@ from paxos.tasks.messages import AskChain, Chain
 from paxos.tasks.peers import Peers
 from paxos.tasks.runner import Future, Tasks
 
-__all__ = ["UNDECIDED", "Divergence", "Verdict", "decide", "electorate"]
-
 #: Seconds between two comparisons. Each comparison waits this long for answers.
 EVERY: Final = 1.0
 #: Without new instances, only one of so many comparisons takes place.

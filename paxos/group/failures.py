@@ -17,8 +17,6 @@ from paxos.system.results import OtherResults, ways_on
 from paxos.system.skip_list import ValueId, advice
 from paxos.system.wrong_state import note_wrong
 
-__all__ = ["FailureHandler"]
-
 
 class FailureHandler:
     """Stops one group after an error. Use it on the applying thread only."""

@@ -31,8 +31,6 @@ from paxos.tasks.messages import AskCopy, AskOffer, Offer
 from paxos.tasks.peers import Peers
 from paxos.tasks.runner import Future, Signal, Task, Tasks
 
-__all__ = ["Fetcher"]
-
 #: Seconds until the node tries again to fetch a checkpoint, if no other node had a useful one.
 FETCH_AGAIN: Final = 2.0
 #: A node that needs a checkpoint asks all other nodes repeatedly. The leader ignores the first requests, so that

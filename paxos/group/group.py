@@ -57,8 +57,6 @@ from paxos.tasks.messages import WITHOUT_STATE
 from paxos.tasks.peers import Peers
 from paxos.tasks.runner import Future, Signal, Tasks
 
-__all__ = ["Group", "Notify"]
-
 #: A checkpoint of a new group waits this many ns for the first instance.
 FIRST_STATE = 5 * 10**9
 

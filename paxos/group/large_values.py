@@ -22,8 +22,6 @@ from paxos.tasks.background import Background
 from paxos.tasks.completion import NOBODY, Completion, Many, Part, complete, fail
 from paxos.tasks.runner import Future, run_call
 
-__all__ = ["Budget", "InOrder", "LargeValues"]
-
 #: Longer values, in bytes, are cut into parts.
 LARGE: Final = 1 << 20
 #: The size of a part in bytes.

@@ -14,8 +14,6 @@ from paxos.members.known_leader import Leadership
 from paxos.tasks.peers import Peers
 from paxos.tasks.runner import Signal, Task, Tasks
 
-__all__ = ["LastResort"]
-
 #: A failed node waits this many election timeouts for another leader. The other nodes stand within two of them.
 PATIENCE: Final = 3
 

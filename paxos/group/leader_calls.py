@@ -13,8 +13,6 @@ from paxos.members.known_leader import LEASE_MAX, Leader, Leadership, ask
 from paxos.system.records import EMPTY
 from paxos.tasks.completion import NOBODY, Completion
 
-__all__ = ["hand_over", "has_majority", "propose_timestamp", "set_lease"]
-
 
 def hand_over(group: Group, node_id: int, completion: Completion) -> Leader:
     """Hands the leadership over to node ``node_id``, or to any suitable node if ``node_id`` is 0. Returns the old leader.

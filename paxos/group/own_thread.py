@@ -37,9 +37,6 @@ from paxos.system.answers import Runs
 from paxos.system.machines import Machines
 from paxos.tasks.background import Background, Guard, Workers
 
-__all__ = ["StoringApplier", "ThreadApplier", "WorkerThreads"]
-
-
 T = TypeVar("T")
 
 #: The largest number of state machines that run at the same time. The methods of further ones wait for a thread.

@@ -32,8 +32,6 @@ from paxos.tasks.background import Background
 from paxos.tasks.completion import NOBODY, Completion, Many, Part, cuts, fail, nanoseconds
 from paxos.tasks.runner import Future
 
-__all__ = ["LATE", "SKIPPED", "Proposals"]
-
 #: The code for the proposals in an instance with a skipped value. No event of the engine has it.
 SKIPPED: Final = -1
 #: The errors of proposals that have ended without results, by the code in their event.

@@ -26,8 +26,6 @@ from paxos.tasks.cursors import cursor_text, origin_of, same_group
 from paxos.tasks.feeds import EACH_EVENT, ROOM, Entry, Feed, size_of
 from paxos.tasks.runner import Future, run_call
 
-__all__ = ["Arrival", "Publisher"]
-
 _START_AGAIN: Final = "Read the state again with with_cursor=True, and subscribe after the cursor of that read"
 #: A feed that must search more events than this waits for its turn. After a restart, a thousand of them may come at once.
 _FEW: Final = 100

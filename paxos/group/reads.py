@@ -32,8 +32,6 @@ if TYPE_CHECKING:
     from paxos.engine._node_engine import GroupEngine
     from paxos.group.state import GroupState
 
-__all__ = ["GRACE", "Reads"]
-
 GRACE = 2.0  # seconds after a crash for which stale reads wait for a leader; see `Applier.unproven`
 #: Cancelled reads are forgotten after at most this many ns. Without a time limit, they would take room until a leader returns.
 LOOK = 10 * 10**9

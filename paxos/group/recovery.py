@@ -36,8 +36,6 @@ from paxos.system.schemas import SchemaPending
 from paxos.system.wrong_state import refuse_if_wrong, why_wrong
 from paxos.tasks.background import Background
 
-__all__ = ["Recovery"]
-
 #: A group logs a warning after it has waited for a schema for this many ns.
 LONG_WAIT: Final = 5 * 10**9
 

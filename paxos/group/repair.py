@@ -19,8 +19,6 @@ from paxos.system.folders import is_full_disk
 from paxos.system.marks import REPAIRS, computed
 from paxos.tasks.runner import Task, Tasks
 
-__all__ = ["Reader", "Repair", "state_scrubs"]
-
 #: Seconds between two looks for room, and between two attempts to use it. The room may still be too small.
 LOOK_AGAIN: Final = 1.0
 TRY_AGAIN: Final = 5.0

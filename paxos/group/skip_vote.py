@@ -48,9 +48,6 @@ from paxos.tasks.messages import AskSkip, SkipReply
 from paxos.tasks.peers import Peers
 from paxos.tasks.runner import Future, Tasks
 
-__all__ = ["Skipping"]
-
-
 #: Seconds until the nodes that have not answered are asked again.
 AGAIN: Final = 0.2
 #: Seconds between two questions of a node that has agreed, but knows no decision.

@@ -16,8 +16,6 @@ from paxos.alarm import Alarms
 from paxos.engine._meter import Meter
 from paxos.engine._node_engine import NodeEngine
 
-__all__ = ["CAUSES", "CONVERSION", "PARTS", "Course", "SlowCall", "SlowCalls", "SlowCommand", "Slowness"]
-
 #: For this long after a line, only a call that is twice as slow gets a line.
 QUIET: Final = 5 * 10**9
 #: A slow call or command stays in the record for this long.

@@ -21,8 +21,6 @@ from paxos.errors import (
 )
 from paxos.members.member_table import Table
 
-__all__ = ["Change", "GroupState", "State", "dropped", "node_closed"]
-
 E = TypeVar("E", bound=PaxosError)
 
 

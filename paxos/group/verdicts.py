@@ -38,8 +38,6 @@ from paxos.tasks.messages import MOST_FAILURES, AskFailures, Failures
 from paxos.tasks.peers import Peers
 from paxos.tasks.runner import Future
 
-__all__ = ["Verdicts"]
-
 #: Seconds between two questions of a node in doubt.
 AGAIN: Final = 0.25
 #: With each so many of these questions, the node applies the instances that wait. Otherwise they could fill its memory.

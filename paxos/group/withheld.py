@@ -8,8 +8,6 @@ from typing import Final
 from paxos.engine.engine_events import UNKNOWN, Settled
 from paxos.group.proposals import Proposals
 
-__all__ = ["ANY_NODE", "Withheld"]
-
 #: Stands for the nodes that have taken some calls, if they are not known.
 ANY_NODE: Final = 0
 

@@ -7,12 +7,14 @@
     checkpoints/          finished and unfinished checkpoints
 """
 import fcntl
-import mmap
 import os
 import errno
 from concurrent.futures import ThreadPoolExecutor
 
 cimport cython
+from cpython.buffer cimport PyBuffer_FillInfo
+from cpython.exc cimport PyErr_SetFromErrno
+from posix.mman cimport MAP_FAILED, MAP_SHARED, PROT_READ, mmap, munmap
 from paxos.log._disk cimport Disk, disk_real
 from paxos.log._files cimport files_on
 from paxos.log._reserve cimport reserve_close, reserve_open
@@ -25,6 +27,29 @@ from paxos.log.disk_formats import refuse_unknown_formats
 
 cdef enum:
     READERS = 4                         # number of threads that read segments when the log is opened
+
+
+@cython.final
+@cython.internal
+cdef class MappedFile:
+    """The bytes of a file. Python's mmap would keep a descriptor open, and a log may have thousands of segments."""
+
+    cdef void *data
+    cdef size_t size
+
+    def __cinit__(self, int fd, size_t size):
+        cdef void *data = mmap(NULL, size, PROT_READ, MAP_SHARED, fd, 0)
+        if data == MAP_FAILED:
+            PyErr_SetFromErrno(OSError)
+        self.data, self.size = data, size
+
+    def __getbuffer__(self, Py_buffer *view, int flags):
+        PyBuffer_FillInfo(view, self, self.data, <Py_ssize_t>self.size, True, flags)
+
+    def __dealloc__(self):
+        if self.data != NULL:
+            with nogil:
+                munmap(self.data, self.size)
 
 
 def segment_number(name):
@@ -263,7 +288,7 @@ cdef class DataDir:
             except OSError as error:
                 raise DamagedLog(damage(path, offset // BLOCK * BLOCK,
                                         f"the disk cannot read it ({error.strerror})")) from error
-            return mmap.mmap(fd, size, access=mmap.ACCESS_READ) if size else b""
+            return MappedFile(fd, size) if size else b""
         finally:
             os.close(fd)
 

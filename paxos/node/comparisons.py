@@ -9,8 +9,6 @@ from weakref import WeakSet
 
 from paxos.group.group import Group
 
-__all__ = ["Comparisons"]
-
 #: The largest number of groups that begin a comparison in one second.
 MOST: Final = 50
 #: The largest number of groups whose leader does a step of the check of results in one second. A record takes two or three.
@@ -26,11 +24,13 @@ class Comparisons:
         self._begun: list[int] = []  # groups whose comparison has begun in the last second
         self._unchecked: dict[int, None] = {}  # groups whose log may lack checksums of results
         self._due: WeakSet[Group] = WeakSet()  # groups whose step waits for a method of a state machine
+        self._others = 0  # the number of busy groups, less one
 
     def continue_with(self, active: Mapping[int, None]) -> None:
         """Ends the comparisons of the last second, and begins others. The groups ``active`` may have new values."""
         self._waiting |= active
         self._unchecked |= active
+        self._others = max(len(active) - 1, 0)
         self._check_some()
         begun, self._begun = self._begun, []
         for id_ in begun:
@@ -60,7 +60,7 @@ class Comparisons:
 
     def _check(self, group: Group) -> None:
         self._due.discard(group)
-        if group.checks.step(group.leads()) and group.id:
+        if group.checks.step(group.leads(), self._others) and group.id:
             self._unchecked[group.id] = None
 
     def _begin(self, group: Group) -> None:

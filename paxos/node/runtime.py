@@ -38,8 +38,6 @@ from paxos.node.survey import Survey
 from paxos.status import NodeStatus
 from paxos.tasks.runner import Tasks
 
-__all__ = ["RUNTIMES", "NodeRuntime"]
-
 #: The largest number of values that a single group applies before the event loop can run other tasks.
 VALUES_OF_ONE: Final = 2048
 #: The same for several groups. With more values, the state of a group would have left the caches of the processor before

@@ -13,9 +13,6 @@ from paxos.tasks.completion import nanoseconds
 from paxos.tasks.messages import Answer, Message, decode, encode
 from paxos.tasks.runner import Signal
 
-__all__ = ["TRICKLE", "TRIPS", "Carrier", "Peers"]
-
-
 M = TypeVar("M", bound=Message)
 A = TypeVar("A", bound=Answer)
 
