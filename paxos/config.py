@@ -137,7 +137,7 @@ class Tuning:
     leases the time doubles, up to a third of ``election_timeout``."""
     segment_bytes: int = _number(16 << 20, Bounds(64 << 10, 1 << 30, "bytes"))
     """Length up to which the segments of the log grow, a multiple of 4096. Segments begin shorter and grow with the log.
-    A larger value gets a longer segment. On some disks, all writes wait while a segment is deleted, and a long one takes longer."""
+    A larger value gets a longer segment. On some disks, the deletion of a long segment holds up all writes."""
     direct_io: bool = True
     """Write the log with ``O_DIRECT|O_DSYNC`` if the file system allows it. Otherwise ``fdatasync`` is used."""
     spin: float = _number(0.0, Bounds(0, 0.01, "seconds"))

@@ -11,6 +11,9 @@ from pathlib import Path
 
 import pytest
 
+import paxos
+from nodes import Journal, book
+
 TOP = Path(__file__).resolve().parent.parent
 
 
@@ -63,7 +66,7 @@ def test_each_call_is_compared_with_its_own_yardstick(monkeypatch: pytest.Monkey
         results.systems[name] = tables.Measured(name, "", "", windows)
     cells = [row.split("|")[5].strip().replace(tables.TIMES, "x") for row in tables.calls(results).splitlines()[2:]]
     assert [cell for cell in cells if cell not in ("not measured", "- x")] == [
-        *("2.00 x, MISSED", "0.50 x, met", "2.00 x", "0.50 x, MISSED", "0.45 x, met", "0.75 x, met", "0.50 x, met")
+        *("2.00 x, MISSED", "0.50 x, met", "2.00 x, met", "0.50 x, MISSED", "0.45 x, met", "0.75 x, met", "0.50 x, met")
     ]
 
 
@@ -77,6 +80,19 @@ def test_each_load_of_the_harness_runs(tmp_path: Path) -> None:
     assert list(systems) == ["execute", "threads-execute", "threads", "groups"]
     assert {load for system in systems.values() for load in system["windows"]} == set(loads)
     assert "longest call" in done.stdout
+
+
+def test_a_long_run_counts_each_slow_call(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.syspath_prepend(TOP / "benchmarks")
+    load, tables = importlib.import_module("harness.load"), importlib.import_module("peers.tables")
+    monkeypatch.setattr(load, "SLOW_CALL", 1e-9)
+    with paxos.SyncNode.open(tmp_path, node_id=1, cluster=book(1), state_machine=Journal) as node:
+        node.execute(b"first")
+        causes = load.count_slow_calls(node)
+        for _ in range(20):
+            node.execute(b"slow")
+    assert causes.total() >= 20
+    assert tables.slow_calls({"max_ms": 70, load.SLOW + "apply": 2}).endswith(": apply (2).")
 
 
 @pytest.mark.programs

@@ -123,16 +123,17 @@ class Scrub:
         return end if segment.offset < end else 0
 
     async def _read_checkpoints(self) -> None:
+        # A sound checkpoint of the same instance may replace a doubted one during this pass. It must not get the blame.
+        known = set(self._manager.retention.doubted)
         manifests, damaged, size = await self._tasks.run(self._list_checkpoints)
         await self._count(size)
         for instance, why in damaged:
-            self.damage += self._manager.on_damage(instance, why)
+            self.damage += instance not in known and self._manager.on_damage(instance, why)
         for manifest in manifests:
             try:
-                for index, entry in enumerate(manifest.entries):
-                    for piece in range(len(entry.pieces)):
-                        read = partial(self._manager.store.piece_unless_removed, manifest, index, piece)
-                        await self._count(len(await self._tasks.run(read)))
+                for index, piece in () if manifest.instance in known else manifest.pieces():
+                    read = partial(self._manager.store.piece_unless_removed, manifest, index, piece)
+                    await self._count(len(await self._tasks.run(read)))
             except DamagedCheckpoint as error:
                 self.damage += self._manager.on_damage(manifest.instance, str(error))
 

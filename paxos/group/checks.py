@@ -39,7 +39,7 @@ ALONE_NS: Final = 10 * 10**9
 #: The time between two samples is at least this many times as long as a sample takes: in a busy group, and in an idle one.
 SPACING: Final = 100
 IDLE_SPACING: Final = 10
-#: The busy groups of a node share that time, as if they were one state. But the other groups delay a sample by at most so many ns.
+#: The busy groups of a node share that time, as if they were one state. This delays a sample by at most so many ns.
 SHARED_NS: Final = 30 * 10**9
 #: The time limit for a record, in seconds.
 TIMEOUT: Final = 10.0

@@ -104,7 +104,7 @@ cdef class Engine(NodeEngine):
         if queues_init(&self.host.queues, True) != 0:
             raise OSError("no descriptor or mutex can be made")
 
-    def __init__(self, directory, node_id, addresses, *, bind=None, segment_size=64 << 20, direct=True, quarantine=True,
+    def __init__(self, directory, node_id, addresses, *, bind=None, segment_size=16 << 20, direct=True, quarantine=True,
                  credentials=None, insecure=False, refuse_new=None, joins=False, spin_ns=0, wake_every_ns=2_000_000,
                  gather_ns=1_000_000, auto_init=True, **options):
         if self.log is not None or self.stopped:

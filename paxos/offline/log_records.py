@@ -267,9 +267,9 @@ def membership_fields(data: bytes) -> dict[str, Any]:
 # -- encoding, for the logs of a new cluster (see newcluster.py)
 
 
-def ballot_bytes(round_: int) -> bytes:
+def ballot_bytes(round_: int, node: int = 0) -> bytes:
     """Encodes a ballot. By default, the ballot belongs to no node."""
-    return _BALLOT.pack(round_, 0, 0, 0, 0)
+    return _BALLOT.pack(round_, 0, 0, node, 0)
 
 
 def formation_bytes(signature: bytes, alpha: int, members: Mapping[int, tuple[int, int]]) -> bytes:

@@ -7,7 +7,7 @@ import logging
 import struct
 from pathlib import Path
 from typing import Any
-from unittest.mock import patch
+from unittest.mock import AsyncMock, patch
 
 import pytest
 from proof._memory_disk import MemoryDisk
@@ -344,6 +344,27 @@ def test_a_damaged_checkpoint_is_replaced_by_a_new_one(tmp_path: Path, caplog: p
         await c.level()
 
     run(tmp_path, story, count=3, on_alarm=heard.append)
+
+
+def test_damage_is_reported_once_if_its_doubt_ends_during_a_pass(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Scrub, "_read_for_ever", AsyncMock())  # this test makes the only pass
+
+    async def story(c: RealCluster) -> None:
+        await c.write(1)
+        made, runtime = await c.nodes[1].admin.checkpoint(), c.nodes[1]._runtime
+        scrub, doubted = runtime._scrub, runtime.first.checkpoints.retention.doubted
+        (file,) = (tmp_path / "1" / "checkpoints").glob("*-0.data")
+        flip(file, file.stat().st_size // 2)
+        doubted.append(made)
+        listed, ended = scrub._list_checkpoints(), asyncio.get_running_loop().create_future()
+        with patch.object(scrub, "_list_checkpoints", lambda: doubted.clear() or listed):
+            runtime.tasks.start(scrub._read_checkpoints(), ended)
+            await asyncio.wait_for(ended, DEADLINE)
+        assert scrub.damage == 0
+
+    run(tmp_path, story, count=1)
 
 
 @pytest.mark.usefixtures("eager")

@@ -6,6 +6,7 @@ import asyncio
 import io
 import itertools
 import math
+import random
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
@@ -36,9 +37,10 @@ def batch(number: int, watermark: int, expiry: int, *values: bytes, caller: byte
 
 
 class Table:
-    """The callers of one node, without a cluster. It is restored from a checkpoint before each instance."""
+    """The callers of one node, without a cluster. With ``restores``, it reads a checkpoint before each instance."""
 
-    def __init__(self, stored: int = -1, machine: Any = None) -> None:
+    def __init__(self, stored: int = -1, machine: Any = None, *, restores: bool = True) -> None:
+        self.restores = restores
         self.journal, self.instance = machine or Journal(), -1
         self.applier = Machines({0: self.journal}, {0: stored}, SkipList())
 
@@ -50,7 +52,8 @@ class Table:
         """Returns the answers to the records in ``run``."""
         state, size = io.BytesIO(), self.callers.size
         self.applier.system.snapshot(state)
-        self.applier.system.restore(io.BytesIO(state.getvalue()))
+        if self.restores:
+            self.applier.system.restore(io.BytesIO(state.getvalue()))
         assert self.callers.size in (size, 0)
         self.instance += 1
         stamp = Stamp(clock=1, reading=seconds * SECOND).encode()
@@ -82,6 +85,18 @@ def test_a_late_copy_does_not_look_like_a_new_caller() -> None:
     assert table.take(50, long) == [done(1)], "the shorter calls of the same caller have expired"
     assert table.take(102, long) == [Answer(Verdict.EXPIRED)]
     assert (len(table.journal.values), len(table.callers), table.callers.size) == (3, 0, 0)
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_a_running_table_decides_like_a_restored_one(seed: int) -> None:
+    """A running table remembers its last caller and its first expiry. A checkpoint has neither."""
+    draw, running, restored = random.Random(seed), Table(restores=False), Table()
+    for now in range(200):
+        number, expiry = draw.randrange(6), now + draw.choice([0, 1, 3, 20])
+        run = batch(number, draw.randint(0, number), expiry, b"x", caller=draw.choice([b"a", b"a", b"b", b"c"]))
+        run += batch(number, 0, now, b"y", caller=b"d") * draw.randrange(2)
+        assert running.take(4 * (now // 4), run) == restored.take(4 * (now // 4), run)
+        assert running.callers.decided() == restored.callers.decided()
 
 
 def test_values_in_a_batch_are_never_taken_for_records() -> None:
@@ -152,6 +167,15 @@ async def test_calls_that_share_batches_count_once_under_faults(world: SimCluste
 
     await asyncio.gather(one_by_one(0.05), one_by_one(0.07), many())
     assert sorted(balances) == list(range(1, len(balances) + 1))
+
+
+@simulate(Bank, seeds=1, faults="none", tuning=paxos.Tuning(batch_bytes=1 << 16))
+async def test_many_tasks_keep_several_batches_under_way(world: SimCluster) -> None:
+    node = world.node(1)
+    await asyncio.gather(*[node.execute(Bank.deposit(0)) for _ in range(3)])
+    assert sorted(await asyncio.gather(*[node.execute(Bank.deposit(1)) for _ in range(1000)])) == [*range(1, 1001)]
+    ((*_, unacknowledged),) = node._calls.group.applier.machines.system.callers.decided()
+    assert len(unacknowledged) >= 3
 
 
 @simulate(Bank, seeds=1, faults="none", tuning=paxos.Tuning(batch_bytes=1 << 16))

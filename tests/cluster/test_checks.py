@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from functools import partial
@@ -25,7 +25,7 @@ from paxos.checkpoints import maker
 from paxos.offline import Recovery, make_cluster
 from paxos.offline.log_records import batch_value
 from paxos.system.records import SYSTEM, Check, Checksums
-from paxos.system.results import NO_SAMPLE
+from paxos.system.results import NO_SAMPLE, Results
 
 
 class Fee(Sum):
@@ -501,3 +501,31 @@ def test_the_checkpoint_of_a_mirror_that_differs_is_discarded(
     asyncio.run(main())
     assert [alarm.kind for alarm in alarms] == ["mirror-differs"]
     assert ("the state after" if hidden else "the results of") in alarms[0].text
+
+
+@pytest.mark.parametrize(("count", "ms", "wanted"), [(1, 20, range(12, 26)), (6, 20, range(3, 6)), (6, 100, [2])])
+def test_busy_groups_share_the_time_for_samples(
+    count: int, ms: int, wanted: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A sample takes ``ms``. Each group gets its first one at once, and the ``wanted`` number in 50 seconds."""
+    c, samples, take = Checked(silent(Sum)), Counter[Results](), Results._take
+
+    def slow(results: Results, chosen: Any) -> int | None:
+        taken = take(results, chosen)
+        if chosen:
+            samples[results] += 1
+            results.cost = ms * 10**6
+        return taken
+
+    async def story() -> None:
+        for number in range(count):
+            await c.node(1).create_group(f"g{number}", kind="shop")
+        made = [node.group(f"g{number}") for node in c.nodes for number in range(count)]
+        await c.sleep(20)  # the leaders take their places
+        for _ in range(100):
+            await asyncio.gather(c.sleep(0.5), *[group.propose(b"1") for group in made])
+        assert len(samples) == 3 * count
+        assert set(samples.values()) <= set(wanted)
+
+    monkeypatch.setattr(Results, "_take", slow)
+    c.play(story)

@@ -131,6 +131,13 @@ def head(letter: bytes, name: bytes = b"") -> bytes:
     return b"\xc1" + zlib.crc32(letter + name).to_bytes(4, "little") + letter
 
 
+def test_short_results_have_the_bytes_of_arguments() -> None:
+    for value in (None, False, True, *range(-2, 260), 2**32, 2**64, -(2**64), 1.0):
+        call = Shop.put(value)
+        assert b"put(value)" + outcome(call.data) == call.data
+        assert repr(call.method.result(outcome(call.data))) == repr(value)
+
+
 def test_calls_and_outcomes() -> None:
     assert Shop.put(times=1, value=5).data == b"put(value,times)\x05\x91\x01\x01"
     assert outcome(b"put(value)\x05") == b"\x05"

@@ -41,6 +41,15 @@ def test_the_log_continues_without_free_descriptors(tmp_path: Path) -> None:
             assert [store.read(at)[2] for at in positions] == list(range(len(positions)))
 
 
+def test_a_start_needs_no_descriptor_for_each_segment(tmp_path: Path) -> None:
+    with LogStore(tmp_path, 1, segment_size=SEGMENT) as store:
+        fill(store, 0, 40)
+    before = len(os.listdir("/proc/self/fd"))
+    with LogStore(tmp_path, 1, segment_size=SEGMENT):
+        assert len(os.listdir("/proc/self/fd")) < before + 30
+    assert str(tmp_path) not in Path("/proc/self/maps").read_text()
+
+
 def test_the_log_waits_while_no_file_can_be_opened(tmp_path: Path) -> None:
     with LogStore(tmp_path, 1, segment_size=SEGMENT) as store:
         positions = fill(store, 0, 1)

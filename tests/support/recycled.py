@@ -37,6 +37,7 @@ class Recycled(StubEngine):
 
     # The members of a checkpoint manager without checkpoints, whose state machine has failed.
     store = Mock(list=list, damaged=[])
+    retention = Mock(doubted=[])
 
     def stopped(self) -> bool:
         return True
