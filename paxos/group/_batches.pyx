@@ -36,8 +36,10 @@ cdef enum:
     # a thin link from the leader would be idle while the link to the leader is busy.
     SLOW = 50000000
     SHORT = 32768
-    # If all tasks were in one batch, the event loop would be idle during its round trip. So many calls take about as long.
+    # If all callers were in one batch, Python would be idle during its round trip. So a batch takes only as many calls as Python
+    # makes in about one round trip. A call of a thread takes ten times as long as that of a task.
     MOST_CALLS = 384
+    MOST_THREADS = 32
     CROWD = 8                       # with fewer expected calls, a thread does not wait for them
     GATHER = 3000000                # a thread begins no further pause after so many ns
 
@@ -262,6 +264,8 @@ cdef class Collector:
         if request is not None:
             batch.requests.append(request)
         batch.size += size
+        if batch.of_threads and len(batch.values) >= MOST_THREADS and current_thread() is not main_thread():
+            self.send_if_open(batch)
         return True
 
     cdef int begin(self, FastSender sender, completion, bytes value, form, request, double timeout,
@@ -301,16 +305,22 @@ cdef class Collector:
         self.batch = batch
         try:
             batch.opened = sender.proposals.meter.call_begins(sender.now())
-            while calls < len(batch.values) < self.expected:
+            while self.batch is batch and calls < len(batch.values) < self.expected:
                 calls = len(batch.values)
                 sleep(PAUSE)
                 if sender.now() - batch.opened >= GATHER:
                     break
         finally:
-            calls = len(batch.values)
-            self.expected = max(self.expected - calls, 0) if calls > 1 else 0
-            self.send()
+            self.send_if_open(batch)
         return 0
+
+    cdef int send_if_open(self, Together batch) except -1:
+        """Sends a batch of threads, unless another thread has done so."""
+        if self.batch is not batch:
+            return 0
+        self.batch = None
+        self.expected = max(self.expected - len(batch.values), 0) if len(batch.values) > 1 else 0
+        return batch.send()
 
     cpdef send(self):
         cdef Together batch = self.batch

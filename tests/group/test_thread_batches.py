@@ -72,6 +72,15 @@ def test_calls_join_the_batch_of_a_pausing_thread(crowd: Crowd) -> None:
     assert [call.result(DEADLINE) for call in calls] == list(range(21, 27))
 
 
+def test_a_thread_that_fills_a_batch_sends_it(crowd: Crowd) -> None:
+    first, joined = crowd.open_batch(), [crowd.begin(b"%d" % i) for i in range(40)]
+    assert crowd.begin(b"another timeout", DEADLINE + 1).result(DEADLINE) == 20, "the main thread has not sent it"
+    with ThreadPoolExecutor(1) as pool:
+        assert pool.submit(crowd.execute, b"last").result(DEADLINE) == 62
+    crowd.resume.set()
+    assert [call.result(DEADLINE) for call in (first, *joined)] == list(range(21, 62))
+
+
 def test_a_thread_that_is_left_alone_pauses_once(crowd: Crowd) -> None:
     crowd.resume.set()
     assert list(crowd.pool.map(crowd.execute, [b"%d" % i for i in range(20)])) == list(range(20, 40))
