@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import sys
 import threading
 import weakref
 from asyncio import _get_running_loop  # asyncio exports it; it returns None outside a loop
@@ -33,8 +34,8 @@ class _InLoop:
         self.begin: Callable[..., None] = link.begin
         self.post: Callable[..., None] = link.post
 
-    def __del__(self) -> None:
-        if not self._link.closed:
+    def __del__(self, at_exit: Callable[[], bool] = sys.is_finalizing) -> None:
+        if not at_exit() and not self._link.closed:  # at the exit, the globals of modules may be gone
             with contextlib.suppress(RuntimeError):  # the loop is closed, so asyncio closes the sockets
                 self._link.loop.call_soon_threadsafe(self._link.when_idle, self._link.end)
 
@@ -157,8 +158,8 @@ class _ClientThread:
         self._make()
         _threads.add(self)
 
-    def __del__(self) -> None:
-        if self._made is not None:
+    def __del__(self, at_exit: Callable[[], bool] = sys.is_finalizing) -> None:
+        if not at_exit() and self._made is not None:
             self._made.release()
 
     def _lock(self) -> threading.Lock:

@@ -64,6 +64,15 @@ def test_a_dropped_client_frees_its_thread_and_descriptors_after_its_last_call(a
     asyncio.run(main())
 
 
+@pytest.mark.parametrize("connect", ["paxos.connect_sync(at)", "loop.run_until_complete(paxos.connect(at))"])
+def test_an_open_client_prints_nothing_at_the_exit(address: str, connect: str) -> None:
+    """The interpreter clears the module ``os`` after asyncio."""
+    program = f"import asyncio, os, paxos; at, loop = {address!r}, asyncio.new_event_loop(); os.client = {connect}"
+    ended = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=DEADLINE)
+    assert ended.returncode == 0
+    assert "paxos/api" not in ended.stderr
+
+
 def test_connect_needs_no_answer_after_the_greeting(tmp_path: Path) -> None:
     """A node that fell silent then would take the whole time limit, although other nodes work."""
 
