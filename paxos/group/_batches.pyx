@@ -42,6 +42,7 @@ cdef enum:
     MOST_THREADS = 32
     CROWD = 8                       # with fewer expected calls, a thread does not wait for them
     GATHER = 3000000                # a thread begins no further pause after so many ns
+    WARY_CALLS = 256                # after a pause of that length, so many calls pause only for a full batch
 
 
 cdef class FastSender:
@@ -211,6 +212,7 @@ cdef class Collector:
     cdef public bint alone
     cdef bint shared
     cdef Py_ssize_t expected        # threads that have got a result, and have not called again; 0 after a pause in vain
+    cdef Py_ssize_t wary            # calls that are left of WARY_CALLS
 
     def __init__(self, bint shared):
         self.alone, self.shared = True, shared
@@ -290,10 +292,11 @@ cdef class Collector:
         return 0
 
     cdef int begin_on_thread(self, Together batch) except -1:
-        batch.of_threads, self.alone = True, False
+        cdef Py_ssize_t crowd = MOST_THREADS if self.wary else CROWD
+        batch.of_threads, self.alone, self.wary = True, False, max(self.wary - 1, 0)
         # Ctrl-C may interrupt the main thread, so no other call may depend on it. Another thread may open a batch during
         # `current_thread`, so the test for an open batch comes last.
-        if self.expected >= CROWD and self.shared and current_thread() is not main_thread() and self.batch is None:
+        if self.expected >= crowd and self.shared and current_thread() is not main_thread() and self.batch is None:
             return self.wait_for_threads(batch)
         self.expected = max(self.expected - 1, 0)
         return batch.send()
@@ -309,6 +312,7 @@ cdef class Collector:
                 calls = len(batch.values)
                 sleep(PAUSE)
                 if sender.now() - batch.opened >= GATHER:
+                    self.wary = WARY_CALLS      # beside a thread that computes, each pause loses the GIL for 5 ms
                     break
         finally:
             self.send_if_open(batch)

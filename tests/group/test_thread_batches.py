@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+import time
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
@@ -85,6 +86,18 @@ def test_a_thread_that_is_left_alone_pauses_once(crowd: Crowd) -> None:
     crowd.resume.set()
     assert list(crowd.pool.map(crowd.execute, [b"%d" % i for i in range(20)])) == list(range(20, 40))
     assert crowd.pauses == 1
+
+
+def test_few_threads_do_not_pause_for_a_while_after_a_long_pause(crowd: Crowd) -> None:
+    first = crowd.open_batch()
+    time.sleep(0.005)  # as if another thread had kept the GIL
+    crowd.resume.set()
+    first.result(DEADLINE)
+    for rounds, pauses in ((1, 1), (13, 2)):
+        for _ in range(rounds):
+            crowd.answer_many()
+        crowd.pool.submit(crowd.execute, b"%d" % pauses).result(DEADLINE)
+        assert crowd.pauses == pauses
 
 
 def test_the_main_thread_opens_no_batch_for_others(crowd: Crowd) -> None:
