@@ -121,6 +121,8 @@ class CheckpointUploads:
         try:
             manifest = await self._checkpoint(group, max(least, await self._check_again(group)))
             with group.checkpoints.store.pinned(range(manifest.instance, manifest.instance + 1)):
+                if group.checks.enabled and group.applier.machines.results.unrecorded:  # busy groups take few samples
+                    await group.proposals.commit(CheckAgain().encode(), self._tasks.now() + DECLINED)
                 await self._await_checks(group, manifest.instance)
                 await self._upload(tracked, manifest)
         except (PaxosError, OSError) as error:
@@ -133,8 +135,7 @@ class CheckpointUploads:
 
     async def _check_again(self, group: Group) -> int:
         """Returns the least instance of a checkpoint whose check is fresh. An idle state may have changed since its last one."""
-        results = group.applier.machines.results
-        if results.revision is None or results.unrecorded or group.engine.alone:
+        if not group.checks.enabled or group.applier.machines.results.unrecorded or group.engine.alone:
             return 0
         if (why := group.checkpoints.obstacle()) is not None:
             raise StorageError(why)
@@ -159,7 +160,7 @@ class CheckpointUploads:
 
         def confirmed() -> bool:
             sound = not (applier.stopped or applier.suspended or applier.unproven())
-            return sound and applier.applied + 1 >= instance and applier.machines.results.confirms(instance)
+            return sound and applier.applied + 1 >= instance and group.checks.confirms(instance)
 
         deadline = self._tasks.now() + CONFIRMED_WITHIN
         async for _ in self._tasks.attempts(deadline, first=0.1, most=0.5):

@@ -105,6 +105,19 @@ class Checks:
         doubt = self._applier.failed_calls.doubt
         return [each for each in self._results.computed() if doubt is None or each.end <= doubt]
 
+    @property
+    def enabled(self) -> bool:
+        """Whether the options allow checks."""
+        return self._results.revision is not None and self._proposals.max_value >= OVERHEAD
+
+    def confirms(self, end: int) -> bool:
+        """Returns whether the checks have confirmed the state after ``end`` instances, or are not enabled (rule 75)."""
+        return not self.enabled or self._results.confirms(end, self._room())
+
+    def _room(self) -> int:
+        """Returns the bytes for the samples of one record, which has them in base64."""
+        return min(LARGEST, (self._proposals.max_value - OVERHEAD) * 3 // 4)
+
     # -- the leader
 
     def step(self, leads: bool, others: int) -> bool:
@@ -114,9 +127,9 @@ class Checks:
         """
         applier, results = self._applier, self._results
         self.follow_objections()
-        if not results.unrecorded or results.revision is None or applier.stopped or not applier.state.serves:
+        if not results.unrecorded or not self.enabled or applier.stopped or not applier.state.serves:
             self._round, leads = None, False
-        if not leads or self._proposals.max_value < OVERHEAD:
+        if not leads:
             self._proposals.call_back_rider()
             if self._round is not None:
                 self._round.asked = self._round.proposed = None
@@ -144,15 +157,16 @@ class Checks:
         return True
 
     def _may_sample(self, spacing: int, others: int = 0) -> bool:
+        if self._results.sample_wanted:
+            spacing, others = IDLE_SPACING, 0
         pause = spacing * self._results.cost
         return self._engine.now() - self._sampled >= pause + min(others * pause, SHARED_NS)
 
     def _choose(self) -> Samples:
-        if not self._results.tally.used:
+        if not (self._results.tally.used or self._results.sample_wanted):
             return []
         self._sampled = self._engine.now()
-        room = min(LARGEST, (self._proposals.max_value - OVERHEAD) * 3 // 4)  # a record has them in base64
-        return self._results.choose(self._applier.checksum, room)
+        return self._results.choose(self._applier.checksum, self._room())
 
     def _ask(self, round_: _Round, idle: bool) -> None:
         end = self._applier.applied + 1 if idle else 0

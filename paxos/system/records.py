@@ -327,7 +327,7 @@ class Check(_Tagged, frozen=True):
 
 
 class CheckAgain(_Tagged, frozen=True):
-    """Makes the nodes compare their states, although no value has come since the last check (rule 75)."""
+    """Makes the nodes compare their states soon, even if no value has come since the last check (rule 75)."""
 
 
 class Verdict(_Tagged, frozen=True, omit_defaults=True):

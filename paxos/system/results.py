@@ -87,7 +87,7 @@ class Results:
 
     __slots__ = (
         "_changed", "_damage", "_machines", "_marked", "_newest", "_now", "_sampled", "_warned", "before_failure", "closed",
-        "cost", "first", "marks", "objects", "revision", "tail", "tally",
+        "cost", "first", "marks", "objects", "revision", "sample_wanted", "tail", "tally",
     )  # fmt: skip
 
     def __init__(
@@ -115,6 +115,8 @@ class Results:
         self._changed = 0  # of these, no instance from this one on has changed the state
         #: The ns that the last samples took.
         self.cost = 0
+        #: Whether a checkpoint waits for the next sample.
+        self.sample_wanted = False
         self._newest: Checksums | None = None  # saves a second sample of the same state
         self._sampled = 0  # the end of the last range whose sample a record has had
         self._warned = False
@@ -125,11 +127,20 @@ class Results:
         """Whether there are values whose checksums the log does not have."""
         return self.tally.used or self.closed is not None
 
-    def confirms(self, end: int) -> bool:
-        """Returns whether the records have confirmed all applied instances below ``end``, or no checks are made (rule 75)."""
-        if self.revision is None or not self.unrecorded:
+    def confirms(self, end: int, room: int) -> bool:
+        """Returns whether the records have confirmed all applied instances below ``end`` (rule 75).
+
+        They must also have confirmed a sample of the state after these instances, if a sample fits into ``room`` bytes.
+        """
+        if not self.unrecorded:
             return True
-        return end <= (self.first if self.closed is None else self.closed.first) and not 0 < self._sampled < end
+        recorded = self.first if self.closed is None else self.closed.first
+        return end <= recorded and (end <= self._sampled or not self.choose(end, room))
+
+    def want_sample(self) -> None:
+        """Makes a check with a sample due, even if no value has come since the last check."""
+        self.sample_wanted = True
+        self.add_total(0)
 
     def void(self) -> None:
         """Notes that some results of the open range are not known, or may differ for a good reason."""
@@ -235,6 +246,8 @@ class Results:
         if any([each.end == instance and each.results is not None for each in record.checksums]):
             self.marks.clear()  # the record covers these instances
         self._sampled = max([self._sampled, *(each.end for each in record.checksums if each.sample != NO_SAMPLE)])
+        if record.samples:
+            self.sample_wanted = False
         recorded = any([each.end == instance for each in record.checksums])
         self.closed = self._newest if self.tally.used and not recorded else None
         self._begin(instance, False, 0)

@@ -171,7 +171,7 @@ class SystemMachine(StateMachine):
                 self.events.set_limit(record.size)
                 return DONE
             case r.CheckAgain():
-                self.results.add_total(0)
+                self.results.want_sample()
                 return DONE
             case r.Check() | r.Verdict():
                 return DONE  # Machines.apply has applied it, because it concerns the state before the instance

@@ -12,7 +12,9 @@ from archives import Archiving, Notes, notes_in, scene
 from paxos.archive import archiver, checkpoint_uploads
 from paxos.archive.archive_format import Archive
 from paxos.group.checks import Checks
+from paxos.machine import samples
 from paxos.offline import list_archive, restore
+from paxos.system.results import Results
 from paxos.testing.simarchive import SimStore
 
 SMALL_LOG = {"log_budget": 1 << 20, "tuning": paxos.Tuning(segment_bytes=1 << 16)}
@@ -235,3 +237,46 @@ async def test_the_loss_of_the_first_values_of_a_group_raises_the_alarm(sim: Arc
     await sim.caught_up()
     assert sim.listed("new").periods[0].first > 0
     assert any(alarm.cause == "archive-gap" and "'new'" in alarm.text for alarm in sim.alarms)
+
+
+async def _write_until_a_checkpoint(sim: Archiving) -> bool:
+    """Returns False if the archive gets none within a minute."""
+    for item in range(120):
+        await sim.add(item, pause=0.5)
+        if sim.names("checkpoints"):
+            return True
+    return False
+
+
+@scene(window=70)
+async def test_a_checkpoint_waits_for_the_first_sample(sim: Archiving, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A node that has loaded a checkpoint knows of no earlier sample either."""
+    with monkeypatch.context() as patch:
+        patch.setattr(Checks, "_choose", lambda self: [])
+        assert not await _write_until_a_checkpoint(sim)
+    assert await _write_until_a_checkpoint(sim)
+
+
+@scene(window=70)
+async def test_a_checkpoint_gets_its_sample_early(sim: Archiving, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A sample takes a second, so a busy group would take its next one after 100 seconds."""
+    await sim.add(0, pause=5)
+    monkeypatch.setattr(Results, "cost", property(lambda self: 10**9, lambda self, value: None))
+    assert await _write_until_a_checkpoint(sim)
+    assert not any(node._calls.group.applier.machines.results.sample_wanted for node in sim.nodes)
+
+
+@scene(window=70)
+async def test_a_state_that_has_no_more_samples_is_uploaded(sim: Archiving, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A new version of a class may write its own snapshots."""
+    await sim.add(0, pause=5)
+    monkeypatch.setattr(samples, "choose", lambda machine, seed: None)
+    assert await _write_until_a_checkpoint(sim)
+
+
+@scene(window=70)
+async def test_a_group_whose_max_value_has_no_room_for_checks_is_uploaded(
+    sim: Archiving, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("paxos.group.checks.OVERHEAD", 1 << 30)
+    assert await _write_until_a_checkpoint(sim)
