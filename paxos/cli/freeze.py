@@ -5,16 +5,16 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Iterable
-from pathlib import Path
 
 import click
 
 from paxos import ConfigError, StateMachine
 from paxos.cli.app_option import load_app
 from paxos.cli.config_option import settings
-from paxos.cli.target import RequestFailed, Target, at_option
+from paxos.cli.target import Operator, RequestFailed, Target, at_option
+from paxos.offline import id_of
 from paxos.offline.checkout import earlier_files
-from paxos.offline.freezing import Series, code_in_backup, typed_machines
+from paxos.offline.freezing import Series, code_to_keep, typed_machines
 
 EXAMPLES = """\b
 Examples:
@@ -44,13 +44,16 @@ def _machines(names: tuple[str, ...]) -> list[tuple[str, int, StateMachine]]:
     return [*found.values()]
 
 
-def _needed(at: Target) -> set[str]:
+def _needed(at: Target, keep_for: tuple[str, ...]) -> tuple[set[str], dict[str, set[str]]]:
+    """Returns the checksums of the code that the cluster needs, and those that each backup and archive needs."""
     members = at.run(lambda client: client.ask("OVERVIEW", every_group=False))["members"]
     if silent := [each["node_id"] for each in members if each["code"] is None]:
         raise RequestFailed(
             f"node {silent[0]} does not say which copies it needs. Try again when `paxos status` says healthy"
         )
-    return {checksum for each in members for checksum in each["code"]}
+    cluster = id_of(at.run(Operator.signature)) if any(each["archive_lag"] is not None for each in members) else None
+    backups = code_to_keep(settings("archive").options.get("archive"), keep_for, cluster)
+    return {checksum for each in members for checksum in each["code"]}, backups
 
 
 def _tell(lines: Iterable[str]) -> None:
@@ -64,16 +67,18 @@ def _tell(lines: Iterable[str]) -> None:
 @click.option(
     "--from", "checkout", metavar="CHECKOUT", help="Also copy the code in this folder, or in this revision of git."
 )
-@click.option("--prune", is_flag=True, help="Ask a running cluster which copies it needs, and remove the older ones.")
-@click.option("--keep-for", metavar="BACKUP", multiple=True, type=click.Path(exists=True, dir_okay=False, path_type=Path),
-              help="With --prune: also keep the copies that this backup needs. You may repeat this.")  # fmt: skip
+@click.option(
+    "--prune", is_flag=True, help="Remove the old copies that neither the running cluster nor its archive needs."
+)
+@click.option("--keep-for", metavar="FILE|ARCHIVE", multiple=True,
+              help="With --prune: also keep the copies that this backup or archive needs. You may repeat this.")  # fmt: skip
 @at_option
 def command(
     names: tuple[str, ...],
     check: bool,
     checkout: str | None,
     prune: bool,
-    keep_for: tuple[Path, ...],
+    keep_for: tuple[str, ...],
     at: Target | None,
 ) -> None:
     """Write a frozen copy of your classes, for rolling deployments.
@@ -95,7 +100,7 @@ def command(
     if not prune and (keep_for or at):
         raise click.UsageError("--at and --keep-for need --prune")
     machines, missing = _machines(names), []
-    needed, backups = _needed(at) if at else set(), {each: code_in_backup(each) for each in keep_for}
+    needed, backups = _needed(at, keep_for) if at else (set(), {})
     for name, id_, machine in machines:
         series = Series(machine)
         click.echo(f"{type(machine).__name__}:")

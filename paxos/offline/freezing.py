@@ -10,9 +10,10 @@ from collections.abc import Collection, Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final
 
+from paxos.archive.archive_format import Archive
 from paxos.codec.classes import type_name
 from paxos.codec.leaves import leaf_of
-from paxos.errors import ConfigError, error_text, listed
+from paxos.errors import ConfigError, DamagedBackup, error_text, listed
 from paxos.machine.conversion import check_conversion
 from paxos.machine.declarations import CONVERT
 from paxos.machine.frozen import INIT, PRUNED, Package, folder_of, packages_in, series_of
@@ -23,8 +24,10 @@ from paxos.machine.replicated import new_object, state_in
 from paxos.machine.schema import CODE, IN_ATTRIBUTES, STORAGE, Schema, differences, identity, schema_of
 from paxos.machine.source import ROOTS, Reach
 from paxos.machine.statemachine import StateMachine, StateMachineFactory, make_machines
+from paxos.offline.archive_catalog import Catalog, choose_cluster, is_archive
 from paxos.offline.copies import group_in_backup
 from paxos.offline.extract import Extract
+from paxos.offline.stopped_node import silent
 
 _ABOUT: Final = (
     '"""Frozen copies of state machines, written by `paxos freeze`. Deploy them with the rest of the code."""\n'
@@ -37,11 +40,47 @@ def typed_machines(factory: StateMachineFactory) -> dict[int, StateMachine]:
     return {id_: each for id_, each in made.items() if each.commands_of and not is_standard(type(each).__module__)}
 
 
-def code_in_backup(backup: Path) -> set[str]:
+def code_to_keep(own: str | None, places: Collection[str], cluster: str | None) -> dict[str, set[str]]:
+    """Returns the checksums that the archive ``own`` needs, and each backup or archive in ``places``.
+
+    Raises ConfigError if no archive has ``cluster``.
+    """
+    archives = [Archive.at(each) for each in (own, *filter(is_archive, places)) if each]
+    needed = {each: _code_in_backup(each) for each in places if not is_archive(each)}
+    needed |= {f"the archive {each.store.place}": _code_in_archive(each) for each in archives}
+    if cluster is not None and not any(cluster in each.clusters() for each in archives):
+        raise ConfigError(
+            f"the archive of the cluster {cluster} may need old copies, so no copy was removed. Name that archive with "
+            "--keep-for, or give the settings of a node with -c"
+        )
+    return needed
+
+
+def _code_in_backup(backup: str) -> set[str]:
     """Returns the checksums of the code that is in force in a backup."""
     with group_in_backup(backup, "") as first:
         schemas = first.schemas
     return {each[CODE] for kind in schemas.bound for each in schemas.schema(kind, schemas.newest(kind)).values()}
+
+
+def _code_in_archive(archive: Archive) -> set[str]:
+    """Returns the checksums of the code that any moment of any cluster in an archive may need. Raises PaxosError."""
+    needed: set[str] = set()
+    for cluster in archive.clusters() or [choose_cluster(archive, None)]:
+        catalog = Catalog(archive, cluster, silent)
+        if catalog.damage:
+            raise DamagedBackup(f"the archive may need any code, so no copy was removed: {catalog.damage[0]}")
+        schemas = catalog.schemas
+        oldest = {kind: schemas.newest(kind) for kind in schemas.bound}
+        for id_ in catalog.ids:
+            # Only a checkpoint names its version. A group that begins without one may need each version.
+            version = min((each.version if each else 0 for each in catalog.starts(id_)), default=0)
+            if (kind := catalog.rows[id_].kind if id_ else "") in oldest:
+                oldest[kind] = min(oldest[kind], version)
+        for kind, first in oldest.items():
+            for version in range(first, schemas.newest(kind) + 1):
+                needed |= {each[CODE] for each in schemas.schema(kind, version).values()}
+    return needed
 
 
 def _schema(machine: StateMachine, kind: type) -> Schema:
@@ -172,7 +211,7 @@ class Series:
         if hook:
             yield f"{CONVERT} came with {ran[0]}, and does not run again" if ran else f"{CONVERT} runs at the upgrade"
 
-    def prune(self, in_cluster: Collection[str], backups: Mapping[Path, Collection[str]]) -> Iterator[str]:
+    def prune(self, in_cluster: Collection[str], backups: Mapping[str, Collection[str]]) -> Iterator[str]:
         """Removes the copies before the oldest one whose checksum the cluster or a backup needs."""
 
         def oldest(needed: Collection[str]) -> int | None:
