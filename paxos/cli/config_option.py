@@ -78,13 +78,15 @@ def data_directory(given: Path | None) -> Path:
     return path
 
 
-def app_of(kind: str, required: bool = True) -> Any:
+def app_of(kind: str, required: bool = True, here_first: bool = False) -> Any:
     """Returns the class that ``paxos run`` has for a kind of groups, or None. The kind of the first group is empty."""
     from paxos.cli.run import import_machines  # most commands need not load SQLite and the Redis service
 
     meta = click.get_current_context().meta
     try:
-        machines = meta["machines"] = meta.get("machines") or import_machines(settings("state_machine", "kinds"))
+        machines = meta["machines"] = meta.get("machines") or import_machines(
+            settings("state_machine", "kinds"), here_first
+        )
     except ValueError as error:
         raise click.UsageError(str(error)) from None
     app = machines["kinds"].get(kind) if kind else machines["state_machine"]

@@ -7,7 +7,7 @@ import shlex
 import sys
 from collections import Counter
 from collections.abc import Generator, Iterator
-from contextlib import closing, redirect_stdout
+from contextlib import closing, redirect_stdout, suppress
 from dataclasses import asdict
 from typing import Any, Final
 
@@ -23,7 +23,7 @@ from paxos.cli.places import group_at, node_options
 from paxos.errors import group_title, kind_title, listed
 from paxos.offline.copies import groups_in_backup
 from paxos.offline.rehearsal import Rehearsal, rehearse
-from paxos.offline.replay import GroupSource, StoredGroup, known_name
+from paxos.offline.replay import GroupSource, StoredGroup, known_name, machines_of
 from paxos.offline.stopped_node import Progress
 
 _STATUS: Final = {"passed": 0, "failed": 1, "not compared": 3}
@@ -47,7 +47,7 @@ def _rehearse(
     first: GroupSource, places: dict[str, Any], app: Any, revision: int, kind: str, names: tuple[str, ...]
 ) -> list[Rehearsal]:
     if not (kind or names):
-        return [rehearse(first, app or app_of(""), revision)]
+        return [rehearse(first, app or app_of("", here_first=True), revision)]
     wanted = [known_name(first.kinds, name) for name in dict.fromkeys(names)]
     wanted += [name for name, each in first.kinds.items() if each == kind and name in first.held]
     reports: list[Rehearsal] = []
@@ -57,13 +57,21 @@ def _rehearse(
     ) as sources:
         for source in sources:
             first.progress("groups", len(reports), len(wanted))
-            reports.append(rehearse(source, app or app_of(source.kind), revision))
+            reports.append(rehearse(source, app or app_of(source.kind, here_first=True), revision))
     if lacking := set(names) - {each.group for each in reports}:
         raise UnknownGroup(f"the backup lacks {group_title(min(lacking))}. Use a backup of a node that holds it")
     if not reports:
         known = listed([repr(each) for each in sorted(set(first.kinds.values()))]) or "none"
         raise UnknownGroup(f"there is no group of {kind_title(kind)} here. The kinds of the cluster: {known}")
     return reports
+
+
+def _classes(app: Any, kinds: set[str]) -> Iterator[str]:
+    """Names the rehearsed classes with their files, because the old and the new code have the same names."""
+    for kind in kinds:
+        with suppress(PaxosError):  # the report has this error
+            for each in map(type, machines_of(app or app_of(kind, here_first=True)).values()):
+                yield f"{each.__name__} in {getattr(sys.modules.get(each.__module__), '__file__', each.__module__)}"
 
 
 def _findings(reports: list[Rehearsal]) -> Iterator[str]:
@@ -144,12 +152,13 @@ def command(
     It checks the code as a starting node does. It replays the log with the frozen copies, and compares the results with those of
     the nodes. Then it converts the state, and measures the time. It also writes and restores checkpoints, in a temporary folder.
     Without --kind and --group, it rehearses the first group. At a running node, the user needs the right +backup.
+    It looks for the code in the current folder first, and then beside the file of -c.
 
     \b
     Exit status:
       0  passed: some results were compared, and nothing differs
       1  failed: a node would refuse this code, or stop
-      2  the data or --app cannot be used
+      2  the data or the code cannot be used
       3  nothing has failed, but no result could be compared, as with each backup
     """
     if kind and names:
@@ -164,6 +173,7 @@ def command(
             group_at(places, words, progress) as first,
         ):
             reports = _rehearse(first, places, app, revision_of(results_revision), kind, names)
+            code = sorted({*_classes(app, {first.kinds.get(each.group, "") for each in reports})})
     except PaxosError as error:  # the errors of the code are in the reports
         raise click.UsageError(str(error)) from error
     done = {each.group for each in reports}
@@ -172,9 +182,8 @@ def command(
     if any(each.problem is not None for each in reports):
         verdict = "failed"
     if as_json:
-        click.echo(
-            json.dumps({"verdict": verdict, "groups": [asdict(each) for each in reports], "not_rehearsed": others})
-        )
+        groups = [asdict(each) for each in reports]
+        click.echo(json.dumps({"verdict": verdict, "code": code, "groups": groups, "not_rehearsed": others}))
     else:
         last = (
             "NOT COMPARED: nothing has failed, but no result could be compared"
@@ -182,7 +191,7 @@ def command(
             else verdict.upper()
         )
         if verdict == "failed" and others and not (kind or names or reports[0].replayed):
-            click.echo("Only the first group was rehearsed. If --app is the class of named groups, add --kind KIND.")
-        for line in (*_findings(reports), *_summary(reports, others), last):
+            click.echo("Only the first group was rehearsed. If this class belongs to named groups, add --kind KIND.")
+        for line in (*_findings(reports), *_summary(reports, others), *(f"code: {each}" for each in code), last):
             click.echo(printable(line))
     raise SystemExit(_STATUS[verdict])

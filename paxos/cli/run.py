@@ -30,13 +30,14 @@ _AGAIN: Final = 0.1
 _TELL_EVERY: Final = 10.0
 
 
-def import_machines(settings: Settings) -> dict[str, Any]:
+def import_machines(settings: Settings, here_first: bool = False) -> dict[str, Any]:
     """Imports the user's code, and returns the arguments ``state_machine`` and ``kinds``. Raises ValueError.
 
     Each node knows the kinds of the databases and of the Redis service, because another node may make such a group.
+    With ``here_first``, code in the current folder hides the deployed code beside the settings.
     """
     if settings.folder is not None:
-        sys.path[:0] = [str(settings.folder), os.getcwd()]
+        sys.path[:0] = [os.getcwd(), str(settings.folder)] if here_first else [str(settings.folder), os.getcwd()]
     kinds = {kind: load_app(name) for kind, name in settings.kinds.items()}
     return {
         "state_machine": load_app(settings.state_machine) if settings.state_machine else None,
