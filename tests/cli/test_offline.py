@@ -538,3 +538,10 @@ def test_checkpoint_refuses_an_address_that_is_no_node(
     err = capsys.readouterr().err
     assert "Name the address that a running node has as serve" in err
     assert err.count("\n") == 1
+
+
+def test_the_log_names_an_empty_first_segment(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    shutil.copy(segment(directory), directory / "log" / f"{2:016x}.seg")
+    segment(directory).write_bytes(b"")
+    assert main(["inspect", "log", str(directory)]) == 1
+    assert f"DAMAGE log/{segment(directory).name}" in capsys.readouterr().out
