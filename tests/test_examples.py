@@ -214,7 +214,7 @@ def test_the_booking_service(
         assert book(2, "5") == 204
         machines.start(1)
         assert machines.ask(1, "GET /opera/tosca/bookings") == (200, b'["1","2","3","4","5"]')
-    assert " INFO node 2: the cluster is formed\n" in printed(), "uvicorn leaves the log of the node on"
+    assert " INFO node 2: this node belongs to a cluster\n" in printed(), "uvicorn leaves the log of the node on"
 
 
 #: Values that no example expects.

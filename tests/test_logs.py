@@ -38,7 +38,7 @@ def test_each_record_names_its_node_if_a_process_has_several(tmp_path: Path, cap
             await until(lambda: named(caplog, "leader is node") == {1, 2, 3}, "all know the leader")
 
     asyncio.run(main())
-    assert named(caplog, "the cluster is formed") == {1, 2, 3}
+    assert named(caplog, "this node belongs to a cluster") == {1, 2, 3}
     assert named(caplog, "a checkpoint of instance") == {2}
 
 

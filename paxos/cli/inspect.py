@@ -110,14 +110,14 @@ def state(
             shown, position = _read(app, results_revision, report, places, before, part, depth)
     except OtherResults as error:
         raise ConfigError(
-            f"with this --app, {error.what} differ from those at the nodes. Give --app the code that the nodes run. If they "
+            f"with this code, {error.what} differ from those at the nodes. Use the code that the nodes run. If they "
             f"have the option results_revision, or to print this other state, give --results-revision {results_revision + 1}"
         ) from error
     except StateMachineFailed as error:
         raise StateMachineFailed(f"{error}. For the state before a failure, give its instance to --before") from error
     line = f"{group_title(group)} {position}"
     if unsure := report.replayed - report.compared:
-        line += f", if the nodes run the code of --app (instances whose results no checksum confirms: {unsure:,})"
+        line += f", if the nodes run this code (instances whose results no checksum confirms: {unsure:,})"
     click.echo(f"{line}. {report.problem}" if report.problem else line, err=True)
     click.echo(_json_text(shown, indent=2))
 

@@ -190,8 +190,8 @@ def advising_on_code(group: str) -> Iterator[None]:
     try:
         yield
     except (SchemaDiffers, UnknownVersion) as error:
-        hint = "" if group else ". If --app is the class of a named group, add --group NAME"
+        hint = "" if group else ". If this class belongs to a named group, add --group NAME"
         raise ConfigError(
-            f"{str(error).partition('. ')[0]}. Give --app the code that was in force: run this command in a checkout of "
+            f"{str(error).partition('. ')[0]}. Use the code that was in force: run this command in a checkout of "
             f"that time, or get its frozen copy back from your version control{hint}"
         ) from error

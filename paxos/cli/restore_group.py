@@ -68,7 +68,7 @@ def bring_back(
             )  # fmt: skip
     except OtherResults as error:
         raise ConfigError(
-            f"with this code, {error.what} differ from those at the nodes, so nothing was changed. Give --app the code that "
+            f"with this code, {error.what} differ from those at the nodes, so nothing was changed. Use the code that "
             f"the nodes ran. To restore this other state, give --results-revision {revision + 1}"
         ) from error
     except BaseException as error:

@@ -12,7 +12,7 @@ import click
 import paxos.sql
 from paxos.cli.output import complain
 from paxos.cli.sql_shell import reads_option
-from paxos.cli.target import RequestFailed, Target, at_option
+from paxos.cli.target import RequestFailed, Target, at_option, for_commands
 from paxos.sql.protocol import LEASES
 
 
@@ -66,7 +66,7 @@ def command(
             )
     except sqlite3.Error as error:
         advice = ". So does --create" if isinstance(error.__cause__, paxos.UnknownGroup) else ""
-        raise RequestFailed(f"{error}{advice}") from error
+        raise RequestFailed(f"{for_commands(error)}{advice}") from error
     finally:
         paxos.sql.disconnect()
     for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores them, and COMMAND would inherit that

@@ -18,7 +18,7 @@ from typing import Any, Final, TypeVar
 
 import click
 
-from paxos import AccessDenied, Client, NotAvailable, OutcomeUnknown, PaxosError
+from paxos import AccessDenied, Client, ConfigError, NotAvailable, OutcomeUnknown, PaxosError
 from paxos.cli.config_option import config_options, has_config, setting, settings
 from paxos.cli.params import parsed
 from paxos.client import link
@@ -62,6 +62,11 @@ class RequestFailed(PaxosError):
 
 class NotRunning(RequestFailed):
     """No process listens at the address."""
+
+
+def for_commands(error: Exception) -> str:
+    """Returns the text of an error, with the options for a password in place of the arguments of connect()."""
+    return str(error).replace(": give connect() user= and password=", f". {_ADVICE['password']}")
 
 
 class Operator(Client):
@@ -186,7 +191,10 @@ def _target(
     # With only --at, the user may mean another cluster, which must not get the password of this machine's node.
     if (at is None or has_config()) and (access := settings().options.get("access")):
         if access.password_file and not password:
-            password = read_password(Path(access.password_file))
+            try:
+                password = read_password(Path(access.password_file))
+            except ConfigError as error:  # the settings may come from another machine, or belong to another user
+                raise ConfigError(f"{error}. {_ADVICE['password']}") from None
         if access.tls and not tls_ca:
             authority = Path(access.tls, AUTHORITIES)
             tls_ca = authority if authority.exists() else Path(access.tls, CERTIFICATE)

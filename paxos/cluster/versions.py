@@ -163,7 +163,7 @@ class Versions:
             elif self.lacks(kind):
                 why = "all members must run, and must have applied their logs"
             else:
-                why = "all members have it, and `paxos admin upgrade` puts it in force for good"
+                why = "all members have it, and `paxos admin upgrade` puts it in force. Only a new deployment can undo that"
             yield f"the new version of {kind_title(kind)} is not in force: {why}"
 
     # -- the code of this node

@@ -346,7 +346,7 @@ class Group:
             else:
                 self.alarms.sound(event.alarm, "%s", event.text, level=event.level)
         elif type(event) is ClusterFormed:
-            logger.info("the cluster is formed")
+            logger.info("this node belongs to a cluster")  # also after a join or a restart
             self.members.mark_changed()
             self.reads.again()
             self.guard(self.recovery.formed)

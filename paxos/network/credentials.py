@@ -36,7 +36,7 @@ class Expiry(NamedTuple):
     what: str
 
     def __str__(self) -> str:
-        return f"{self.what} is valid only until {time.strftime('%Y-%m-%d %H:%M UTC', time.gmtime(self.expires))}"
+        return f"{self.what} is valid until {time.strftime('%Y-%m-%d %H:%M UTC', time.gmtime(self.expires))}"
 
     def is_near(self, now: float) -> bool:
         """Whether it is time for an alarm. Tools renew when a third of the lifetime is left, so they have failed then."""

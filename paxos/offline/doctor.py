@@ -26,7 +26,7 @@ from paxos.errors import ConfigError, PaxosError, StorageError
 from paxos.kernel import clock_is_synchronized
 from paxos.log._segments import LogStore
 from paxos.machine.statemachine import StateMachine
-from paxos.mounts import check_mount, file_system
+from paxos.mounts import check_mount, file_system, has_log
 from paxos.network._join_request import ask
 from paxos.network.credentials import CLIENTS, Sources, read_for_clients
 from paxos.system.shared_folders import shared_folders
@@ -204,7 +204,9 @@ class Doctor:
             text = f"this machine cannot listen on {own} ({error.strerror or error})"
             yield Finding("addresses", "problem", f"{text}: correct node_id or cluster, or set bind")
         else:
-            if taken:
+            if taken and self._runs_at(node, (listening, port)):
+                yield Finding("addresses", "ok", f"node {node} is running, and listens on {own}")
+            elif taken:
                 text = f"a program listens on {own} already: use another port, unless that program is node {node}"
                 yield Finding("addresses", "warning", text)
             else:
@@ -241,6 +243,10 @@ class Doctor:
         if len(trips) > needed:
             self._round_trip = sorted(trips)[needed]
 
+    def _runs_at(self, node: int, address: tuple[str, int]) -> bool:
+        """Whether this node answers there. If it has no log yet, the same id belongs to a node of another cluster."""
+        return has_log(self._data) and any(one.level == "ok" for one in self._handshake(node, f"node {node}", address))
+
     def _handshake(self, node: int, name: str, address: tuple[str, int]) -> Iterator[Finding]:
         """Checks TLS, the release and the id. The HELLO is for nobody, so it cannot displace a running node ``node``."""
         who = f"{name} at {address_text(*address)}"
@@ -262,7 +268,7 @@ class Doctor:
                 text = f"{who} makes no handshake ({str(error) or 'closed'}): check that a node runs there"
                 yield Finding("handshake", "warning", text)
         else:
-            if said.startswith("this is node " if self._options.join else f"this is {name}:"):
+            if said.startswith("this is node " if name == "the member" else f"this is {name}:"):
                 yield Finding("handshake", "ok", f"{who} answers {'with' if credentials else 'without'} TLS")
             else:
                 yield passed_on("handshake", f"{who} says: {said}")

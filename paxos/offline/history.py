@@ -191,7 +191,7 @@ class _Decoder:
                 command = Command.decode(type(machine), value)
                 return command.name, command.arguments
             except InvalidValue:
-                notes.append("does not fit --app")  # for example, a later version has removed the command
+                notes.append("does not fit this code")  # for example, a later version has removed the command
         head, name = value[: value.find(b")") + 1], None
         try:
             name, names = parsed_head(head)

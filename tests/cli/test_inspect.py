@@ -195,7 +195,7 @@ def test_each_place_shows_the_same(tmp_path: Path, tool: Tool, name: str, caplog
         text = await tool("history", *shop, *place, "--to", found[3]["instance"], "--text", "b", "--limit", 1)
         assert text.endswith('Z  add(name="b\\u001b\\u009b", count=5)\n')
         for command in "state", "history":
-            assert "Give --app the code" in await tool(command, *app("Words"), "--group", name, *place, status=1)
+            assert "Use the code" in await tool(command, *app("Words"), "--group", name, *place, status=1)
         assert "no group 'europa'" in await tool("state", *app("OldShop"), "--group", "europa", *place, status=1)
 
     async def story() -> None:
@@ -257,7 +257,11 @@ def test_commands_and_states_of_an_older_version(tmp_path: Path, tool: Tool, mon
         )
         assert await tool.state(*shop) == {"total": 5}
         old, new = await tool.history(*shop)
-        assert (old["arguments"], old["notes"], new["notes"]) == ({"name": "a", "count": 4}, ["does not fit --app"], [])
+        assert (old["arguments"], old["notes"], new["notes"]) == (
+            {"name": "a", "count": 4},
+            ["does not fit this code"],
+            [],
+        )
         assert await tool.state(*shop, "--before", new["instance"]) == {"total": 4}
         assert "version 2" in await tool("state", *app("OldShop"), *shop[2:], status=1)
 

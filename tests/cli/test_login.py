@@ -103,3 +103,13 @@ def test_run_refuses_a_public_address_before_it_writes_data(capsys: pytest.Captu
     assert "redis.password_file" in error
     assert "redis.client_ca" in error
     assert not Path("data").exists()
+
+
+@pytest.mark.parametrize(
+    "line", ["sql shop select", "status --set access.password_file=missing --set serve=127.0.0.1:1"]
+)
+def test_a_command_says_how_to_give_a_missing_password(line: str, capsys: pytest.CaptureFixture[str]) -> None:
+    at, access = book(1)[1], Access(password_file="password")
+    with SyncNode.open("data", node_id=1, cluster=book(1), serve=at, state_machine=Dict, access=access, mirror=False):
+        assert main([*line.split(), "--at", at]) == 1
+    assert "--password-file FILE or in PAXOS_PASSWORD" in capsys.readouterr().err

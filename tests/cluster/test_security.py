@@ -112,7 +112,7 @@ def test_a_running_node_warns_of_its_certificate_and_takes_a_new_one() -> None:
             await until(lambda: heard, "the warning")
             shutil.copy("certs/node-2/tls.key", "certs/node-1")
             await until(lambda: len(heard) >= 2, "the wrong key is noticed")
-            assert "valid only until" in heard[0].text
+            assert "valid until" in heard[0].text
             assert "goes on with what it has read before" in heard[1].text
             shutil.copytree(Authority(Path("typo")).issue(1, 1), "certs/node-1", dirs_exist_ok=True)
             await until(lambda: "may cut this node off" in heard[-1].text, "the other authority is refused")

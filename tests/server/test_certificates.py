@@ -113,7 +113,7 @@ def test_an_authority_is_renewed_with_the_same_key(tmp_path: Path, kind: str, ke
     old = make("ca", days=(-300, 20))
     own = make("node", old)
     port = Port(kind, put(tmp_path, [own], [old]))
-    assert ["is valid only until" in text for text in port.alarms()] == [True], "once a day"
+    assert ["is valid until" in text for text in port.alarms()] == [True], "once a day"
     assert port.days_left() == 20
     put(tmp_path, [own], [*[old] * keep_old, make("ca", days=(-1, 200), like=old)])
     assert (port.alarms(), port.days_left()) == ([], 200)
@@ -189,7 +189,7 @@ def test_the_alarm_names_the_file_that_expires(tmp_path: Path, kind: str, soon: 
     days = {name: (-300, 5 if name == soon else 100) for name in ("tls.crt", "ca.crt")}
     root = make("root", days=days["ca.crt"])
     (text,) = Port(kind, put(tmp_path, [make("node", root, days["tls.crt"])], [root])).alarms()
-    assert f"{tmp_path / soon} is valid only until" in text
+    assert f"{tmp_path / soon} is valid until" in text
 
 
 def test_files_that_change_after_they_were_judged_are_not_used(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
