@@ -1,0 +1,157 @@
+"""The commands that need old code, on a cluster that has an archive and has had two upgrades."""
+
+from __future__ import annotations
+
+import json
+import shutil
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import paxos
+from nodes import DEADLINE, book
+from paxos.cli import main
+from paxos.offline import list_archive
+from process_cluster import wait_until
+from projects import Project, project_in
+
+Tool = Callable[..., str]
+FILES = {
+    "node.toml": """
+        cluster = { 1 = "127.0.0.1:1" }
+        serve = "unix:node.sock"
+        state_machine = "till:Till"
+        archive = "archive"
+    """,
+    "till.py": """
+        import paxos
+
+        class Till(paxos.Replicated):
+            total: int = 0
+
+            @paxos.command
+            def add(self, amount: int) -> int:
+                self.total += amount
+                return self.paxos.instance
+
+            # more
+    """,
+}
+UPGRADES = [("# more", "def upgrade_from(self, old) -> None:\n        self.total = old.total * 100"), ("* 100", "+ 1")]
+
+
+def opened(till: Any, archive: str = "archive", **options: Any) -> paxos.SyncNode:
+    return paxos.SyncNode.open(
+        "data", node_id=1, cluster=book(1), state_machine=till, mirror=False, archive=Path(archive).absolute(),
+        serve=f"unix:{Path.cwd()}/node.sock", **options,
+    )  # fmt: skip
+
+
+@pytest.fixture(scope="module")
+def original(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, list[int]]:
+    """The folder, and the instance at which each version has added 7."""
+    instances = []
+    with project_in(tmp_path_factory.mktemp("upgraded"), FILES) as project:
+        for edit in (None, *UPGRADES):
+            if edit:
+                project.edit(*edit)
+            project.forget()
+            assert main(["freeze", "till:Till"]) == 0
+            with opened(till := project.load("till:Till"), tuning=paxos.Tuning(log_hold=0)) as node:
+                if edit:
+                    node.execute(till.add(0))
+                    node.admin.upgrade()
+                instances.append(node.execute(till.add(7)))
+    return project.folder, instances
+
+
+@pytest.fixture
+def project(original: tuple[Path, list[int]], tmp_path_factory: pytest.TempPathFactory) -> Iterator[Project]:
+    with project_in(tmp_path_factory.mktemp("till"), FILES) as made:
+        shutil.copytree(original[0], made.folder, dirs_exist_ok=True)
+        yield made
+
+
+@pytest.fixture
+def tool(capsys: pytest.CaptureFixture[str]) -> Tool:
+    def call(line: str, status: int = 0) -> str:
+        capsys.readouterr()
+        found, (out, err) = main(line.split()), capsys.readouterr()
+        assert found == status, out + err
+        return err if status else out
+
+    return call
+
+
+def test_pruning_keeps_the_code_that_the_archive_needs(
+    project: Project, tool: Tool, original: tuple[Path, list[int]]
+) -> None:
+    with opened(till := project.load("till:Till")) as node:
+        node.execute(till.add(0))
+        node.admin.checkpoint()
+        told = tool("freeze --prune -c node.toml")
+        assert "the cluster needs the copies from till_0003 on" in told
+        assert "archive needs the copies from till_0001 on" in told
+        bare = "freeze till:Till --prune --at unix:node.sock"
+        assert "--keep-for" in tool(bare, 1)
+        assert "till_0001 on" in tool(f"{bare} --keep-for archive?days=3")
+        assert "has no archive" in tool("freeze --prune -c node.toml --set archive=elsewhere", 1)
+        shutil.copytree("archive", "damaged")
+        for each in Path("damaged").glob("*/schemas/*"):
+            each.write_bytes(b"")
+        assert "no copy was removed" in tool(f"{bare} --keep-for damaged", 1)
+    tool(f"backup restore -c node.toml --copy --to new --before {original[1][0] + 1}")
+
+
+@pytest.mark.proof
+def test_pruning_removes_the_code_that_is_older_than_the_archive(project: Project, tool: Tool) -> None:
+    with opened(till := project.load("till:Till"), tuning=paxos.Tuning(log_hold=0)) as node:
+        node.execute(till.add(0))
+        node.admin.backup("today")
+    tool("backup restore today -c node.toml --replace --to new")
+    shutil.rmtree("data")
+    Path("new/1").rename("data")
+    with opened(till, "young") as node:
+        node.execute(till.add(0))
+        wait_until(lambda: any(Path("young").glob("*/checkpoints/*")), "a checkpoint in the archive")
+        wait_until(lambda: list_archive("young")[0].groups[0].periods, "a state in the archive")
+        assert "--keep-for" in tool("freeze --prune -c node.toml", 1), "this archive has only the old cluster"
+        assert "removed paxos_frozen/till_0002" in tool("freeze --prune -c node.toml --set archive=young")
+
+
+def test_a_rehearsal_takes_the_code_in_the_current_folder_and_names_it(
+    project: Project, tool: Tool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    line = f"inspect rehearse -c {project.folder}/node.toml --path {project.folder}/data"
+    monkeypatch.chdir(tmp_path)
+    assert f"Till in {project.folder}/till.py" in tool(line)
+    shutil.copytree(project.folder / "paxos_frozen", "paxos_frozen")
+    Path("till.py").write_text((project.folder / "till.py").read_text().replace("+ 1", "+ 2"))
+    project.forget()
+    report = json.loads(tool(f"{line} --json"))
+    assert report["code"] == [f"Till in {tmp_path}/till.py"]
+    assert report["groups"][0]["upgrade"]["new"] == 4
+
+
+def test_the_first_group_comes_back_from_before_its_upgrades(
+    project: Project, tool: Tool, original: tuple[Path, list[int]]
+) -> None:
+    with opened(till := project.load("till:Till"), kinds={"old": till}) as node:
+        node.wait_ready(DEADLINE)
+        settings = "-c node.toml --set kinds=old=till:Till"
+        for instance, total in zip(original[1], (701, 708, 715), strict=True):
+            tool(f"backup restore {settings} --kind old --as g{total} --before {instance + 1}")
+            node.group(f"g{total}").execute(till.add(1000))
+            assert int(tool(f"inspect state total {settings} --group g{total}")) == total + 1000
+        assert "restart the nodes one by one" in tool("backup restore -c node.toml --as other", 1)
+
+
+def test_advice_about_code_assumes_no_option_app(
+    project: Project, tool: Tool, original: tuple[Path, list[int]]
+) -> None:
+    shutil.rmtree("paxos_frozen")
+    told = tool(f"inspect state -c node.toml --backup archive --before {original[1][0] + 1}", 1)
+    assert "the code that was in force" in told
+    assert "--app" not in told
