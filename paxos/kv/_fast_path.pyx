@@ -1,4 +1,4 @@
-"""The fast path of the service, for SET without options, for GET, and for simple replies. See the stub _plain.pyi."""
+"""The fast path of the service, for SET without options, for GET, and for simple replies. See the stub _fast_path.pyi."""
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
 from libc.stdint cimport uint8_t, uint64_t

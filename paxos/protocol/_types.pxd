@@ -99,7 +99,7 @@ cdef struct ChunkHead:              # head of a chunk; a chunk holds the values 
     uint32_t machine                # id of the state machine that gets the values
     uint32_t incarnation_tag        # lowest 32 bits of the incarnation of the node `origin`
 
-cdef struct Stamp:                  # the last value of a batch; see _timestamps.pxd and engine/_timeline
+cdef struct Stamp:                  # the last value of a batch; see _batch_timestamps.pxd and engine/_timeline
     uint32_t kind                   # STAMP_KIND
     uint32_t version                # version of the rules of the state machine; 0: it stays as it is
     int64_t time                    # ns since 1970 that the wall clocks of a majority of the voters have reached
