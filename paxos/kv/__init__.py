@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from paxos.kv.machine import KvStateMachine, UnsupportedValue
 from paxos.kv.memory import offer_memory
-from paxos.kv.resp import OK, ErrorReply, Map, Reply, Status
+from paxos.kv.resp_replies import OK, ErrorReply, Map, Reply, Status
 from paxos.kv.server import KvServer
 from paxos.kv.snapshot_format import MalformedSnapshot, UnsupportedSnapshot
 

@@ -4,7 +4,7 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
 from libc.stdint cimport uint8_t, uint64_t
 from libc.string cimport memcmp, memcpy
 
-from paxos.kv import resp
+from paxos.kv import resp_replies
 from paxos.kv import snapshot_format
 from paxos.kv import values
 
@@ -16,7 +16,7 @@ cdef enum:
 
 cdef uint8_t VERSION = values.VERSION, OP_SET = values.OP_SET, OP_GET = values.OP_GET
 cdef Py_ssize_t KEY = snapshot_format.KEY
-cdef object OK = resp.OK
+cdef object OK = resp_replies.OK
 
 
 cdef struct Span:

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 from paxos import Consistency, OutcomeUnknown, PartialOutcome, PaxosError, Refused
 from paxos.errors import ValueTooLarge
 from paxos.kv import values as v
-from paxos.kv.resp import ErrorReply, Unsure
+from paxos.kv.resp_replies import ErrorReply, Unsure
 from paxos.kv.transactions import Transaction
 from paxos.server.permits import error_without_data
 

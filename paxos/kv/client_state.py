@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from paxos.kv.batcher import Batcher
 from paxos.kv.info import Usage
-from paxos.kv.resp import ErrorReply, Local, Reply
+from paxos.kv.resp_replies import ErrorReply, Local, Reply
 from paxos.kv.values import OP_SCAN
 from paxos.server.access import Gate
 from paxos.server.users import User, digest_of

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final, cast
 from paxos.config import address_text, parse_address
 from paxos.kv import values as v
 from paxos.kv.client_state import Service
-from paxos.kv.resp import Map, Reply
+from paxos.kv.resp_replies import Map, Reply
 
 if TYPE_CHECKING:
     from paxos import Group

@@ -28,7 +28,7 @@ from paxos.kv.info import REDIS_VERSION, WITH_USAGE, wanted_sections
 from paxos.kv.lacking import LACKING
 from paxos.kv.machine import NOT_AN_INTEGER, parse_int64
 from paxos.kv.patterns import MAX_PATTERN
-from paxos.kv.resp import OK, PONG, ErrorReply, Local, Map, Reply, Status
+from paxos.kv.resp_replies import OK, PONG, ErrorReply, Local, Map, Reply, Status
 from paxos.kv.transactions import NEVER, Transaction
 from paxos.server.users import CATEGORIES, DEFAULT, NOBODY
 

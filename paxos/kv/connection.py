@@ -23,11 +23,11 @@ from paxos.kv._fast_path import fast_path_commands, fast_path_replies
 from paxos.kv.batcher import BATCH_BYTES, BATCH_VALUES, error_reply
 from paxos.kv.client_state import Service, Session, Work
 from paxos.kv.command_table import Entry, dispatch
-from paxos.kv.resp import ErrorReply, Local, Reply, encode, size_of
+from paxos.kv.resp_replies import ErrorReply, Local, Reply, encode, size_of
 from paxos.kv.transactions import Transaction
 from paxos.kv.values import OP_SCAN
 from paxos.rpc.tls_contexts import reason_of
-from paxos.server._requests import ProtocolError, RequestReader
+from paxos.server._resp_parser import ProtocolError, RequestReader
 from paxos.server.budgets import BYTE, MANY, SMALL, Account, Budgets
 from paxos.server.permits import error_without_data
 from paxos.server.tls_transport import Certificates, Handshakes, Tunnel

@@ -25,7 +25,7 @@ from paxos.kv._fast_path import apply_sets, read_gets
 from paxos.kv._order import Order, place_of
 from paxos.kv.clock import Clock
 from paxos.kv.patterns import compiled
-from paxos.kv.resp import OK, ErrorReply, Map, NullArray, Part, Reply, Status, Unsure
+from paxos.kv.resp_replies import OK, ErrorReply, Map, NullArray, Part, Reply, Status, Unsure
 from paxos.kv.snapshot_format import DEADLINE, ELEMENT, NO_LIMIT, State, Value, bytes_of, read_snapshot, write_snapshot
 from paxos.kv.transactions import ASKED, Transaction
 

@@ -22,7 +22,7 @@ from paxos.kv.batcher import Batcher, error_reply
 from paxos.kv.client_state import Session
 from paxos.kv.connection import Clients, Connection
 from paxos.kv.info import Usage, info_text
-from paxos.kv.resp import OK, Reply
+from paxos.kv.resp_replies import OK, Reply
 from paxos.kv.values import OP_MEMORY, encode_bare
 from paxos.server.budgets import budgets_of
 from paxos.server.listener import Listener

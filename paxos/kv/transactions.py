@@ -18,7 +18,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 from weakref import WeakValueDictionary
 
-from paxos.kv.resp import MAX_ANSWER, ErrorReply, Local, Reply, size_of, too_large
+from paxos.kv.resp_replies import MAX_ANSWER, ErrorReply, Local, Reply, size_of, too_large
 from paxos.kv.values import READ_ONLY, encode_exec
 
 #: A version that no watched key has.

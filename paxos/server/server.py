@@ -58,7 +58,7 @@ from paxos.rpc.rights import ANY_USER, CREATE, EVERYBODY, FOR_PROGRAMS, READ, WR
 from paxos.rpc.tls_contexts import reason_of
 from paxos.rpc.verbs import VERBS, Scope, Verb
 from paxos.server import repeated_writes
-from paxos.server._requests import ProtocolError, RequestReader
+from paxos.server._resp_parser import ProtocolError, RequestReader
 from paxos.server.access import Gate
 from paxos.server.backups import BackupSender
 from paxos.server.budgets import BYTE, MANY, Account, Share, budgets_of

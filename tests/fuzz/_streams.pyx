@@ -13,7 +13,7 @@ from paxos.protocol._codec cimport crc32c
 from paxos.protocol._types cimport BLOCK, RECORD_WRITE, Record, RecordWrite, xzalloc
 
 from paxos.log._recovery import recover
-from paxos.server._requests import ProtocolError, RequestReader
+from paxos.server._resp_parser import ProtocolError, RequestReader
 from support.kv_paths import compare_commands, compare_machines
 
 

@@ -52,8 +52,8 @@ TARGETS = {
         ("checkpoints/manifest.py:_entry_wrong", "len(entry.pieces) != ", "len(entry.pieces) > "),
     ),
     "resp": Target(
-        "_streams", ("server/_requests",), seeds.resp, 128,
-        ("server/_requests.pyx:split", " and _HEX.match(line, at + 1)", ""),
+        "_streams", ("server/_resp_parser",), seeds.resp, 128,
+        ("server/_resp_parser.pyx:split", " and _HEX.match(line, at + 1)", ""),
     ),
     "service": Target(
         "_streams", ("kv/_plain",), seeds.service, 128,

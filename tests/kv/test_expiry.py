@@ -22,7 +22,7 @@ from paxos.kv.batcher import Batcher
 from paxos.kv.client_state import Session
 from paxos.kv.clock import Clock
 from paxos.kv.command_table import dispatch
-from paxos.kv.resp import Local, NullArray, Unsure
+from paxos.kv.resp_replies import Local, NullArray, Unsure
 from paxos.kv.snapshot_format import DEADLINE, KEY
 from paxos.kv.transactions import Transaction
 from paxos.testing import SimCluster

@@ -11,7 +11,7 @@ import pytest
 
 from kv_fakes import FakeNode
 from kv_wire import Wire, until, with_server
-from paxos.kv import KvServer, resp
+from paxos.kv import KvServer, resp_replies
 
 Connect = Callable[[], Awaitable[Wire]]
 
@@ -34,7 +34,7 @@ def test_an_http_request_ends_the_connection(request_line: bytes, caplog: pytest
 
 
 def test_answers_above_the_limit_are_errors(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(resp, "MAX_ANSWER", 1000)
+    monkeypatch.setattr(resp_replies, "MAX_ANSWER", 1000)
     monkeypatch.setattr("paxos.kv.transactions.MAX_ANSWER", 1000)
 
     async def body(node: FakeNode, kv: KvServer, connect: Connect) -> None:

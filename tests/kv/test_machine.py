@@ -12,7 +12,7 @@ from paxos.kv import values as v
 from paxos.kv.client_state import Session
 from paxos.kv.command_table import dispatch
 from paxos.kv.machine import MALFORMED, WRONGTYPE, parse_int64
-from paxos.kv.resp import Local, Part
+from paxos.kv.resp_replies import Local, Part
 
 
 def plain(reply: object) -> object:

@@ -14,7 +14,7 @@ import paxos
 from kv_fakes import FakeNode
 from kv_wire import DEADLINE, Wire, until, with_server
 from paxos.errors import ValueTooLarge
-from paxos.kv import KvServer, Map, resp, server
+from paxos.kv import KvServer, Map, resp_replies, server
 from paxos.kv.values import OP_DBSIZE, OP_GET, encode_append, encode_bare, encode_key
 from process_cluster import MakeCluster, wait_until
 
@@ -202,7 +202,7 @@ def test_a_partial_outcome_gives_each_command_its_own_reply() -> None:
     async def body(node: FakeNode, kv: KvServer, connect: Callable[[], Awaitable[Wire]]) -> None:
         wire = await connect()
         node.error = paxos.PartialOutcome(
-            "some", [resp.OK, paxos.NotAvailable("gone"), paxos.OutcomeUnknown("lost"), 4]
+            "some", [resp_replies.OK, paxos.NotAvailable("gone"), paxos.OutcomeUnknown("lost"), 4]
         )
         wire.send("SET a 1", "SET b 1", "SET c 1", "INCR d")
         assert await wire.replies(4) == [b"OK", ("error", "UNAVAILABLE gone"), ("error", "UNKNOWN lost"), 4]
@@ -471,10 +471,10 @@ def test_replies_are_encoded_for_both_protocols() -> None:
     value = Map([(b"a", [1, None, b"x" * 20_000])])
     for protocol, head, null in ((2, b"*2", b"$-1"), (3, b"%1", b"_")):
         out = bytearray()
-        resp.encode(value, protocol, out)
+        resp_replies.encode(value, protocol, out)
         assert out == head + b"\r\n$1\r\na\r\n*3\r\n:1\r\n" + null + b"\r\n$20000\r\n" + b"x" * 20_000 + b"\r\n"
     with pytest.raises(TypeError):
-        resp.encode(1.5, 2, bytearray())
+        resp_replies.encode(1.5, 2, bytearray())
 
 
 def test_a_result_that_cannot_be_encoded_keeps_the_connection_open() -> None:

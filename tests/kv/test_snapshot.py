@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 
 from paxos.kv import KvStateMachine, MalformedSnapshot, UnsupportedSnapshot
 from paxos.kv import values as v
-from paxos.kv.resp import Part
+from paxos.kv.resp_replies import Part
 from paxos.kv.snapshot_format import VERSION, State, write_snapshot
 
 

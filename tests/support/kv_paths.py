@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from types import SimpleNamespace
 
-from paxos.kv import KvStateMachine, UnsupportedValue, machine, resp
+from paxos.kv import KvStateMachine, UnsupportedValue, machine, resp_replies
 from paxos.kv._fast_path import apply_sets, fast_path_commands, fast_path_replies, read_gets
 from paxos.kv.access import RedisGate
 from paxos.kv.client_state import Session
 from paxos.kv.command_table import dispatch
 from paxos.kv.values import OP_GET, READ_ONLY, encode_key
-from paxos.server._requests import RequestReader
+from paxos.server._resp_parser import RequestReader
 
 SESSION = Session(SimpleNamespace(gate=RedisGate(), node=None), 1, "")
 
@@ -32,7 +32,7 @@ def compare_replies(outcomes: Sequence[object], protocol: int) -> bool:
     """Returns whether the fast path takes these replies."""
     out = bytearray()
     for reply in outcomes:
-        resp.encode(reply, protocol, out)
+        resp_replies.encode(reply, protocol, out)
     found = fast_path_replies(outcomes, protocol, len(out))
     assert found in (None, out)
     assert not fast_path_replies(outcomes, protocol, len(out) - 1)
