@@ -158,19 +158,23 @@ class CheckpointUploads:
     async def _await_checks(self, group: Group, instance: int) -> None:
         applier = group.applier
 
-        def confirmed() -> bool:
-            sound = not (applier.stopped or applier.suspended or applier.unproven())
-            return sound and applier.applied + 1 >= instance and group.checks.confirms(instance)
+        def confirmed() -> bool | None:
+            """None: the sample is missing, and no further check is due."""
+            if applier.stopped or applier.suspended or applier.unproven() or applier.applied + 1 < instance:
+                return False
+            return group.checks.confirms(instance) or (False if applier.machines.results.unrecorded else None)
 
         deadline = self._tasks.now() + CONFIRMED_WITHIN
         async for _ in self._tasks.attempts(deadline, first=0.1, most=0.5):
             if group.closed or applier.stopped or applier.machines.skips.contains_skipped(instance):
                 break
-            answer: Future[bool] = Future()
+            answer: Future[bool | None] = Future()
             applier.when_idle(partial(lambda answer: answer.set_result(confirmed()), answer))
             # A checkpoint ahead of the values would make the next uploader leave them out.
             if await answer.wait(deadline) and answer.result() and self._backlog.of(group.id).end >= instance:
                 return
+            if answer.done() and answer.result() is None:
+                await group.proposals.commit(CheckAgain().encode(), deadline)
         raise StorageError(f"the checks of a majority have not confirmed the checkpoint of instance {instance}")
 
     async def _upload(self, tracked: Tracked, manifest: Manifest) -> None:

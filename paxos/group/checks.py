@@ -163,7 +163,7 @@ class Checks:
         return self._engine.now() - self._sampled >= pause + min(others * pause, SHARED_NS)
 
     def _choose(self) -> Samples:
-        if not (self._results.tally.used or self._results.sample_wanted):
+        if not self._results.tally.used:
             return []
         self._sampled = self._engine.now()
         return self._results.choose(self._applier.checksum, self._room())

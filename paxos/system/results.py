@@ -86,8 +86,8 @@ class Results:
     """
 
     __slots__ = (
-        "_changed", "_damage", "_machines", "_marked", "_newest", "_now", "_sampled", "_warned", "before_failure", "closed",
-        "cost", "first", "marks", "objects", "revision", "sample_wanted", "tail", "tally",
+        "_changed", "_damage", "_machines", "_marked", "_newest", "_now", "_sampled", "_unsampled", "_warned", "before_failure",
+        "closed", "cost", "first", "marks", "objects", "revision", "sample_wanted", "tail", "tally",
     )  # fmt: skip
 
     def __init__(
@@ -119,6 +119,7 @@ class Results:
         self.sample_wanted = False
         self._newest: Checksums | None = None  # saves a second sample of the same state
         self._sampled = 0  # the end of the last range whose sample a record has had
+        self._unsampled = False  # whether the last range with values has ended without a sample
         self._warned = False
         self._damage: DamagedState | None = None
 
@@ -133,7 +134,7 @@ class Results:
         They must also have confirmed a sample of the state after these instances, if a sample fits into ``room`` bytes.
         """
         if not self.unrecorded:
-            return True
+            return not (self._unsampled and self.choose(end, room))
         recorded = self.first if self.closed is None else self.closed.first
         return end <= recorded and (end <= self._sampled or not self.choose(end, room))
 
@@ -246,8 +247,9 @@ class Results:
         if any([each.end == instance and each.results is not None for each in record.checksums]):
             self.marks.clear()  # the record covers these instances
         self._sampled = max([self._sampled, *(each.end for each in record.checksums if each.sample != NO_SAMPLE)])
-        if record.samples:
-            self.sample_wanted = False
+        if self.tally.used:
+            self._unsampled = not record.samples
+            self.sample_wanted &= self._unsampled
         recorded = any([each.end == instance for each in record.checksums])
         self.closed = self._newest if self.tally.used and not recorded else None
         self._begin(instance, False, 0)
@@ -328,4 +330,5 @@ class Results:
         saved = msgspec.json.decode(take_sized(take, _LONGEST, "checksums"), type=_Saved)
         same = saved.revision == self.revision
         self.closed = saved.closed if same or saved.closed is None else saved.closed.unknown()
+        self._unsampled = self.closed is not None and self.closed.sample == NO_SAMPLE
         self._begin(saved.first, saved.used, (saved.total if same else None) if saved.used else 0)

@@ -280,3 +280,15 @@ async def test_a_group_whose_max_value_has_no_room_for_checks_is_uploaded(
 ) -> None:
     monkeypatch.setattr("paxos.group.checks.OVERHEAD", 1 << 30)
     assert await _write_until_a_checkpoint(sim)
+
+
+@scene(window=70)
+async def test_a_checkpoint_asks_again_after_a_last_check_without_a_sample(
+    sim: Archiving, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A leader makes such a check if only system records follow the last value, as when groups are created."""
+    with monkeypatch.context() as patch:
+        patch.setattr(Checks, "_choose", lambda self: [])
+        await sim.add(0, pause=30)
+        assert not sim.names("checkpoints")
+    await sim.until(lambda: sim.names("checkpoints"), within=15)
