@@ -9,13 +9,14 @@ from collections import Counter
 from collections.abc import Generator, Iterator
 from contextlib import closing, redirect_stdout, suppress
 from dataclasses import asdict
+from pathlib import Path
 from typing import Any, Final
 
 import click
 
 from paxos import PaxosError, UnknownGroup
 from paxos.cli.app_option import app_option, revision_option
-from paxos.cli.config_option import app_of, given_again, revision_of
+from paxos.cli.config_option import app_of, given_again, revision_of, settings
 from paxos.cli.files import refusing, showing_progress
 from paxos.cli.output import printable
 from paxos.cli.params import json_option
@@ -66,12 +67,27 @@ def _rehearse(
     return reports
 
 
-def _classes(app: Any, kinds: set[str]) -> Iterator[str]:
-    """Names the rehearsed classes with their files, because the old and the new code have the same names."""
+def _classes(app: Any, kinds: set[str]) -> Iterator[tuple[str, Path]]:
+    """Yields the rehearsed classes with their files, because the old and the new code have the same names."""
     for kind in kinds:
         with suppress(PaxosError):  # the report has this error
             for each in map(type, machines_of(app or app_of(kind, here_first=True)).values()):
-                yield f"{each.__name__} in {getattr(sys.modules.get(each.__module__), '__file__', each.__module__)}"
+                yield (
+                    each.__name__,
+                    Path(getattr(sys.modules.get(each.__module__), "__file__", None) or each.__module__),
+                )
+
+
+def _refuse_hidden_code(file: Path) -> None:
+    """Raises UsageError if ``file``, which has the code in force, hides other code beside the settings."""
+    if (folder := settings("state_machine").folder) and file.is_relative_to(Path.cwd()):
+        other = folder / file.relative_to(Path.cwd())
+        with suppress(OSError):
+            if other.read_bytes() != file.read_bytes():
+                raise click.UsageError(
+                    f"{file} has the commands that are in force, and {other} differs from it. To rehearse the second file, "
+                    f"run this command in {folder}. To rehearse the first one, add --app MODULE:CLASS"
+                )
 
 
 def _findings(reports: list[Rehearsal]) -> Iterator[str]:
@@ -173,9 +189,13 @@ def command(
             group_at(places, words, progress) as first,
         ):
             reports = _rehearse(first, places, app, revision_of(results_revision), kind, names)
-            code = sorted({*_classes(app, {first.kinds.get(each.group, "") for each in reports})})
+            classes = sorted({*_classes(app, {first.kinds.get(each.group, "") for each in reports})})
     except PaxosError as error:  # the errors of the code are in the reports
         raise click.UsageError(str(error)) from error
+    if not app and not any(each.upgrade or each.problem for each in reports):
+        for _, file in classes:
+            _refuse_hidden_code(file)
+    code = [f"{name} in {file}" for name, file in classes]
     done = {each.group for each in reports}
     others = Counter(each for name, each in {"": "", **first.kinds}.items() if name not in done)
     verdict = "passed" if any(each.compared for each in reports) else "not compared"

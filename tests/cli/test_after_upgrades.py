@@ -135,6 +135,17 @@ def test_a_rehearsal_takes_the_code_in_the_current_folder_and_names_it(
     assert report["groups"][0]["upgrade"]["new"] == 4
 
 
+def test_the_code_in_force_does_not_pass_in_place_of_new_code_beside_the_settings(
+    project: Project, tool: Tool, tmp_path: Path
+) -> None:
+    line = f"inspect rehearse -c {shutil.copy('node.toml', tmp_path)} --path data"
+    new = Path(shutil.copy("till.py", tmp_path))
+    tool(line)
+    new.write_text(new.read_text().replace("+ 1", "// 0"))
+    assert str(new) in tool(line, 2)
+    tool(f"{line} --app till:Till")
+
+
 def test_the_first_group_comes_back_from_before_its_upgrades(
     project: Project, tool: Tool, original: tuple[Path, list[int]]
 ) -> None:
