@@ -40,19 +40,32 @@ def typed_machines(factory: StateMachineFactory) -> dict[int, StateMachine]:
     return {id_: each for id_, each in made.items() if each.commands_of and not is_standard(type(each).__module__)}
 
 
-def code_to_keep(own: str | None, places: Collection[str], cluster: str | None) -> dict[str, set[str]]:
+def code_to_keep(
+    own: str | None, places: Collection[str], cluster: str | None, groups: Mapping[str, str]
+) -> dict[str, set[str]]:
     """Returns the checksums that the archive ``own`` needs, and each backup or archive in ``places``.
 
-    Raises ConfigError if no archive has ``cluster``.
+    ``groups`` has the kinds of the groups of ``cluster``, by name. Raises ConfigError if no archive has that cluster.
     """
     archives = [Archive.at(each) for each in (own, *filter(is_archive, places)) if each]
     needed = {each: _code_in_backup(each) for each in places if not is_archive(each)}
-    needed |= {f"the archive {each.store.place}": _code_in_archive(each) for each in archives}
-    if cluster is not None and not any(cluster in each.clusters() for each in archives):
+    ours = []
+    for archive in archives:
+        for id_ in archive.clusters() or [choose_cluster(archive, None)]:
+            catalog = Catalog(archive, id_, silent)
+            needed.setdefault(f"the archive {archive.store.place}", set()).update(_code_in_archive(catalog))
+            if id_ == cluster:
+                ours.append(catalog)
+    if cluster is not None and not ours:
         raise ConfigError(
             f"the archive of the cluster {cluster} may need old copies, so no copy was removed. Name that archive with "
             "--keep-for, or give the settings of a node with -c"
         )
+    # If the nodes share no folder, a group may be only in the archives of other nodes.
+    seen = {row.name for catalog in ours for row in catalog.rows.values()}
+    for kind, name in {kind: name for name, kind in groups.items() if ours and name not in seen}.items():
+        title = f"the archive of the group {name!r}, which no --keep-for names,"
+        needed[title] = _code_in_archive(ours[0]) | _code_from(ours[0], kind, 0)
     return needed
 
 
@@ -63,24 +76,23 @@ def _code_in_backup(backup: str) -> set[str]:
     return {each[CODE] for kind in schemas.bound for each in schemas.schema(kind, schemas.newest(kind)).values()}
 
 
-def _code_in_archive(archive: Archive) -> set[str]:
-    """Returns the checksums of the code that any moment of any cluster in an archive may need. Raises PaxosError."""
-    needed: set[str] = set()
-    for cluster in archive.clusters() or [choose_cluster(archive, None)]:
-        catalog = Catalog(archive, cluster, silent)
-        if catalog.damage:
-            raise DamagedBackup(f"the archive may need any code, so no copy was removed: {catalog.damage[0]}")
-        schemas = catalog.schemas
-        oldest = {kind: schemas.newest(kind) for kind in schemas.bound}
-        for id_ in catalog.ids:
-            # Only a checkpoint names its version. A group that begins without one may need each version.
-            version = min((each.version if each else 0 for each in catalog.starts(id_)), default=0)
-            if (kind := catalog.rows[id_].kind if id_ else "") in oldest:
-                oldest[kind] = min(oldest[kind], version)
-        for kind, first in oldest.items():
-            for version in range(first, schemas.newest(kind) + 1):
-                needed |= {each[CODE] for each in schemas.schema(kind, version).values()}
-    return needed
+def _code_in_archive(catalog: Catalog) -> set[str]:
+    """Returns the checksums of the code that any moment of a cluster in an archive may need. Raises PaxosError."""
+    if catalog.damage:
+        raise DamagedBackup(f"the archive may need any code, so no copy was removed: {catalog.damage[0]}")
+    oldest = {kind: catalog.schemas.newest(kind) for kind in catalog.schemas.bound}
+    for id_ in catalog.ids:
+        # Only a checkpoint names its version. A group that begins without one may need each version.
+        version = min((each.version if each else 0 for each in catalog.starts(id_)), default=0)
+        if (kind := catalog.rows[id_].kind if id_ else "") in oldest:
+            oldest[kind] = min(oldest[kind], version)
+    return {checksum for kind, first in oldest.items() for checksum in _code_from(catalog, kind, first)}
+
+
+def _code_from(catalog: Catalog, kind: str, first: int) -> set[str]:
+    """Returns the checksums of the versions of a kind from ``first`` on."""
+    versions = range(first, catalog.schemas.newest(kind) + 1)
+    return {each[CODE] for version in versions for each in catalog.schemas.schema(kind, version).values()}
 
 
 def _schema(machine: StateMachine, kind: type) -> Schema:

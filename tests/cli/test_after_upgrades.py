@@ -105,6 +105,18 @@ def test_pruning_keeps_the_code_that_the_archive_needs(
     tool(f"backup restore -c node.toml --copy --to new --before {original[1][0] + 1}")
 
 
+def test_pruning_keeps_the_code_of_a_group_in_the_archive_of_another_node(project: Project, tool: Tool) -> None:
+    with opened(till := project.load("till:Till"), kinds={"till": till}) as node:
+        node.create_group("near", kind="till").execute(till.add(0))
+    shutil.copytree("archive", "local")
+    with opened(till, kinds={"till": till}) as node:
+        node.create_group("far", kind="till").execute(till.add(0))
+        wait_until(lambda: len(list_archive("archive")[0].groups) == 3, "both groups in the archive")
+        line = "freeze --prune -c node.toml --set archive=local"
+        assert "'far', which no --keep-for names, needs the copies" in tool(line)
+        assert "'far'" not in tool(f"{line} --keep-for archive")
+
+
 @pytest.mark.proof
 def test_pruning_removes_the_code_that_is_older_than_the_archive(project: Project, tool: Tool) -> None:
     with opened(till := project.load("till:Till"), tuning=paxos.Tuning(log_hold=0)) as node:
