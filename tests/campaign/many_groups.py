@@ -19,6 +19,7 @@ from campaign.key_clients import KeyClient, judge_tables
 from campaign.member_changes import ASKED_FOR
 from campaign.sites import round_trips
 from campaign.workload import LARGEST_BURST, Probe, Workload
+from paxos.config import Tuning
 from paxos.errors import PaxosError, Refused
 from paxos.group.group import Group
 from paxos.system.group_table import GroupRow
@@ -89,6 +90,14 @@ class Majorities:
             and member.incarnation == "{:016x}{:016x}".format(*self.cluster.world.incarnation(member.node_id - 1))
         ]
         return 2 * len(here) > len(voters) or not voters
+
+
+def least_window(cluster: Cluster) -> int:
+    """The smallest number of instances that a leader may have in flight."""
+    return min(
+        int((cluster.options | cluster.own.get(each.id, {})).get("window", Tuning().window))
+        for each in cluster.replicas
+    )
 
 
 class ManyGroups:
@@ -242,8 +251,7 @@ class ManyGroups:
             return self.cluster.level(hosts, group) and all(host.status(group).votes for host in hosts)
 
         # A probe may wait behind a burst. Each of its values may fill an instance, and each window takes a round trip.
-        window = min((self.cluster.options | self.cluster.own.get(each.id, {}))["window"] for each in replicas)
-        within = ANSWERED_WITHIN + round_trips(self.cluster, LARGEST_BURST / window)
+        within = ANSWERED_WITHIN + round_trips(self.cluster, LARGEST_BURST / least_window(self.cluster))
         if not self.cluster.run_until(lambda: not silent(), within):
             group, node = silent()[0].workload.group, silent()[0].replica.id
             raise Violation(
@@ -295,7 +303,9 @@ class ManyGroups:
         """Checks all answers of all groups, also of dropped ones."""
         for load in self.loads.values():
             load.judge()
-        for id_ in self.cluster.rows():
+        for id_ in list(self.cluster.rows()):
+            # Parts of a large value may still be on their way.
+            self.cluster.run_until(partial(self.cluster.level, self._hosts(id_, replicas), id_), LEVEL_WITHIN)
             judge_tables(self._hosts(id_, replicas), id_)
 
     def _states(self, group: int, replicas: Sequence[Replica]) -> str:

@@ -40,7 +40,7 @@ from campaign.inits import Inits
 from campaign.key_clients import KeyClient, judge_tables
 from campaign.leases import Leases, lease_of
 from campaign.long_logs import TRIMMED_WITHIN, logs_over_budget
-from campaign.many_groups import KIND, ManyGroups, groups_of
+from campaign.many_groups import KIND, ManyGroups, groups_of, least_window
 from campaign.member_changes import Moves, Operator
 from campaign.restored_states import RestoredRegisters
 from campaign.restores import restore_archive, run_with_restore
@@ -629,6 +629,8 @@ def _recovers(
     # Nodes that have lost data get no proposal yet, because they vote only after they have caught up.
     probes = [Probe(workload, replica) for replica in living if replica.id not in faults.rotten]
     within = CHOSEN_WITHIN + round_trips(cluster, 30) + _backlog(cluster, living)
+    if cluster.links and least_window(cluster) == 1:
+        workload.stop()  # its load may be more than one instance in each round trip can carry
     if not cluster.run_until(lambda: all(p.answered or p.replica.damaged for p in probes), within):
         silent = ", ".join(str(probe.replica.id) for probe in probes if not probe.answered)
         chosen = cluster.world.chosen - before
