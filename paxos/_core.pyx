@@ -224,7 +224,9 @@ cdef void _prepare_owed(Replica *r) noexcept nogil:
     for i in range(r.members.count):
         if r.owed & bit(i):
             r.owed = 0
-            _receive_prepare(r, i, &body)
+            # The host has not checked that its log has room for this promise (rule 25). The sender repeats its Prepare.
+            if not r.disk_full:
+                _receive_prepare(r, i, &body)
 
 
 cdef void _answer_heartbeat(Replica *r, uint32_t to, const Ballot *ballot, uint64_t sent_at) noexcept nogil:

@@ -48,6 +48,12 @@ def test_seeds_that_have_failed(seed: int, groups: int, spares: int) -> None:
     assert run(Plan(seconds=3, rate=3, spares=spares, groups=groups, workload="archives"), seed).violation is None
 
 
+@pytest.mark.proof
+def test_a_node_that_a_checkpoint_makes_a_voter_promises_nothing_without_room() -> None:
+    """With this seed, node 2 stores a Prepare while it has no vote. Its log is full when the checkpoint arrives."""
+    assert run(Plan(seconds=3, groups=None, workload="archives"), 7548).violation is None
+
+
 @scene(tuning=paxos.Tuning(segment_bytes=1 << 16))
 async def test_no_gap_arises_while_another_node_has_the_values(sim: Archiving) -> None:
     node = await sim.uploader()
