@@ -15,7 +15,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from paxos.archive.archive_format import PACKS, Run, Volume
-from paxos.archive.backlog import Backlog, Coverage, read_coverage
+from paxos.archive.backlog import Backlog, Coverage, read_coverage, read_gaps
 from paxos.archive.checkpoint_uploads import LATEST, CheckpointUploads, index_of
 from paxos.archive.pruning import prune
 from paxos.archive.store_requests import PAUSES, Requests
@@ -172,11 +172,17 @@ class Archiver:
         for id_ in self._gaps(runs):  # this node may have caught up by a checkpoint, while another one has the values
             self._uploaders.decline(id_)
         await self._requests.put_schemas()
+        # Another node may begin these groups at the same time, at another instance. Each node reads after its upload, so
+        # the later one sees both. A new group of a running uploader is not worth these requests.
+        begun = {run.group for run in runs if not self.backlog.of(run.group).end and (run.first or not self._volumes)}
         # A volume expires as a whole, and a group without snapshots needs all its values for ever.
         groups = self.backlog.groups
         lasting = {run.group for run in runs if run.group in groups and not groups[run.group].group.checkpoints.able}
         await self._put_pack([run for run in runs if run.group in lasting], expires=False)
         await self._put_pack([run for run in runs if run.group not in lasting], expires=True)
+        if begun:
+            gaps = begun & await self._requests.make(read_gaps)
+            self._report_gap(sorted(gaps), "two nodes began the uploads at different instances")
 
     async def _put_pack(self, runs: list[Run], *, expires: bool) -> None:
         groups = self.backlog.groups

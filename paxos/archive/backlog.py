@@ -73,6 +73,17 @@ def read_coverage(archive: ClusterArchive) -> tuple[dict[int, Coverage], int]:
     return dict(found), steady
 
 
+def read_gaps(archive: ClusterArchive) -> set[int]:
+    """Returns the groups that lack values between two archived ones. Blocks, and raises StorageError."""
+    found = [each for _, index in archive.volumes([]) for each in index.spans.items()]
+    gaps, ends = set[int](), dict[int, int]()
+    for first, end, group in sorted((span.first, span.end, group) for group, spans in found for span in spans):
+        if first > ends.setdefault(group, end):
+            gaps.add(group)
+        ends[group] = max(ends[group], end)
+    return gaps
+
+
 class Tracked:
     """A group of this node. A dropped one stays until the archive has its last values."""
 

@@ -239,6 +239,29 @@ async def test_the_loss_of_the_first_values_of_a_group_raises_the_alarm(sim: Arc
     assert any(alarm.cause == "archive-gap" and "'new'" in alarm.text for alarm in sim.alarms)
 
 
+@pytest.mark.parametrize("raced", [True, False])
+@scene(nodes=1, **SMALL_LOG)
+async def test_a_gap_between_two_first_uploads_raises_the_alarm(sim: Archiving, raced: bool) -> None:
+    """Two nodes may both find the archive empty. If only one uploads, the archive begins late and has no gap."""
+    await sim.uploader()
+    sim.cut_off(1)
+    await sim.add(*range(1, 80), ballast=30_000, pause=0.2)
+    await sim.crash(1)
+    early = {name: sim.objects.pop(name) for name in sim.names("values")}
+
+    def fails(method: str) -> bool:
+        if raced and sim.names("values"):  # as if a node with an older log had uploaded at the same time
+            sim.objects.update(early)
+        return False
+
+    sim.stores[1].fails = fails
+    await sim.start(1)
+    await sim.add(80)
+    await sim.caught_up()
+    assert len(sim.listed().periods) == 1 + raced
+    assert ("archive-gap" in sim.causes()) == raced
+
+
 async def _write_until_a_checkpoint(sim: Archiving) -> bool:
     """Returns False if the archive gets none within a minute."""
     for item in range(120):
