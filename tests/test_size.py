@@ -9,10 +9,10 @@ from __future__ import annotations
 from counts import counts
 
 LIMITS = {
-    "lines in the package": 116_587,
+    "lines in the package": 116_606,
     "lines in testing/": 8_077,
     "lines in cli/": 6_374,
-    "tokens of code": 807_393,
+    "tokens of code": 807_589,
     "options": 29,
     "options, with those for tuning": 42,
     "public errors": 27,
