@@ -92,11 +92,10 @@ class Majorities:
         return 2 * len(here) > len(voters) or not voters
 
 
-def least_window(cluster: Cluster) -> int:
+def least_window(cluster: Cluster, replicas: Sequence[Replica]) -> int:
     """The smallest number of instances that a leader may have in flight."""
     return min(
-        int((cluster.options | cluster.own.get(each.id, {})).get("window", Tuning().window))
-        for each in cluster.replicas
+        int((cluster.options | cluster.own.get(each.id, {})).get("window", Tuning().window)) for each in replicas
     )
 
 
@@ -251,7 +250,7 @@ class ManyGroups:
             return self.cluster.level(hosts, group) and all(host.status(group).votes for host in hosts)
 
         # A probe may wait behind a burst. Each of its values may fill an instance, and each window takes a round trip.
-        within = ANSWERED_WITHIN + round_trips(self.cluster, LARGEST_BURST / least_window(self.cluster))
+        within = ANSWERED_WITHIN + round_trips(self.cluster, LARGEST_BURST / least_window(self.cluster, replicas))
         if not self.cluster.run_until(lambda: not silent(), within):
             group, node = silent()[0].workload.group, silent()[0].replica.id
             raise Violation(

@@ -629,7 +629,7 @@ def _recovers(
     # Nodes that have lost data get no proposal yet, because they vote only after they have caught up.
     probes = [Probe(workload, replica) for replica in living if replica.id not in faults.rotten]
     within = CHOSEN_WITHIN + round_trips(cluster, 30) + _backlog(cluster, living)
-    if cluster.links and least_window(cluster) == 1:
+    if cluster.links and least_window(cluster, cluster.replicas) == 1:
         workload.stop()  # its load may be more than one instance in each round trip can carry
     if not cluster.run_until(lambda: all(p.answered or p.replica.damaged for p in probes), within):
         silent = ", ".join(str(probe.replica.id) for probe in probes if not probe.answered)
