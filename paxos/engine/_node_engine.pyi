@@ -82,7 +82,7 @@ class NodeEngine:
         If this method raises an error other than MemoryError, ``parts`` has all events that are left.
         """
     def gather(self, begin: bool) -> None:
-        """Begins or ends a burst of proposals. The engine takes them together at its end, but at least once in a ms.
+        """Begins or ends a burst of proposals and messages. The engine takes them together at its end, or after 1 ms.
 
         Bursts may overlap. Then the last end counts.
         """

@@ -290,7 +290,7 @@ cdef void handed_over(Queues *d) noexcept nogil:
 cdef void copy_for_engine(Queues *d) noexcept nogil:
     """Copies the fields that the engine reads without the mutex."""
     d.seen_bytes = d.bytes
-    d.seen_orders = d.order_count > 0
+    d.seen_orders = d.order_count > 0 and d.inbox_due == 0
     d.seen_signalled = d.signalled
     d.seen_drain = d.last_drain
     if d.signalled and d.signalled_at > d.last_drain:
@@ -350,8 +350,7 @@ cdef size_t queues_take(Queues *d, Submission **taken, bint *stop) noexcept nogi
     cdef size_t count = 0
     lock(d)
     d.sleeping = False
-    # An order must not overtake earlier submissions.
-    if d.inbox_due == 0 or d.order_count or d.stop or clock_now(&d.clock) >= d.inbox_due:
+    if d.inbox_due == 0 or d.stop or clock_now(&d.clock) >= d.inbox_due:
         count = d.inbox_count
         d.inbox, d.taken = d.taken, d.inbox
         d.inbox_size, d.taken_size = d.taken_size, d.inbox_size
@@ -390,7 +389,7 @@ cdef bint queues_sleep(Queues *d) noexcept nogil:
     lock(d)
     # Python may have made room in its queue after the engine last called copy_for_engine(). Then Python will not wake
     # the engine for the values that are still in the log. So the engine must stay awake to deliver them.
-    idle = ((d.inbox_count == 0 or d.inbox_due == d.seen_due != 0) and d.order_count == 0 and not d.stop
+    idle = ((d.inbox_count + d.order_count == 0 or d.inbox_due == d.seen_due != 0) and not d.stop
             and (d.seen_bytes < QUEUE_BYTES or d.bytes >= QUEUE_BYTES / 2))
     d.sleeping = idle
     unlock(d)
@@ -415,12 +414,17 @@ cdef void queues_put(Queues *d, uint32_t group, int64_t deadline, Value *chunk) 
     s.deadline = deadline
     s.chunk = chunk
     d.inbox_bytes += chunk.size
-    if d.inbox_bytes >= GATHER_BYTES:
+    join_burst(d)
+
+
+cdef void join_burst(Queues *d) noexcept nogil:
+    """Is `handed_over` for a submission or a message. These wait for the end of a burst, if one has begun."""
+    if d.inbox_bytes + d.order_bytes >= GATHER_BYTES:
         d.inbox_due = 0
     elif d.inbox_due:
-        unlock(d)                   # the first submission of this burst has woken the engine, so that it sets its timer
+        unlock(d)                   # the first item of this burst has woken the engine, so that it sets its timer
         return
-    elif d.gathering and d.inbox_count == 1:
+    elif d.gathering and d.inbox_count + d.order_count == 1:
         d.inbox_due = clock_now(&d.clock) + d.gather_for
     handed_over(d)
 
@@ -456,7 +460,11 @@ cdef bint queues_order(Queues *d, uint32_t group, int type, uint32_t node, uint6
     o.value = value
     if value != NULL:
         d.order_bytes += value.size
-    handed_over(d)
+    if type == ORDER_PEER_MESSAGE:
+        join_burst(d)
+    else:
+        d.inbox_due = 0             # the order must neither wait, nor overtake earlier submissions
+        handed_over(d)
     return True
 
 

@@ -12,7 +12,6 @@ the voters agrees. :mod:`paxos.system.results` applies this record.
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Callable, Collection
 from functools import partial
 from typing import Any, Final
@@ -194,10 +193,11 @@ class Checks:
             complete = len(counted) >= majority and not any([up.get(node) for node in voters - answers.keys()])
             values: list[int | None] = []
             for field in _FIELDS:
-                known = Counter([value for each in counted if (value := getattr(each, field)) is not None])
-                value, count = known.most_common(1)[0] if known else (None, 0)
+                known = [value for each in counted if (value := getattr(each, field)) is not None]
+                value = max(known, key=known.count, default=None)
+                count = known.count(value)
                 exists = field == "results" or own.sample != NO_SAMPLE
-                if exists and count < majority and (len(known) > 1 or not complete):
+                if exists and count < majority and (count < len(known) or not complete):
                     return
                 values.append(value if count >= majority else None)
             agreed.append(Checksums(*own.key, *values))

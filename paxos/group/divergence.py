@@ -65,10 +65,11 @@ def decide(own: int, answers: Mapping[int, int], voters: Collection[int], votes:
     - ``voters``: the ids of the other voters.
     - ``votes``: whether this node is a voter.
     """
+    if {own}.issuperset(answers.values()):
+        return Verdict.EQUAL
     counted = Counter([own] * votes + [answer for node, answer in answers.items() if node in voters])
-    values = {*counted, own}
-    if len(values) == 1:
-        return Verdict.EQUAL if values == {own, *answers.values()} else Verdict.RIGHT if counted else Verdict.UNHEARD
+    if {own}.issuperset(counted):
+        return Verdict.RIGHT if counted else Verdict.UNHEARD
     value, count = counted.most_common(1)[0]
     members = len(voters) + votes
     majority = members // 2 + 1

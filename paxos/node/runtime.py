@@ -8,7 +8,7 @@ from __future__ import annotations
 import logging
 import math
 from collections import deque
-from collections.abc import Hashable
+from collections.abc import Callable, Hashable
 from functools import partial
 from typing import Final
 from weakref import WeakKeyDictionary, ref
@@ -175,12 +175,22 @@ class NodeRuntime:
                         timed.guard(self.cluster.versions.notice, timed)
             if len(self._unhandled) == 1 and not poked:
                 self._answer_lone_read()
-        if self._unhandled:
+        if len(self._unhandled) > 1:
+            self._in_burst(self._handle_events)
+        elif self._unhandled:
             self._handle_events()
         if (now := engine.now()) >= self._check_at and not self.first.closed:
             self._check_at = now + CHECK_EVERY
             self.first.guard(self._scheduler.start_if_due)
         return len(applied)
+
+    def _in_burst(self, work: Callable[[], None]) -> None:
+        """Does work for several groups. Their messages then share packets, and their records share log writes."""
+        self.engine.gather(True)
+        try:
+            work()
+        finally:
+            self.engine.gather(False)
 
     def _queue(self, events: dict[int, list[Event]]) -> bool:
         """Returns whether other work is due besides these events."""
@@ -279,7 +289,7 @@ class NodeRuntime:
         self._comparisons.check_results(self.first)
         active.pop(0, None)
         written.pop(0, None)
-        self._comparisons.continue_with(written | active)
+        self._in_burst(partial(self._comparisons.continue_with, written | active))
         self.cluster.tend_members(active)
         self.balancer.balance(bool(active))
 

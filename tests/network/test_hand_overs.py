@@ -20,7 +20,7 @@ import frames
 import paxos
 from engines import HOUR, Engines, MakeEngines
 from nodes import DEADLINE, Journal, book, cluster
-from paxos.engine.engine_events import ReadAnswer
+from paxos.engine.engine_events import PeerMessage, ReadAnswer
 from paxos.protocol._codec import checksum
 from raw_peer import connect, hello, incarnation, signature
 
@@ -155,6 +155,30 @@ def test_an_order_does_not_overtake_a_burst(make_engines: MakeEngines) -> None:
     engine.group(0).submit(0, [b"a"], engine.now() + HOUR)
     engine.group(0).ask_chain(0)
     c.until(lambda: b"a" in c.values(1))
+
+
+def messages(c: Engines, node: int) -> list[bytes]:
+    return [event.data for event in c.events[node] if isinstance(event, PeerMessage)]
+
+
+def test_the_messages_of_a_burst_leave_together(make_engines: MakeEngines) -> None:
+    c, _ = started(make_engines, 2, gather_ns=HOUR)
+    engine = c.running[1]
+    engine.gather(True)
+    for data in (b"a", b"b"):
+        engine.group(0).send(2, data)
+        c.propose(2, b"needs a frame of node 1, which would come after the message")
+    assert messages(c, 2) == []
+    engine.gather(False)
+    c.until(lambda: messages(c, 2) == [b"a", b"b"])
+
+
+@pytest.mark.parametrize(("gather_ns", "size"), [(1_000_000, 1), (HOUR, 140_000)], ids=["time", "bytes"])
+def test_a_method_that_blocks_does_not_hold_back_messages(make_engines: MakeEngines, gather_ns: int, size: int) -> None:
+    c, _ = started(make_engines, 2, gather_ns=gather_ns)
+    c.running[1].gather(True)
+    c.running[1].group(0).send(2, bytes(size))
+    c.until(lambda: messages(c, 2))
 
 
 def test_a_spinning_engine_polls_and_keeps_its_timers(make_engines: MakeEngines) -> None:
