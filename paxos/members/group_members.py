@@ -76,7 +76,7 @@ def dispensable(voters: Collection[int], leaving: Mapping[int, int], down: Colle
 
 def observers(table: Table) -> frozenset[int]:
     """Returns the ids of the observers that have joined."""
-    return frozenset(row.node for row in table.rows if row.public_role == "observer" and (row.inc_hi or row.inc_lo))
+    return frozenset(row.node for row in table.rows if row.public_role == "observer" and row.incarnation)
 
 
 def _keeps_majority(group: Table, cluster: Table, gone: int, down: Collection[int]) -> bool:
@@ -91,7 +91,7 @@ def _keeps_majority(group: Table, cluster: Table, gone: int, down: Collection[in
         for row in left
         if row.node not in down
         and (known := cluster.find(row.node)) is not None
-        and (known.inc_hi, known.inc_lo) == (row.inc_hi, row.inc_lo)
+        and known.incarnation == row.incarnation
     ]
     return 2 * len(able) > len(left)
 
@@ -122,7 +122,7 @@ def next_members(
     replaced = {row.instead for row in group.rows if row.instead}
     for node in sorted(wanted):
         there, known = group.find(node), cluster.find(node)
-        if (there is None or there.role == OBSERVER) and known is not None and (known.inc_hi or known.inc_lo):
+        if (there is None or there.role == OBSERVER) and known is not None and known.incarnation:
             instead = next((row.node for row in unwanted if row.role == VOTER and row.node not in replaced), 0)
             return group.put(Row(node, LEARNER, known.inc_hi, known.inc_lo, instead=instead))
     if needless := group.learners.difference(wanted):  # their removal must not wait for a learner that is down

@@ -128,6 +128,11 @@ class Row(Struct, frozen=True):
         return self.role == OBSERVER and self.instead == self.node
 
     @property
+    def incarnation(self) -> str:
+        """The id of the member's data directory. It is empty until the member has joined."""
+        return f"{self.inc_hi:016x}{self.inc_lo:016x}" if self.inc_hi or self.inc_lo else ""
+
+    @property
     def public_role(self) -> Role:
         """The role that programs see."""
         return "leaving" if self.departing else ROLES[self.role]
@@ -215,11 +220,7 @@ class Table(Struct, frozen=True):
         """Returns the members in the form that programs get. ``chosen`` is the chosen watermark."""
         found = [
             Member(
-                row.node,
-                row.public_role,
-                row.address,
-                f"{row.inc_hi:016x}{row.inc_lo:016x}" if row.inc_hi or row.inc_lo else "",
-                None if row.departing else row.instead or None,
+                row.node, row.public_role, row.address, row.incarnation, None if row.departing else row.instead or None
             )
             for row in self.rows
             if row.node

@@ -114,11 +114,11 @@ def has_place(
             return False  # the next call opens the new directory
         joined, copy = _read(top), copy_in(folder.files())
         table = Table.decode(copy) if copy else Table()
-        if (row := table.find(node)) is None or not (row.inc_hi or row.inc_lo):
+        if (row := table.find(node)) is None or not row.incarnation:
             table = Table.decode(data) if (data := newest(folder)) else Table()  # this reads the whole log
             row = table.find(node)
         # Only a log that has been a member makes a copy. If the row has no incarnation now, the id was added again.
-        if row is not None and (row.inc_hi or row.inc_lo or copy is None):
+        if row is not None and (row.incarnation or copy is None):
             present = {each.node for each in table.rows if each.address in ("", joined.addresses.get(each.node))}
             if joined.addresses.keys() - present:
                 _write(top, _Joined(joined.signature, {n: at for n, at in joined.addresses.items() if n in present}))

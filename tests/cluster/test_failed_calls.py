@@ -176,6 +176,29 @@ def test_the_call_fails_and_the_group_goes_on(options: dict[str, Any], nodes: in
     sim.play(story)
 
 
+@KINDS
+def test_a_node_with_a_new_disk_reports_only_new_failures(options: dict[str, Any]) -> None:
+    sim = Banks(*ALL, **options)
+
+    async def fail() -> None:
+        with pytest.raises(paxos.CommandFailed):
+            await sim[1].execute(Bank.transfer(1))
+        assert await sim.stopped() == []
+
+    def reports() -> int:
+        return sum((alarm.node_id, alarm.kind) == (2, "command-failed") for alarm in sim.alarms)
+
+    async def story() -> None:
+        await fail()
+        await sim.wipe(2)
+        await sim.start(2)
+        assert (await sim.stopped(), await sim.views(), reports()) == ([], {(99, 0)}, 1)
+        await fail()
+        assert reports() == 2
+
+    sim.play(story)
+
+
 def test_a_failed_call_leaves_no_cycle_and_no_slow_path() -> None:
     sim = Banks(*ALL)
 
