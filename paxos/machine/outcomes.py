@@ -209,7 +209,7 @@ def _value(data: bytes, start: int, tables: Sequence[Table], what: str = "its re
         except (Malformed, Unavailable) as error:
             if not isinstance(error, Unknown) or index == len(tables) - 1:
                 advice = (
-                    ". Run the code of the cluster's version here. Make the call on the class that the nodes have, not on a base"
+                    ". Run the code of the cluster's version in this process, and call the nodes' own class, not its base class"
                 ) * isinstance(error, Unknown)
                 raise _NoResult(f"this process cannot read {what}: {error}{advice}") from None
     raise AssertionError("there is no table")
