@@ -1,4 +1,4 @@
-"""Reads the certificates and secrets of all ports from their files, and judges them."""
+"""Reads the certificates and secrets of all ports from their files, and checks that they can be used."""
 
 from __future__ import annotations
 
@@ -15,7 +15,6 @@ from paxos.network._tls import check_credentials, holders
 
 #: Takes the place of the id of a node, for the credentials of a port for clients.
 CLIENTS: Final = 0
-_DAY: Final = 86_400
 _LARGEST: Final = 1 << 20  # bytes in a file
 _MOST_SECRETS: Final = 4
 
@@ -37,10 +36,6 @@ class Expiry(NamedTuple):
 
     def __str__(self) -> str:
         return f"{self.what} is valid until {time.strftime('%Y-%m-%d %H:%M UTC', time.gmtime(self.expires))}"
-
-    def is_near(self, now: float) -> bool:
-        """Whether it is time for an alarm. Tools renew when a third of the lifetime is left, so they have failed then."""
-        return self.expires - now < min(30 * _DAY, (self.expires - self.issued) / 5)
 
 
 @dataclass(frozen=True)

@@ -44,7 +44,7 @@ from paxos.group.verdicts import Verdicts
 from paxos.machine.statemachine import StateMachineFactory, has_marks, stores_state
 from paxos.members.known import KnownMembers
 from paxos.members.known_leader import Leadership
-from paxos.node.certificates import CertificateAlarms
+from paxos.node.certificate_expiry_and_renewal import CertificateAlarms
 from paxos.node.checkpoint_scheduler import CheckpointScheduler
 from paxos.node.hangs import Hangs
 from paxos.node.log_budget import LogBudget

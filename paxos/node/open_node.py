@@ -41,7 +41,7 @@ from paxos.mounts import check_mount, has_log, misplaced, warn_of_volume
 from paxos.network._engine import Engine
 from paxos.network.credentials import Sources
 from paxos.node.assemble import assemble
-from paxos.node.certificates import NodeCertificates
+from paxos.node.certificate_expiry_and_renewal import NodeCertificates
 from paxos.node.joining import Sockets, has_place, joined_addresses, refuse_half_moved
 from paxos.node.platform import Platform
 from paxos.node.runtime import NodeRuntime

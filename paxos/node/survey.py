@@ -21,7 +21,7 @@ from paxos.group.group import Group
 from paxos.group.slow import CONVERSION
 from paxos.machine.schema import CODE
 from paxos.members.member_table import node_names
-from paxos.node.certificates import CertificateAlarms
+from paxos.node.certificate_expiry_and_renewal import CertificateAlarms
 from paxos.node.disk_room import Room
 from paxos.node.obstacles import OTHER_CLUSTER
 from paxos.release import __version__

@@ -29,6 +29,7 @@ from paxos.machine.statemachine import StateMachine
 from paxos.mounts import check_mount, file_system, has_log
 from paxos.network._join_request import ask
 from paxos.network.credentials import CLIENTS, Sources, read_for_clients
+from paxos.node.certificate_expiry_and_renewal import expires_soon
 from paxos.system.shared_folders import shared_folders
 
 #: Seconds of each measurement, unless it has its samples earlier. So a node on the same disk hardly notices it.
@@ -181,7 +182,7 @@ class Doctor:
                 continue
             if expiry is None:
                 yield Finding("certificates", "ok", "the secret is usable")
-            elif expiry.is_near(time.time()):
+            elif expires_soon(expiry, time.time()):
                 yield Finding("certificates", "warning", f"{expiry}, and then {who} cannot connect: renew it now")
             else:
                 yield Finding("certificates", "ok", f"{expiry}, and {who} can use it until then")

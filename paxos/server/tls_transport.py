@@ -19,8 +19,8 @@ from typing import Final
 
 from paxos.errors import ConfigError
 from paxos.logs import logger
-from paxos.network import renewal
 from paxos.network.credentials import CLIENTS, Credentials, read_for_clients
+from paxos.node import certificate_expiry_and_renewal as renewal
 from paxos.node.runtime import RUNTIMES, NodeRuntime
 from paxos.rpc.tls_contexts import NEEDS_TLS, load_authority, load_identity, reason_of
 

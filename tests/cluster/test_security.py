@@ -16,7 +16,7 @@ import paxos
 from nodes import DEADLINE, PATIENT, Journal, book, until
 from paxos.children import environment
 from paxos.cli import main
-from paxos.network import renewal
+from paxos.node import certificate_expiry_and_renewal as renewal
 from paxos.offline.authority import Authority
 from ports import free_port
 

@@ -21,7 +21,7 @@ from kv_wire import DEADLINE, Wire, until, with_server
 from paxos import Access, ConfigError
 from paxos.kv import KvServer
 from paxos.kv.access import RedisGate
-from paxos.network import renewal
+from paxos.node import certificate_expiry_and_renewal as renewal
 from paxos.server import strangers
 
 Connect = Callable[[], Awaitable[Wire]]

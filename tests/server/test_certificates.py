@@ -24,9 +24,9 @@ from kv_wire import DEADLINE, until
 from nodes import book, free_port
 from paxos import Access
 from paxos.kv import KvServer, KvStateMachine
-from paxos.network import renewal
 from paxos.network.credentials import Credentials, Sources, read_for_clients
-from paxos.node.certificates import CertificateAlarms, NodeCertificates
+from paxos.node import certificate_expiry_and_renewal as renewal
+from paxos.node.certificate_expiry_and_renewal import CertificateAlarms, NodeCertificates
 from paxos.node.overview import take_overview
 from paxos.rpc.tls_contexts import client_context
 from paxos.server import tls_transport

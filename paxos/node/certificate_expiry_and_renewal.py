@@ -1,0 +1,124 @@
+"""Warns that a certificate expires soon, and gives each port new certificates and secrets when their files change."""
+
+from __future__ import annotations
+
+import logging
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+from paxos.alarm import Alarms
+from paxos.errors import ConfigError
+from paxos.logs import logger
+from paxos.network._engine import Engine
+from paxos.network.credentials import Credentials, Expiry, Sources
+from paxos.tasks.runner import Tasks
+
+_DAY: Final = 86_400
+#: Seconds between two reads of the files.
+PERIOD = 2.0
+
+
+def expires_soon(expiry: Expiry, now: float) -> bool:
+    """Whether it is time for an alarm. Tools renew when a third of the lifetime is left, so they have failed then."""
+    return expiry.expires - now < min(30 * _DAY, (expiry.expires - expiry.issued) / 5)
+
+
+class Renewal(ABC):
+    """The credentials that one port uses. Raises ConfigError if the first ones cannot be used.
+
+    :param node: the id of this node, or ``CLIENTS``.
+    :param who: the name of those who connect to the port, for messages.
+    """
+
+    def __init__(self, used: Credentials, node: int, who: str) -> None:
+        self._used = used
+        self._node = node
+        self._who = who
+        self.expiry: Expiry | None = used.judge(node)
+        #: The texts of the alarms that are due now. Any thread may read this, and ``expiry``.
+        self.troubles: list[str] = []
+        self._refusal: str | None = None  # why the last step has not taken the files
+
+    @abstractmethod
+    def _take(self, found: Credentials) -> None:
+        """Makes the port use new credentials, or raises ConfigError."""
+
+    def step(self, read: Callable[[], Credentials | None]) -> None:
+        """Takes the credentials that ``read`` returns, if they are new and usable. Updates ``troubles``."""
+        troubles = []
+        try:
+            if (found := read()) is not None and found != self._used:
+                expiry = found.judge(self._node)
+                self._take(found)
+                self._used, self.expiry = found, expiry
+                logger.info("this node now uses its new certificates or secrets for %s", self._who)
+            self._refusal = None
+        except ConfigError as error:
+            if str(error) == self._refusal:  # a single read may fall between the changes of two files
+                troubles.append(
+                    f"{error}. This node goes on with what it has read before. Correct the files before you restart it"
+                )
+            self._refusal = str(error)
+        if self.expiry is not None and self.expiry.expires <= time.time():
+            with suppress(ConfigError):  # the port may do without this authority; if it cannot, the alarm below stays
+                self.expiry = self._used.judge(self._node)
+        if self.expiry is not None and expires_soon(self.expiry, time.time()):
+            troubles.append(
+                f"{self.expiry}. After that, {self._who} cannot connect, and this node cannot start. Replace the files; "
+                "the node reads them without a restart"
+            )
+        self.troubles = troubles
+
+
+class CertificateAlarms:
+    """Raises the alarm ``certificate`` for all ports of a node, and ends it when no port has a trouble."""
+
+    def __init__(self, alarms: Alarms) -> None:
+        self._alarms = alarms
+        #: Any thread may add or remove a port.
+        self.ports: list[Renewal] = []
+        self._told: dict[str, float] = {}  # the wall time of the last alarm about each trouble
+
+    @property
+    def expires(self) -> int:
+        """The first end of a certificate, in seconds since the epoch, or 0. Any thread may read this."""
+        return min((port.expiry.expires for port in self.ports.copy() if port.expiry is not None), default=0)
+
+    def check(self) -> None:
+        """Raises the alarms that are due: for each new trouble, and then once a day. Call this after each step of a port."""
+        troubles, now = [text for port in self.ports.copy() for text in port.troubles], time.time()
+        if not self._told.keys() <= set(troubles):  # `paxos status` shows the newest alarm, whose cause may be gone
+            self._told.clear()
+            self._alarms.end("certificate")
+        for text in troubles:
+            if now - self._told.get(text, 0) > _DAY:
+                self._told[text] = now
+                self._alarms.sound("certificate", "%s", text, level=logging.ERROR)
+
+
+class NodeCertificates(Renewal):
+    """The files of the options ``tls`` and ``secret``. ``used`` are the credentials that the engine has now."""
+
+    def __init__(self, engine: Engine, node: int, used: Credentials) -> None:
+        super().__init__(used, node, "other nodes")
+        self._engine = engine
+
+    async def watch(self, sources: Sources, tasks: Tasks, alarms: CertificateAlarms) -> None:
+        """Reads the files now, and then regularly, until the node closes."""
+        while True:
+            reading = tasks.submit(sources.read)
+            await reading.error()
+            self.step(reading.result)
+            alarms.check()
+            await tasks.sleep(PERIOD)
+
+    def _take(self, found: Credentials) -> None:
+        if not found.trusted() & self._used.trusted():
+            raise ConfigError(
+                "the new files of tls= or secret= have none of the present authorities and secrets, so they may cut "
+                "this node off. Keep the old one beside the new one until all nodes have both"
+            )
+        self._engine.renew(found)
