@@ -189,4 +189,4 @@ def test_the_file_limit_rises_as_far_as_macos_allows(
 
     monkeypatch.setattr(resource, "getrlimit", lambda _: limits[-1])
     monkeypatch.setattr(resource, "setrlimit", set_limit)
-    assert raise_file_limit(65_536) == limits[-1][0] == expected
+    assert raise_file_limit() == limits[-1][0] == expected

@@ -109,7 +109,7 @@ def _overview(node: StoppedNode, options: LogOptions, system: System) -> None:
             )
         click.echo("")
     for segment in node.segments():
-        _out(options, {"kind": "segment", **asdict(segment)}, _segment(node, segment))
+        _out(options, {"kind": "segment", **asdict(segment)}, _segment(segment))
 
 
 def _fields(system: System) -> dict[str, Any]:
@@ -167,7 +167,7 @@ def _member(row: dict[str, Any]) -> str:
     return told
 
 
-def _segment(node: StoppedNode, segment: Segment) -> str:
+def _segment(segment: Segment) -> str:
     if segment.header is None:
         return f"segment {segment.number}  {segment.name}  {segment.size} bytes: the header does not verify"
     header = segment.header

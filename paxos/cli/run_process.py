@@ -35,10 +35,10 @@ _ASK_AGAIN: Final = 2.0
 _announcers: list[Callable[[], float]] = []
 
 
-def raise_file_limit(wanted: int = 65536) -> int:
-    """Lets this process open as many files as the system allows, or ``wanted`` if it has no limit. Returns the new limit."""
+def raise_file_limit() -> int:
+    """Lets this process open as many files as the system allows, or 65,536 if it has no limit. Returns the new limit."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    limit = wanted if hard == resource.RLIM_INFINITY else hard
+    limit = 65_536 if hard == resource.RLIM_INFINITY else hard
     while soft != hard and soft < limit:
         try:
             resource.setrlimit(resource.RLIMIT_NOFILE, (limit, hard))

@@ -20,7 +20,7 @@ from typing import Final, TypeAlias
 Forged: TypeAlias = tuple[int, bytes, bool, dict[str, int]]
 
 HELLO, REFUSE, FORM = 1, 2, 3
-PREVOTE, PREPARE, PROMISE_VALUE, ACCEPT, ACCEPTED, HEARTBEAT = 16, 18, 19, 22, 23, 24
+PREPARE, PROMISE_VALUE, ACCEPT, HEARTBEAT = 18, 19, 22, 24
 LEARN, LEARNED, FORWARD, FORWARD_REFUSED = 26, 27, 28, 29
 NOOP, BATCH = 0, 1
 FAR: Final = 1 << 40
