@@ -271,4 +271,4 @@ def make_engines(tmp_path: Path) -> Iterator[MakeEngines]:
 @pytest.fixture
 def replay_after_close(monkeypatch: pytest.MonkeyPatch) -> None:
     """Lets each state count as large. So the nodes of this process make no checkpoint at their close, and replay their logs."""
-    monkeypatch.setattr("paxos.node.closing.SMALL", 0)
+    monkeypatch.setattr("paxos.node.last_checkpoints.SMALL", 0)

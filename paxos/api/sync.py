@@ -19,7 +19,7 @@ from paxos.config import NodeOptions, Options
 from paxos.logs import logs_as
 from paxos.machine.statemachine import StateMachineFactory
 from paxos.network._engine import Engine
-from paxos.node.closing import SETTLE, SETTLE_STEP
+from paxos.node.last_checkpoints import SETTLE, SETTLE_STEP
 from paxos.node.open_node import may_open, open_node
 from paxos.node.runtime import NodeRuntime
 from paxos.node.stopping import LOOK_EVERY

@@ -84,7 +84,7 @@ class Manifest(Struct, frozen=True):
     signature: bytes  # signature of the cluster, 16 bytes
     membership: bytes  # membership as the core encodes it; this module does not decode it
     entries: tuple[Entry, ...]
-    at_close: bool = False  # whether a closing node has made it; see paxos.node.closing
+    at_close: bool = False  # whether a closing node has made it; see paxos.node.last_checkpoints
 
     @property
     def raw_size(self) -> int:

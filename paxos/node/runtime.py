@@ -26,10 +26,10 @@ from paxos.group.group import Group
 from paxos.group.slow import SlowCalls
 from paxos.group.state import node_closed
 from paxos.node.checkpoint_scheduler import CheckpointScheduler
-from paxos.node.closing import Closing
 from paxos.node.comparisons import Comparisons
 from paxos.node.hangs import Hangs
 from paxos.node.key_alarms import KeyAlarms
+from paxos.node.last_checkpoints import Closing
 from paxos.node.log_budget import LogBudget
 from paxos.node.platform import Platform
 from paxos.node.reports import Reports

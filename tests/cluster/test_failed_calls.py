@@ -27,7 +27,7 @@ from nodes import DEADLINE, Cluster
 from paxos.checkpoints import maker
 from paxos.group.verdicts import Verdicts
 from paxos.machine.frozen import EARLIER_CLASSES
-from paxos.node import closing
+from paxos.node import last_checkpoints
 from paxos.offline import newcluster
 from paxos.recipes import Dict
 from paxos.system.failed_calls import as_verdict, comparisons_in
@@ -550,7 +550,7 @@ def test_a_fetched_checkpoint_releases_no_answer_of_the_old_state() -> None:
 
 
 def test_the_last_calls_before_a_close_are_not_undone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(closing, "SMALL", 0)  # the close makes no checkpoint
+    monkeypatch.setattr(last_checkpoints, "SMALL", 0)  # the close makes no checkpoint
     without: list[str] = []
 
     async def main() -> None:

@@ -11,7 +11,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import paxos
-from paxos.node import closing
+from paxos.node import last_checkpoints
 from ports import free_port
 from promise.service import fill, running
 from promise.versions import spoken
@@ -24,7 +24,7 @@ def anonymous(member: tarfile.TarInfo) -> tarfile.TarInfo:
 
 def record(folder: Path) -> None:
     folder.mkdir()  # the files of a release are never made again
-    closing.SMALL = 0  # later releases must read the log, so the close makes no checkpoint
+    last_checkpoints.SMALL = 0  # later releases must read the log, so the close makes no checkpoint
     with TemporaryDirectory() as scratch:
         with running(Path(scratch, "1"), 1, {1: f"127.0.0.1:{free_port()}"}) as (node, serve):
             noted = fill(node, serve)

@@ -82,7 +82,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "close-saves-an-unchecked-replay",
         "19: a closing node makes a checkpoint of a replay that has not passed its checksums",
-        "node/closing.py:_obstacle",
+        "node/last_checkpoints.py:_obstacle",
         "applier.unproven()",
         "False",
         hunt="test node/test_last_checkpoints.py::test_the_close_says_why_it_makes_no_checkpoint",
