@@ -13,7 +13,7 @@ from paxos.api.waiting import Waiter, blocking, blocking_iterator, changes, unch
 from paxos.errors import ConfigError, NotAvailable
 from paxos.members.member_table import ChangeKind, Members, MembershipChange
 from paxos.status import BackupInfo, GroupInfo, Leader
-from paxos.tasks.subscriptions import checked_callback
+from paxos.tasks.callbacks import checked_callback
 
 
 class _Admin:

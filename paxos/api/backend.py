@@ -15,9 +15,9 @@ from typing import Any, ClassVar, Protocol
 from paxos.machine.commands import Command
 from paxos.members.member_table import Members, MembershipChange
 from paxos.status import Leader
+from paxos.tasks.callbacks import NextChange
 from paxos.tasks.completion import Completion
 from paxos.tasks.feeds import Feed
-from paxos.tasks.subscriptions import NextChange
 
 
 class GroupCalls(Protocol):

@@ -18,7 +18,7 @@ from paxos.members.member_table import Members
 from paxos.status import GroupInfo, Leader, NodeStatus
 from paxos.system.outcome import Outcome
 from paxos.tasks._pending import Pending, pending
-from paxos.tasks.subscriptions import checked_callback
+from paxos.tasks.callbacks import checked_callback
 
 P = ParamSpec("P")
 R = TypeVar("R")

@@ -23,8 +23,8 @@ from typing import Any, BinaryIO, Concatenate, Final, ParamSpec, Protocol, TypeV
 from paxos.errors import NotAvailable, OutcomeUnknown, PaxosError
 from paxos.status import BackupInfo
 from paxos.tasks._pending import FutureMaker
+from paxos.tasks.callbacks import ENDED, NextChange
 from paxos.tasks.completion import complete, nanoseconds
-from paxos.tasks.subscriptions import ENDED, NextChange
 
 P = ParamSpec("P")
 T = TypeVar("T")

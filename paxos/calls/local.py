@@ -24,9 +24,9 @@ from paxos.system.group_names import FIND_GROUP
 from paxos.system.outcome import required_key
 from paxos.system.records import EVENT_LIMITS, EventLimit, KeyLimit, Lifetime, Quota, Record, ResetTime, Resume
 from paxos.system.skip_list import value_id
+from paxos.tasks.callbacks import ENDED, NextChange
 from paxos.tasks.completion import Completion, Then, ThenEach, complete, complete_with, nanoseconds
 from paxos.tasks.feeds import Feed
-from paxos.tasks.subscriptions import ENDED, NextChange
 
 YEAR: Final = 365 * 86400
 MOST_KEYS: Final = 10**9

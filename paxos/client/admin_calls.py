@@ -14,9 +14,9 @@ from paxos.members.member_table import Members
 from paxos.rpc.rights import FOR_PROGRAMS
 from paxos.rpc.verbs import VERBS, Effect
 from paxos.status import Leader
+from paxos.tasks.callbacks import ENDED
 from paxos.tasks.completion import NOBODY, Completion, Then, complete, complete_with
 from paxos.tasks.runner import Future, run_call
-from paxos.tasks.subscriptions import ENDED
 
 #: ``post(begin, done, *arguments)`` calls ``begin(link, done, *arguments)`` in the event loop of a link.
 Post = Callable[..., None]
@@ -52,7 +52,7 @@ class Watch:
         self._newest = 0, 0  # the moves of the client, and the version of the value
 
     def next_change(self, post: Post, done: Completion, known: object) -> Callable[[], None]:
-        """Is a :data:`paxos.tasks.subscriptions.NextChange`, once it has ``post``."""
+        """Is a :data:`paxos.tasks.callbacks.NextChange`, once it has ``post``."""
         values: list[object] = [known] if isinstance(known, Leader | Members | int | None) else []
         return _start(post, lambda link: self._next(link, values, may_refuse=not values), done)
 

@@ -23,9 +23,9 @@ from paxos.rpc.verbs import VERBS
 from paxos.status import Leader
 from paxos.system.group_names import FIND_GROUP, checked_name
 from paxos.system.outcome import required_key
+from paxos.tasks.callbacks import NextChange
 from paxos.tasks.completion import Completion, Then, ThenEach, nanoseconds
 from paxos.tasks.feeds import Feed
-from paxos.tasks.subscriptions import NextChange
 
 _MOST: Final = 90_000  # values in one call
 

@@ -40,9 +40,9 @@ from paxos.system.epochs import epoch_at
 from paxos.system.group_names import checked_name
 from paxos.system.group_table import GroupAnswer, GroupRow
 from paxos.system.records import EMPTY, CreateGroup, KnownKinds, RestoreGroup, SetVoters
+from paxos.tasks.callbacks import Subscriptions
 from paxos.tasks.completion import Completion, nanoseconds
 from paxos.tasks.runner import Task, Tasks
-from paxos.tasks.subscriptions import Subscriptions
 
 #: Seconds between two attempts to report the own kinds.
 REPORT_AGAIN: Final = 0.25

@@ -10,9 +10,9 @@ from paxos.alarm import Alarms
 from paxos.engine._node_engine import GroupEngine
 from paxos.errors import ConfigError
 from paxos.members.member_table import Member, Members, Table, called
+from paxos.tasks.callbacks import Subscriptions
 from paxos.tasks.messages import AskMembers, MemberTable
 from paxos.tasks.peers import Peers
-from paxos.tasks.subscriptions import Subscriptions
 
 NO_MEMBERS = Members(0, (), False)
 

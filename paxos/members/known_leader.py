@@ -16,8 +16,8 @@ from paxos.alarm import Alarms
 from paxos.engine._node_engine import NodeEngine
 from paxos.errors import NotAvailable, OutcomeUnknown, PaxosError, no_cluster_advice
 from paxos.status import Leader
+from paxos.tasks.callbacks import Subscriptions
 from paxos.tasks.completion import Completion, complete, complete_with
-from paxos.tasks.subscriptions import Subscriptions
 
 __all__ = ["LEASE_MAX", "Leader", "Leadership", "ask", "lease_not_chosen", "no_leader", "not_taken_over"]
 

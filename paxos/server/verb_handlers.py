@@ -19,8 +19,8 @@ from paxos.node.overview import take_overview
 from paxos.rpc.verbs import HOLD, Scope, Verb
 from paxos.server.permits import shown_to
 from paxos.server.users import User
+from paxos.tasks.callbacks import ENDED
 from paxos.tasks.completion import Completion, Then, complete, complete_raised, complete_with, nanoseconds
-from paxos.tasks.subscriptions import ENDED
 
 #: The overviews that are being made, by their node and ``every_group``.
 _overviews: Final[WeakKeyDictionary[LocalNode, dict[bool, asyncio.Future[Any]]]] = WeakKeyDictionary()

@@ -18,7 +18,7 @@ from paxos.client.link_thread import LinkThread
 from paxos.client.remote import RemoteNode
 from paxos.errors import AccessDenied, Applied, NodeClosed, NotAvailable, OutcomeUnknown, PaxosError
 from paxos.rpc.cluster_identity import Identity
-from paxos.tasks.subscriptions import ENDED
+from paxos.tasks.callbacks import ENDED
 from scripted_nodes import DOWN, FIRST, RESTORED, Net, outcome
 
 

@@ -35,7 +35,7 @@ MODULES = [
         "tasks/completion.py",
         "members/known_leader.py",
     ],
-    ["group/group.py", "system/machines.py", "tasks/subscriptions.py", "calls/expiry.py"],
+    ["group/group.py", "system/machines.py", "tasks/callbacks.py", "calls/expiry.py"],
     [
         "group/state.py",
         "group/applier.py",
