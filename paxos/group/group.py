@@ -46,7 +46,7 @@ from paxos.group.state import Change, GroupState, dropped, node_closed
 from paxos.group.verdicts import Verdicts
 from paxos.logs import logger
 from paxos.machine.statemachine import start_hook
-from paxos.members.known import KnownMembers
+from paxos.members.current_members import KnownMembers
 from paxos.members.known_leader import Leader, Leadership
 from paxos.system.agreed import Agreed
 from paxos.system.answers import Runs

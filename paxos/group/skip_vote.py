@@ -39,7 +39,7 @@ from paxos.errors import (
 from paxos.group.applier import Applier
 from paxos.group.proposals import Proposals
 from paxos.logs import logger
-from paxos.members.known import KnownMembers
+from paxos.members.current_members import KnownMembers
 from paxos.system.answers import Runs
 from paxos.system.records import SKIPS, Skip
 from paxos.system.skip_list import UNDECIDED, ValueId, skipped_by

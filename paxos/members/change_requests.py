@@ -31,7 +31,7 @@ from paxos.errors import (
     Overloaded,
 )
 from paxos.logs import logger
-from paxos.members.known import KnownMembers
+from paxos.members.current_members import KnownMembers
 from paxos.members.known_leader import Leader, Leadership
 from paxos.members.member_table import (
     ChangeKind,

@@ -8,7 +8,7 @@ from typing import Final
 from paxos.alarm import Alarms
 from paxos.engine._node_engine import GroupEngine
 from paxos.log.quarantine_mark import NONE_WRONG
-from paxos.members.known import KnownMembers
+from paxos.members.current_members import KnownMembers
 from paxos.members.known_leader import Leader, Leadership
 
 #: After this many ns with a leader, another process that replaces this node cannot be an earlier one.

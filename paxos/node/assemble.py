@@ -42,7 +42,7 @@ from paxos.group.slow import SlowCalls
 from paxos.group.state import GroupState
 from paxos.group.verdicts import Verdicts
 from paxos.machine.statemachine import StateMachineFactory, has_marks, stores_state
-from paxos.members.known import KnownMembers
+from paxos.members.current_members import KnownMembers
 from paxos.members.known_leader import Leadership
 from paxos.node.certificate_expiry_and_renewal import CertificateAlarms
 from paxos.node.checkpoint_scheduler import CheckpointScheduler

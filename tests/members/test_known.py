@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from unittest.mock import Mock
 
-from paxos.members.known import KnownMembers
+from paxos.members.current_members import KnownMembers
 from paxos.members.member_table import LEARNER, LEAVING, VOTER, Row, Table
 
 
