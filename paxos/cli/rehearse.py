@@ -22,7 +22,7 @@ from paxos.cli.output import printable
 from paxos.cli.params import json_option
 from paxos.cli.places import group_at, node_options
 from paxos.errors import group_title, kind_title, listed
-from paxos.offline.copies import groups_in_backup
+from paxos.offline.backup_reader import groups_in_backup
 from paxos.offline.rehearsal import Rehearsal, rehearse
 from paxos.offline.replay import GroupSource, StoredGroup, known_name, machines_of
 from paxos.offline.stopped_node import Progress

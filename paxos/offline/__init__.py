@@ -5,7 +5,7 @@ and show the state and the history of a group."""
 from paxos.checkpoints.backup_file import new_file, save_backup
 from paxos.offline.archive_catalog import ArchivedGroup, ArchiveInfo, Period, is_archive, list_archive
 from paxos.offline.archive_reader import group_in_archive
-from paxos.offline.copies import fetched_group, group_in_backup
+from paxos.offline.backup_reader import fetched_group, group_in_backup
 from paxos.offline.history import Entry, history
 from paxos.offline.json_data import DEEPEST, part_of, state_of, to_json
 from paxos.offline.judgement import Electorate, Found, LostGroup, Member, RecoveryReport, Source

@@ -25,7 +25,7 @@ from paxos.machine.schema import CODE, IN_ATTRIBUTES, STORAGE, Schema, differenc
 from paxos.machine.source import ROOTS, Reach
 from paxos.machine.statemachine import StateMachine, StateMachineFactory, make_machines
 from paxos.offline.archive_catalog import Catalog, choose_cluster, is_archive
-from paxos.offline.copies import group_in_backup
+from paxos.offline.backup_reader import group_in_backup
 from paxos.offline.extract import Extract
 from paxos.offline.stopped_node import silent
 

@@ -15,7 +15,7 @@ from paxos import Client, NotAvailable, PaxosError, UnknownGroup
 from paxos.client.admin_calls import ask
 from paxos.client.link import Target
 from paxos.offline import GroupSource
-from paxos.offline.copies import _Copy
+from paxos.offline.backup_reader import _Copy
 from paxos.offline.seed import GroupRestore
 from paxos.offline.stopped_node import silent
 from paxos.rpc.verbs import VERBS
