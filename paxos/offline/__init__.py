@@ -8,10 +8,10 @@ from paxos.offline.archive_reader import group_in_archive
 from paxos.offline.backup_reader import fetched_group, group_in_backup
 from paxos.offline.history import Entry, history
 from paxos.offline.json_data import DEEPEST, part_of, state_of, to_json
-from paxos.offline.judgement import Electorate, Found, LostGroup, Member, RecoveryReport, Source
 from paxos.offline.log_records import TYPES, WITH_INSTANCE, Record, Value, value_checksum
 from paxos.offline.newcluster import NewCluster, check_place, make_cluster
 from paxos.offline.recover import Recovery
+from paxos.offline.recoverable_values import Electorate, Found, LostGroup, Member, RecoveryReport, Source
 from paxos.offline.replay import GroupSource, Replica, StoredGroup, machines_of, replica
 from paxos.offline.restore import restore, verify_backup
 from paxos.offline.seed import RestoredGroup, restore_group

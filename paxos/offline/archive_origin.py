@@ -14,10 +14,10 @@ from paxos.machine.schema import CODE
 from paxos.machine.statemachine import StateMachineFactory
 from paxos.offline.archive_catalog import Catalog
 from paxos.offline.archive_reader import ArchiveSource, Limit, fetch_values, runs_of
-from paxos.offline.judgement import beyond_lost_nodes
 from paxos.offline.log_records import batch_value, membership_fields
 from paxos.offline.moments import Moment
 from paxos.offline.newcluster import NewCluster, Origin, Recovered
+from paxos.offline.recoverable_values import beyond_lost_nodes
 from paxos.offline.replay import OwnStorage, cluster_state, machines_of
 from paxos.offline.survivors import Checkpoint
 from paxos.system.agreed import FIRST

@@ -38,7 +38,6 @@ from paxos.log._files import Files
 from paxos.log._segments import LogStore
 from paxos.members.group_members import wanted_hosts
 from paxos.members.member_table import ALPHA, VOTER, Row, Table
-from paxos.offline.judgement import Judgement
 from paxos.offline.log_records import (
     Value,
     ballot_bytes,
@@ -53,6 +52,7 @@ from paxos.offline.log_records import (
     watermark_bytes,
 )
 from paxos.offline.recover import Recovery
+from paxos.offline.recoverable_values import Judgement
 from paxos.offline.stopped_node import Progress, StoppedNode, silent
 from paxos.offline.survivors import Checkpoint
 from paxos.offline.verify import verify

@@ -1,7 +1,7 @@
 """Examines what is left of a cluster that has lost its majority for good. Finds the values that can be kept, and the
 instances that may be lost.
 
-docs/explanation/membership.md explains the recovery for users. :mod:`paxos.offline.judgement` decides
+docs/explanation/membership.md explains the recovery for users. :mod:`paxos.offline.recoverable_values` decides
 for each group what can be kept. The names of the groups come from the table of groups, which is state of the first group.
 """
 
@@ -16,8 +16,8 @@ from typing import Any, Final, Self
 from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.checkpoints.snapshot import table_in
 from paxos.errors import ConfigError, RecoveryRefused, UnknownVersion
-from paxos.offline.judgement import Judgement, LostGroup, NoBeginning, RecoveryReport
 from paxos.offline.log_records import Value
+from paxos.offline.recoverable_values import Judgement, LostGroup, NoBeginning, RecoveryReport
 from paxos.offline.stopped_node import Progress, silent
 from paxos.offline.survivors import Survivor, survivors_of
 from paxos.system.group_table import GroupRow, GroupTable

@@ -31,10 +31,10 @@ from paxos.log._files import Files
 from paxos.mounts import has_log
 from paxos.offline.archive_catalog import ArchivePlace, Catalog, is_archive
 from paxos.offline.archive_origin import ArchivedCluster, CodeOf
-from paxos.offline.judgement import beyond_lost_nodes
 from paxos.offline.log_records import membership_fields
 from paxos.offline.moments import Moment
 from paxos.offline.newcluster import NewCluster, Origin, Recovered, building, free_place, write_nodes
+from paxos.offline.recoverable_values import beyond_lost_nodes
 from paxos.offline.stopped_node import Progress, silent
 from paxos.offline.survivors import Checkpoint
 from paxos.signatures import id_of
