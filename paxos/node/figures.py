@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 
 from paxos.engine.engine_status import EngineLink, EngineStatus
 from paxos.group.group import Group
-from paxos.node.reports import Reports
 from paxos.node.runtime import NodeRuntime
+from paxos.node.state_machine_figures import Reports
 from paxos.status import NodeStatus
 
 if TYPE_CHECKING:

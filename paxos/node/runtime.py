@@ -32,8 +32,8 @@ from paxos.node.key_alarms import KeyAlarms
 from paxos.node.last_checkpoints import Closing
 from paxos.node.log_budget import LogBudget
 from paxos.node.platform import Platform
-from paxos.node.reports import Reports
 from paxos.node.shutdown_checksums import ShutdownChecksums
+from paxos.node.state_machine_figures import Reports
 from paxos.node.survey import Survey
 from paxos.status import NodeStatus
 from paxos.tasks.runner import Tasks
