@@ -24,8 +24,8 @@ from paxos.errors import (
 )
 from paxos.group._batches import FastSender, Together
 from paxos.group._caller import deliver
+from paxos.group.caller_numbers import LONGEST, MARGIN, MOST_BYTES, MOST_VALUES, Ticket
 from paxos.group.group import Group
-from paxos.group.numbers import LONGEST, MARGIN, MOST_BYTES, MOST_VALUES, Ticket
 from paxos.node.runtime import NodeRuntime
 from paxos.system.answers import Answer, Verdict
 from paxos.system.callers import NODES

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from paxos.errors import NotAvailable, OutcomeUnknown, Overloaded, PaxosError
+from paxos.group.caller_numbers import MARGIN
 from paxos.group.group import Group
-from paxos.group.numbers import MARGIN
 from paxos.node.runtime import NodeRuntime
 from paxos.system.answers import Answer
 from paxos.system.records import EMPTY

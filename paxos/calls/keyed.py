@@ -22,8 +22,8 @@ from paxos.errors import (
     ValueTooLarge,
 )
 from paxos.group._batches import Together
+from paxos.group.caller_numbers import Ticket
 from paxos.group.group import Group
-from paxos.group.numbers import Ticket
 from paxos.machine._fingerprints import key_bytes, key_checksum
 from paxos.machine.fingerprints import Request, fingerprints
 from paxos.machine.replicated import misfits, refusal

@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from paxos.client.link import Call, Heard, Link, Sent, Target, Word
 from paxos.errors import NotAvailable, OutcomeUnknown, PaxosError, ValueTooLarge, error_repr
-from paxos.group.numbers import LONGEST, MARGIN, Ticket
+from paxos.group.caller_numbers import LONGEST, MARGIN, Ticket
 from paxos.rpc.replies import NAME, Limits
 from paxos.tasks.completion import BatchRefused, Completion
 from paxos.tasks.retry import Retry

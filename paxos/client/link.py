@@ -32,7 +32,7 @@ from paxos.errors import (
     PaxosError,
     UnknownGroup,
 )
-from paxos.group.numbers import Numbers
+from paxos.group.caller_numbers import Numbers
 from paxos.kernel import keep_alive
 from paxos.logs import logger
 from paxos.rpc.addresses import parse_endpoint

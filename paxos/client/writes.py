@@ -21,7 +21,7 @@ from paxos.client.link import Call, Link, Target, Word
 from paxos.codec.classes import type_name
 from paxos.errors import NotAvailable, OutcomeUnknown, PartialOutcome, Refused, UnknownGroup, ValueTooLarge
 from paxos.group._caller import deliver
-from paxos.group.numbers import MOST_BYTES
+from paxos.group.caller_numbers import MOST_BYTES
 from paxos.system.outcome import Outcome
 from paxos.tasks.completion import (
     BatchRefused,

@@ -18,8 +18,8 @@ from paxos.engine.engine_events import UNKNOWN
 from paxos.errors import DiskFull, NotAvailable, OutcomeUnknown, Overloaded, PaxosError, ValueTooLarge
 from paxos.group._batches import Collector
 from paxos.group._reads import Read
+from paxos.group.caller_numbers import Numbers
 from paxos.group.large_values import Budget, InOrder, LargeValues
-from paxos.group.numbers import Numbers
 from paxos.group.slow import CONVERSION, Course, SlowCalls, SlowCommand
 from paxos.group.state import GroupState, node_closed
 from paxos.machine.choice import Choice

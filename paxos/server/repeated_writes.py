@@ -13,8 +13,8 @@ from paxos.calls.execute import HEAD, checked, send_batch
 from paxos.calls.expiry import Expiry, Proposing
 from paxos.calls.keyed import send_abandon, send_keyed
 from paxos.errors import InvalidValue, NotAvailable, PartialOutcome, PaxosError, VersionRefused
+from paxos.group.caller_numbers import LONGEST, MOST_BYTES, MOST_VALUES
 from paxos.group.group import Group
-from paxos.group.numbers import LONGEST, MOST_BYTES, MOST_VALUES
 from paxos.machine.replicated import misfits
 from paxos.rpc.replies import NAME, Limits, Outcomes
 from paxos.server.users import User

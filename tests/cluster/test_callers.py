@@ -20,7 +20,7 @@ from fake_node import Fake, told
 from marks import first_seeds, proofs
 from nodes import Cluster, Journal, book, run, until
 from paxos.errors import ValueTooLarge
-from paxos.group.numbers import Numbers
+from paxos.group.caller_numbers import Numbers
 from paxos.rpc.replies import encode
 from paxos.system import callers
 from paxos.system.answers import Answer, Verdict
