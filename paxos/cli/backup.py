@@ -18,8 +18,8 @@ from paxos import BackupInfo, PaxosError
 from paxos.cli.archive_listing import list_
 from paxos.cli.config_option import app_of, setting
 from paxos.cli.files import exit_on_sigterm, refusing, showing_progress
+from paxos.cli.inspect_sources import cluster_id_option, running_cluster
 from paxos.cli.params import Commands, json_option, parse_cluster, parsed
-from paxos.cli.places import cluster_id_option, running_cluster
 from paxos.cli.restore_group import bring_back, group_options
 from paxos.cli.target import Target, at_option
 from paxos.errors import group_title, kind_title

@@ -20,8 +20,7 @@ from paxos.cli.archive_listing import try_restore, verify_archive
 from paxos.cli.backup import print_backup
 from paxos.cli.config_option import app_of, config_options, data_directory, revision_of, setting
 from paxos.cli.files import refusing, showing_progress
-from paxos.cli.params import NO_END, Commands, before_option, json_option, parse_moment, parsed
-from paxos.cli.places import (
+from paxos.cli.inspect_sources import (
     advising_on_code,
     archive_options,
     cluster_id_option,
@@ -29,6 +28,7 @@ from paxos.cli.places import (
     node_options,
     running_cluster,
 )
+from paxos.cli.params import NO_END, Commands, before_option, json_option, parse_moment, parsed
 from paxos.errors import group_title, listed
 from paxos.kv import KvStateMachine
 from paxos.kv.values import MalformedValue, described

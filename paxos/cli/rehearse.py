@@ -18,9 +18,9 @@ from paxos import PaxosError, UnknownGroup
 from paxos.cli.app_option import app_option, revision_option
 from paxos.cli.config_option import app_of, given_again, revision_of, settings
 from paxos.cli.files import refusing, showing_progress
+from paxos.cli.inspect_sources import group_at, node_options
 from paxos.cli.output import printable
 from paxos.cli.params import json_option
-from paxos.cli.places import group_at, node_options
 from paxos.errors import group_title, kind_title, listed
 from paxos.offline.backup_reader import groups_in_backup
 from paxos.offline.rehearsal import Rehearsal, rehearse

@@ -17,8 +17,8 @@ from paxos import ConfigError
 from paxos.cli.app_option import app_option, revision_option
 from paxos.cli.config_option import app_of, revision_of
 from paxos.cli.files import showing_progress
+from paxos.cli.inspect_sources import advising_on_code, group_before
 from paxos.cli.params import before_option, parse_nodes, parsed
-from paxos.cli.places import advising_on_code, group_before
 from paxos.cli.target import Target, at_option
 from paxos.errors import group_title
 from paxos.offline import is_archive, restore_group
