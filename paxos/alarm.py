@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import Final, Literal, NamedTuple, cast
 
 from paxos.errors import error_repr
-from paxos.logs import logger
+from paxos.logger import logger
 
 __all__ = ["HELP", "Alarm", "Alarms", "Help", "Kind", "Raised", "ends_process", "kind_of", "text_of_peer"]
 

@@ -13,7 +13,7 @@ from typing import Any, Final, Literal, Self, TypedDict, TypeVar, Unpack
 
 from paxos.alarm import Alarm
 from paxos.errors import ConfigError
-from paxos.logs import logger
+from paxos.logger import logger
 
 __all__ = [
     "AUTHORITIES",

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 
 from paxos.errors import ConfigError, StorageError
 from paxos.kernel import mounted
-from paxos.logs import logger
+from paxos.logger import logger
 
 #: File systems that lose their files, and the time when this happens.
 _FLEETING: Final = {

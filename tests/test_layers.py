@@ -48,7 +48,7 @@ WORDS = {
     "errors",
     "hints",
     "kernel",
-    "logs",
+    "logger",
     "mounts",
     "release",
     "signatures",

@@ -24,7 +24,7 @@ NO_PARTS = {
     "paxos.offline.recover": {"found", "report"},  # the report that it is writing
     "paxos.server.tls_transport": {"context"},  # of the standard library
     "paxos.sql.write_lock": {"timer"},  # of the standard library
-    "paxos.logs": {"record"},  # of the standard library
+    "paxos.logger": {"record"},  # of the standard library
     "paxos.machine.methods": {"make"},  # a function
     "paxos.testing.simulation": {"done"},  # a function
     "paxos.group.slow": {"self.meter"},  # its native part

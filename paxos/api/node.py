@@ -17,7 +17,7 @@ from paxos.api.waiting import LoopWaiter
 from paxos.calls.local import Applying, LocalNode
 from paxos.cluster.kinds import Kinds
 from paxos.config import NodeOptions, Options
-from paxos.logs import logs_as
+from paxos.logger import logs_as
 from paxos.machine.statemachine import StateMachineFactory
 from paxos.network._engine import Engine
 from paxos.node.joining import Sockets

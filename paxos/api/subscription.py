@@ -12,7 +12,7 @@ from typing import Any, Final, Self
 from paxos.api.backend import GroupCalls
 from paxos.api.waiting import GRACE, STUCK, Waiter, blocking
 from paxos.errors import ConfigError, EventsLost, NodeClosed, NotAvailable
-from paxos.logs import logger
+from paxos.logger import logger
 from paxos.machine.choice import machine_id
 from paxos.machine.events import LONGEST_TOPIC, event_value, topic_bytes, topic_text
 from paxos.machine.replicated import Replicated

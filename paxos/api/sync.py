@@ -16,7 +16,7 @@ from paxos.api.group import SyncFirstGroup
 from paxos.calls.local import Applying, LocalNode
 from paxos.cluster.kinds import Kinds
 from paxos.config import NodeOptions, Options
-from paxos.logs import logs_as
+from paxos.logger import logs_as
 from paxos.machine.statemachine import StateMachineFactory
 from paxos.network._engine import Engine
 from paxos.node.last_checkpoints import SETTLE, SETTLE_STEP

@@ -24,7 +24,7 @@ from paxos.checkpoints.snapshot import Cut, Held, TooLong, Writing, can_be_held
 from paxos.checkpoints.unapplied import reach, unapplied_in
 from paxos.engine._node_engine import GroupEngine
 from paxos.errors import CheckpointFailed
-from paxos.logs import logger
+from paxos.logger import logger
 from paxos.machine.replicated import serving
 from paxos.machine.statemachine import StateMachine, StateMachineFactory, stores_state
 from paxos.system.machines import Machines

@@ -49,7 +49,7 @@ from paxos.kernel import offer_to_oom_killer, process_work
 from paxos.log._data_dir import DataDir
 from paxos.log._files import Files
 from paxos.log._reserve import with_reserve
-from paxos.logs import logger
+from paxos.logger import logger
 from paxos.machine.statemachine import StateMachineFactory, make_machines
 from paxos.system import schemas
 from paxos.system.group_table import GroupTable, files_of_group

@@ -10,7 +10,7 @@ from msgspec import Struct
 from paxos.checkpoints.manifest import Manifest
 from paxos.config import DEFAULTS, Options
 from paxos.engine._node_engine import GroupEngine
-from paxos.logs import logger
+from paxos.logger import logger
 
 #: While the log exceeds its budget, the group that holds it acts again after this many ns, even if the log does not grow.
 OVERDUE: Final = 2_000_000_000

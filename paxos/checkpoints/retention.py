@@ -14,7 +14,7 @@ from paxos.checkpoints.policy import Schedule
 from paxos.checkpoints.transfer import Server
 from paxos.engine._node_engine import GroupEngine
 from paxos.errors import DamagedCheckpoint, WrongDirectory
-from paxos.logs import logger
+from paxos.logger import logger
 from paxos.tasks.runner import Tasks
 
 DAMAGED: Final = "the checkpoint of instance %d does not verify, so the node uses or fetches another one: %s"

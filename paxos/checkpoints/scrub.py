@@ -24,7 +24,7 @@ from paxos.checkpoints.manifest import Manifest
 from paxos.engine._node_engine import GroupEngine
 from paxos.errors import DamagedCheckpoint, DamagedLog, DamagedState, StorageError
 from paxos.log._scrub import SegmentScrub
-from paxos.logs import logger
+from paxos.logger import logger
 from paxos.tasks.runner import Future, Tasks
 
 #: Verifies the piece with a number of a state on disk, and returns its size; 0 at the end. Raises DamagedState.

@@ -19,7 +19,7 @@ from typing_extensions import Buffer
 from paxos.checkpoints.checkpoint import CheckpointStore, Manifest, StreamWriter
 from paxos.checkpoints.progress import Copy
 from paxos.errors import ConfigError
-from paxos.logs import logger
+from paxos.logger import logger
 from paxos.machine.replicated import Replicated, storing
 from paxos.machine.statemachine import StateMachine, has_snapshot
 from paxos.system.group_table import GroupTable

@@ -20,7 +20,7 @@ from typing import Final, TypeVar
 from paxos.checkpoints.checkpoint import CheckpointReceiver, CheckpointStore
 from paxos.checkpoints.manifest import MAX_MANIFEST, PIECE, Manifest, crc_of
 from paxos.errors import DamagedCheckpoint, StorageError
-from paxos.logs import logger
+from paxos.logger import logger
 from paxos.tasks.background import Background, Serial
 from paxos.tasks.completion import nanoseconds
 from paxos.tasks.messages import Answer, AskManifestPart, AskOffer, AskPiece, ManifestPart, Message, Offer, Piece

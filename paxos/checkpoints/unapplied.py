@@ -25,7 +25,7 @@ from paxos.alarm import Alarms
 from paxos.engine._node_engine import GroupEngine
 from paxos.errors import DamagedCheckpoint, StorageError
 from paxos.log._files import File, Files
-from paxos.logs import logger
+from paxos.logger import logger
 from paxos.protocol._codec import checksum
 from paxos.system.answers import Runs
 from paxos.tasks.background import Background

@@ -14,7 +14,7 @@ from functools import partial
 from paxos.checkpoints.transfer import PART
 from paxos.checkpoints.unapplied import Unapplied
 from paxos.errors import StorageError
-from paxos.logs import logger
+from paxos.logger import logger
 from paxos.tasks.background import Background
 from paxos.tasks.messages import AskCopy, CopyPart
 from paxos.tasks.peers import Peers

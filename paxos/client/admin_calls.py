@@ -9,7 +9,7 @@ from typing import Any, Final
 from paxos.alarm import ends_process
 from paxos.client.link import Call, Link, Target
 from paxos.errors import ConfigError, NodeClosed, NotAvailable, Overloaded, PaxosError, UnknownGroup
-from paxos.logs import logger
+from paxos.logger import logger
 from paxos.members.member_table import Members
 from paxos.rpc.rights import FOR_PROGRAMS
 from paxos.rpc.verbs import VERBS, Effect

@@ -26,7 +26,7 @@ from paxos.client.link import GRACE, KEEPALIVE, Call, Link, Sent, Target, Wire, 
 from paxos.codec.classes import type_name
 from paxos.errors import PaxosError
 from paxos.kernel import keep_alive
-from paxos.logs import logger
+from paxos.logger import logger
 from paxos.rpc.addresses import parse_endpoint
 from paxos.rpc.cluster_identity import Identity
 from paxos.rpc.replies import VERSION, decode_error

@@ -34,7 +34,7 @@ from paxos.errors import (
 )
 from paxos.group.caller_numbers import Numbers
 from paxos.kernel import keep_alive
-from paxos.logs import logger
+from paxos.logger import logger
 from paxos.rpc.addresses import parse_endpoint
 from paxos.rpc.cluster_identity import ClusterIdentity, Identity
 from paxos.rpc.login import Login

@@ -14,7 +14,7 @@ from typing import Final
 from paxos.cluster.leader_scores import Scores, Voters, beats
 from paxos.errors import ConfigError, NotAvailable
 from paxos.group.group import Group
-from paxos.logs import logger
+from paxos.logger import logger
 from paxos.status import Leader
 from paxos.system.group_table import GroupTable
 from paxos.tasks.completion import Completion, nanoseconds

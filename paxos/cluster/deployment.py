@@ -19,7 +19,7 @@ from paxos.cluster.groups import Groups
 from paxos.cluster.versions import AGAIN, PATIENCE, Versions
 from paxos.errors import PaxosError, SchemaDiffers, UnknownVersion, VersionRefused, error_repr, kind_title
 from paxos.group.group import Group
-from paxos.logs import logger
+from paxos.logger import logger
 from paxos.system.records import Raise
 from paxos.system.schemas import BYTES, GUIDE
 from paxos.tasks.completion import NOBODY

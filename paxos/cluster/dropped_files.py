@@ -9,7 +9,7 @@ from typing import Final
 
 from paxos.engine._node_engine import NodeEngine
 from paxos.log.freeing import remove_tree
-from paxos.logs import logger
+from paxos.logger import logger
 from paxos.system.folders import DISCARDED
 from paxos.system.group_table import GroupTable, group_of_file
 from paxos.system.marks import MarkedMachines

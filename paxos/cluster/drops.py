@@ -18,7 +18,7 @@ from typing import Final
 from paxos.cluster.groups import Groups
 from paxos.errors import OutcomeUnknown, PaxosError, UnknownGroup
 from paxos.group.group import Group
-from paxos.logs import logger
+from paxos.logger import logger
 from paxos.system.group_table import GroupAnswer, GroupRow
 from paxos.system.records import BeginDrop, DropGroup, Tombstone
 from paxos.tasks.runner import Future, Signal, Tasks

@@ -19,7 +19,7 @@ from paxos.errors import NotAvailable, PaxosError, SchemaDiffers, UnknownGroup, 
 from paxos.group.applier import Applier
 from paxos.group.group import Group
 from paxos.group.state import Change, dropped
-from paxos.logs import logger
+from paxos.logger import logger
 from paxos.members.group_members import staying_voters, wanted_everywhere
 from paxos.status import GroupInfo
 from paxos.system.group_table import GroupRow, GroupTable

@@ -6,7 +6,7 @@ import functools
 from collections.abc import Mapping
 
 from paxos.errors import ConfigError
-from paxos.logs import logger
+from paxos.logger import logger
 from paxos.machine.inspection import known_versions
 from paxos.machine.statemachine import (
     NoMachine,

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from paxos.cluster.kinds import Kinds
 from paxos.errors import ConfigError, PaxosError, SchemaDiffers, UnknownVersion, kind_title, listed
 from paxos.group.group import Group
-from paxos.logs import logger
+from paxos.logger import logger
 from paxos.machine.frozen import lacks_own_copy
 from paxos.machine.nondeterminism import refusal_of
 from paxos.system.agreed import FIRST

@@ -30,7 +30,7 @@ from paxos.errors import (
     listed,
 )
 from paxos.group.group import Group
-from paxos.logs import logger
+from paxos.logger import logger
 from paxos.machine.inspection import UNVERSIONED
 from paxos.members.member_table import node_names
 from paxos.system.agreed import FIRST

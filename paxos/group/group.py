@@ -44,7 +44,7 @@ from paxos.group.recovery import Recovery
 from paxos.group.skip_vote import Skipping
 from paxos.group.state import Change, GroupState, dropped, node_closed
 from paxos.group.verdicts import Verdicts
-from paxos.logs import logger
+from paxos.logger import logger
 from paxos.machine.statemachine import start_hook
 from paxos.members.current_members import KnownMembers
 from paxos.members.known_leader import Leader, Leadership

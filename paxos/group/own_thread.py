@@ -32,7 +32,7 @@ from paxos.engine.engine_events import Chosen, ChunkFailed, Event, Settled
 from paxos.group.applier import Applier
 from paxos.group.proposals import Proposals
 from paxos.group.state import GroupState
-from paxos.logs import logger
+from paxos.logger import logger
 from paxos.system.answers import Runs
 from paxos.system.machines import Machines
 from paxos.tasks.background import Background, Guard, Workers

@@ -38,7 +38,7 @@ from paxos.errors import (
 )
 from paxos.group.applier import Applier
 from paxos.group.proposals import Proposals
-from paxos.logs import logger
+from paxos.logger import logger
 from paxos.members.current_members import KnownMembers
 from paxos.system.answers import Runs
 from paxos.system.records import SKIPS, Skip

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator
 from typing import Final
 
 from paxos.kernel import is_open_only_here
-from paxos.logs import logger
+from paxos.logger import logger
 
 STEP: Final = 4 << 20
 

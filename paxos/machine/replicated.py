@@ -20,7 +20,7 @@ from paxos.codec.errors import Malformed, Unavailable, Unknown
 from paxos.codec.texts import brief
 from paxos.errors import ConfigError, EventRefused, InvalidValue, VersionRefused
 from paxos.hints import annotated_names, signature_of
-from paxos.logs import logger
+from paxos.logger import logger
 from paxos.machine import outcomes
 from paxos.machine._calls import ANSWERING, Answerer, Emitting
 from paxos.machine.commands import Command, Query, takes_calls_of

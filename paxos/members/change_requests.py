@@ -30,7 +30,7 @@ from paxos.errors import (
     OutcomeUnknown,
     Overloaded,
 )
-from paxos.logs import logger
+from paxos.logger import logger
 from paxos.members.current_members import KnownMembers
 from paxos.members.known_leader import Leader, Leadership
 from paxos.members.member_table import (

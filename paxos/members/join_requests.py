@@ -7,7 +7,7 @@ from typing import Final
 
 from paxos.engine._node_engine import GroupEngine
 from paxos.errors import ChangeRefused, ConfigError, PaxosError
-from paxos.logs import logger
+from paxos.logger import logger
 from paxos.members.change_requests import MembershipChanges
 from paxos.members.member_table import ChangeKind, Members, MembershipChange
 from paxos.tasks.messages import AskToJoin, JoinAnswer

@@ -7,7 +7,7 @@ from typing import Final
 
 from paxos.engine._node_engine import GroupEngine
 from paxos.engine.known_members import keep
-from paxos.logs import logger
+from paxos.logger import logger
 from paxos.members.current_members import KnownMembers
 from paxos.tasks.completion import nanoseconds
 from paxos.tasks.runner import Signal, Tasks

@@ -11,7 +11,7 @@ from typing import Final
 
 import msgspec
 
-from paxos.logs import logger
+from paxos.logger import logger
 from paxos.metrics.trends import EVERY, Point, Trends
 from paxos.node.overview import take_overview
 from paxos.node.runtime import NodeRuntime

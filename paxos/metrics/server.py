@@ -18,7 +18,7 @@ from prometheus_client import CollectorRegistry, ProcessCollector, generate_late
 
 from paxos.config import parse_address
 from paxos.kernel import defer_accept
-from paxos.logs import logger
+from paxos.logger import logger
 from paxos.metrics.collector import Collector
 from paxos.metrics.health import Health
 from paxos.metrics.page import PATHS, POLICY, REUSE, Page

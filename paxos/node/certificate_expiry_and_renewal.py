@@ -11,7 +11,7 @@ from typing import Final
 
 from paxos.alarm import Alarms
 from paxos.errors import ConfigError
-from paxos.logs import logger
+from paxos.logger import logger
 from paxos.network._engine import Engine
 from paxos.network.credentials import Credentials, Expiry, Sources
 from paxos.tasks.runner import Tasks

@@ -24,7 +24,7 @@ from paxos.engine.known_members import copy_in, newest, owner_of, signature_of
 from paxos.errors import ChangeRefused, ConfigError, StorageError, WrongDirectory
 from paxos.kernel import sync_all
 from paxos.log._data_dir import DataDir, sync_directory
-from paxos.logs import logger
+from paxos.logger import logger
 from paxos.members.member_table import Table, member_address
 from paxos.network._join_request import ask
 from paxos.network.credentials import Credentials, Sources

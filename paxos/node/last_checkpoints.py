@@ -19,7 +19,7 @@ from paxos.cluster.timestamps import Timestamps
 from paxos.errors import CheckpointFailed, error_repr, group_title
 from paxos.group.group import Group
 from paxos.group.leader_calls import has_majority
-from paxos.logs import logger
+from paxos.logger import logger
 from paxos.members.member_table import true_from
 from paxos.tasks.background import Workers
 from paxos.tasks.messages import Closes

@@ -22,7 +22,7 @@ from paxos.group.group import Group
 from paxos.group.state import Change
 from paxos.log import quarantine_mark
 from paxos.log._files import Files
-from paxos.logs import logger
+from paxos.logger import logger
 from paxos.protocol._codec import checksum
 from paxos.system.records import Check
 from paxos.tasks.background import Background, Serial

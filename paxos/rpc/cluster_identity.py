@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 
 from paxos.errors import PaxosError
-from paxos.logs import logger
+from paxos.logger import logger
 
 
 class Identity(msgspec.Struct, frozen=True):

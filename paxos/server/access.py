@@ -9,7 +9,7 @@ from typing import ClassVar
 
 from paxos.config import Access, address_text, reachable_from
 from paxos.errors import ConfigError
-from paxos.logs import logger
+from paxos.logger import logger
 from paxos.server.acl_file import default_user, read_password, read_users
 from paxos.server.tls_transport import Certificates
 from paxos.server.users import DEFAULT, NOBODY, Port, User

@@ -16,7 +16,7 @@ from typing import Final
 from paxos.config import address_text
 from paxos.errors import ConfigError
 from paxos.kernel import keep_alive
-from paxos.logs import logger
+from paxos.logger import logger
 
 #: Number of clients that may wait until they are accepted. The system may lower this number (net.core.somaxconn).
 _BACKLOG: Final = 4096

@@ -50,7 +50,7 @@ from paxos.errors import (
     error_repr,
 )
 from paxos.group.group import Group
-from paxos.logs import logger
+from paxos.logger import logger
 from paxos.rpc.addresses import give_up
 from paxos.rpc.cluster_identity import Identity
 from paxos.rpc.replies import LARGEST, VERSION, Outcomes, Raised, encode, final, size_of, unsent

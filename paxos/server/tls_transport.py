@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Final
 
 from paxos.errors import ConfigError
-from paxos.logs import logger
+from paxos.logger import logger
 from paxos.network.credentials import CLIENTS, Credentials, read_for_clients
 from paxos.node import certificate_expiry_and_renewal as renewal
 from paxos.node.runtime import RUNTIMES, NodeRuntime

@@ -19,7 +19,7 @@ from typing import Final
 import msgspec
 
 from paxos.errors import DamagedState, Diverged
-from paxos.logs import logger
+from paxos.logger import logger
 from paxos.machine import samples
 from paxos.machine._checksums import Tally, checksum_of
 from paxos.machine.statemachine import StateMachine, has_marks, unwrapped

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from paxos.errors import ConfigError, SchemaDiffers, kind_title, listed
 from paxos.log import quarantine_mark
 from paxos.log._files import Files
-from paxos.logs import logger
+from paxos.logger import logger
 from paxos.machine.conversion import check_conversion
 from paxos.machine.declarations import CONVERT
 from paxos.machine.frozen import copies_of, history_of

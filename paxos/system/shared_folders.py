@@ -21,7 +21,7 @@ from typing import Final
 
 from paxos.errors import ConfigError
 from paxos.kernel import LONGEST_SOCKET_PATH
-from paxos.logs import logger
+from paxos.logger import logger
 from paxos.system.folders import is_full_disk
 
 _LINKS: Final = "[0-9]*.lease", f"[0-9]*/{'[0-9a-f]' * 16}.db"

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from paxos.errors import ConfigError, StorageError, UnknownVersion, how_to_name
 from paxos.log import quarantine_mark
 from paxos.log._files import Files
-from paxos.logs import logger
+from paxos.logger import logger
 from paxos.system.answers import Runs
 from paxos.system.callers import LEFT_OUT
 from paxos.system.records import (

@@ -16,7 +16,7 @@ from functools import partial
 from typing import Final, Protocol, TypeVar
 
 from paxos.alarm import Alarms, ends_process
-from paxos.logs import logger
+from paxos.logger import logger
 
 T = TypeVar("T")
 

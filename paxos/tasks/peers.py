@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Any, Final, Protocol, TypeVar
 
 from paxos.engine.engine_status import EngineLink
-from paxos.logs import logger
+from paxos.logger import logger
 from paxos.tasks.completion import nanoseconds
 from paxos.tasks.messages import Answer, Message, decode, encode
 from paxos.tasks.runner import Signal

@@ -17,7 +17,7 @@ from typing import Any, Final, Generic, Self, TypeVar
 
 from paxos.alarm import ends_process
 from paxos.errors import PaxosError
-from paxos.logs import logger
+from paxos.logger import logger
 from paxos.tasks.background import Background
 from paxos.tasks.completion import FOREVER, NOBODY, Completion, UserError, complete, complete_with
 from paxos.tasks.retry import FIRST_PAUSE, LONGEST_PAUSE
