@@ -12,7 +12,7 @@ import click
 import paxos.sql
 from paxos.cli.output import complain
 from paxos.cli.sql_shell import reads_option
-from paxos.cli.target import RequestFailed, Target, at_option, for_commands
+from paxos.cli.target import RequestFailed, Target, at_option
 from paxos.sql.protocol import LEASES
 
 
@@ -65,8 +65,9 @@ def command(
                 path, at.address, database, create=create, reads=reads, lock_timeout=lock_timeout, **at.keywords()
             )
     except sqlite3.Error as error:
+        at.explain_refused_login(error)
         advice = ". So does --create" if isinstance(error.__cause__, paxos.UnknownGroup) else ""
-        raise RequestFailed(f"{for_commands(error)}{advice}") from error
+        raise RequestFailed(f"{error}{advice}") from error
     finally:
         paxos.sql.disconnect()
     for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores them, and COMMAND would inherit that

@@ -22,7 +22,7 @@ from rich.table import Column, Table
 from rich.text import Text
 
 import paxos.sql
-from paxos.cli.target import RequestFailed, Target, at_option, for_commands
+from paxos.cli.target import RequestFailed, Target, at_option
 
 #: A table is printed in parts of this many rows, so that a large result needs little memory.
 _TABLE_ROWS: Final = 1000
@@ -56,7 +56,8 @@ def connected(at: Target, database: str, **options: Any) -> Iterator[sqlite3.Con
         ) as db:
             yield db
     except sqlite3.Error as error:
-        raise RequestFailed(for_commands(error)) from error
+        at.explain_refused_login(error)
+        raise RequestFailed(str(error)) from error
     except (KeyboardInterrupt, SystemExit) as error:
         for note in getattr(error, "__notes__", ())[:1]:  # it says what has become of a commit
             click.echo(note, err=True)

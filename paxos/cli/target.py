@@ -64,11 +64,6 @@ class NotRunning(RequestFailed):
     """No process listens at the address."""
 
 
-def for_commands(error: Exception) -> str:
-    """Returns the text of an error, with the options for a password in place of the arguments of connect()."""
-    return str(error).replace(": give connect() user= and password=", f". {_ADVICE['password']}")
-
-
 class Operator(Client):
     """A client that can also make the calls of ``VERBS`` that only the command line needs."""
 
@@ -121,6 +116,11 @@ class Target:
                 yield stream
             except AccessDenied as error:
                 raise self._denied(error) from error
+
+    def explain_refused_login(self, error: Exception) -> None:
+        """Raises RequestFailed if a refused login has caused this error of :mod:`paxos.sql`, whose advice is for programs."""
+        if isinstance(error.__cause__, AccessDenied):
+            self.run(Operator.signature)  # succeeds if the user only lacks a right
 
     def _denied(self, error: AccessDenied) -> RequestFailed:
         local = self.address.startswith("unix:")  # only a socket of the option share refuses a call

@@ -119,3 +119,16 @@ def test_the_login_comes_from_the_settings_only_for_their_node(run: Run, monkeyp
         run(f"sql list {CONFIG} --at 127.0.0.1:{port}")
         monkeypatch.setenv("PAXOS_ACCESS_PASSWORD_FILE", "etc/password")
         assert "Give the password" in run(f"sql list --at 127.0.0.1:{port} --tls-ca etc/tls/tls.crt", 1)
+
+
+@pytest.mark.parametrize("command", ["sql shop .tables {}", "sql exec --file a.db=shop {} -- false"])
+def test_a_refused_login_has_the_same_advice_in_all_sql_commands(run: Run, command: str) -> None:
+    certificate(Path("etc/tls"))
+    Path("etc/password").write_text("hunter2")
+    Path("wrong").write_text("hunter3")
+    at = f"127.0.0.1:{free_port()}"
+    with opened(f'serve = "{at}"\naccess = {{ tls = "tls", password_file = "password" }}'):
+        for login in ("", "--tls-ca etc/tls/tls.crt", "--tls-ca etc/tls/tls.crt --password-file wrong"):
+            error = run(command.format(f"--at {at} {login}"), 1)
+            assert ("--password-file" if login else "--tls-ca") in error
+            assert error == run(f"sql list --at {at} {login}", 1)
