@@ -168,21 +168,15 @@ class Archiver:
 
     async def _put(self, runs: list[Run]) -> None:
         if self._gaps(runs):  # another node may have uploaded more than this one has heard
-            self._note_all((await self._requests.make(read_coverage))[0])
+            await self._find_gaps(self._note_all((await self._requests.make(read_coverage))[0]))
         for id_ in self._gaps(runs):  # this node may have caught up by a checkpoint, while another one has the values
             self._uploaders.decline(id_)
         await self._requests.put_schemas()
-        # Another node may begin these groups at the same time, at another instance. Each node reads after its upload, so
-        # the later one sees both. A new group of a running uploader is not worth these requests.
-        begun = {run.group for run in runs if not self.backlog.of(run.group).end and (run.first or not self._volumes)}
         # A volume expires as a whole, and a group without snapshots needs all its values for ever.
         groups = self.backlog.groups
         lasting = {run.group for run in runs if run.group in groups and not groups[run.group].group.checkpoints.able}
         await self._put_pack([run for run in runs if run.group in lasting], expires=False)
         await self._put_pack([run for run in runs if run.group not in lasting], expires=True)
-        if begun:
-            gaps = begun & await self._requests.make(read_gaps)
-            self._report_gap(sorted(gaps), "two nodes began the uploads at different instances")
 
     async def _put_pack(self, runs: list[Run], *, expires: bool) -> None:
         groups = self.backlog.groups
@@ -192,6 +186,9 @@ class Archiver:
         if not (runs := [run for run in own if self.backlog.of(run.group).may_lack(run)]):
             return
         date, volume = self._uploaders.date(), self._volumes.get(expires)
+        # Another node may begin these groups at the same time, at another instance. Each node reads after its upload, so
+        # the later one sees both. A new group of a running uploader is not worth these requests.
+        begun = {run.group for run in runs if not self.backlog.of(run.group).end and (run.first or volume is None)}
         is_full = volume is None or volume.packs == PACKS or volume.size >= VOLUME_BYTES
         if volume is None or is_full or date.steady - volume.begun.steady > self._requests.window * LATEST * 1000:
             volume = self._volumes[expires] = Volume(self._requests.unique(), date)
@@ -200,6 +197,7 @@ class Archiver:
         # This process may end before it gets the answer, and no other one would notice the gap.
         self._report_gap(self._gaps(runs), "the log no longer had these values")
         await self._requests.make(lambda archive: archive.put(name, head, runs), sum(len(run.data) for run in runs))
+        await self._find_gaps(begun)  # before the news, because a node that has heard them does not look
         for run in runs:
             coverage = self.backlog.of(run.group).with_values(run, len(run.data), 1, date.steady)
             self._uploaders.uploaded(run.group, coverage)
@@ -216,6 +214,10 @@ class Archiver:
                 gaps[run.group] = True
             reached[run.group] = has.merged(Coverage(run.first, run.end, run.chain))
         return list(gaps)
+
+    async def _find_gaps(self, ids: set[int]) -> None:
+        if ids:
+            self._report_gap(sorted(ids & await self._requests.make(read_gaps)), "no node has uploaded these values")
 
     def _report_gap(self, ids: Iterable[int], why: str) -> None:
         groups = [self.backlog.groups[id_].group for id_ in ids if id_ in self.backlog.groups]
@@ -245,14 +247,17 @@ class Archiver:
             self._tail, self._volumes = None, {}
             self._requests.forget_schemas()
             self._report_gap(self.backlog.groups, "its place was emptied, or is another volume now")
-        self._note_all(coverage)
+        suspects = self._note_all(coverage)
         self._uploaders.enter(number, steady)
         self._uploaders.tell()
         self._checkpoints.consider(self.backlog.groups)
+        await self._find_gaps(suspects)
 
-    def _note_all(self, coverage: dict[int, Coverage]) -> None:
+    def _note_all(self, coverage: dict[int, Coverage]) -> set[int]:
+        """Returns the groups that wait for a checkpoint. Their uploader may have died before it reported a gap."""
         for id_, has in coverage.items():
             self.backlog.note(id_, has)
+        return {id_ for id_, has in coverage.items() if has.first > has.checkpoint}
 
     async def _audit(self) -> None:
         """Deletes what has expired. Replaces what the archive has lost, for example by a rule of the bucket."""

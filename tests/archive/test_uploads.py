@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -11,6 +12,7 @@ import paxos
 from archives import Archiving, Notes, notes_in, scene
 from paxos.archive import archiver, checkpoint_uploads
 from paxos.archive.archive_format import Archive
+from paxos.archive.uploaders import Uploaders
 from paxos.group.checks import Checks
 from paxos.machine import samples
 from paxos.offline import list_archive, restore
@@ -260,6 +262,42 @@ async def test_a_gap_between_two_first_uploads_raises_the_alarm(sim: Archiving, 
     await sim.caught_up()
     assert len(sim.listed().periods) == 1 + raced
     assert ("archive-gap" in sim.causes()) == raced
+
+
+@pytest.mark.parametrize("takes_over", [True, False])
+@scene(nodes=1, **SMALL_LOG)
+async def test_a_gap_raises_the_alarm_although_its_uploader_dies(
+    sim: Archiving, takes_over: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The next process finds the gap at its start, or when it takes over the uploads."""
+    await sim.uploader()
+    sim.cut_off(1)
+    await sim.add(*range(1, 80), ballast=30_000, pause=0.2)
+    await sim.crash(1)
+    early = {name: sim.objects.pop(name) for name in sim.names("values")}
+    sim.stores[1].fails = lambda method: method != "put" and bool(sim.names("values"))
+    with monkeypatch.context() as patch:
+        patch.setattr(Uploaders, "uploaded", told := Mock())
+        await sim.start(1)
+        await sim.until(lambda: sim.names("values"))
+        await sim.sleep(1)
+        await sim.crash(1)
+    if takes_over:
+        late = {name: sim.objects.pop(name) for name in sim.names("values")}
+        monkeypatch.setattr(Uploaders, "step_back", lambda self: sim.objects.update(late))  # after its first look
+    sim.objects.update(early)
+    assert "archive-gap" not in sim.causes()
+    sim.cut_off()
+    await sim.start(1)
+    await sim.until(lambda: len(sim.listed().periods) == 2)
+    assert "archive-gap" in sim.causes()
+    assert not told.called, "a node that hears of the upload would not look for the gap"
+    sim.alarms.clear()
+    await sim.caught_up()
+    await sim.crash(1)
+    await sim.start(1)
+    await sim.caught_up()
+    assert not sim.alarms, "a checkpoint follows the gap now"
 
 
 async def _write_until_a_checkpoint(sim: Archiving) -> bool:
