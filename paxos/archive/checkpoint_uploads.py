@@ -119,11 +119,15 @@ class CheckpointUploads:
     async def _attempt(self, tracked: Tracked, least: int) -> None:
         group = tracked.group
         try:
-            manifest = await self._checkpoint(group, max(least, await self._check_again(group)))
+            # An idle state may have changed since its last check. A check after the checkpoint would make another one due.
+            if group.checks.enabled and not (group.applier.machines.results.unrecorded or group.engine.alone):
+                if (why := group.checkpoints.obstacle()) is not None:
+                    raise StorageError(why)
+                await self._await_checks(group, group.applied + 2, ask=True)  # the request takes an instance
+                least = max(least, group.applied + 1)
+            manifest = await self._checkpoint(group, least)
             with group.checkpoints.store.pinned(range(manifest.instance, manifest.instance + 1)):
-                if group.checks.enabled and group.applier.machines.results.unrecorded:  # busy groups take few samples
-                    await group.proposals.commit(CheckAgain().encode(), self._tasks.now() + DECLINED)
-                await self._await_checks(group, manifest.instance)
+                await self._await_checks(group, manifest.instance, ask=group.applier.machines.results.unrecorded)
                 await self._upload(tracked, manifest)
         except (PaxosError, OSError) as error:
             self.obstacles[group.id] = str(error), self._tasks.now() + DECLINED
@@ -132,16 +136,6 @@ class CheckpointUploads:
             self.obstacles.pop(group.id, None)
             if self._demanded.get(group.id, 0) <= manifest.instance:
                 self._demanded.pop(group.id, None)
-
-    async def _check_again(self, group: Group) -> int:
-        """Returns the least instance of a checkpoint whose check is fresh. An idle state may have changed since its last one."""
-        if not group.checks.enabled or group.applier.machines.results.unrecorded or group.engine.alone:
-            return 0
-        if (why := group.checkpoints.obstacle()) is not None:
-            raise StorageError(why)
-        await group.proposals.commit(CheckAgain().encode(), self._tasks.now() + DECLINED)
-        await self._await_checks(group, group.applied + 1)
-        return group.applied + 1
 
     async def _checkpoint(self, group: Group, least: int) -> Manifest:
         async for _ in self._tasks.attempts(self._tasks.now() + DECLINED):
@@ -155,7 +149,8 @@ class CheckpointUploads:
                 return newest
         raise StorageError(f"this node has not applied instance {least - 1}")
 
-    async def _await_checks(self, group: Group, instance: int) -> None:
+    async def _await_checks(self, group: Group, instance: int, *, ask: bool) -> None:
+        """Asks for a sample whenever no check is due. ``ask``: also at once, because busy groups take few samples."""
         applier = group.applier
 
         def confirmed() -> bool | None:
@@ -168,13 +163,14 @@ class CheckpointUploads:
         async for _ in self._tasks.attempts(deadline, first=0.1, most=0.5):
             if group.closed or applier.stopped or applier.machines.skips.contains_skipped(instance):
                 break
+            if ask and group.checks.enabled:
+                await group.proposals.commit(CheckAgain().encode(), self._tasks.now() + DECLINED)
             answer: Future[bool | None] = Future()
             applier.when_idle(partial(lambda answer: answer.set_result(confirmed()), answer))
             # A checkpoint ahead of the values would make the next uploader leave them out.
             if await answer.wait(deadline) and answer.result() and self._backlog.of(group.id).end >= instance:
                 return
-            if answer.done() and answer.result() is None:
-                await group.proposals.commit(CheckAgain().encode(), deadline)
+            ask = answer.done() and answer.result() is None
         raise StorageError(f"the checks of a majority have not confirmed the checkpoint of instance {instance}")
 
     async def _upload(self, tracked: Tracked, manifest: Manifest) -> None:
