@@ -52,7 +52,7 @@ def _needed(at: Target, keep_for: tuple[str, ...]) -> tuple[set[str], dict[str, 
             f"node {silent[0]} does not say which copies it needs. Try again when `paxos status` says healthy"
         )
     cluster = id_of(at.run(Operator.signature)) if any(each["archive_lag"] is not None for each in members) else None
-    groups = {each.name: each.kind for each in at.run(Operator.groups)} if cluster else {}
+    groups = at.run(Operator.groups) if cluster else []
     backups = code_to_keep(settings("archive").options.get("archive"), keep_for, cluster, groups)
     return {checksum for each in members for checksum in each["code"]}, backups
 

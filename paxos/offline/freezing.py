@@ -28,6 +28,7 @@ from paxos.offline.archive_catalog import Catalog, choose_cluster, is_archive
 from paxos.offline.copies import group_in_backup
 from paxos.offline.extract import Extract
 from paxos.offline.stopped_node import silent
+from paxos.status import GroupInfo
 
 _ABOUT: Final = (
     '"""Frozen copies of state machines, written by `paxos freeze`. Deploy them with the rest of the code."""\n'
@@ -41,11 +42,11 @@ def typed_machines(factory: StateMachineFactory) -> dict[int, StateMachine]:
 
 
 def code_to_keep(
-    own: str | None, places: Collection[str], cluster: str | None, groups: Mapping[str, str]
+    own: str | None, places: Collection[str], cluster: str | None, groups: Collection[GroupInfo]
 ) -> dict[str, set[str]]:
     """Returns the checksums that the archive ``own`` needs, and each backup or archive in ``places``.
 
-    ``groups`` has the kinds of the groups of ``cluster``, by name. Raises ConfigError if no archive has that cluster.
+    ``groups`` are those of ``cluster``. Raises ConfigError if no archive has that cluster.
     """
     archives = [Archive.at(each) for each in (own, *filter(is_archive, places)) if each]
     needed = {each: _code_in_backup(each) for each in places if not is_archive(each)}
@@ -62,8 +63,8 @@ def code_to_keep(
             "--keep-for, or give the settings of a node with -c"
         )
     # If the nodes share no folder, a group may be only in the archives of other nodes.
-    seen = {row.name for catalog in ours for row in catalog.rows.values()}
-    for kind, name in {kind: name for name, kind in groups.items() if ours and name not in seen}.items():
+    seen = {id_ for catalog in ours for id_ in catalog.rows}  # a dropped group may have had the same name
+    for kind, name in {each.kind: each.name for each in groups if ours and each.id not in seen}.items():
         title = f"the archive of the group {name!r}, which no --keep-for names,"
         needed[title] = _code_in_archive(ours[0]) | _code_from(ours[0], kind, 0)
     return needed

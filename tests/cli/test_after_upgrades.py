@@ -106,14 +106,33 @@ def test_pruning_keeps_the_code_that_the_archive_needs(
 
 
 def test_pruning_keeps_the_code_of_a_group_in_the_archive_of_another_node(project: Project, tool: Tool) -> None:
-    with opened(till := project.load("till:Till"), kinds={"till": till}) as node:
-        node.create_group("near", kind="till").execute(till.add(0))
-    shutil.copytree("archive", "local")
-    with opened(till, kinds={"till": till}) as node:
-        node.create_group("far", kind="till").execute(till.add(0))
-        wait_until(lambda: len(list_archive("archive")[0].groups) == 3, "both groups in the archive")
-        line = "freeze --prune -c node.toml --set archive=local"
-        assert "'far', which no --keep-for names, needs the copies" in tool(line)
+    """The local archive has all schemas, and a dropped group of the same name. It needs only the newest Shop."""
+    source = Path("till.py").read_text().replace("Till", "Shop")
+    for version in (1, 2):
+        project.write({"shop.py": source.replace("+ 1", f"- {version}")})
+        project.forget()
+        tool("freeze shop:Shop")
+        till, shop = project.load("till:Till"), project.load("shop:Shop")
+        with opened(till, kinds={"till": till, "shop": shop}, tuning=paxos.Tuning(log_hold=0)) as node:
+            if version == 1:
+                node.create_group("far", kind="till").execute(till.add(0))
+                wait_until(lambda: len(list_archive("archive")[0].groups) == 2, "the group in the archive")
+                shutil.copytree("archive", "local", ignore=shutil.ignore_patterns(".*"))
+                node.drop_group("far")
+                node.create_group("far", kind="shop")
+            node.group("far").execute(shop.add(0))
+            if version == 2:
+                node.admin.upgrade()
+                node.group("far").execute(shop.add(0))
+    (schemas,) = Path("archive").glob("*/schemas")
+    shutil.copytree(schemas, "local" / schemas.relative_to("archive"), dirs_exist_ok=True)
+    with opened(till, kinds={"till": till, "shop": shop}) as node:
+        node.group("far").execute(shop.add(0))
+        node.group("far").admin.checkpoint()
+        told = tool(line := "freeze shop:Shop --prune -c node.toml --set archive=local")
+        assert "the cluster needs the copies from shop_0002 on" in told
+        assert "removed" not in told
+        assert "'far', which no --keep-for names, needs the copies from shop_0001 on" in told
         assert "'far'" not in tool(f"{line} --keep-for archive")
 
 
