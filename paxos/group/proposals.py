@@ -36,7 +36,7 @@ from paxos.tasks.runner import Future
 SKIPPED: Final = -1
 #: The errors of proposals that have ended without results, by the code in their event.
 SETTLED: Final[dict[int, tuple[type[PaxosError], str]]] = {
-    1: (NotAvailable, "no leader could be reached in time; the proposal was not executed"),
+    1: (NotAvailable, "no leader was reached in time, or the leader was too busy; the proposal was not executed"),
     2: (Overloaded, "the leader's queue is full; the proposal was not executed"),
     4: (DiskFull, "the disks of too many nodes are full; the proposal was not executed"),
     UNKNOWN: (
@@ -325,9 +325,7 @@ class Proposals(Callers):
     def _too_late(self) -> PaxosError:
         kind, text = SETTLED[1]
         if (held := self._held) is not None and not held.records:
-            text = (
-                "the new code of this node comes into force only when all members run it; the proposal was not executed"
-            )
+            text = "the new code of this node comes into force only when all members run it; the call was not executed"
         return self._state.explain(kind(text))
 
     def _end_held(self, names: Iterable[str] | None, make: Callable[[], PaxosError]) -> None:

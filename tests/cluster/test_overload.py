@@ -5,14 +5,19 @@ All times are simulated.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator
 from contextlib import closing
 
 import pytest
 
 import paxos
+from archives import Notes
 from campaign.workload import Registers
 from marks import proofs
+from paxos import Tuning
+from paxos.errors import NotAvailable
+from paxos.testing import SimCluster
 from paxos.testing.cluster import MS, SECOND, Cluster, Replica
 from paxos.testing.simlinks import Link
 
@@ -214,3 +219,17 @@ def test_a_stalled_leader_accepts_one_proposal_as_a_probe(load: Load, many: bool
 
     assert [comes(), comes()] == [True, False]
     assert int(load.leader.status().pending_chunks) == taken + 1
+
+
+def test_a_call_that_waits_too_long_at_a_healthy_leader_names_the_load() -> None:
+    async def story(sim: SimCluster) -> None:
+        await sim.node(1).execute(Notes.add(0))
+        leader = sim.node((await sim.node(1).status()).leader_id)
+        first = asyncio.ensure_future(leader.execute(Notes.add(1)))
+        await sim.sleep(0.01)  # the window is full now
+        with pytest.raises(NotAvailable, match="the leader was too busy"):
+            await leader.execute(Notes.add(2), timeout=0.05)
+        await first
+
+    with SimCluster(Notes, links=Link(round_trip=0.3), tuning=Tuning(window=1)) as sim:
+        sim.run(story(sim))
