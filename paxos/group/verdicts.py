@@ -30,7 +30,7 @@ from paxos.group.withheld import ANY_NODE
 from paxos.machine._checksums import checksum_of
 from paxos.machine.samples import LARGEST
 from paxos.members.known_leader import Leadership
-from paxos.members.member_table import NOBODY, Table
+from paxos.members.member_table import ALPHA, NOBODY, Table
 from paxos.system.failed_calls import OtherOutcome, as_verdict, comparisons_in, first_difference
 from paxos.system.records import SYSTEM, Check, Checksums, Samples, Verdict
 from paxos.system.results import difference
@@ -232,7 +232,8 @@ class Verdicts:
                 raise OtherOutcome(found[0], round_.first)
         self._calls.confirm(verdict.end)
         own = Table.decode(self._engine.membership()).find(self._engine.node.node_id) or NOBODY
-        joining, new = own.incarnation != self._engine.node.incarnation, max(self._replayed, own.since)
+        # The node has joined ALPHA instances before `since`. For an observer, no leader fills these instances.
+        joining, new = own.incarnation != self._engine.node.incarnation, max(self._replayed, own.since - ALPHA)
         if joining or any([record is verdict and at < new for at, record in self._records]):
             self._calls.unreported.clear()  # neither a restart nor a new disk may repeat old alarms
         return True

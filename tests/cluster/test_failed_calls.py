@@ -199,6 +199,34 @@ def test_a_node_with_a_new_disk_reports_only_new_failures(options: dict[str, Any
     sim.play(story)
 
 
+@pytest.mark.parametrize("name", ["", "shop"])
+@pytest.mark.parametrize("way", ["voter", "observer", "promoted", "wiped"])
+def test_a_new_member_reports_only_new_failures(way: str, name: str) -> None:
+    sim = Banks(*ALL, first=2, name=name)
+
+    async def reporters() -> list[int]:
+        await sim.sleep(61)  # the alarm comes at most once in a minute
+        with pytest.raises(paxos.CommandFailed):
+            await sim[1].execute(Bank.transfer(1))
+        await sim.sleep(15)
+        found = sorted(alarm.node_id for alarm in sim.alarms if alarm.kind == "command-failed")
+        sim.alarms.clear()
+        return found
+
+    async def story() -> None:
+        assert await reporters() == [1, 2]
+        await sim.node(1).admin.add(3, "node3:7000", observer=way != "voter")
+        assert await reporters() == [1, 2, 3]
+        if way == "promoted":
+            await sim.node(1).admin.promote(3)
+        elif way == "wiped":
+            await sim.wipe(3)
+            await sim.start(3)
+        assert await reporters() == [1, 2, 3]
+
+    sim.play(story)
+
+
 def test_a_failed_call_leaves_no_cycle_and_no_slow_path() -> None:
     sim = Banks(*ALL)
 
