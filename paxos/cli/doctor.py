@@ -71,7 +71,7 @@ def command(settings: Settings, as_json: bool) -> int:
     apart = len(set(hosts)) > 1 and any(reachable_from(host) == "anywhere" for host in hosts)
     trial = {n: f"127.0.0.1:{port}" for n, port in enumerate(free_ports(1 if apart else len(hosts)), 1)}
     checks = [
-        doctor.volume(), doctor.disk(), _descriptors(len(hosts)), doctor.clock(),
+        doctor.volume(), doctor.disk(), doctor.archive(), _descriptors(len(hosts)), doctor.clock(),
         doctor.certificates(own or 1, clients),
         doctor.addresses(own, cluster, bind) if own and cluster else iter(()), doctor.latency(trial, apart),
     ]  # fmt: skip

@@ -99,7 +99,7 @@ def open_node(
     code = loaded_code() if options.mirror else None
     _check_surroundings(path, options)
     shared = shared_folders(path, options.share)
-    archive = None if options.archive is None else _archive_beside(path, options.archive)
+    archive = None if options.archive is None else archive_beside(path, options.archive)
     warn_of_volume(path)
     refuse_half_moved(path)
     book = joined_addresses(path) | parse_cluster(node_id, cluster)
@@ -158,7 +158,8 @@ def open_node(
     return engine, runtime
 
 
-def _archive_beside(path: str | os.PathLike[str], url: str | os.PathLike[str]) -> Archive:
+def archive_beside(path: str | os.PathLike[str], url: str | os.PathLike[str]) -> Archive:
+    """Returns the archive of a node with this data directory, without a request. Raises ConfigError."""
     if (parsed := ArchiveUrl.parse(url)).is_folder and Path(parsed.place).resolve().is_relative_to(
         Path(path).resolve()
     ):

@@ -21,6 +21,7 @@ from typing import Final, Literal, NamedTuple
 
 from paxos.alarm import text_of_peer
 from paxos.api.node import Node
+from paxos.archive.stores import Folder
 from paxos.config import KEY, Options, Tuning, address_text, doubts, parse_address, parse_cluster, unprotected
 from paxos.errors import ConfigError, PaxosError, StorageError
 from paxos.kernel import clock_is_synchronized
@@ -29,6 +30,7 @@ from paxos.machine.statemachine import StateMachine
 from paxos.mounts import check_mount, file_system, has_log
 from paxos.network._join_request import ask
 from paxos.network.credentials import CLIENTS, Sources, read_for_clients
+from paxos.node.open_node import archive_beside
 from paxos.system.shared_folders import shared_folders
 
 #: Seconds of each measurement, unless it has its samples earlier. So a node on the same disk hardly notices it.
@@ -149,6 +151,26 @@ class Doctor:
             yield Finding("sync", "ok", text)
             return
         yield Finding("sync", "warning", f"{text}; {advice}")
+
+    def archive(self) -> Iterator[Finding]:
+        """Checks the archive. A bucket gets no trial object, because its rules may forbid the deletion."""
+        if self._options.archive is None:
+            return
+        try:
+            store = archive_beside(self._data, self._options.archive).store
+            store.names("")
+            if isinstance(store, Folder):  # a node makes the folder, but not its parents
+                place = store.place if os.path.lexists(store.place) else os.path.dirname(store.place)
+                with tempfile.TemporaryDirectory(prefix="paxos-doctor-", dir=place) as trial:
+                    Folder(Path(trial)).put("trial", _VALUE)
+        except PaxosError as error:
+            yield passed_on("archive", f"a node cannot use the archive: {error}")
+        except OSError as error:
+            text = f"this user cannot make files in {self._options.archive} ({error.strerror})"
+            yield Finding("archive", "problem", f"{text}: make that folder, and let the user of the node own it")
+        else:
+            able = "can be written" if isinstance(store, Folder) else "can be listed; no write was tried"
+            yield Finding("archive", "ok", f"{store.place} {able}")
 
     def clock(self) -> Iterator[Finding]:
         """Asks the kernel whether a service keeps the clock right."""
