@@ -149,7 +149,10 @@ def differences(stored: Schema, own: Schema) -> list[str]:
         if stored.get(place) == own.get(place) or place in (CODE, HOOK, _LAYOUT):
             continue
         if whole == CODE:
-            code.append(f"{part} {'is new' if place not in stored else 'has changed' if place in own else 'is gone'}")
+            change = "is new" if place not in stored else "has changed" if place in own else "is gone"
+            declared = [f"{sort} {part.partition('.')[2]}" for sort in ("attribute", "command")]
+            if all((each in stored) == (each in own) for each in declared):  # else another sentence names it
+                code.append(f"{part} {change}")
             continue
         if part == _ORDER and {*stored.get(place, "").split(", ")} != {*own.get(place, "").split(", ")}:
             continue  # other sentences name these fields

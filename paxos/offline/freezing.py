@@ -15,7 +15,7 @@ from paxos.codec.classes import type_name
 from paxos.codec.leaves import leaf_of
 from paxos.errors import ConfigError, DamagedBackup, error_text, listed
 from paxos.machine.conversion import check_conversion
-from paxos.machine.declarations import CONVERT
+from paxos.machine.declarations import CONVERT, Rules
 from paxos.machine.frozen import INIT, PRUNED, Package, folder_of, packages_in, series_of
 from paxos.machine.imported import is_installed, is_standard
 from paxos.machine.nondeterminism import refusal_of
@@ -97,6 +97,19 @@ def _code_from(catalog: Catalog, kind: str, first: int) -> set[str]:
 
 def _schema(machine: StateMachine, kind: type) -> Schema:
     return schema_of(state_in(new_object(machine, kind)))
+
+
+def _new_result_fields(old: Rules, new: Rules) -> Iterator[str]:
+    """Yields the fields that the results of old calls may have now, and that old callers lack."""
+    texts = [each.signature.result.text for calls in (old.commands, old.queries) for each in calls.methods.values()]
+    now = {type_name(kind): fields for kind, fields in new.known.fields.items() if kind in new.known.classes}
+    classes, aliases = dict(old.known.fields), dict(old.known.aliases)
+    for name in (name for text in texts for name in re.findall(r"[\w.]+", text)):  # the list grows meanwhile
+        texts.append(aliases.pop(name, ""))
+        for kind in [each for each in classes if name in map(type_name, each.__mro__)]:
+            fields = classes.pop(kind)
+            texts += [shape.text for shape in fields.values()]
+            yield from (f"{type_name(kind)}.{each}" for each in now.get(type_name(kind), ()) if each not in fields)
 
 
 def _content(value: Any, depth: int = 6) -> object:
@@ -200,6 +213,13 @@ class Series:
             )
         else:
             folder = self._next()
+        if self._copies:
+            old = state_in(new_object(self._machine, self._copies[-1].load()))
+            if fields := " or ".join(_new_result_fields(old.rules, state_in(self._machine).rules)):
+                changes.append(
+                    f"warning: a client with the old code cannot read a result that sets {fields}. Its command runs, but "
+                    "raises Applied. Deploy the clients first, with a default for each new field"
+                )
         if write:
             self._copies = [*earlier, self._write(folder, self._files)]
         yield f"wrote {_shown(folder)}" if write else "no copy has the present code"

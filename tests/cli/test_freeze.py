@@ -81,6 +81,48 @@ def test_new_code_with_a_mistake_gets_no_copy(project: Project, freeze: Freeze) 
     assert "differs between processes" in freeze("--check")
 
 
+TILL = """
+import dataclasses, paxos
+@dataclasses.dataclass
+class Line:
+    price: int = 0
+    # new: tax: int = 0
+@dataclasses.dataclass
+class Bill:
+    lines: list[Line]
+class Till(paxos.Replicated):
+    last: Bill | None = None
+    # new: count: int = 0
+    @paxos.{}
+    def pay(self) -> {}: ...
+    @paxos.command
+    def open(self) -> None: ...
+    # new: @paxos.command
+    # new: def refund(self) -> Bill: ...
+"""
+
+
+def changes(project: Project, freeze: Freeze, *releases: str) -> str:
+    for code in releases:
+        project.write({"mart/till.py": code})
+        told = freeze(name="mart.till:Till")
+    return told
+
+
+def test_a_new_attribute_or_command_is_listed_once(project: Project, freeze: Freeze) -> None:
+    code = TILL.format("command", "int")
+    told = changes(project, freeze, code, code.replace("# new: ", ""))
+    assert (told.count("count is new"), told.count("refund is new")) == (1, 1)
+
+
+@pytest.mark.parametrize("sort", ["command", "query"])
+@pytest.mark.parametrize("result", ["Line", "Bill | None", "int"])
+def test_a_new_field_of_a_result_needs_new_clients(project: Project, freeze: Freeze, sort: str, result: str) -> None:
+    code = TILL.format(sort, result)
+    told = changes(project, freeze, code, code.replace("# new: ", ""))
+    assert ("sets Line.tax" in told and "Deploy the clients" in told) == (result != "int")
+
+
 def test_each_change_of_the_rules_gets_a_copy(project: Project, freeze: Freeze) -> None:
     assert "Run `paxos freeze mart.state:Shop`" in freeze("--check", status=1)
     assert not COPIES.exists()
