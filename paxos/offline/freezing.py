@@ -102,6 +102,7 @@ def _schema(machine: StateMachine, kind: type) -> Schema:
 
 def _new_result_fields(old: Rules, new: Rules) -> Iterator[str]:
     """Yields the fields that the results of old calls may have now, and that old callers lack."""
+    # Only the text of a shape has all its classes. The shape of Page[Line] checks nothing about Line.
     texts = [each.signature.result.text for calls in (old.commands, old.queries) for each in calls.methods.values()]
     now = {type_name(kind): fields for kind, fields in new.known.fields.items() if kind in new.known.classes}
     classes, aliases = dict(old.known.fields), dict(old.known.aliases)

@@ -82,7 +82,11 @@ def test_new_code_with_a_mistake_gets_no_copy(project: Project, freeze: Freeze) 
 
 
 TILL = """
-import dataclasses, paxos
+import dataclasses, typing, paxos
+T = typing.TypeVar("T")
+@dataclasses.dataclass
+class Page(typing.Generic[T]):
+    items: list[T]
 @dataclasses.dataclass
 class Line:
     price: int = 0
@@ -116,7 +120,7 @@ def test_a_new_attribute_or_command_is_listed_once(project: Project, freeze: Fre
 
 
 @pytest.mark.parametrize("sort", ["command", "query"])
-@pytest.mark.parametrize("result", ["Line", "Bill | None", "int"])
+@pytest.mark.parametrize("result", ["Line", "Bill | None", "Page[Line]", "int"])
 def test_a_new_field_of_a_result_needs_new_clients(project: Project, freeze: Freeze, sort: str, result: str) -> None:
     code = TILL.format(sort, result)
     told = changes(project, freeze, code, code.replace("# new: ", ""))
