@@ -9,7 +9,7 @@ from __future__ import annotations
 from counts import counts
 
 LIMITS = {
-    "lines in the package": 116_669,
+    "lines in the package": 116_670,
     "lines in testing/": 8_077,
     "lines in cli/": 6_376,
     "tokens of code": 808_194,
@@ -23,7 +23,7 @@ LIMITS = {
     "future-like classes, compiled": 3,
     "duplicate file names": 19,
     "private words in identifiers": 183,
-    "words in docs": 104_219,
+    "words in docs": 104_246,
     "pages in docs": 53,
 }
 #: The share by which a count may lie below its limit. More room would let the package grow back unnoticed.

@@ -21,8 +21,8 @@ from typing import Any, Final
 import hiredis
 
 from paxos.client import writes
-from paxos.client.attempts import Attempts
 from paxos.client.link import GRACE, KEEPALIVE, Call, Link, Sent, Target, Wire, Word
+from paxos.client.write_attempts import Attempts
 from paxos.codec.classes import type_name
 from paxos.errors import PaxosError
 from paxos.kernel import keep_alive

@@ -88,7 +88,7 @@ class Target:
     moves: int = 0
     """The moves of the client at the last call. In a restored cluster, the id may be that of another group."""
     heard: Heard | None = None
-    """The last limits of the group; see :mod:`paxos.client.attempts`."""
+    """The last limits of the group; see :mod:`paxos.client.write_attempts`."""
 
     @property
     def bound(self) -> bool:

@@ -16,8 +16,8 @@ from itertools import pairwise
 from operator import methodcaller
 from typing import Any, Final
 
-from paxos.client.attempts import Attempts
 from paxos.client.link import Call, Link, Target, Word
+from paxos.client.write_attempts import Attempts
 from paxos.codec.classes import type_name
 from paxos.errors import NotAvailable, OutcomeUnknown, PartialOutcome, Refused, UnknownGroup, ValueTooLarge
 from paxos.group._caller import deliver

@@ -1,4 +1,4 @@
-"""The node's side of the writes that a client repeats; see :mod:`paxos.client.attempts`.
+"""The node's side of the writes that a client repeats; see :mod:`paxos.client.write_attempts`.
 
 Each reply is a list. It begins with the :class:`Limits` for the next writes. The outcomes of the values follow.
 """

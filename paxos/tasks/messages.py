@@ -329,7 +329,7 @@ class Facts(Message, frozen=True):
 
 
 class RoomLeft(Message, frozen=True):
-    """The bytes that the states on the disk of the sender can add, and change at once; see node/disk_room.py."""
+    """The bytes that the states on the disk of the sender can add, and change at once; see node/room_to_grow.py."""
 
     grow: U64
     change: U64

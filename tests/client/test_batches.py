@@ -19,8 +19,8 @@ import pytest
 import paxos
 from fake_node import Fake, told
 from nodes import DEADLINE, book, until
-from paxos.client import attempts as executing
 from paxos.client import link
+from paxos.client import write_attempts as executing
 from paxos.errors import ValueTooLarge
 from paxos.rpc.cluster_identity import Identity
 from paxos.rpc.replies import NAME, encode

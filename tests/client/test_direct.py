@@ -18,7 +18,7 @@ import paxos
 from fake_node import Fake, told
 from kv_certificates import certificate
 from nodes import DEADLINE, book
-from paxos.client import attempts, direct
+from paxos.client import direct, write_attempts
 from paxos.recipes import Counter
 from paxos.rpc.replies import NAME, encode
 from paxos.tasks.loop_thread import LoopThread
@@ -108,7 +108,7 @@ def test_usual_calls_need_no_other_thread(tmp_path: Path, secure: bool) -> None:
 def test_the_link_repeats_the_same_write(
     pair: Pair, fault: bytes | None, key: str | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(attempts, "FIRST", 0.05)
+    monkeypatch.setattr(write_attempts, "FIRST", 0.05)
     monkeypatch.setattr(direct, "GRACE", 0.0)
     pair.script = [fault]
     assert pair.client.execute(b"w", key=key) == b"w"

@@ -14,7 +14,7 @@ import pytest
 import paxos
 from banks import Bank
 from nodes import DEADLINE, book
-from paxos.client.attempts import Attempts
+from paxos.client.write_attempts import Attempts
 from paxos.rpc.replies import NAME
 from paxos.system import callers
 from paxos.system.answers import FULL, Answer, Verdict

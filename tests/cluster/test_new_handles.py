@@ -52,7 +52,7 @@ def sent(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     names: list[str] = []
     begin = link.Link.begin
     monkeypatch.setattr(link.Link, "begin", lambda self, call: (names.append(call.name), begin(self, call)))
-    monkeypatch.setattr("paxos.client.attempts.FIRST", DEADLINE)  # so a slow machine causes no further attempts
+    monkeypatch.setattr("paxos.client.write_attempts.FIRST", DEADLINE)  # so a slow machine causes no further attempts
     return names
 
 

@@ -12,7 +12,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "line-forgets-its-attempt",
         "39: the link does not hear of an attempt on the line",
-        "client/attempts.py:go_on_after",
+        "client/write_attempts.py:go_on_after",
         "call, sent\n",
         "None\n",
         hunt="test client/test_direct.py::test_a_lost_attempt_leaves_doubt_and_a_refusal_leaves_none",
@@ -20,7 +20,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "line-renames-a-batch",
         "39: the link repeats a batch of the line under a new number",
-        "client/attempts.py:go_on_after",
+        "client/write_attempts.py:go_on_after",
         "self._made =",
         "self.close()\n        self._made =",
         hunt="test client/test_direct.py::test_the_link_repeats_the_same_write",
@@ -60,7 +60,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "client-renames-a-batch",
         "39: each attempt of a client's batch has a new number",
-        "client/attempts.py:name",
+        "client/write_attempts.py:name",
         "if self._ticket is None:",
         "if True:",
         hunt="test client/test_batches.py::test_all_attempts_have_one_name_and_one_expiry",
@@ -68,7 +68,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "client-moves-an-expiry",
         "39: each attempt of a client has a new expiry",
-        "client/attempts.py:failed",
+        "client/write_attempts.py:failed",
         "        else:\n",
         "        else:\n            self.expiry = None\n",
         hunt="test client/test_batches.py::test_all_attempts_have_one_name_and_one_expiry",
@@ -76,7 +76,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "client-renews-in-doubt",
         "39: a batch that may have been applied begins again",
-        "client/attempts.py:_may_renew",
+        "client/write_attempts.py:_may_renew",
         "not self.retry.doubt and ",
         "",
         hunt="test client/test_batches.py::test_a_call_in_doubt_gets_no_new_expiry",
@@ -92,7 +92,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "client-outlasts-abandoned-key",
         "39: a client's call with a key expires after the lifetime of keys",
-        "client/attempts.py:_set_expiry",
+        "client/write_attempts.py:_set_expiry",
         "min(expiry, limits.key_expiry)",
         "expiry",
         hunt="test client/test_batches.py::test_a_call_with_a_key_expires_within_the_lifetime",
@@ -132,7 +132,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "limits-of-an-earlier-cluster",
         "47: a new write uses the steady time of the cluster that the client has left",
-        "client/attempts.py:_is_current",
+        "client/write_attempts.py:_is_current",
         " or heard.moves != link.cluster_identity.moves",
         "",
         hunt="test client/test_batches.py::test_the_limits_of_a_cluster_are_not_used_in_a_restored_one",
@@ -140,7 +140,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "new-id-at-the-next-node",
         "39: a client takes a new id when it repeats a batch",
-        "client/attempts.py:failed",
+        "client/write_attempts.py:failed",
         "        else:\n",
         "        else:\n            self.close()\n            self.link.numbers = type(self.link.numbers)()\n",
         hunt="clients",

@@ -12,7 +12,7 @@ import paxos
 from bare_database import Bare, Stage, page
 from nodes import DEADLINE
 from paxos.checkpoints.policy import CheckpointPolicy
-from paxos.node.disk_room import RESERVE, Room
+from paxos.node.room_to_grow import RESERVE, Room
 from paxos.sql.protocol import PAGE, ZEROS, Outcome, following, pack
 from paxos.tasks.messages import RoomLeft
 from sql_site import Site
