@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import random
+import re
 import select
 import struct
 import threading
@@ -21,7 +22,10 @@ import paxos
 from engines import HOUR, Engines, MakeEngines
 from nodes import DEADLINE, Journal, book, cluster
 from paxos.engine.engine_events import PeerMessage, ReadAnswer
+from paxos.group.checks import Checks
+from paxos.network._engine import Engine
 from paxos.protocol._codec import checksum
+from paxos.tasks.messages import AskResults, ResultChecksums
 from raw_peer import connect, hello, incarnation, signature
 
 
@@ -226,6 +230,38 @@ def test_the_next_values_of_several_groups_are_one_burst(tmp_path: Path) -> None
                     order.clear()
                     await asyncio.gather(*map(client, groups))
 
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("sort", [AskResults, ResultChecksums])
+def test_the_checks_of_several_groups_are_one_burst(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, sort: type
+) -> None:
+    """The regular work sends the questions, and the handling of events sends the answers."""
+    steps: list[str] = []
+    tell_all = Checks._tell_all
+
+    class Watched(Engine):
+        def gather(self, begin: bool) -> None:
+            steps.append("(" if begin else ")")
+            super().gather(begin)
+
+    def tell(checks: Checks, message: ResultChecksums) -> None:
+        steps.append("m" if type(message) is sort else "-")
+        tell_all(checks, message)
+
+    async def main() -> None:
+        async with cluster(tmp_path, 2, kinds={"journal": Journal}) as nodes:
+            groups = [await nodes[1].create_group(name, kind="journal") for name in "abcdef"]
+            for node in nodes.values():
+                node._calls.group.proposals.gather = lambda begin: None  # such a burst lasts into the next turn
+            async with asyncio.timeout(DEADLINE):
+                while not re.search(r"\(mm+\)", "".join(steps)):
+                    for group in groups:  # one after the other, so that the callers make no burst
+                        await group.propose(b"a")
+
+    monkeypatch.setattr("paxos.node.open_node.Engine", Watched)
+    monkeypatch.setattr(Checks, "_tell_all", tell)
     asyncio.run(main())
 
 
