@@ -21,6 +21,7 @@ from typing import Final, Literal, NamedTuple
 
 from paxos.alarm import text_of_peer
 from paxos.api.node import Node
+from paxos.archive.archive_format import ClusterArchive
 from paxos.archive.stores import Folder
 from paxos.config import KEY, Options, Tuning, address_text, doubts, parse_address, parse_cluster, unprotected
 from paxos.errors import ConfigError, PaxosError, StorageError
@@ -158,8 +159,9 @@ class Doctor:
         if self._options.archive is None:
             return
         try:
-            store = archive_beside(self._data, self._options.archive).store
-            store.names("")
+            store = (archive := archive_beside(self._data, self._options.archive)).store
+            for newest in archive.clusters()[-1:]:
+                ClusterArchive(archive, newest).identity()  # fails with a wrong key
             if isinstance(store, Folder):  # a node makes the folder, but not its parents
                 place = store.place if os.path.lexists(store.place) else os.path.dirname(store.place)
                 with tempfile.TemporaryDirectory(prefix="paxos-doctor-", dir=place) as trial:
@@ -167,7 +169,7 @@ class Doctor:
         except PaxosError as error:
             yield passed_on("archive", f"a node cannot use the archive: {error}")
         except OSError as error:
-            text = f"this user cannot make files in {self._options.archive} ({error.strerror})"
+            text = f"this user cannot make files in {store.place} ({error.strerror})"
             yield Finding("archive", "problem", f"{text}: make that folder, and let the user of the node own it")
         else:
             able = "can be written" if isinstance(store, Folder) else "can be listed; no write was tried"
