@@ -86,8 +86,8 @@ class Results:
     """
 
     __slots__ = (
-        "_changed", "_damage", "_machines", "_marked", "_newest", "_now", "_sampled", "_unsampled", "_warned", "before_failure",
-        "closed", "cost", "first", "marks", "objects", "revision", "sample_wanted", "tail", "tally",
+        "_changed", "_damage", "_failed", "_machines", "_marked", "_newest", "_now", "_sampled", "_unsampled", "_warned",
+        "before_failure", "closed", "cost", "first", "marks", "objects", "revision", "sample_wanted", "tail", "tally",
     )  # fmt: skip
 
     def __init__(
@@ -118,8 +118,9 @@ class Results:
         #: Whether a checkpoint waits for the next sample.
         self.sample_wanted = False
         self._newest: Checksums | None = None  # saves a second sample of the same state
-        self._sampled = 0  # the end of the last range whose sample a record has had
+        self._sampled = 0  # the end of the last range whose sample a record has confirmed
         self._unsampled = False  # whether the last range with values has ended without a sample
+        self._failed = False  # whether no majority could take the last sample
         self._warned = False
         self._damage: DamagedState | None = None
 
@@ -246,13 +247,23 @@ class Results:
         self._compare_tail()  # now, or a leader could hear a checksum that this node finds wrong a moment later
         if any([each.end == instance and each.results is not None for each in record.checksums]):
             self.marks.clear()  # the record covers these instances
-        self._sampled = max([self._sampled, *(each.end for each in record.checksums if each.sample != NO_SAMPLE)])
         if self.tally.used:
             self._unsampled = not record.samples
             self.sample_wanted &= self._unsampled
+        for each in [each for each in record.checksums if each.sample != NO_SAMPLE]:
+            self._note_sample(each, instance)
         recorded = any([each.end == instance for each in record.checksums])
         self.closed = self._newest if self.tally.used and not recorded else None
         self._begin(instance, False, 0)
+
+    def _note_sample(self, agreed: Checksums, instance: int) -> None:
+        """A failed sample confirms nothing. But if the majority fails twice in a row, the state counts as one without samples."""
+        taken = any([own.key == agreed.key and own.state is not None for own in self.computed()])
+        if self._failed if agreed.state is None else taken:
+            self._sampled = max(self._sampled, agreed.end)
+        elif agreed.end == instance or not self.tally.used:
+            self._unsampled = True
+        self._failed = agreed.state is None
 
     def begin_at(self, first: int) -> None:
         """For a seed: forgets the ranges of the old log."""

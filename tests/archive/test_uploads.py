@@ -7,6 +7,7 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
+from typing_extensions import override
 
 import paxos
 from archives import Archiving, Notes, notes_in, scene
@@ -213,6 +214,40 @@ async def test_an_idle_state_is_checked_again_before_its_checkpoint(sim: Archivi
     assert notes_in(sim.archive) == [0]
     await sim.sleep(60)
     assert len(sim.names("checkpoints")) == 1
+
+
+class Digested(Notes):
+    @override
+    def digest(self) -> int:
+        return sum(self.items)
+
+
+@pytest.mark.parametrize("busy", [False, True])
+@scene(factory=Digested, window=70)
+async def test_a_state_whose_sample_fails_only_on_its_node_is_not_uploaded(sim: Archiving, busy: bool) -> None:
+    sim.cluster.compare = lambda *anything: None
+    sim.machine(await sim.uploader()).items[0] = None
+    while not sim.names("checkpoints"):
+        await (sim.add(1, pause=0.5) if busy else sim.sleep(1))
+    assert notes_in(sim.archive, factory=Digested)[0] == 0
+
+
+@scene(window=70)
+async def test_a_sample_that_no_node_could_take_is_repeated(sim: Archiving, monkeypatch: pytest.MonkeyPatch) -> None:
+    sim.cluster.may_raise += (paxos.PaxosError,)
+    node, take, too_large = await sim.uploader(), samples.take, [None] * 3
+    await sim.sleep(3)
+    sim.machine(node).items[0] = 99
+    monkeypatch.setattr(samples, "take", lambda *arguments: too_large.pop() if too_large else take(*arguments))
+    await sim.until(lambda: sim.names("checkpoints"))
+    assert notes_in(sim.archive) == [0]
+
+
+@scene(window=70)
+async def test_a_state_whose_samples_always_fail_is_uploaded(sim: Archiving, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise a bug in digest() would leave the archive without checkpoints."""
+    monkeypatch.setattr(samples, "take", Mock(side_effect=TypeError))
+    assert await _write_until_a_checkpoint(sim)
 
 
 def test_a_restore_does_not_choose_between_two_histories() -> None:
