@@ -159,9 +159,10 @@ class SchemaChecks:
             return False
         for kind, versions in schemas.bound.items():
             if 0 < (before := self.heard.newest(kind)) < (version := max(versions)):
-                changes = listed(
-                    schemas.places(self.heard.in_force(kind).code, versions[version].code) or ["its rules"], "; "
-                )
+                own = self.codes.get(kind) or BYTES  # the stored text may have the class name of another kind
+                named = replace(schemas, texts=schemas.texts | {own.name: own.schema})
+                places = named.places(self.heard.in_force(kind).code, versions[version].code)
+                changes = listed(places or ["its rules"], "; ")
                 logger.warning(
                     "version %d of %s is in force. Since version %d: %s", version, kind_title(kind), before, changes
                 )

@@ -141,6 +141,10 @@ def differences(stored: Schema, own: Schema) -> list[str]:
     """Returns a sentence for each place in which the code differs from a stored schema."""
     if identity(stored) == identity(own):
         return []
+    old, new = ({at.partition(".")[0] for at in each if at.startswith(CODE) and "." in at} for each in (stored, own))
+    if len(old - new) == len(new - old) == 1:  # the stored schema may come from an equal class with another name
+        (was,), (now,) = old - new, new - old
+        stored = {now + at[len(was) :] if at.partition(".")[0] == was else at: text for at, text in stored.items()}
     found, code = [], []
     for place in dict.fromkeys([*stored, *own]):
         whole, _, part = place.partition(_PART)

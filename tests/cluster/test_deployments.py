@@ -83,12 +83,12 @@ def release(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Release
     """Makes a release of the bank in a module of its own. ``copies`` are the releases of which it has frozen copies."""
     names: list[str] = []
 
-    def make(fee: int = 0, more: str = "", copies: tuple[type, ...] = ()) -> Any:
+    def make(fee: int = 0, more: str = "", copies: tuple[type, ...] = (), title: str = "Bank") -> Any:
         names.append(name := f"bank{next(_numbers)}")
         (folder := tmp_path / name).mkdir()
-        (folder / f"{name}.py").write_text(BANK.format(fee=fee, more=more))
+        (folder / f"{name}.py").write_text(BANK.format(fee=fee, more=more).replace("Bank", title))
         monkeypatch.setattr(sys, "path", [str(folder), *sys.path])
-        return follows(*copies)(__import__(name).Bank)
+        return follows(*copies)(getattr(__import__(name), title))
 
     yield make
     for name in names:
@@ -284,6 +284,25 @@ def test_code_that_is_not_in_force_is_logged_and_later_raises_an_alarm(
         assert all(alarm.ended for alarm in bank.at(1)._runtime.first.alarms.raised)
 
     play(story, old)
+
+
+@pytest.mark.parametrize("fee", [1, 2])
+def test_the_log_names_the_class_of_each_kind(release: Release, caplog: pytest.LogCaptureFixture, fee: int) -> None:
+    """Classes that differ only in their names share one stored schema."""
+    old = {"bank": release(), "shop": release(title="Shop")}
+    new = {"bank": release(1, copies=(old["bank"],)), "shop": release(fee, copies=(old["shop"],), title="Shop")}
+
+    async def story(world: SimCluster) -> None:
+        logging.getLogger("paxos").setLevel(logging.WARNING)  # until the simulation ends
+        for kind in old:
+            await world.node(1).create_group(kind, kind=kind)
+        await world.deploy(1, kinds=new)
+        await world.node(1).admin.upgrade()
+
+    with SimCluster(None, nodes=1, kinds=old) as world:
+        world.run(story(world))
+    changes = {text.partition("Since version 1: ")[2] for text in caplog.messages} - {""}
+    assert changes == {"Bank.deposit has changed", "Shop.deposit has changed"}
 
 
 def test_a_frozen_class_gets_the_arguments_and_keeps_its_timer(release: Release) -> None:
