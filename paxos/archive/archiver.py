@@ -78,6 +78,10 @@ class Archiver:
                 self._auditing = self._tasks.start(self._audit())
         self._check_age()
 
+    def archive_id(self) -> int | None:
+        """Returns ``Uploaders.archive``. Any thread may ask."""
+        return self._uploaders.archive
+
     def flushed(self) -> bool:
         """Returns whether a closing node may stop: the archive has its values, or it has waited long enough."""
         now = self._tasks.now()

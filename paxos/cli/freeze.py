@@ -12,7 +12,6 @@ from paxos import ConfigError, StateMachine
 from paxos.cli.app_option import load_app
 from paxos.cli.config_option import settings
 from paxos.cli.target import Operator, RequestFailed, Target, at_option
-from paxos.offline import id_of
 from paxos.offline.checkout import earlier_files
 from paxos.offline.freezing import Series, code_to_keep, typed_machines
 
@@ -51,9 +50,9 @@ def _needed(at: Target, keep_for: tuple[str, ...]) -> tuple[set[str], dict[str, 
         raise RequestFailed(
             f"node {silent[0]} does not say which copies it needs. Try again when `paxos status` says healthy"
         )
-    cluster = id_of(at.run(Operator.signature)) if any(each["archive_lag"] is not None for each in members) else None
-    groups = at.run(Operator.groups) if cluster else []
-    backups = code_to_keep(settings("archive").options.get("archive"), keep_for, cluster, groups)
+    archives = {each["node_id"]: each.get("archive_id") for each in members if each["archive_lag"] is not None}
+    groups = at.run(Operator.groups) if archives else []
+    backups = code_to_keep(settings("archive").options.get("archive"), keep_for, archives, groups)
     return {checksum for each in members for checksum in each["code"]}, backups
 
 

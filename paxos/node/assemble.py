@@ -99,6 +99,7 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
         platform.seed_stride,
     )
     free_space = (lambda: 1 << 40) if platform.simulated else platform.free_space  # a simulated disk has no size
+    archiver: Archiver | None = None  # it needs the survey, so it is made later
     survey = Survey(
         groups,
         cluster.missing_voters,
@@ -108,6 +109,7 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
         platform.obstacles,
         platform.policy,
         lambda: None if backlog is None else backlog.age(),
+        lambda: None if archiver is None else archiver.archive_id(),
     )
     scrub = Scrub(
         first.engine, first.tasks, first.checkpoints, options.tuning.scrub_rate, alarms,
@@ -128,7 +130,7 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
         log_budget,
         hangs,
         shutdown_checksums,
-        None if backlog is None else _archiver(platform, groups, tasks, backlog, survey),
+        archiver := None if backlog is None else _archiver(platform, groups, tasks, backlog, survey),
     )
 
 

@@ -58,6 +58,7 @@ class MemberView(Struct, frozen=True):
     code: list[str] | None = None  #: checksums of the code that its next start may need; also None if it cannot tell
     links: list[LinkFact] | None = None  #: to the members that it reaches
     archive_lag: float | None = None  #: seconds; also None without an archive
+    archive_id: int | None = None  #: equal for members that share an archive; also None until it has reached one
 
 
 class GroupView(Struct, frozen=True):
@@ -192,6 +193,7 @@ def _member(member: Member, configured: str, connected: bool, facts: Facts | Non
     return MemberView(
         *known, True, printable(facts.release), facts.lag, facts.leads, facts.disk_free, facts.log_write,
         facts.certificate_expires or None, facts.code and [*map(printable, facts.code)], facts.links, facts.archive_lag,
+        facts.archive_id,
     )  # fmt: skip
 
 

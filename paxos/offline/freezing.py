@@ -42,27 +42,28 @@ def typed_machines(factory: StateMachineFactory) -> dict[int, StateMachine]:
 
 
 def code_to_keep(
-    own: str | None, places: Collection[str], cluster: str | None, groups: Collection[GroupInfo]
+    own: str | None, places: Collection[str], used: Mapping[int, int | None], groups: Collection[GroupInfo]
 ) -> dict[str, set[str]]:
     """Returns the checksums that the archive ``own`` needs, and each backup or archive in ``places``.
 
-    ``groups`` are those of ``cluster``. Raises ConfigError if no archive has that cluster.
+    ``used`` has the id of each member's archive. Raises ConfigError unless all these archives are given.
     """
     archives = [Archive.at(each) for each in (own, *filter(is_archive, places)) if each]
     needed = {each: _code_in_backup(each) for each in places if not is_archive(each)}
-    ours = []
+    ours, missing = [], set(used)
     for archive in archives:
         for id_ in archive.clusters() or [choose_cluster(archive, None)]:
             catalog = Catalog(archive, id_, silent)
             needed.setdefault(f"the archive {archive.store.place}", set()).update(_code_in_archive(catalog))
-            if id_ == cluster:
+            if (found := catalog.archive.identity()) and found[1] in used.values():
                 ours.append(catalog)
-    if cluster is not None and not ours:
+                missing -= {node for node in used if used[node] == found[1]}
+    if missing:
         raise ConfigError(
-            f"the archive of the cluster {cluster} may need old copies, so no copy was removed. Name that archive with "
-            "--keep-for, or give the settings of a node with -c"
+            f"the archive of node {min(missing)} may need old copies, so no copy was removed. Name that archive, or a new copy "
+            "of its folder, with --keep-for, or give the node's settings with -c. The node must have reached that archive"
         )
-    # If the nodes share no folder, a group may be only in the archives of other nodes.
+    # A group may still wait for its first upload.
     seen = {id_ for catalog in ours for id_ in catalog.rows}  # a dropped group may have had the same name
     for kind, name in {each.kind: each.name for each in groups if ours and each.id not in seen}.items():
         title = f"the archive of the group {name!r}, which no --keep-for names,"

@@ -326,6 +326,7 @@ class Facts(Message, frozen=True):
     obstacles: Annotated[dict[U32, U32], Meta(max_length=1 << 8)]  # by node; see paxos.node.obstacles
     paused: Annotated[list[U64], Meta(max_length=MOST_FACTS)] = []  # the ids of its first paused groups
     archive_lag: Seconds | None = None  # see `NodeStatus.archive_lag`
+    archive_id: U64 | None = None  # see `Uploaders.archive`
 
 
 class RoomLeft(Message, frozen=True):

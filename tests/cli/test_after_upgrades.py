@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import shutil
 from collections.abc import Callable, Iterator
@@ -11,9 +12,11 @@ from typing import Any
 import pytest
 
 import paxos
-from nodes import DEADLINE, book
+from nodes import DEADLINE, Cluster, book, until
 from paxos.cli import main
 from paxos.offline import list_archive
+from paxos.offline.archive_catalog import Catalog
+from paxos.offline.stopped_node import silent
 from process_cluster import wait_until
 from projects import Project, project_in
 
@@ -134,6 +137,42 @@ def test_pruning_keeps_the_code_of_a_group_in_the_archive_of_another_node(projec
         assert "removed" not in told
         assert "'far', which no --keep-for names, needs the copies from shop_0001 on" in told
         assert "'far'" not in tool(f"{line} --keep-for archive")
+
+
+def test_pruning_needs_the_archive_of_each_node(project: Project, tool: Tool) -> None:
+    """Only the archive of node 2 has a dropped group, which needs the first Shop."""
+    source, addresses = Path("till.py").read_text().replace("Till", "Shop"), book(2)
+
+    async def run_release(version: int, shop: Any) -> None:
+        made = Cluster(Path("nodes"), None, addresses=addresses, kinds={"shop": shop}, mirror=False)
+        try:
+            one, two = await asyncio.gather(
+                *(made.open(n, (1, 2), archive=f"of{n}", serve=f"unix:{Path.cwd()}/{n}.sock") for n in (1, 2))
+            )
+            if version == 1:
+                await (await two.create_group("far", kind="shop", voters=[2], timeout=DEADLINE)).execute(shop.add(0))
+                await until(lambda: any(Path("of2").glob("*/values/*/*")), "a first upload")
+                await until(lambda: len(list_archive("of2")[0].groups) == 2, "the group in the archive")
+                await two.drop_group("far")
+                return
+            await one.admin.upgrade(timeout=DEADLINE)
+            await until(
+                lambda: all(Catalog(f"of{n}", None, silent).schemas.newest("shop") == 2 for n in (1, 2)),
+                "the new schema",
+            )
+            line = "freeze shop:Shop --prune --at unix:1.sock --keep-for of1"
+            assert "the archive of node 2 may need old copies" in await asyncio.to_thread(tool, line, 1)
+            told = await asyncio.to_thread(tool, f"{line} --keep-for of2")
+            assert "of1 needs the copies from shop_0002 on" in told
+            assert "of2 needs the copies from shop_0001 on" in told
+        finally:
+            await asyncio.gather(*(node.close() for node in made.nodes.values()))
+
+    for version in (1, 2):
+        project.write({"shop.py": source.replace("+ 1", f"- {version}")})
+        project.forget()
+        tool("freeze shop:Shop")
+        asyncio.run(run_release(version, project.load("shop:Shop")))
 
 
 @pytest.mark.proof
