@@ -364,7 +364,8 @@ def test_in_a_simulated_cluster(examples: int) -> None:
             for node in (1, 2, 3):
                 await world.deploy(node, new.shop)
                 await work(old, new, surely=old)
-            assert await world.node(1).admin.upgrade() == 2
+            # These modules have no files, so only their declarations make a new version. A new order of attributes does not.
+            assert await world.node(1).admin.upgrade() == 1 + bool(differences(old.schema, new.schema))
             await work(old, new, surely=new)
             await world.deploy(dice.randint(1, 3))
             await work(old, new, surely=new)
