@@ -22,7 +22,7 @@ MOST_PAGES: Final = 240
 MOST_WAITERS: Final = 256
 #: The shortest and the longest time, in seconds, for which an owner may keep others waiting.
 LEASES: Final = 0.1, 86400.0
-#: Seconds for each value of a commit.
+#: Seconds for each value of a large commit.
 PART_TIME: Final = 30.0
 
 _COUNT: Final = struct.Struct("<I")

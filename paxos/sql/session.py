@@ -48,6 +48,8 @@ _REFUSALS: Final = {
     Outcome.MISFIT: "its changes do not fit the stored pages",
 }
 _OVER_QUOTA: Final = "the database would exceed its quota. Delete rows, or ask an operator for `paxos sql quota`"
+#: Seconds for each value of a small commit. Its error must come before gunicorn kills the worker, which it does after 30 s.
+_SMALL_COMMIT_TIME: Final = 20.0
 _LOCATE: Final = Database.locate()
 _located: Final = msgspec.msgpack.Decoder(tuple[bytes, WriteLock]).decode
 
@@ -359,6 +361,7 @@ class Session:
             frees = size < write_lock.size
             # An upload asks before each part, because other databases take room meanwhile.
             asks = written > UNASKED or size // UNASKED > write_lock.size // UNASKED
+            timeout = PART_TIME if written > UNASKED else _SMALL_COMMIT_TIME
             while True:
                 waiting += islice(pages, max(shared.most_pages + 1 - len(waiting), 0))
                 if not waiting and size == write_lock.size:
@@ -376,7 +379,7 @@ class Session:
                 command = Database.write(write_locks.owner, onto, packed, new_size, write_locks.keeps())
                 sent = new_size is not None
                 try:
-                    outcome, after = shared.group.execute(command, timeout=PART_TIME)
+                    outcome, after = shared.group.execute(command, timeout=timeout)
                 except ValueTooLarge:
                     if len(part) <= 1:
                         raise

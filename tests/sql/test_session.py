@@ -9,6 +9,7 @@ import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -186,6 +187,18 @@ def test_a_failed_commit_says_what_is_known(site: Site, monkeypatch: pytest.Monk
         monkeypatch.setattr(each._shared.group, "execute", fail)
         with pytest.raises(kind, match=text):
             each.commit(base, len(changes) + 1, changes)
+
+
+def test_a_small_commit_gives_up_before_gunicorn_kills_its_worker(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    """``execute`` tries until its timeout if the node's disk fills up, or the majority is lost, during a transaction."""
+    each = site.session()
+    base, _ = begin(each)
+    monkeypatch.setattr(each._shared.group, "execute", execute := Mock(side_effect=paxos.DiskFull))
+    for count in (1, MOST_PAGES):
+        with pytest.raises(NotCommitted):
+            each.commit(base, count, [(n, ZEROS, b"x" * PAGE) for n in range(count)], count)
+    small, large = (call.kwargs["timeout"] for call in execute.call_args_list)
+    assert write_lock._JOIN + small < 30 <= large
 
 
 def test_a_commit_without_a_difference_needs_the_newest_state(site: Site) -> None:
