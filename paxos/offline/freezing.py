@@ -66,7 +66,7 @@ def code_to_keep(
     # A group may still wait for its first upload.
     seen = {id_ for catalog in ours for id_ in catalog.rows}  # a dropped group may have had the same name
     for kind, name in {each.kind: each.name for each in groups if ours and each.id not in seen}.items():
-        title = f"the archive of the group {name!r}, which no --keep-for names,"
+        title = f"the group {name!r}, which the given archives lack,"
         needed[title] = _code_in_archive(ours[0]) | _code_from(ours[0], kind, 0)
     return needed
 

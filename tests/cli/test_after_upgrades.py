@@ -135,7 +135,7 @@ def test_pruning_keeps_the_code_of_a_group_in_the_archive_of_another_node(projec
         told = tool(line := "freeze shop:Shop --prune -c node.toml --set archive=local")
         assert "the cluster needs the copies from shop_0002 on" in told
         assert "removed" not in told
-        assert "'far', which no --keep-for names, needs the copies from shop_0001 on" in told
+        assert "'far', which the given archives lack, needs the copies from shop_0001 on" in told
         assert "'far'" not in tool(f"{line} --keep-for archive")
 
 
