@@ -23,7 +23,7 @@ LIMITS = {
     "future-like classes, compiled": 3,
     "duplicate file names": 19,
     "private words in identifiers": 183,
-    "words in docs": 104_313,
+    "words in docs": 104_317,
     "pages in docs": 53,
 }
 #: The share by which a count may lie below its limit. More room would let the package grow back unnoticed.
