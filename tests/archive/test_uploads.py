@@ -130,6 +130,19 @@ async def test_the_log_waits_for_an_archive_that_is_away(sim: Archiving, monkeyp
 
 
 @scene(**SMALL_LOG)
+async def test_nobody_waits_for_a_failing_uploader_whose_log_has_lost_the_values(sim: Archiving) -> None:
+    await sim.uploader()
+    sim.cut_off(1, 2)
+    await sim.crash(3)
+    await sim.sleep(4)
+    await sim.add(*range(1, 90), ballast=30_000, pause=0.2)
+    await sim.start(3)  # it catches up by a checkpoint, so it lacks the values, too
+    await sim.add(90)
+    await sim.until(lambda: len(sim.listed().periods) == 2)
+    assert notes_in(sim.archive) == [*range(91)]
+
+
+@scene(**SMALL_LOG)
 async def test_a_long_outage_leaves_a_gap_that_no_restore_crosses(sim: Archiving, tmp_path: Path) -> None:
     await sim.uploader()
     sim.cut_off(1, 2, 3)
