@@ -7,6 +7,7 @@ import logging
 import re
 import resource
 import tempfile
+import time
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
@@ -444,7 +445,7 @@ def test_reads_write_no_log_and_share_rounds(tmp_path: Path) -> None:
             await until(
                 lambda: len({n.status().result().applied for n in nodes.values()}) == 1, "all nodes have caught up"
             )
-            before = {i: await n.status() for i, n in nodes.items()}
+            before, begun = {i: await n.status() for i, n in nodes.items()}, time.monotonic()
             for _ in range(10):
                 reads = [node.read(0, timeout=DEADLINE) for node in nodes.values() for _ in range(100)]
                 assert await asyncio.gather(*reads) == [b"x"] * 300
@@ -454,7 +455,9 @@ def test_reads_write_no_log_and_share_rounds(tmp_path: Path) -> None:
                 assert after[i].log_writes - before[i].log_writes <= 2, "except for the seal of the last value"
                 assert after[i].chosen == before[i].chosen
             # At each node, the first read of a turn starts a round at once. The later ones share the next round.
-            assert 0 < sum(after[i].read_rounds - before[i].read_rounds for i in nodes) <= 10 * 3 * 2
+            # On a busy machine, each of the two followers repeats its request after two heartbeats.
+            repeats = (time.monotonic() - begun) / paxos.Tuning().heartbeat
+            assert 0 < sum(after[i].read_rounds - before[i].read_rounds for i in nodes) <= 10 * 3 * 2 + repeats
 
     asyncio.run(main())
 
