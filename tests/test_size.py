@@ -9,10 +9,10 @@ from __future__ import annotations
 from counts import counts
 
 LIMITS = {
-    "lines in the package": 116_701,
+    "lines in the package": 116_702,
     "lines in testing/": 8_077,
     "lines in cli/": 6_375,
-    "tokens of code": 808_614,
+    "tokens of code": 808_621,
     "options": 29,
     "options, with those for tuning": 42,
     "public errors": 27,
@@ -23,7 +23,7 @@ LIMITS = {
     "future-like classes, compiled": 3,
     "duplicate file names": 19,
     "private words in identifiers": 183,
-    "words in docs": 104_317,
+    "words in docs": 104_325,
     "pages in docs": 53,
 }
 #: The share by which a count may lie below its limit. More room would let the package grow back unnoticed.

@@ -367,5 +367,5 @@ def test_a_late_event_does_not_undo_a_newer_answer(stage: Stage) -> None:
     base = stage.bare.write_lock.base
     commit(stage, each)
     each.release_write_lock()
-    assert (take(stage, each), each.take_write_lock(base), stage.timeouts["write"]) == (False, False, 30)
+    assert (take(stage, each), each.take_write_lock(base), stage.timeouts["write"]) == (False, False, 20)
     assert each._shared.write_locks.write_lock.holder == OTHER
