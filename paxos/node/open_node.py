@@ -160,9 +160,9 @@ def open_node(
 
 def archive_beside(path: str | os.PathLike[str], url: str | os.PathLike[str]) -> Archive:
     """Returns the archive of a node with this data directory, without a request. Raises ConfigError."""
-    if (parsed := ArchiveUrl.parse(url)).is_folder and Path(parsed.place).resolve().is_relative_to(
-        Path(path).resolve()
-    ):
+    parsed = ArchiveUrl.parse(url)
+    # Path.resolve raises RuntimeError for a loop of symbolic links.
+    if parsed.is_folder and Path(os.path.realpath(parsed.place)).is_relative_to(os.path.realpath(path)):
         raise ConfigError(
             f"option archive: {parsed.place} would be lost with the data directory: name a place outside it"
         )
