@@ -291,7 +291,7 @@ class CheckpointManager:
         )
 
     def make(self, done: Made, *, here: bool = False) -> None:
-        """Makes a checkpoint of the present state.
+        """Makes a checkpoint of the present state, or waits for the one that is under way.
 
         When the checkpoint is durable, ``done`` is called with the manifest. If the checkpoint cannot be made, ``done``
         is called with the error. Set ``here`` if the log on the disk is damaged. The checkpoint is then made from the

@@ -460,9 +460,17 @@ class Group:
     def checkpoint(self, completion: Completion, *, for_backup: bool = False) -> None:
         """Makes a checkpoint. ``completion`` receives the number of instances that the checkpoint holds.
 
-        Unless a backup has asked, the group takes values again afterwards, so that a value can correct its state.
+        It has all values that this node has applied. The group takes values again afterwards, so that a value can correct
+        its state. Neither holds ``for_backup``: that caller knows which instance it needs, and an older one may be enough.
         """
         ended: Future[None] = Future()
+        needed = 0 if for_backup else self.applied + 1
+
+        def repeat_if_old(manifest: Manifest | None, error: BaseException | None) -> None:
+            if manifest is not None and manifest.instance < needed:  # it was already under way
+                self.checkpoints.make(done)
+            else:
+                done(manifest, error)
 
         def done(manifest: Manifest | None, error: BaseException | None) -> None:
             if not for_backup:
@@ -480,7 +488,7 @@ class Group:
             until = self.engine.now() + FIRST_STATE
             while self.name and self.applied < 0 and self.state.serves and (now := self.engine.now()) < until:
                 await self._readiness.wait(min(now + FIRST_STATE // 100, until))
-            self.checkpoints.make(done)
+            self.checkpoints.make(repeat_if_old)
             await ended
 
         self.tasks.start(make(), completion)

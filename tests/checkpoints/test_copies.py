@@ -165,6 +165,25 @@ def test_values_are_applied_while_a_function_writes_the_pinned_state(tmp_path: P
     play(tmp_path, story, machine)
 
 
+@pytest.mark.parametrize("writes", [0, 1])
+@pytest.mark.parametrize("machine", [Pinning, OnThread])
+def test_a_requested_checkpoint_has_all_values_although_another_is_under_way(
+    tmp_path: Path, machine: Any, writes: int
+) -> None:
+    async def story(c: Cluster, gate: Gate) -> None:
+        node = c.nodes[1]
+        early = await begin(node, gate)
+        for _ in range(writes):
+            await node.propose(b"x")
+        late = asyncio.gather(node.admin.checkpoint(), node.admin.checkpoint())
+        await until(lambda: len(node._calls.group.checkpoints._waiting) == 3, "all calls wait")
+        gate.open.set()
+        assert await late == [await early + writes] * 2
+        assert gate.notes == ["begun", "released"] * (1 + writes), "the calls share their checkpoint"
+
+    play(tmp_path, story, machine, check_results=False)
+
+
 @pytest.mark.usefixtures("replay_after_close")
 def test_a_replicated_class_may_return_a_function(tmp_path: Path) -> None:
     async def story(c: Cluster) -> None:

@@ -182,8 +182,10 @@ def test_a_damaged_checkpoint_is_not_used(tmp_path: Path, how: str, caplog: pyte
         await c.level()
         hurt = await c.other_than_leader()
         await c.stop(hurt)
-        data = sorted((tmp_path / str(hurt) / "checkpoints").glob("*-0.data"))
-        assert len(data) == 2
+        # There may also be an automatic checkpoint, finished or not.
+        manifests = sorted((tmp_path / str(hurt) / "checkpoints").glob("*.manifest"))
+        data = [file.with_name(f"{file.stem}-0.data") for file in manifests]
+        assert len(data) >= 2
         for file in data if how == "all" else data[-1:]:
             flip(file, file.stat().st_size // 2)
         await c.write(10)

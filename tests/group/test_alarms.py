@@ -370,7 +370,7 @@ def test_damage_in_the_log_raises_an_alarm(simulated: SimulatedNodes, quiet: pyt
     assert lines(quiet) == [heard[0].text]
 
 
-@pytest.mark.parametrize(("suffix", "raises"), [(".data", False), (".manifest", True)])
+@pytest.mark.parametrize(("suffix", "raises"), [("-0.data", False), (".manifest", True)])
 def test_alarms_during_open_are_raised_before_it_returns(
     tmp_path: Path, quiet: pytest.LogCaptureFixture, suffix: str, raises: bool
 ) -> None:
@@ -381,11 +381,11 @@ def test_alarms_during_open_are_raised_before_it_returns(
         await c.write(700)
         await c.level()
         hurt = await c.other_than_leader()
-        await c.nodes[hurt].admin.checkpoint()
+        made = await c.nodes[hurt].admin.checkpoint()
         await c.stop(hurt)
         directory = tmp_path / str(hurt)
         flip(min((directory / "log").glob("*.seg")), 9000)
-        file = max((directory / "checkpoints").glob("*" + suffix), key=lambda path: path.stat().st_size)
+        file = directory / "checkpoints" / f"{made:016x}{suffix}"  # the stop may leave files of an unfinished one
         flip(file, file.stat().st_size // 2)
         quiet.clear()
         heard: list[tuple[paxos.Alarm, threading.Thread]] = []
@@ -400,7 +400,7 @@ def test_alarms_during_open_are_raised_before_it_returns(
         first, second = (alarm for alarm, _ in heard[:2])
         assert first.path == str(directory / "quarantine" / "001")
         assert first.path in first.text
-        assert second.instance == int(file.name[:16], 16)
+        assert second.instance == made
         await c.write(10)
         await c.level()
         assert "log-lost" in [alarm.kind for alarm, _ in heard], "as for a node with an empty directory"
