@@ -99,8 +99,8 @@ class Archiver:
         for id_, tracked in self.backlog.pending.items():
             if (group := tracked.group).closed or self._uploaders.archive is None:
                 continue
-            # The tail may have values that the log has lost. But they help nobody while the requests fail.
-            reads = self._tail is not None and self._tail.follows(id_) and not self._requests.failing
+            # The tail may have values that the log has lost. But they help nobody while a request is stuck.
+            reads = self._tail is not None and self._tail.follows(id_) and not self._requests.stuck
             lacks = not reads and group.engine.first_instance() > self.backlog.of(id_).end
             if lacks or group.error is not None or group.state.outside is not None:
                 self._uploaders.decline(id_)

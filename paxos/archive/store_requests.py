@@ -43,6 +43,12 @@ class Requests:
         self.window = archive.window
         #: The error of each request that has raised the alarm, and is still repeated.
         self.failing: dict[object, str] = {}
+        self._hanging: set[object] = set()  # requests that were late as often as a failing one has failed
+
+    @property
+    def stuck(self) -> bool:
+        """Whether a request fails again and again, or hangs."""
+        return bool(self.failing or self._hanging)
 
     def unique(self) -> int:
         """Returns a number for a name that no other process uses."""
@@ -54,8 +60,14 @@ class Requests:
         archive.window = max(self._uploaders.windows.values())
         ended: Future[T] = Future()
         self._run(lambda: request(archive), ended.settle)
-        while size is not None and not await ended.wait(self._tasks.now() + int((PATIENCE + size / SLOW) * 1e9)):
-            self._uploaders.step_back()
+        waits = itertools.count(1)
+        try:
+            while size is not None and not await ended.wait(self._tasks.now() + int((PATIENCE + size / SLOW) * 1e9)):
+                self._uploaders.step_back()
+                if next(waits) == len(PAUSES):
+                    self._hanging.add(ended)
+        finally:
+            self._hanging.discard(ended)
         return await ended
 
     async def make(self, request: Callable[[ClusterArchive], T], size: int | None = None) -> T:

@@ -129,10 +129,13 @@ async def test_the_log_waits_for_an_archive_that_is_away(sim: Archiving, monkeyp
         assert all(alarm.ended for alarm in replica.group.alarms.raised)
 
 
+@pytest.mark.parametrize("hangs", [False, True])
 @scene(**SMALL_LOG)
-async def test_nobody_waits_for_a_failing_uploader_whose_log_has_lost_the_values(sim: Archiving) -> None:
+async def test_nobody_waits_for_a_failing_uploader_whose_log_has_lost_the_values(sim: Archiving, hangs: bool) -> None:
     await sim.uploader()
     sim.cut_off(1, 2)
+    for replica in sim.cluster.replicas[:2] if hangs else ():
+        replica.runtime.archiver._requests._run = lambda request, done: None
     await sim.crash(3)
     await sim.sleep(4)
     await sim.add(*range(1, 90), ballast=30_000, pause=0.2)
