@@ -308,6 +308,11 @@ class CheckpointManager:
             return
         self._begin(here)
 
+    def make_later(self, done: Made) -> None:
+        """Like ``make``, for the end of a checkpoint. The groups that have waited for that one get their turn first."""
+        self._waiting.append(done)
+        self._postponed = bool(self._postponed)
+
     def cover(self, manifest: Manifest) -> None:
         """Lets the engine delete the log that a checkpoint covers."""
         if not self.closed:  # the group may have been dropped since the checkpoint was made

@@ -468,7 +468,7 @@ class Group:
 
         def repeat_if_old(manifest: Manifest | None, error: BaseException | None) -> None:
             if manifest is not None and manifest.instance < needed:  # it was already under way
-                self.checkpoints.make(done)
+                self.checkpoints.make_later(done)
             else:
                 done(manifest, error)
 

@@ -184,6 +184,34 @@ def test_a_requested_checkpoint_has_all_values_although_another_is_under_way(
     play(tmp_path, story, machine, check_results=False)
 
 
+def test_a_repeated_checkpoint_comes_after_those_of_waiting_groups(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("paxos.node.checkpoint_scheduler.AT_ONCE", 1)
+    gates = {"a": Gate(), "b": Gate()}
+
+    async def story(c: Cluster) -> None:
+        node = c.nodes[1]
+        monkeypatch.setattr(
+            node._runtime._scheduler, "oldest_log_user", Mock(return_value=node._calls.group.checkpoints)
+        )
+        a, b = [await node.create_group(name, kind=name) for name in gates]
+        early = await begin(a, gates["a"])
+        await asyncio.gather(a.propose(b"x"), b.propose(b"x"))
+        late = asyncio.gather(a.admin.checkpoint(), b.admin.checkpoint())
+        try:
+            await until(lambda: node._runtime._scheduler.waiting, "b waits")
+            gates["a"].open.set()
+            await until(lambda: gates["b"].notes, "b has its turn")
+            assert gates["a"].notes == ["begun", "released"]
+        finally:
+            for gate in gates.values():
+                gate.open.set()
+            await asyncio.gather(early, late)
+
+    run(tmp_path, story, kinds={name: partial(Pinning, gate) for name, gate in gates.items()}, count=1, mirror=False)
+
+
 @pytest.mark.usefixtures("replay_after_close")
 def test_a_replicated_class_may_return_a_function(tmp_path: Path) -> None:
     async def story(c: Cluster) -> None:
