@@ -9,10 +9,10 @@ from __future__ import annotations
 from counts import counts
 
 LIMITS = {
-    "lines in the package": 116_727,
+    "lines in the package": 116_729,
     "lines in testing/": 8_077,
     "lines in cli/": 6_375,
-    "tokens of code": 808_785,
+    "tokens of code": 808_802,
     "options": 29,
     "options, with those for tuning": 42,
     "public errors": 27,

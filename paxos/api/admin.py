@@ -62,7 +62,7 @@ class Admin(_Admin):
         """Makes a checkpoint of the present state. Returns the number of instances that the checkpoint covers.
 
         When this method returns, the checkpoint is durable and was verified. The node may then delete the part of the
-        log that the checkpoint covers. It has all values that this node had applied at the time of the call. If
+        log that the checkpoint covers. The checkpoint has all values that this node had applied before the call. If
         the state machine's ``snapshot`` raises an exception, this method raises it, too.
 
         :raises PaxosError: the checkpoint could not be made, for the reason in the message.

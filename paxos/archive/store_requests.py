@@ -26,6 +26,8 @@ RunApart = Callable[[Callable[[], Any], Callable[[Any, BaseException | None], ob
 PAUSES: Final = 0.5, 1.0, 5.0
 #: Another node takes over if a request needs more than so many seconds, and one more for each ``SLOW`` bytes.
 PATIENCE, SLOW = 5.0, 256 << 10
+#: Like ``PATIENCE``, until a request counts as hanging. This is long, because giving up may leave a gap in the archive.
+HANGS: Final = 120.0
 
 
 class Requests:
@@ -43,7 +45,7 @@ class Requests:
         self.window = archive.window
         #: The error of each request that has raised the alarm, and is still repeated.
         self.failing: dict[object, str] = {}
-        self._hanging: set[object] = set()  # requests that were late as often as a failing one has failed
+        self._hanging: set[object] = set()
 
     @property
     def stuck(self) -> bool:
@@ -60,11 +62,11 @@ class Requests:
         archive.window = max(self._uploaders.windows.values())
         ended: Future[T] = Future()
         self._run(lambda: request(archive), ended.settle)
-        waits = itertools.count(1)
+        begun = self._tasks.now()
         try:
             while size is not None and not await ended.wait(self._tasks.now() + int((PATIENCE + size / SLOW) * 1e9)):
                 self._uploaders.step_back()
-                if next(waits) == len(PAUSES):
+                if self._tasks.now() - begun > (HANGS + size / SLOW) * 1e9:
                     self._hanging.add(ended)
         finally:
             self._hanging.discard(ended)

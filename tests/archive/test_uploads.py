@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from pathlib import Path
+from typing import Any
 from unittest.mock import Mock
 
 import pytest
@@ -141,8 +142,31 @@ async def test_nobody_waits_for_a_failing_uploader_whose_log_has_lost_the_values
     await sim.add(*range(1, 90), ballast=30_000, pause=0.2)
     await sim.start(3)  # it catches up by a checkpoint, so it lacks the values, too
     await sim.add(90)
-    await sim.until(lambda: len(sim.listed().periods) == 2)
+    await sim.until(lambda: len(sim.listed().periods) == 2, within=200 if hangs else 60)
     assert notes_in(sim.archive) == [*range(91)]
+
+
+@scene(**SMALL_LOG)
+async def test_a_slow_uploader_keeps_the_values_that_its_log_has_lost(sim: Archiving) -> None:
+    def slow_down(requests: Any) -> None:
+        run, later = requests._run, requests._tasks.background.later
+        requests._run = lambda request, done: later(30, lambda: run(request, done))
+
+    await sim.uploader()
+    await sim.crash(3)
+    await sim.sleep(4)
+    await sim.add(*range(1, 10), ballast=30_000, pause=0.2)
+    await sim.caught_up()
+    for replica in sim.cluster.replicas[:2]:
+        slow_down(replica.runtime.archiver._requests)
+    await sim.add(*range(10, 28), ballast=30_000, pause=0.001)
+    await sim.sleep(2)
+    await sim.add(*range(28, 40), ballast=30_000, pause=0.2)
+    await sim.start(3)
+    await sim.add(40)
+    await sim.caught_up(within=2000)
+    assert len(sim.listed().periods) == 1
+    assert notes_in(sim.archive) == [*range(41)]
 
 
 @scene(**SMALL_LOG)
