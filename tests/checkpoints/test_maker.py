@@ -21,7 +21,7 @@ import paxos
 from paxos.checkpoints import maker as maker_module
 from paxos.checkpoints.maker import SMALL_IN_MEMORY, Maker
 from paxos.checkpoints.snapshot import Held
-from paxos.cli.processes import free_ports
+from ports import free_ports
 from support.failing import Sum
 
 

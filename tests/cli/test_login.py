@@ -15,10 +15,10 @@ from nodes import DEADLINE, book
 from paxos import Access, SyncNode
 from paxos.cli import main
 from paxos.cli.app import cli
-from paxos.cli.processes import free_ports
 from paxos.kv import KvServer
 from paxos.recipes import Dict
 from paxos.server import tls_transport
+from ports import free_ports
 
 TLS = "--tls-ca node/tls.crt --tls-cert client/tls.crt --tls-key client/tls.key"
 ADMIN = "--user admin --password-file password"

@@ -27,12 +27,12 @@ from nodes import book, cluster, until
 from paxos.cli import demo_app, main
 from paxos.cli.demo_app import Shop
 from paxos.cli.node_settings import load
-from paxos.cli.processes import free_ports
 from paxos.cli.redis_port import _set_lease
 from paxos.cli.run import serve
 from paxos.kv import OK, KvServer, KvStateMachine
 from paxos.kv.values import OP_GET, encode_exec, encode_key, encode_set
 from paxos.server.users import NOBODY
+from ports import free_ports
 from support.failing import Bug, Sum
 
 pytestmark = pytest.mark.processes
