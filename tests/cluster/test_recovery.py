@@ -182,10 +182,8 @@ def test_a_damaged_checkpoint_is_not_used(tmp_path: Path, how: str, caplog: pyte
         await c.level()
         hurt = await c.other_than_leader()
         await c.stop(hurt)
-        # There may also be an automatic checkpoint, finished or not.
-        manifests = sorted((tmp_path / str(hurt) / "checkpoints").glob("*.manifest"))
-        data = [file.with_name(f"{file.stem}-0.data") for file in manifests]
-        assert len(data) >= 2
+        data = sorted((tmp_path / str(hurt) / "checkpoints").glob("*-0.data"))
+        assert len(data) == 2
         for file in data if how == "all" else data[-1:]:
             flip(file, file.stat().st_size // 2)
         await c.write(10)
@@ -197,7 +195,7 @@ def test_a_damaged_checkpoint_is_not_used(tmp_path: Path, how: str, caplog: pyte
         # node.
         assert (await c.nodes[hurt].status()).installed == 1
 
-    run(tmp_path, story)
+    run(tmp_path, story, log_budget=16 << 20)  # no automatic checkpoint comes between
 
 
 @pytest.mark.parametrize("found", ["at the start", "later"])
