@@ -26,7 +26,7 @@ RunApart = Callable[[Callable[[], Any], Callable[[Any, BaseException | None], ob
 PAUSES: Final = 0.5, 1.0, 5.0
 #: Another node takes over if a request needs more than so many seconds, and one more for each ``SLOW`` bytes.
 PATIENCE, SLOW = 5.0, 256 << 10
-#: Like ``PATIENCE``, until a request counts as hanging. This is long, because giving up may leave a gap in the archive.
+#: A request hangs after so many seconds, and one more for each ``SLOW`` bytes. Less time would cause gaps at slow stores.
 HANGS: Final = 120.0
 
 

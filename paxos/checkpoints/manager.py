@@ -309,9 +309,9 @@ class CheckpointManager:
         self._begin(here)
 
     def make_later(self, done: Made) -> None:
-        """Like ``make``, for the end of a checkpoint. The groups that have waited for that one get their turn first."""
+        """Like ``make``, but waiting groups get their turn first. Call this only when a checkpoint has just ended."""
         self._waiting.append(done)
-        self._postponed = bool(self._postponed)
+        self._postponed = bool(self._postponed)  # any value but None postpones a checkpoint
 
     def cover(self, manifest: Manifest) -> None:
         """Lets the engine delete the log that a checkpoint covers."""

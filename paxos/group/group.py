@@ -460,8 +460,8 @@ class Group:
     def checkpoint(self, completion: Completion, *, for_backup: bool = False) -> None:
         """Makes a checkpoint. ``completion`` receives the number of instances that the checkpoint holds.
 
-        It has all values that this node has applied. The group takes values again afterwards, so that a value can correct
-        its state. Neither holds ``for_backup``: that caller knows which instance it needs, and an older one may be enough.
+        The checkpoint has all applied values. Afterwards the group takes values again, so that a value can correct its
+        state. With ``for_backup``, the checkpoint may be older, and a group that refuses values keeps refusing them.
         """
         ended: Future[None] = Future()
         needed = 0 if for_backup else self.applied + 1
