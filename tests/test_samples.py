@@ -24,6 +24,7 @@ from other_pythons import OTHERS, output_of
 from paxos.machine.replicated import convert_state, serve_with, serving, state_in
 from paxos.machine.samples import LARGEST, choose, take
 from paxos.machine.schema import schema_of
+from paxos.machine.steps import Steps
 from paxos.system.results import Results
 from paxos.testing import check_determinism
 
@@ -282,7 +283,7 @@ def test_a_sample_follows_the_class_in_force() -> None:
     assert agree(old, one)
     chosen = choose(old, 0) or b""
     for machine in (one, other):
-        convert_state(machine, Next, schema_of(state_in(old)), hook=True)
+        convert_state(machine, Next, schema_of(state_in(old)), Steps(("upgrade_from",)))
     assert take(one, chosen) == take(other, chosen) is not None
     serving(other).more += 1
     assert not agree(one, other)

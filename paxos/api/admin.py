@@ -329,7 +329,7 @@ class Admin(_Admin):
         """Puts the newest rules in force that all members know, in all groups. Returns the version of the first group.
 
         Call it at any node, after all nodes have the new code. It also raises the format of the cluster, if a new release
-        of this library has a new one. Afterwards no node can go back to the old code. You may repeat the call.
+        of this library has a new one. Only :meth:`rollback` leads back to the old code. You may repeat the call.
 
         :param kind: raise only the version of this kind, which all groups of the kind share. ``""``: only that of the first
             group. The call then returns the version of this kind. ``status().kind_versions`` has the versions of all kinds.
@@ -342,6 +342,26 @@ class Admin(_Admin):
         self._node.upgrade(done, kind, timeout)
         version: int = await done
         return version
+
+    async def rollback(self, *, drop: Sequence[str] = (), timeout: float = 60.0) -> dict[str, int]:
+        """Puts the typed code from before the last upgrade in force, from its frozen copies. Acknowledged writes stay.
+
+        Call it while the nodes have the newer build. It returns when each group has a new checkpoint on each member. Then start
+        the previous build, node by node. Until the last node has that build, a repeated call only waits for the checkpoints.
+        Backups and moments from between the upgrade and the rollback need the newer build.
+
+        :param drop: the attributes and fields that the previous code lacks, such as ``["limit", "Order.note"]``. Their values
+            are lost.
+        :returns: the new, higher version of each kind that has gone back. ``""`` is the kind of ``state_machine``.
+        :raises VersionRefused: nothing was changed. For example, a conversion has no reverse, or ``drop`` lacks a name.
+        :raises OutcomeUnknown, NotAvailable: the call has not ended in time. The message names the missing checkpoints.
+        """
+        if isinstance(drop, str):
+            raise ConfigError(f"drop={drop!r} must be a list of names, as in drop=[{drop!r}]")
+        done = self._waiter.expect(timeout)
+        self._node.rollback(done, [*drop], timeout)
+        versions: dict[str, int] = await done
+        return versions
 
     async def backup(
         self, to: str | os.PathLike[str] | BinaryIO, *, partial: bool = False, timeout: float = 30.0

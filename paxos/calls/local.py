@@ -473,6 +473,9 @@ class LocalNode(LocalGroup):
     def upgrade(self, done: Completion, kind: str | None, timeout: float) -> None:
         self._runtime.cluster.versions.upgrade(done, timeout, kind)
 
+    def rollback(self, done: Completion, drop: list[str], timeout: float) -> None:
+        self._runtime.cluster.rollbacks.start(done, drop, timeout)
+
     def transfer_all(self, done: Completion, node_id: int, timeout: float) -> None:
         self._runtime.balancer.transfer_all(done, node_id, timeout)
 

@@ -25,7 +25,7 @@ import subprocess
 import sys
 import threading
 import traceback
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
 from multiprocessing.connection import Connection, Pipe
@@ -355,13 +355,7 @@ def _make_checkpoint(job: MirrorJob) -> Manifest:
     files = job.files(folder)
     store = CheckpointStore(files)
     with Writing(store, job.cut, Copy(job.rate)) as writing:
-        state, first, chain = _restore_newest(job, store, SkipList(files))
-        _replay(job, files, state, first, chain)
-        if job.failures is not None:
-            state.system.failed_calls.compare(Verdict(first, job.cut.instance, job.failures), job.cut.instance)
-        if job.check is not None:
-            state.compare(job.cut.instance, job.check)
-        writing.take(state.machines)
+        writing.take(replayed(job, files).machines)
         writing.fill()
         _check_code(job.code)  # again, because methods may import further modules
         return writing.commit()
@@ -399,12 +393,19 @@ def _new_machines(job: MirrorJob, skips: SkipList) -> Machines:
     if (node := job.node_code) is not None:
         if state.agreed.code.name != node.name:  # `main` may choose the class
             raise OtherCode(f"the schema of {' and '.join(type(machine).__name__ for machine in machines.values())}")
-        state.agreed.follow(node.kind, lambda: node.schemas)
+        state.agreed.follow(node.kind, lambda: node.schemas, job.group)
     return state
 
 
-def _replay(job: MirrorJob, files: Files, state: Machines, first: int, chain: int) -> None:
-    """Applies the instances from ``first`` on. ``chain`` is the chain checksum before this instance."""
+def replayed(job: MirrorJob, files: Files, step: Callable[[], object] = int) -> Machines:
+    """Builds the state of a job from a checkpoint and the log, and compares it. ``step`` may raise to end the work."""
+    state, first, chain = _restore_newest(job, CheckpointStore(files), SkipList(files))
     log = ChosenLog(job.directory, job.node_id, job.incarnation, job.group, files, job.cut.instance, job.cut.chain)
     for instance, runs in log.instances(first, chain):
+        step()
         state.apply(instance, runs)
+    if job.failures is not None:
+        state.system.failed_calls.compare(Verdict(first, job.cut.instance, job.failures), job.cut.instance)
+    if job.check is not None:
+        state.compare(job.cut.instance, job.check)
+    return state

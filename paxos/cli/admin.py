@@ -179,8 +179,8 @@ Examples:
 def upgrade(group: str | None, at: Target) -> None:
     """Put new rules and formats in force, after all nodes have the new code.
 
-    All groups of a kind share one version of the rules, and the whole cluster has one format. Afterwards no node can go back
-    to the old code. If some members still have it, the command names them. See docs/how-to/change-your-code.md.
+    All groups of a kind share one version of the rules, and the whole cluster has one format. Only `paxos admin rollback` leads
+    back to the old code. If some members still have it, the command names them. See docs/how-to/change-your-code.md.
     """
     at.run(lambda client: _upgrade(client, group), late=". You may repeat the command")
 
@@ -224,6 +224,31 @@ def _change(before: int, now: int) -> str:
 
 
 @command.command(
+    "rollback",
+    epilog="""\b
+Examples:
+  paxos admin rollback -c node.toml
+  paxos admin rollback --drop limit --drop Order.note --at unix:/run/app/paxos.sock
+""",
+)
+@click.option("--drop", metavar="NAME", multiple=True, help="Give up the values of an attribute or a field that the previous "
+              "code lacks. You may repeat this.")  # fmt: skip
+@at_option
+def rollback(drop: tuple[str, ...], at: Target) -> None:
+    """Put the code from before the last upgrade in force again.
+
+    Run it while the nodes still have the newer build. They switch to its frozen copy at once, and acknowledged writes stay.
+    When the command has succeeded, start the previous build, node by node. Until the last node has that build, you may repeat
+    the command. After that, it takes one more release back. See docs/how-to/change-your-code.md.
+    """
+    versions = at.run(lambda client: client.admin.rollback(drop=drop, timeout=TIMEOUT))
+    for kind, version in sorted(versions.items()):
+        click.echo(f"{kind_title(kind)}: the previous code is in force, as version {version}")
+    click.echo("All members have new checkpoints. Now start the previous build, node by node")
+    click.echo("Keep the newer build: backups and moments from between the upgrade and this rollback need it")
+
+
+@command.command(
     "accept-code",
     epilog="""\b
 Examples:
@@ -238,17 +263,25 @@ Examples:
 def accept(directory: Path | None) -> None:
     """Let new code apply the last values of a stopped node again.
 
-    Use it for a cluster of one node that was killed before you changed the code. With several nodes, it works only after the code
-    in force has stopped a group, and each node needs it. The values since the last checkpoint may get other effects than their
-    callers were told. `paxos freeze --from` has no such risk. See docs/how-to/change-your-code.md.
+    If the code in force has stopped a group, run it for each node. The new code begins at the instance that has failed, and
+    acknowledged writes stay.
+
+    It also helps a cluster of one node that was killed before you changed the code. There, the values since the last checkpoint
+    may get other effects than their callers were told. `paxos freeze --from` has no such risk. See
+    docs/how-to/change-your-code.md.
     """
     from paxos.offline.accept_code import accept_code  # the other commands need not load the log
 
     for kind, accepted in accept_code(data_directory(directory)).items():
         checked = "nothing checks this" if accepted.alone else "the node stops if a checksum shows this"
+        effect = "It begins at the instance that has failed, so acknowledged writes stay"
+        if not accepted.stops or not all(stop.instance for stop in accepted.stops.values()):
+            effect = (
+                "It then applies the values since the last checkpoint again. The risk: an acknowledged write may get another "
+                f"effect, and {checked}"
+            )
         click.echo(
-            f"{kind_title(kind)}: at the next start, new code may take the place of version {accepted.version}. It then applies "
-            f"the values since the last checkpoint again. The risk: an acknowledged write may get another effect, and {checked}"
+            f"{kind_title(kind)}: at the next start, new code may take the place of version {accepted.version}. {effect}"
         )
     click.echo("To take this back, start the node with the old code")
 

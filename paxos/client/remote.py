@@ -311,6 +311,9 @@ class RemoteNode(RemoteGroup):
     def upgrade(self, done: Completion, kind: str | None, timeout: float) -> None:
         self._ask(done, "UPGRADE", timeout, kind=kind)
 
+    def rollback(self, done: Completion, drop: list[str], timeout: float) -> None:
+        self._ask(done, "ROLLBACK", timeout, drop=drop)
+
     def transfer_all(self, done: Completion, node_id: int, timeout: float) -> None:
         self._ask(done, "TRANSFERALL", timeout, node_id=node_id)
 

@@ -16,6 +16,7 @@ from paxos.cluster.groups import Groups
 from paxos.cluster.lost_majorities import LostMajorities
 from paxos.cluster.member_steps import MemberSteps
 from paxos.cluster.missing_voters import MissingVoters
+from paxos.cluster.rollback import Rollbacks
 from paxos.cluster.seeding import STRIDE, Seeding
 from paxos.cluster.versions import Versions
 from paxos.config import voter_ids
@@ -97,6 +98,7 @@ class Cluster:
         self._drops = Drops(groups, tasks)
         self.seeding = Seeding(groups, tasks, kinds, self._create, stride)
         self.deployment = Deployment(groups, versions, tasks)
+        self.rollbacks = Rollbacks(first, versions, self.deployment, tasks)
         self._reporting: Task | None = None
         self._old_below = (
             0  # until this node has applied the instances below this one, the table may name dropped groups

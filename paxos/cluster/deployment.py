@@ -17,11 +17,11 @@ from typing import Final
 
 from paxos.cluster.groups import Groups
 from paxos.cluster.versions import AGAIN, PATIENCE, Versions
-from paxos.errors import PaxosError, SchemaDiffers, UnknownVersion, VersionRefused, error_repr, kind_title
+from paxos.errors import PaxosError, SchemaDiffers, UnknownVersion, VersionRefused, error_repr, group_title, kind_title
 from paxos.group.group import Group
 from paxos.logger import logger
 from paxos.system.records import Raise
-from paxos.system.schemas import BYTES, GUIDE
+from paxos.system.schemas import BYTES, GUIDE, ROLL_BACK
 from paxos.tasks.completion import NOBODY
 from paxos.tasks.runner import Task, Tasks
 
@@ -44,7 +44,7 @@ class Deployment:
         self._without_code: Task | None = None
         self._logged: list[str] = []
         self._overdue_at: float | None = None
-        versions.ask_whether_ready(self._is_ready)
+        versions.ask_about_groups(self._is_ready, self.unsaved)
 
     def begin(self) -> None:
         """Call this after the first group has started."""
@@ -123,6 +123,11 @@ class Deployment:
         version, code = schemas.heard.newest(kind), schemas.codes[kind] or BYTES
         for node, report in self._versions.reports(since).items():
             if report.serves.get(kind) == version:
+                if earlier := schemas.heard.earlier(kind, code):
+                    raise SchemaDiffers(
+                        f"node {node} runs version {version} of {kind_title(kind)}, but this node has the code of the earlier "
+                        f"version {earlier}. {ROLL_BACK}"
+                    )
                 raise SchemaDiffers(
                     f"node {node} runs version {version} of {kind_title(kind)}, but this node has other code, and no frozen copy "
                     f"of that version: {schemas.changes(kind)}. For a rolling deployment, add the copy with "
@@ -145,17 +150,18 @@ class Deployment:
 
     async def _upgrade_if_ready(self, kind: str, since: int) -> None:
         first, versions, members = self._first, self._versions, self._versions.members()
-        new, reports = first.agreed.versions.possible(members, kind).get(kind), versions.reports(since)
+        overrules = {kind: first.agreed.versions.version_of(kind)}  # no node could serve with the code of a rollback
+        new, reports = first.agreed.versions.possible(members, kind, overrules).get(kind), versions.reports(since)
         ready = {
             node
             for node, report in reports.items()
             if new is not None and report.codes.get(kind, new.code) == new.code and kind not in report.unready
         }
         if new is not None and first.leads() and versions.reported and ready >= self._others() and self._is_ready(kind):
-            await versions.try_conversion(kind)
-            seconds = first.peers.stretch(AGAIN)
+            await versions.try_conversion(kind, goal := versions.goal(kind))
+            record, seconds = Raise(members, 0, kind, overrules, goal.drop), first.peers.stretch(AGAIN)
             with contextlib.suppress(PaxosError):  # the next round tries again
-                first.proposals.submit_cluster_record(NOBODY, Raise(members, kind=kind).encode(), seconds)
+                first.proposals.submit_cluster_record(NOBODY, record.encode(), seconds)
 
     # -- before and after the upgrade
 
@@ -178,6 +184,19 @@ class Deployment:
         elif self._tasks.now() >= self._overdue_at:
             self._overdue_at = float("inf")
             alarms.sound("upgrade-overdue", "for an hour, %s", ". And ".join(reasons), level=logging.WARNING)
+
+    def unsaved(self) -> dict[str, str]:
+        """For each kind that was rolled back: names the groups whose next start on this node needs the withdrawn code."""
+        schemas, found = self._first.agreed.versions.schemas, {}
+        for kind in schemas.withdrawn:
+            behind = [
+                each for each in self._of_kind(kind) if each.error or each.needs_code_before(schemas.newest(kind))
+            ]
+            if behind:
+                found[kind] = group_title(behind[0].name) + f" and of {len(behind) - 1} more" * (len(behind) > 1)
+            elif self._versions.starting or self._groups.starting:
+                found[kind] = "the groups that it is still starting"
+        return found
 
     def _checkpoint_upgraded(self) -> None:
         upgraded = self._versions.upgraded

@@ -70,9 +70,11 @@ class Kinds:
         self.check_versions(kind, self._factories[kind], machines)
         self.codes[kind], self._spare[kind] = code_of(machines), machines
 
-    def spare(self, kind: str) -> Mapping[int, StateMachine]:
-        """Returns the objects that :meth:`learn` has made, until a group takes them."""
-        return self._spare.get(kind, {})
+    def objects(self, kind: str) -> Mapping[int, StateMachine]:
+        """Returns state machines of a kind that no group has. Raises each exception of the user's factory."""
+        if kind not in self._spare:
+            self._spare[kind] = make_machines(self._source(kind))
+        return self._spare[kind]
 
     def _source(self, kind: str) -> StateMachineFactory:
         """Returns the factory from which :meth:`learn` gets an object. The simulator replaces this method."""

@@ -15,12 +15,15 @@ from typing import Final
 from msgspec.structs import replace
 
 from paxos.cluster.kinds import Kinds
-from paxos.errors import ConfigError, PaxosError, SchemaDiffers, UnknownVersion, kind_title, listed
+from paxos.errors import ConfigError, Diverged, PaxosError, SchemaDiffers, UnknownVersion, kind_title, listed
 from paxos.group.group import Group
 from paxos.logger import logger
 from paxos.machine.frozen import lacks_own_copy
 from paxos.machine.nondeterminism import refusal_of
+from paxos.machine.schema import CODE
+from paxos.machine.statemachine import StateMachine
 from paxos.system.agreed import FIRST
+from paxos.system.code_in_force import Goal
 from paxos.system.records import Bind, Knows
 from paxos.system.schemas import BYTES, NO_SCHEMAS, Accepted, Code, Schemas, Stop
 from paxos.tasks.runner import Tasks
@@ -46,7 +49,6 @@ class SchemaChecks:
         self.heard = self._written = Schemas.read(first.engine.files(), log.signature) if log.formed else NO_SCHEMAS
         self._refusals: dict[tuple[str, Code, bool], SchemaDiffers | None] = {}
         self._sounded: set[str] = set()  # the kinds that have raised the alarm
-        self._stopped_now: set[str] = set()  # the kinds whose code has stopped a group in this process
         #: The typed kinds for which this node lacks the code in force, or must not use it.
         self.lacking: frozenset[str] = frozenset()
         self._end_needless_leave()
@@ -61,7 +63,9 @@ class SchemaChecks:
         """``accept-code`` is meant for the next start. If that has the code in force, no later code may replace this code."""
         for kind, accepted in self.heard.accepted.items():
             if accepted.version == self.heard.newest(kind) and self.is_in_force(kind):
-                earlier = Accepted(accepted.version - 1, None, accepted.alone)
+                stops = {id_: each for id_, each in accepted.stops.items() if each.version < accepted.version}
+                version = accepted.version - 1 if stops or not accepted.stops else 0
+                earlier = Accepted(version, stops, accepted.alone)
                 self.heard = replace(self.heard, accepted=self.heard.accepted | {kind: earlier})
 
     def is_in_force(self, kind: str) -> bool:
@@ -76,7 +80,7 @@ class SchemaChecks:
     def _find_lacking(self) -> None:
         def lacks(kind: str, code: Code) -> bool:
             version, accepted = self.heard.newest(kind), self.heard.accepted.get(kind)
-            replaced = accepted is not None and accepted.stop is not None and accepted.version == version
+            replaced = accepted is not None and bool(accepted.stops) and accepted.version == version
             return self._refusal(kind, code) is None and (replaced or code.lacks(self.heard.schema(kind, version)))
 
         self.lacking = frozenset(kind for kind, code in self.codes.items() if code is not None and lacks(kind, code))
@@ -139,13 +143,23 @@ class SchemaChecks:
 
     def _check_new(self, kind: str, code: Code) -> None:
         """Raises ConfigError if live code could not follow the code in force, or if the frozen copy of that is unusable."""
-        stored, accepted = self.heard.schema(kind, self.heard.newest(kind)), self.heard.accepted.get(kind)
-        if accepted is None or accepted.stop != Stop(self.heard.newest(kind), converting=True):
-            self.heard.check_upgrade(kind, code, may_lag=True)
-        if kind == FIRST:
-            self._first.agreed.typed.check_copies(stored)
-        elif machines := self._kinds.spare(kind):
-            code.check_copies(stored, machines)
+        self.goal(kind)
+        code.check_copies(self.heard.schema(kind, self.heard.newest(kind)), self.machines(kind))
+
+    def goal(self, kind: str) -> Goal:
+        """Returns the upgrade to the live code of a kind. Raises SchemaDiffers if the state could not be converted."""
+        code, newest, accepted = self.codes.get(kind) or BYTES, self.heard.newest(kind), self.heard.accepted.get(kind)
+        # A lone node without the code in force applies no value. So no write can fill a field after the trial.
+        is_still = self._first.engine.alone and code.name and code.lacks(self.heard.schema(kind, newest))
+        may_drop = bool(is_still) and (accepted is None or accepted.version < newest)
+        return Goal(code.schema, self.heard.check_upgrade(kind, code, may_drop=may_drop), only_defaults=True)
+
+    def machines(self, kind: str) -> Mapping[int, StateMachine]:
+        """Returns live objects of a typed kind. The objects of its frozen copies get their arguments."""
+        groups = [
+            each for each in (self._first, *self._running.values()) if each.kind == kind and each.agreed.code.name
+        ]
+        return groups[0].agreed.typed.machines if groups else self._kinds.objects(kind)
 
     def _refusal(self, kind: str, code: Code, used: bool = False) -> SchemaDiffers | None:
         if (key := (kind, code, used)) not in self._refusals:
@@ -195,17 +209,24 @@ class SchemaChecks:
 
     def note_stop(self, group: Group) -> None:
         """Call this for a group that has failed. If its code is the cause, ``accept-code`` may replace this code."""
-        agreed = group.agreed
-        if agreed.code.name and not (isinstance(group.error, UnknownVersion) or agreed.typed.stands_in):
-            stop = Stop(agreed.in_force, agreed.typed.converting)
-            if group.kind not in self._stopped_now or stop < self.heard.stopped[group.kind]:
-                self._stopped_now.add(group.kind)
-                self.heard = replace(self.heard, stopped=self.heard.stopped | {group.kind: stop})
-                self._write()
+        agreed, stops = group.agreed, self.heard.stopped.get(group.kind, {})
+        instance = 0 if isinstance(group.error, Diverged) else group.applier.failures.failed_at
+        if (
+            instance is None
+            or not agreed.code.name
+            or isinstance(group.error, UnknownVersion)
+            or agreed.typed.stands_in
+        ):
+            return
+        stored = self.heard.schema(group.kind, agreed.in_force - agreed.typed.converting)
+        has_copies = {each[CODE] for each in stored.values()} <= {*agreed.code.copies()}
+        replayable = has_copies or not group.applier.machines.typed_in_memory
+        if stops.get(group.id) != (stop := Stop(agreed.in_force, agreed.typed.converting, instance, replayable)):
+            self.heard = replace(self.heard, stopped=self.heard.stopped | {group.kind: stops | {group.id: stop}})
+            self._write()
 
     def forget_stop(self, kind: str) -> None:
         """Call this when all groups of a kind have applied their logs."""
-        self._stopped_now.discard(kind)
         self.heard = replace(
             self.heard, stopped={each: stop for each, stop in self.heard.stopped.items() if each != kind}
         )
@@ -252,7 +273,7 @@ class SchemaChecks:
             else:
                 self._sound(group.kind, refusal)
             raise SchemaDiffers(*refusal.args)
-        group.agreed.follow(group.kind, self._present)
+        group.agreed.follow(group.kind, self._present, group.id)
 
     def _replays(self) -> bool:
         return self._first.applied + 1 < self._logged and self._first.error is None

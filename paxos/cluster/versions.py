@@ -34,8 +34,8 @@ from paxos.logger import logger
 from paxos.machine.inspection import UNVERSIONED
 from paxos.members.member_table import node_names
 from paxos.system.agreed import FIRST
-from paxos.system.records import EMPTY, Incarnation, Raise
-from paxos.system.schemas import BYTES
+from paxos.system.code_in_force import Goal
+from paxos.system.records import EMPTY, Incarnation, Knows, Raise
 from paxos.tasks.completion import NOBODY, Completion, nanoseconds
 from paxos.tasks.messages import AskReport, Report
 from paxos.tasks.peers import TRIPS
@@ -96,6 +96,7 @@ class Versions:
         self._reporting: Task | None = None
         self._running = running
         self._is_ready: Callable[[str], bool] = lambda kind: False
+        self._unsaved: Callable[[], dict[str, str]] = dict
         self._failed_trials: dict[str, tuple[int, VersionRefused]] = {}  # by kind, with the time of the trial
         #: The ids of the groups that have no checkpoint since other code has taken over.
         self.upgraded: dict[int, None] = {}
@@ -120,7 +121,8 @@ class Versions:
     def held_back(self, kinds: Iterable[str], reports: Mapping[int, Report] | None = None) -> list[int]:
         """Returns the members that lack newer code or rules that another member has, for one of these kinds.
 
-        ``reports`` show the code of members whose new rows are not chosen yet.
+        ``reports`` show the code of members whose new rows are not chosen yet. Only an upgrade gives them, and only
+        then does the code count that a rollback has withdrawn.
         """
         found: set[int] = set()
         for kind in kinds:
@@ -134,11 +136,12 @@ class Versions:
             if in_force := self._first.agreed.versions.rules_of(kind).code:
                 offers = self._first.agreed.versions.offers(kind, self.members())
                 told_codes = [each.codes.get(kind) for each in (reports or {}).values()]
-                if {*offers.values(), *told_codes, self._row.codes.get(kind)} - {in_force, "", None}:
+                withdrawn = None if reports is not None else self.schemas.heard.withdrawn.get(kind)
+                if {*offers.values(), *told_codes, self._row.codes.get(kind)} - {in_force, withdrawn, "", None}:
                     found |= {node for node, code in offers.items() if code == in_force}
         return sorted(found)
 
-    def _in_use(self, kinds: Iterable[str]) -> list[str]:
+    def in_use(self, kinds: Iterable[str]) -> list[str]:
         """Leaves out the kinds without groups. Their next group begins with the newest code."""
         table = self._first.applier.machines.system.table
         return [kind for kind in sorted(kinds) if kind == FIRST or (table is not None and table.has_groups(kind))]
@@ -151,11 +154,14 @@ class Versions:
         """Yields a sentence for each of these kinds whose new code is not in force."""
         agreed, members = self._first.agreed, self.members()
         for kind in sorted(kinds):
+            withdrawn = agreed.versions.schemas.withdrawn.get(kind)
             # Conflicts and errors may quote defaults or the state, and the status page has no login.
             if nodes := self.held_back([kind]):
                 why = f"it needs the new code on {node_names(nodes)}"
             elif agreed.versions.conflicts(members, kind):
                 why = "the nodes have different new code. Give all the same"
+            elif nodes := [node for node, code in agreed.versions.offers(kind, members).items() if code == withdrawn]:
+                why = f"it was rolled back. Start {node_names(nodes)} with the previous build, or with a corrected one"
             elif not agreed.versions.possible(members, kind):
                 continue
             elif kind in self._failed_trials:
@@ -163,19 +169,19 @@ class Versions:
             elif self.lacks(kind):
                 why = "all members must run, and must have applied their logs"
             else:
-                why = "all members have it, and `paxos admin upgrade` puts it in force. Only a new deployment can undo that"
+                why = "all members have it, and `paxos admin upgrade` puts it in force"
             yield f"the new version of {kind_title(kind)} is not in force: {why}"
 
     # -- the code of this node
 
     def lacking(self) -> list[str]:
         """Returns the kinds with groups for which this node lacks the code in force."""
-        return self._in_use(self.schemas.lacking)
+        return self.in_use(self.schemas.lacking)
 
     def deployed(self) -> list[str]:
         """Returns the kinds with groups for which this node has newer code or rules than those in force."""
         rules = {kind: self._first.agreed.versions.rules_of(kind) for kind in self.known}
-        return self._in_use(
+        return self.in_use(
             kind
             for kind, now in rules.items()
             if now.number < self.known[kind][1] or (now.code and self._row.codes.get(kind) not in (now.code, "", None))
@@ -344,7 +350,7 @@ class Versions:
                 learner[0]
                 for learner in learners
                 if learner[0] not in unable
-                and agreed.versions.fits(learner, self._in_use(agreed.versions.schemas.bound))
+                and agreed.versions.fits(learner, self.in_use(agreed.versions.schemas.bound))
             ]
             admitted = next((node for node in able if node > self._admitted), min(able, default=NO_NODE))
         if admitted != self._admitted and self.formed:
@@ -358,7 +364,7 @@ class Versions:
 
         With ``kind``, raises only the version of this kind. ``completion`` gets this version, or that of the first group.
         """
-        self._tasks.start(self._upgrade(self._tasks.now() + nanoseconds(timeout), kind), completion)
+        self._tasks.start(self._upgrade(self._tasks.now() + nanoseconds(timeout), kind, by_operator=True), completion)
 
     async def _upgrade_when_possible(self) -> None:
         agreed = self._first.agreed
@@ -374,26 +380,42 @@ class Versions:
                 except PaxosError as error:
                     logger.debug("the automatic upgrade will be tried again: %s", error)
 
-    async def _upgrade(self, deadline: int, only: str | None = None) -> int:
+    async def _upgrade(self, deadline: int, only: str | None = None, *, by_operator: bool = False) -> int:
         if only is not None and not (isinstance(only, str) and only in self._all_kinds()):
             raise ConfigError(f"kind={only!r}: this node knows only the kinds {sorted(self._all_kinds())}")
         try:
+            await self.catch_up(deadline)
+            schemas = self._first.agreed.versions.schemas
+            overrules = {kind: schemas.newest(kind) for kind in schemas.withdrawn if by_operator}
             await self._raise_format(deadline)
-            await self._raise_versions(deadline, only)
+            await self._raise_versions(deadline, only, overrules)
         except PaxosError as error:
             if self._tasks.closed:
                 raise OutcomeUnknown(f"{error}. Call admin.upgrade() again at another node") from error
             raise
         return self._first.agreed.versions.version_of(FIRST if only is None else only)
 
+    async def catch_up(self, deadline: int) -> None:
+        """Waits until this node knows the newest members, rows and format."""
+        if not await self.poll(lambda: not self.starting, deadline):
+            raise NotAvailable("this node has not caught up with a leader in time, so nothing was changed")
+        await self.commit(EMPTY, deadline)
+
+    async def builds(self, deadline: int) -> dict[int, dict[str, str]]:
+        """Returns the live code of each member by kind. A member that does not answer counts with its row."""
+        begun = self._tasks.now()
+        await self._await_reports(lambda report: report.asked >= begun, deadline)
+        await self.poll(lambda: self.reported, self._patience(deadline))
+        known: dict[int, Knows | Report] = {**self._first.agreed.versions.rows, **self.reports(begun)}
+        return {node: known[node].codes for node, _ in self.members() if node in known} | {
+            self._row.node: self._row.codes
+        }
+
     async def _raise_format(self, deadline: int) -> None:
-        if not await self._poll(lambda: not self.starting, deadline):
-            raise NotAvailable("this node has not caught up with a leader in time, so nothing was upgraded")
-        await self._commit(EMPTY, deadline)  # afterwards this node knows the newest members, rows and format
         agreed = self._first.agreed
         if agreed.format < (newest := agreed.newest_format):
             await self._ask_for_format(newest, deadline)
-            await self._commit(Raise([], newest).encode(), deadline)
+            await self.commit(Raise([], newest).encode(), deadline)
 
     async def _ask_for_format(self, newest: int, deadline: int) -> None:
         begun = self._tasks.now()
@@ -402,13 +424,13 @@ class Versions:
             able = {node for node, report in self._reports.items() if report.asked >= begun and report.format >= newest}
             return [node for node, _ in self.members() if node not in {self._first.node_id, *able}]
 
-        if not await self._poll(lambda: not missing(), self._patience(deadline), ask=True):
+        if not await self.poll(lambda: not missing(), self._patience(deadline), ask=True):
             raise VersionRefused(
                 f"the nodes {missing()} are down, or run an older release of paxos. Nothing was upgraded. Start them with "
                 "this release, or remove them. Then upgrade again"
             )
 
-    async def _raise_versions(self, deadline: int, only: str | None) -> None:
+    async def _raise_versions(self, deadline: int, only: str | None, overrules: dict[str, int]) -> None:
         agreed, begun = self._first.agreed, self._tasks.now()
 
         def held_back() -> list[int]:
@@ -426,22 +448,24 @@ class Versions:
             )
 
         await self._await_reports(lambda report: report.asked >= begun, deadline)
-        await self._poll(lambda: self.reported and not held_back() and not changed(), self._patience(deadline))
+        await self.poll(lambda: self.reported and not held_back() and not changed(), self._patience(deadline))
         # Rows and members may change while a record is under way. So only a check that finds nothing to raise ends the call.
         while True:
             nodes, kinds = held_back(), agreed.versions.kinds
-            if not (raised := agreed.versions.possible(members := self.members(), only)):
+            if not (raised := agreed.versions.possible(members := self.members(), only, overrules)):
                 break
             if stale := changed():
                 raise VersionRefused(f"the nodes {stale} have not reported their new code yet. Upgrade again")
+            drop: tuple[str, ...] = ()
             for kind in raised:
                 if unready := self._unready(kind, begun):
                     raise VersionRefused(
                         f"the nodes {unready} lack the code in force for {kind_title(kind)}, and have not applied their logs. "
                         "Nothing was upgraded. Follow their alarms, or upgrade again"
                     )
-                await self.try_conversion(kind)
-            await self._commit(Raise(members, kind=only).encode(), deadline)
+                await self.try_conversion(kind, goal := self.goal(kind))
+                drop += goal.drop
+            await self.commit(Raise(members, 0, only, overrules, drop).encode(), deadline)
             for kind in [
                 kind
                 for kind, version in raised.items()
@@ -452,7 +476,7 @@ class Versions:
             if agreed.versions.kinds != kinds:
                 await self._wait_for_leaders(deadline)
         if nodes:
-            held = [kind for kind in sorted(self._all_kinds()) if only in (None, kind) and self.held_back([kind])]
+            held = [kind for kind in sorted(self._all_kinds()) if only in (None, kind) and self.held_back([kind], {})]
             raise VersionRefused(
                 f"the nodes {nodes} hold the newest version back for {listed([*map(kind_title, held)])}: they have the old "
                 "code, or they have not run since the new code was installed. Start them with the new code, or remove them. Then "
@@ -468,13 +492,22 @@ class Versions:
         nodes = [node for node, report in self.reports(since).items() if kind in report.unready]
         return sorted(nodes + [self._first.node_id] * (self.lacks(kind) and not self._is_ready(kind)))
 
-    async def try_conversion(self, kind: str) -> None:
+    def goal(self, kind: str) -> Goal:
+        """Returns the upgrade to the live code of a kind. Raises VersionRefused if the schemas show that it would fail."""
+        try:
+            return self.schemas.goal(kind)
+        except SchemaDiffers as error:
+            logger.error("%s", error)
+            self._failed_trials[kind] = self._tasks.now(), VersionRefused(*error.args)
+            raise self._failed_trials[kind][1] from None
+
+    async def try_conversion(self, kind: str, goal: Goal) -> None:
         """Converts a copy of each state of a kind on this node. Raises VersionRefused, because a failure would stop all nodes."""
 
         async def attempt(group: Group) -> None:
             try:
                 if group.error is None and group.agreed.in_force == self._first.agreed.versions.version_of(kind):
-                    group.agreed.typed.try_upgrade()
+                    group.agreed.typed.try_upgrade(goal)
             except Exception as error:
                 refusal = VersionRefused(
                     f"the new code cannot convert the state of {group_title(group.name)}: {error_repr(error)}. Nothing was "
@@ -485,12 +518,6 @@ class Versions:
                 self._failed_trials[kind] = self._tasks.now(), refusal
 
         self._failed_trials.pop(kind, None)
-        try:
-            self.schemas.heard.check_upgrade(kind, self.schemas.codes.get(kind) or BYTES)
-        except SchemaDiffers as error:
-            logger.error("%s", error)
-            self._failed_trials[kind] = self._tasks.now(), VersionRefused(*error.args)
-            raise self._failed_trials[kind][1] from None
         for group in [group for group in self._running.values() if group.kind == kind and group.agreed.code.name]:
             if not group.state.hangs:
                 group.tasks.start(attempt(group), done := self._tasks.future())  # it runs between two instances
@@ -510,9 +537,9 @@ class Versions:
             heard = {node for node, report in self._reports.items() if suffices(report)}
             return all(node in heard for node, up in self._engine.node.peers().items() if up)
 
-        await self._poll(all_heard, self._patience(deadline), ask=True)
+        await self.poll(all_heard, self._patience(deadline), ask=True)
 
-    async def _commit(self, record: bytes, deadline: int) -> None:
+    async def commit(self, record: bytes, deadline: int) -> None:
         """Proposes a record until it is applied. It does no harm if the record is applied twice."""
         proposed = False
         async for _ in self._tasks.attempts(deadline, first=PAUSE, most=PAUSE):
@@ -524,14 +551,14 @@ class Versions:
                 last, proposed = error, proposed or not isinstance(error, Refused)
             else:
                 return
-        raise OutcomeUnknown(f"the upgrade was not finished: {last}. You may repeat it")
+        raise OutcomeUnknown(f"the change of the version was not finished: {last}. You may repeat it")
 
     def _patience(self, deadline: int) -> int:
         """Returns the time until which a step of an upgrade may wait for other members."""
         now = self._tasks.now()
         return now + min(PATIENCE, (deadline - now) // 2)
 
-    async def _poll(self, condition: Callable[[], bool], deadline: int, *, ask: bool = False) -> bool:
+    async def poll(self, condition: Callable[[], bool], deadline: int, *, ask: bool = False) -> bool:
         """Returns whether a condition holds by the deadline. With ``ask``, asks the members for reports meanwhile."""
         async for _ in self._tasks.attempts(deadline, first=PAUSE, most=PAUSE):
             if condition():
@@ -542,9 +569,9 @@ class Versions:
 
     # -- messages
 
-    def ask_whether_ready(self, is_ready: Callable[[str], bool]) -> None:
-        """``is_ready(kind)`` says whether the groups of a kind whose code this node lacks have applied their logs."""
-        self._is_ready = is_ready
+    def ask_about_groups(self, is_ready: Callable[[str], bool], unsaved: Callable[[], dict[str, str]]) -> None:
+        """Takes the methods of :class:`paxos.cluster.deployment.Deployment` that a report needs."""
+        self._is_ready, self._unsaved = is_ready, unsaved
 
     def reports(self, since: int) -> dict[int, Report]:
         """Returns the answers of the other members to questions from this time on."""
@@ -566,7 +593,9 @@ class Versions:
         serves = {each: heard.newest(each) for each in sorted(working - lacking) if each not in heard.stopped}
         unready = [each for each in sorted(lacking) if not self._is_ready(each)]
         format_, applied = first.agreed.newest_format, first.applier.table_applied
-        first.peers.send(node, kind(asked, format_, applied, self.known, self._row.codes, serves, unready))
+        first.peers.send(
+            node, kind(asked, format_, applied, self.known, self._row.codes, serves, unready, self._unsaved())
+        )
 
     def _receive(self, node: int, report: Report) -> None:
         if isinstance(report, AskReport):

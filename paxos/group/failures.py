@@ -21,7 +21,7 @@ from paxos.system.wrong_state import note_wrong
 class FailureHandler:
     """Stops one group after an error. Use it on the applying thread only."""
 
-    __slots__ = ("_alarms", "_engine", "_machines", "_marked", "_state")
+    __slots__ = ("_alarms", "_engine", "_machines", "_marked", "_state", "failed_at")
 
     def __init__(self, engine: GroupEngine, state: GroupState, machines: Machines, alarms: Alarms) -> None:
         self._engine = engine
@@ -29,6 +29,8 @@ class FailureHandler:
         self._machines = machines
         self._marked = machines if isinstance(machines, MarkedMachines) else None
         self._alarms = alarms
+        #: The instance at which the user's code has last stopped the group, or None.
+        self.failed_at: int | None = None
 
     def apply_failed(self, instance: int, error: BaseException) -> None:
         """Takes the error with which an instance has ended."""
@@ -126,6 +128,7 @@ class FailureHandler:
             )  # fmt: skip
             self._state.fail(error, text)
             return
+        self.failed_at = instance
         which, way_out = advice(value, self._state.name)
         self._alarms.sound(
             "apply-failed",

@@ -132,6 +132,13 @@ class Group:
     def closed(self) -> bool:
         return self.state.closed
 
+    def needs_code_before(self, version: int) -> bool:
+        """Whether the next start of this node may need the typed code of an earlier version. Any thread may ask."""
+        typed = self.agreed.typed
+        if not typed.begun:
+            return self.applied + 1 < self.engine.chosen()
+        return self.agreed.in_force < version or typed.converting or typed.converted_at >= self.checkpoints.newest
+
     def leads(self) -> bool:
         """Returns whether this node is the leader of the group, as far as it knows."""
         return self.leadership.now is not None and self.leadership.now.node_id == self.state.node_id

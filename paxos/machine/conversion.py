@@ -1,4 +1,4 @@
-"""Converts the state of old code for new code, by names and defaults. ``upgrade_from`` does the rest.
+"""Converts the state of old code for new code, by names and defaults. The numbered conversions do the rest.
 
 A serving object is first written as bytes. So a node that has the old code gets the same state as a node that has only a
 checkpoint, and the serving object stays as it is.
@@ -13,7 +13,7 @@ import inspect
 import io
 from collections.abc import Mapping
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -27,31 +27,62 @@ from paxos.codec.table import resets_of
 from paxos.codec.texts import path_to
 from paxos.hints import annotations_of, signature_of
 from paxos.machine.bytecode import is_own_function, named_by, uses_of
-from paxos.machine.declarations import CONVERT, rules_of
+from paxos.machine.declarations import rules_of
 from paxos.machine.old_state import OldReader, OldWriter, can_hold, fill
 from paxos.machine.schema_changes import ANY, Changes, defaults_of, undeclared
 from paxos.machine.state import State, next_piece
 from paxos.machine.statemachine import SnapshotReader
+from paxos.machine.steps import Steps, next_name
 
 
-def check_conversion(schema: Mapping[str, str], new_schema: Mapping[str, str], after: State, *, hook: bool) -> None:
-    """Raises TypeError if a state of the old ``schema`` would lose a value, or lack one. ``hook``: ``upgrade_from`` will run."""
-    if (hook or schema != new_schema) and not after.rules.on_disk:
-        _check(Changes(schema, after), after.rules.owner, hook)
+class _Uses(NamedTuple):
+    """The names in a conversion or a reverse, and in its helpers."""
+
+    reads: set[str]
+    """The attributes that it reads from the object that had the state."""
+    others: set[str]
+    assigns: set[str]
+    """The attributes that it assigns in the object that gets the state."""
+    changes: set[str]
+    """Those that it may use there in another way."""
 
 
 @cached
-def _hook_uses(owner: type) -> tuple[set[str], set[str]]:
-    """Returns the attributes that ``upgrade_from`` reads from the old object, and all other names in it and its helpers."""
-    function = inspect.unwrap(getattr(owner, CONVERT))
-    uses = uses_of(function, 1)
-    helpers = [uses_of(each).others for each in named_by(function, owner)[1:] if is_own_function(each)]
-    others = uses.others.union(*helpers)
-    return uses.reads | (others if uses.passes_on else set()), others
+def _uses(owner: type, name: str, source: int) -> _Uses:
+    """``source`` is the position of the parameter that had the state."""
+    function = inspect.unwrap(getattr(owner, name))
+    old, new = uses_of(function, source), uses_of(function, 1 - source)
+    helpers = {used for each in named_by(function, owner)[1:] if is_own_function(each) for used in uses_of(each).others}
+    others = old.others | helpers
+    reads = old.reads | (others if old.passes_on else helpers if source == 0 else set())
+    return _Uses(reads, others, new.writes, new.reads | helpers)
 
 
-def _check(changes: Changes, owner: type, hook: bool) -> None:
-    reads, others = _hook_uses(owner) if hook else (set(), set())
+def check_conversion(schema: Mapping[str, str], after: State, steps: Steps, before: type = object) -> None:
+    """Raises TypeError if a state of the old ``schema`` would lose a value, or lack one. ``before`` has the reverses."""
+    if not after.rules.on_disk:
+        _check(Changes(schema, after, steps.drop), after.rules.owner, steps, before)
+
+
+def needed_drops(schema: Mapping[str, str], after: State, steps: Steps, before: type = object) -> tuple[str, ...]:
+    """Returns the ``drop`` with which :func:`check_conversion` passes. Raises its TypeError if none helps."""
+
+    def passes(drop: set[str]) -> bool:
+        with contextlib.suppress(TypeError):
+            check_conversion(schema, after, steps._replace(drop=(*drop,)), before)
+            return True
+        return False
+
+    if not passes(gone := {*Changes(schema, after).gone}):
+        check_conversion(schema, after, steps, before)
+    return tuple(name for name in sorted(gone) if not passes(gone - {name}))
+
+
+def _check(changes: Changes, owner: type, steps: Steps, before: type) -> None:
+    uses = [_uses(owner, name, 1) for name in steps.up] + [_uses(before, name, 0) for name in steps.down]
+    reads, others = {name for each in uses for name in each.reads}, {name for each in uses for name in each.others}
+    if len(steps.up) > 1:
+        _check_together(changes, steps, uses)
 
     def has(names: set[str], name: str) -> bool:
         return not names.isdisjoint((name, "vars", "__dict__"))
@@ -63,9 +94,9 @@ def _check(changes: Changes, owner: type, hook: bool) -> None:
                 lines[f"self.NEW_NAME = old.{name}  # or give it up: _ = old.{name}"] = why
         elif not (has(reads, name) and has(others, name)):
             lines[f"self.{name} = ...  # make it from old.{name}"] = why
-    if changes.items and hasattr(owner, "upgrade_items") and "upgrade_items" not in others:
+    if changes.items and hasattr(owner, "upgrade_items") and "upgrade_items" not in reads | others:
         lines["self.upgrade_items(lambda item: ...)  # return the new form of an item"] = changes.items
-    if (changes.items or changes.held) and not hook and not lines:
+    if (changes.items or changes.held) and not uses and not lines:
         lines["...  # replace these values in the attributes of self"] = (
             changes.items or changes.changed[changes.held[0]]
         )
@@ -74,47 +105,62 @@ def _check(changes: Changes, owner: type, hook: bool) -> None:
             if field not in changes.fields(changes.new[name]) and not has(others, field):
                 lines[f"# Use .{field} of each old {name}, or give it up: _ = each.{field}"] = f"{name}.{field} is gone"
     if lines:
-        raise TypeError(_refusal(owner, hook, lines))
+        raise TypeError(_refusal(owner, steps, lines))
 
 
-def _refusal(owner: type, hook: bool, lines: dict[str, str]) -> str:
-    name = owner.__name__
-    if hook:
-        advice = f"{name}.{CONVERT} does not handle this. Add to it"
-    elif hasattr(owner, CONVERT):
-        advice = f"The present {name}.{CONVERT} is for an earlier change, and does not run again. Replace it"
-    else:
-        advice = f"Give {name} this method"
+def _check_together(changes: Changes, steps: Steps, uses: list[_Uses]) -> None:
+    """Each conversion was written for the class of its own release, where ``self`` may have begun with other values."""
+    carried = changes.old[""].fields.keys() - changes.left.keys()
+    named = {*changes.attributes, *changes.left, *(name for each in uses for name in each.reads)}
+    for name in sorted(named - carried):
+        users = [each for each in uses if name in each.reads | each.assigns | each.changes]
+        if len(users) > 1 and any(name in each.changes for each in users):
+            raise TypeError(
+                f"{' and '.join(steps.up)} cannot run in one upgrade, because they share {name}, and one uses self.{name}. "
+                f"First deploy the release that ends with {steps.up[0]}, and upgrade. Or let each only assign self.{name}"
+            )
+
+
+def _refusal(owner: type, steps: Steps, lines: dict[str, str]) -> str:
+    name, method = owner.__name__, steps.up[-1] if steps.up else next_name(owner)
+    advice = f"{name}.{method} does not handle this. Add to it" if steps.up else f"Give {name} this method"
+    if steps.down:
+        return (
+            f"{' and '.join(steps.down)} does not bring the state back to this code of {name}: "
+            f"{'; '.join(dict.fromkeys(lines.values()))}. Deploy a release with a further conversion instead"
+        )
     return (
         f"the stored state does not convert to this code of {name}: {'; '.join(dict.fromkeys(lines.values()))}. {advice}:\n\n"
-        f"    def {CONVERT}(self, old) -> None:" + "".join(f"\n        {line}" for line in lines)
+        f"    def {method}(self, old) -> None:" + "".join(f"\n        {line}" for line in lines)
     )
 
 
 def convert(
-    old: tuple[object, State] | SnapshotReader, schema: Mapping[str, str], machine: Any, after: State, *, hook: bool
+    old: tuple[object, State] | SnapshotReader, schema: Mapping[str, str], machine: Any, after: State, steps: Steps
 ) -> None:
     """Gives a new object the state of the serving one, or the state that :meth:`State.write` wrote. ``schema`` is the old one.
 
     Raises TypeError if a value would be lost or cannot be stored, ValueError if the bytes do not fit, and whatever
-    ``upgrade_from`` raises. ``machine`` is of no use then. Otherwise the caller must call its ``after_restore``.
+    a conversion raises. ``machine`` is of no use then. Otherwise the caller must call its ``after_restore``.
     """
-    owner = type(machine)
+    owner, before = type(machine), object
     if isinstance(old, tuple):
-        writer = OldWriter(old[1])
+        before, writer = type(old[0]), OldWriter(old[1], after)
         pieces = writer.pieces(old[0])
         pieces.append(b"")
         more, schema = partial(pieces.popleft), {**dict(undeclared(writer.undeclared)), **schema}
     else:
         more = partial(next_piece, old, owner.__name__)
-    changes, initial, data = Changes(schema, after), attributes(machine), dict[str, Any]()
+    changes, initial, data = Changes(schema, after, steps.drop), attributes(machine), dict[str, Any]()
 
     def take(target: object, stored: dict[str, Any]) -> None:
         values = reader.other_defaults(changes.old[""], owner) | stored
+        reader.drop("", values)
         if target is not machine:  # a further object of this class, within the state
             fill(target, copy.deepcopy(initial, {id(machine): target}) | values)
             return
         data.update(reader.defaults(changes.old[""]) | stored)
+        reader.drop("", data)
         for name, value in data.items():
             if why := _surprise(changes, owner, name, value, initial.get(name)):
                 changes.left.setdefault(name, why)
@@ -126,17 +172,49 @@ def convert(
         reader.read_state(machine, more)
     except Malformed as error:
         raise ValueError(f"the stored state does not fit this code of {owner.__name__}: {error}") from error.__cause__
-    _check(changes, owner, hook)
-    if hook:
-        record = reader.record("", owner.__name__)()
+    if steps.only_defaults and reader.lost:
+        check_conversion(schema, after, steps._replace(drop=(*({*steps.drop} - reader.lost),)), before)
+    _check(changes, owner, steps, before)
+    _run(steps, machine, data, changes, reader)
+    if steps.up or steps.down or reader.stand_ins or changes.changed:
+        _settle(machine, after, reader.stand_ins, steps)
+
+
+def _run(steps: Steps, machine: Any, data: dict[str, Any], changes: Changes, reader: OldReader) -> None:
+    """Calls the conversions. The first gets the old ``data``, and each further one the result of the one before it."""
+    owner, left, assigned, passed_on = type(machine), {*changes.left}, set[str](), set[str]()
+    for step in steps.up:
+        record, uses = reader.record("", owner.__name__)(), _uses(owner, step, 1)
         for name, value in data.items():
             # A loop that appends the new form of each old item to the same list would never end.
             is_carried = reader.stand_ins and type(value) is list and name not in changes.left
             vars(record)[name] = [*value] if is_carried and reader.stand_ins.keys() & map(type, value) else value
         getattr(machine, "_before_upgrade", lambda: None)()  # recipes have it
-        getattr(machine, CONVERT)(record)
-    if hook or reader.stand_ins or changes.changed:
-        _settle(machine, after, reader.stand_ins, hook)
+        getattr(machine, step)(record)
+        passed_on |= assigned & uses.reads
+        assigned |= uses.assigns
+        data = data | {name: value for name, value in attributes(machine).items() if name not in left - assigned}
+    for name in passed_on - changes.attributes.keys():  # only a release in between has this attribute
+        vars(machine).pop(name, None)
+
+
+def reverse(machine: object, schema: Mapping[str, str], after: State, steps: Steps) -> Mapping[str, str]:
+    """Calls the reverses of a copy of the state, and gives it what they assign to ``old``. Returns its new schema.
+
+    ``old`` begins without data, because the newer code would compare that with its own classes. It only has the earlier classes.
+    """
+    classes = {kind.__name__: getattr(kind, "model_construct", kind) for kind in after.stored.classes}
+    known, assigned = {*after.rules.attributes, *after.unannotated}, set[str]()
+    for step in steps.down:
+        getattr(machine, step)(old := type("old", (), classes)())
+        fill(machine, vars(old))
+        assigned |= vars(old).keys()
+    if unknown := vars(old).keys() - known:
+        raise TypeError(f"{step} assigns old.{min(unknown)}, but the earlier code has no such attribute")
+    for name in assigned - known:
+        vars(machine).pop(name, None)
+    replaced = {f"attribute {name}" for name in assigned}
+    return {place: text for place, text in schema.items() if place not in replaced}
 
 
 def _surprise(changes: Changes, owner: type, name: str, value: object, initial: object) -> str:
@@ -153,7 +231,7 @@ def _surprise(changes: Changes, owner: type, name: str, value: object, initial: 
     return changes.why_not(place, type_name(type(value)), new) if is_clear and initial is not None else ""
 
 
-def _settle(machine: object, after: State, stand_ins: dict[type, str], hook: bool) -> None:
+def _settle(machine: object, after: State, stand_ins: dict[type, str], steps: Steps) -> None:
     """Writes the new state, and reads it again. That finds what is left of the old one, and renews transient fields."""
     name, written = type(machine).__name__, io.BytesIO()
     try:
@@ -166,7 +244,7 @@ def _settle(machine: object, after: State, stand_ins: dict[type, str], hook: boo
             line = f"...  # replace self{path}, and all values like it"
             if hasattr(machine, "upgrade_items"):
                 line += ". For the items of a recipe: self.upgrade_items(lambda item: ...)"
-            raise TypeError(_refusal(type(machine), hook, {line: why})) from None
+            raise TypeError(_refusal(type(machine), steps, {line: why})) from None
         raise TypeError(f"after the conversion, {error}") from None
     written.seek(0)
     after.read(machine, written)

@@ -15,13 +15,12 @@ from paxos.codec.caching import cached
 from paxos.codec.classes import describe, is_foreign, is_immutable, type_name
 from paxos.codec.errors import Unstorable
 from paxos.codec.table import Table
-from paxos.hints import annotations_of, choices_of, signature_of
+from paxos.hints import annotations_of, choices_of
 from paxos.machine.inspection import UNVERSIONED, known_versions
 from paxos.machine.methods import Calls, Declaration, Method, Signature
 from paxos.machine.statemachine import StateMachine
+from paxos.machine.steps import check_methods
 
-#: The name of the method that converts the state of the previous version.
-CONVERT: Final = "upgrade_from"
 #: Attributes that configure a state machine.
 _SETTINGS: Final = frozenset({"own_thread", "commands_of", "emits"})
 
@@ -35,7 +34,7 @@ class Rules:
         self.on_disk = getattr(owner, "open_files", StateMachine.open_files) is not StateMachine.open_files
         #: The names in the class body that are no state.
         self.settings = _SETTINGS | ({"versions"} if known_versions(owner) != UNVERSIONED else set())
-        _check_hook(owner)
+        check_methods(owner, on_disk=self.on_disk)
         declarations = _declarations(owner)
 
         #: The annotations of the state and of the commands. They are the schema.
@@ -112,16 +111,6 @@ def own_events(owner: type) -> Iterator[type]:
                 f"has {kind!r:.80}. A dataclass is a good class for an event"
             )
         yield kind
-
-
-def _check_hook(owner: type) -> None:
-    if (convert := getattr(owner, CONVERT, None)) is None:
-        return
-    plain = inspect.isfunction(convert) and not (
-        inspect.iscoroutinefunction(convert) or inspect.isgeneratorfunction(convert)
-    )
-    if not plain or len(signature_of(convert).parameters) != 2:
-        raise TypeError(f"{owner.__name__}.{CONVERT} must be a plain method: `def {CONVERT}(self, old: Any) -> None`")
 
 
 def _declarations(owner: type) -> dict[str, Declaration]:

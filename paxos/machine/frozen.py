@@ -32,8 +32,11 @@ from paxos.machine.syntax import says_nothing, text_of
 #: Classes in memory that count as copies of a class, the oldest first. The simulator and tests fill it.
 EARLIER_CLASSES: Final[dict[type, tuple[type, ...]]] = {}
 INIT: Final = "__init__.py"
-#: The folder's own ``__init__.py`` keeps this line for each pruned copy, with its name, checksum and conversion.
-PRUNED: Final = "# pruned: {}, {}, {}."
+#: The way out if two branches have each added copies.
+JOIN: Final = (
+    "To join them, keep the folder paxos_frozen of the branch that was deployed: remove the folder, and run `git checkout "
+    "BRANCH -- FOLDER`. Give the conversions of the other branch the next free numbers. Then run `paxos freeze`"
+)
 _FOLDER: Final = "paxos_frozen"
 _RESTORE: Final = "Restore it from your version control. Or delete it, and make it again with `paxos freeze --from`"
 
@@ -91,6 +94,8 @@ class Package(importlib.abc.SourceLoader):
         self.series, _, number = folder.name.rpartition("_")
         self.number = int(number)
         self._top = FROZEN + checksum_of([ascii((folder, sorted(files.items())))])
+        if b"\n<<<<<<< " in files.get(INIT, b""):
+            raise ConfigError(f"two branches have each frozen a copy as {folder}. {JOIN}")
         try:
             lines = [each for each in ast.parse(files[INIT]).body if isinstance(each, ast.Assign)]
             self.facts = msgspec.convert(
@@ -225,12 +230,3 @@ def copies_of(owner: type) -> Sequence[Copy]:
 def lacks_own_copy(owner: type) -> bool:
     """Returns whether the source tree has copies of a class, but none with its present code."""
     return bool(copies := _on_disk(owner)) and all(each.checksum != source_of(owner).checksum for each in copies)
-
-
-def history_of(owner: type) -> list[tuple[str, str, str]]:
-    """Returns the name, the checksum and the conversion of each copy, also of the pruned ones. The oldest comes first."""
-    found, text = [(each.name, each.checksum, each.conversion) for each in copies_of(owner)], ""
-    if found and (folder := folder_of(owner)) and (folder / INIT).exists():
-        text = (folder / INIT).read_text("utf-8")
-    series = "|".join(re.escape(name.rpartition("_")[0]) for name, _, _ in found)
-    return re.findall(PRUNED.format(rf"((?:{series})_\d+)", r"(\w+)", r"(\w*)"), text) + found

@@ -20,10 +20,11 @@ from paxos.codec.classes import class_constants, describe, own_classes
 from paxos.codec.ordered_set import OrderedSet
 from paxos.errors import ConfigError
 from paxos.hints import annotated_names
-from paxos.machine.declarations import CONVERT, rules_of
+from paxos.machine.declarations import rules_of
 from paxos.machine.flow import ALLOW, Flow, Storage, called
 from paxos.machine.hooks import hooks_of
 from paxos.machine.source import reached
+from paxos.machine.steps import methods_of
 from paxos.machine.syntax import path_of
 
 _CLOCK: Final = "reads the clock of one node. Use self.paxos.now for a date, or self.paxos.steady for a duration"
@@ -120,7 +121,7 @@ class _Scan:
         first = [] if rules.on_disk else [*_CONSTRUCTORS, *rules.hints]
         for names, check, callees in [
             (
-                [*first, *rules.commands.methods, "wake", "wake_at", CONVERT, "upgrade_item"],
+                [*first, *rules.commands.methods, "wake", "wake_at", *methods_of(self._owner), "upgrade_item"],
                 self._in_command,
                 self._callees,
             ),

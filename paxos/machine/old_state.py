@@ -17,9 +17,11 @@ from paxos.codec.ordered_set import FrozenOrderedSet, OrderedSet
 from paxos.codec.table import Table, read_layout, resets_of, setter_of
 from paxos.codec.texts import exact
 from paxos.machine.schema_changes import MODEL, Changes, OldClass, defaults_of, literal
-from paxos.machine.state import State
+from paxos.machine.state import State, value_checksum
 
 _EXTRA, _PRIVATE = "__pydantic_extra__", "__pydantic_private__"
+#: Comes before the name of a class of the code that gets the state. A reverse makes objects of such classes.
+_READY = "="
 
 
 class NoData:
@@ -29,8 +31,9 @@ class NoData:
 class OldWriter(Table):
     """Also writes a state that no checkpoint can hold, because new code is the way out of such a state."""
 
-    def __init__(self, state: State) -> None:
-        super().__init__(state.stored.classes, state.stored.fields, state.rules.owner)
+    def __init__(self, state: State, after: State) -> None:
+        super().__init__(state.stored.classes, {**after.stored.fields, **state.stored.fields}, state.rules.owner)
+        self._names = {kind: _READY + type_name(kind) for kind in after.stored.classes} | self._names
         #: The classes that the state holds, although no annotation names them.
         self.undeclared: list[type] = []
 
@@ -109,6 +112,10 @@ def fill(target: Any, values: dict[str, Any]) -> None:
         set_attribute(target, name, _setter(kind, name), value)
 
 
+def _is_default(old: OldClass, name: str, value: object) -> bool:
+    return value_checksum(value) == old.initial[name] if name in old.initial else exact(value) == old.defaults.get(name)
+
+
 def _fill_record(record: object, values: dict[str, Any]) -> None:
     del values[FIELDS_SET]  # so vars() of the record has just the fields
     fill(record, values)
@@ -119,7 +126,10 @@ class OldReader(Table):
 
     def __init__(self, changes: Changes, after: State, take: Callable[[Any, dict[str, Any]], None]) -> None:
         super().__init__(after.stored.classes, after.stored.fields, after.rules.owner)
+        self._classes |= {_READY + name: kind for name, kind in self._classes.items()}
         self._changes, self._new, self._take = changes, after.table, take
+        #: The dropped attributes and fields in which a value was not the default.
+        self.lost: set[str] = set()
         #: The classes that stand for old classes and members, each with the reason. The new state must hold none of them.
         self.stand_ins: dict[type, str] = {}
         self._records: dict[str, type] = {}
@@ -135,6 +145,16 @@ class OldReader(Table):
         found = self.defaults(old)
         same = [name for name, make in describe(kind).defaults.items() if exact(make()) == old.defaults.get(name)]
         return {name: found[name] for name in found if name not in same or name in describe(kind).slots}
+
+    def drop(self, name: str, values: dict[str, Any]) -> None:
+        """Removes the dropped fields from the values of an object of the old class ``name``."""
+        old = self._changes.old[name]
+        for field in old.dropped.intersection(values):
+            value, place = values.pop(field), f"{name}.{field}".lstrip(".")
+            if place not in self.lost and not _is_default(old, field, value):
+                self.lost.add(place)
+        if old.dropped and FIELDS_SET in values:
+            values[FIELDS_SET] -= old.dropped
 
     def record(self, name: str, title: str, fields: tuple[str, ...] = ()) -> type:
         """Returns the class of the records for an old class. ``fields`` are those of a named tuple."""
@@ -163,6 +183,8 @@ class OldReader(Table):
         return kind or self._stand_in(type(text, (_Record,), {}), text)
 
     def member_named(self, name: bytes, member: bytes) -> enum.Enum:
+        if name.startswith(_READY.encode()):
+            return super().member_named(name, member)
         if (name, member) not in self._members:
             is_of_library = is_foreign(self._classes.get(name.decode(), NoData))
             self._members[name, member] = (
@@ -203,6 +225,8 @@ class OldReader(Table):
 
     def layout_to_read(self, text: bytes) -> Layout:
         name, theirs, stored = read_layout(text)
+        if name.startswith(_READY):
+            return super().layout_to_read(text)
         names = (*theirs,) if stored is None else stored
         kind, old = self._classes.get(name), self._changes.old[name]
         if kind is not None and kind is self._root:
@@ -211,7 +235,8 @@ class OldReader(Table):
             return self._new.layout_to_read(text)
         why = self._changes.changed.get(name, "")
         if kind is not None and not why:
-            why = next((f"{name} cannot store {each}" for each in names if not can_hold(kind, each)), "")
+            kept = [each for each in names if each not in old.dropped]
+            why = next((f"{name} cannot store {each}" for each in kept if not can_hold(kind, each)), "")
             if not why:
                 return self._converted(kind, old, text, names, (*theirs,))
         kind = self._stand_in(self.record(name, name, (*theirs,) if old.container is tuple else ()), name, why)
@@ -234,7 +259,7 @@ class OldReader(Table):
         description = describe(kind)
         # Its after_restore could not work with records. It runs when upgrade_from has replaced them.
         rebuilds = bool(description.transient) and not self._changes.changed_in(type_name(kind))
-        setters = tuple(_setter(kind, each) for each in names)
+        setters = tuple(None if each in old.dropped else _setter(kind, each) for each in names)
         layout = functools.partial(
             Layout, kind, description.container, text, names, setters, None, resets_of(description), rebuilds
         )
@@ -253,11 +278,14 @@ class OldReader(Table):
             else {}
         )
         has_more = FIELDS_SET in names and (kind.__private_attributes__ or kind.model_config.get("extra") == "allow")
-        if not (new or kept or has_more) and theirs == (*description.fields,):
+        if not (new or kept or has_more or old.dropped) and theirs == (*description.fields,):
             return layout()  # the usual case runs no Python for an object
-        order = [each for each in dict.fromkeys([*description.fields, *names]) if each in (*names, *new, *kept)]
+        present = {*names, *new, *kept} - old.dropped
+        order = [each for each in dict.fromkeys([*description.fields, *names]) if each in present]
 
         def adapt(target: object, values: dict[str, Any]) -> None:
+            if old.dropped:
+                self.drop(type_name(kind), values)
             values |= kept
             fill(target, {each: new[each]() if each in new else values[each] for each in order})
 

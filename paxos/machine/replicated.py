@@ -25,8 +25,8 @@ from paxos.machine import outcomes
 from paxos.machine._calls import ANSWERING, Answerer, Emitting
 from paxos.machine.commands import Command, Query, takes_calls_of
 from paxos.machine.context import attach
-from paxos.machine.conversion import convert, new_like
-from paxos.machine.declarations import CONVERT, Rules, rules_of
+from paxos.machine.conversion import convert, new_like, reverse
+from paxos.machine.declarations import Rules, rules_of
 from paxos.machine.events import LONGEST_TOPIC, Record, Unfit, encoded, event_value, topic_bytes
 from paxos.machine.hooks import check_attributes, check_hooks
 from paxos.machine.imported import note_files
@@ -42,8 +42,10 @@ from paxos.machine.statemachine import (
     read_exactly,
     stores_state,
 )
+from paxos.machine.steps import CONVERT, Steps
 
 M = TypeVar("M", bound=StateMachine)
+T = TypeVar("T")
 
 _FORMAT: Final = 3  # of the snapshots
 _HEAD: Final = struct.Struct("<I")  # the format
@@ -83,7 +85,8 @@ class Replicated(StateMachine):
 
     **New code.** The cluster records a checksum of the code, and only the code in force applies values. For a rolling deployment,
     ``paxos freeze`` keeps a copy of it. The upgrade converts the state by names and defaults. Only a rename, a removal or a new
-    type needs a method ``upgrade_from(self, old)``. See docs/how-to/change-your-code.md.
+    type needs a numbered method such as ``upgrade_from_1(self, old)``, which runs once. A rollback across it needs its reverse,
+    ``downgrade_to_1(self, old)``. See docs/how-to/change-your-code.md.
     """
 
     emits: ClassVar[Any] = ()
@@ -339,12 +342,12 @@ def wake(root: StateMachine, call: Callable[[], object] | None = None) -> None:
     _call_without_caller(machine, "wake", call or machine.wake)
 
 
-def _call_without_caller(machine: Replicated, name: str, call: Callable[[], object]) -> None:
+def _call_without_caller(machine: Replicated, name: str, call: Callable[[], T]) -> T:
     """Calls a method that may emit, but is no command. All nodes must call it at the same place of the log."""
     emitting = _running_of(machine).emitting
     emitting.allowed, emitting.refusal = True, None
     try:
-        call()
+        result = call()
     finally:
         emitting.allowed = False
     if emitting.refusal is not None:
@@ -352,6 +355,7 @@ def _call_without_caller(machine: Replicated, name: str, call: Callable[[], obje
             outcomes.decoded(emitting.refusal, f"{type(machine).__name__}.{name}", (), ())
         except EventRefused as error:  # no caller can get it
             logger.error("%s", error)
+    return result
 
 
 def _why_refused(event: object, why: Unfit) -> str:
@@ -467,37 +471,53 @@ def serve_new(root: StateMachine) -> None:
     _running_of(root).server = None
 
 
-def convert_files(root: StateMachine) -> None:
-    """Calls ``upgrade_from`` of a state on disk, in the transaction of the present instance."""
-    machine = serving(root)
-    assert isinstance(machine, Replicated)
-    _call_without_caller(machine, CONVERT, partial(getattr(machine, CONVERT), machine))
+def call_steps(machine: StateMachine, names: Sequence[str]) -> None:
+    """Calls conversions or reverses of a class that stores or writes its state itself. ``old`` is ``self`` there."""
+    for name in names:
+        assert isinstance(machine, Replicated)
+        _call_without_caller(machine, name, partial(getattr(machine, name), machine))
 
 
-def convert_state(root: StateMachine, kind: type, schema: Schema, *, hook: bool, trial: bool = False) -> None:
+def convert_state(root: StateMachine, kind: type, schema: Schema, steps: Steps, *, trial: bool = False) -> None:
     """Gives a state in memory to a new object of a class. ``schema`` is that of the present state.
 
-    ``hook``: whether ``upgrade_from`` runs. A ``trial`` changes nothing, and emits no event.
+    A ``trial`` changes nothing, and emits no event.
     """
     assert isinstance(root, Replicated)
     old: StateMachine = serving(root)
-    machine = new_object(root, kind) if trial else _object_for(root, kind, new=True)
-    if trial:
-        for name in ("instance", "now", "steady", "epoch"):
-            setattr(machine.paxos, name, getattr(root.paxos, name))
-        emit_into(machine, lambda topic, data: None)
+    machine = _successor(root, kind, trial)
+    if steps.down:
+        _fill(copy := _successor(root, type(old), trial), old, schema, Steps())  # a reverse may change `self`
+        old = copy
+        if schema[STORAGE] == IN_ATTRIBUTES:
+            schema = _call_without_caller(copy, steps.down[0], partial(reverse, copy, schema, state_in(machine), steps))
+        else:
+            call_steps(copy, steps.down)
+    _fill(machine, old, schema, steps)
+    if not trial:
+        _running_of(root).server = None if machine is root else machine
+
+
+def _successor(root: Replicated, kind: type, trial: bool) -> Replicated:
+    if not trial:
+        return _object_for(root, kind, new=True)
+    machine = new_object(root, kind)
+    for name in ("instance", "now", "steady", "epoch"):
+        setattr(machine.paxos, name, getattr(root.paxos, name))
+    emit_into(machine, lambda topic, data: None)
+    return machine
+
+
+def _fill(machine: Replicated, old: StateMachine, schema: Schema, steps: Steps) -> None:
     if schema[STORAGE] == IN_ATTRIBUTES:
-        source = _after_head(io.BytesIO(old.data), kind) if isinstance(old, _Unread) else (old, state_in(old))
-        _call_without_caller(machine, CONVERT, partial(convert, source, schema, machine, state_in(machine), hook=hook))
+        source = _after_head(io.BytesIO(old.data), type(machine)) if isinstance(old, _Unread) else (old, state_in(old))
+        _call_without_caller(machine, CONVERT, partial(convert, source, schema, machine, state_in(machine), steps))
     else:
         if callable(write := old.snapshot(written := io.BytesIO())):
             write()
         machine.restore(io.BytesIO(written.getvalue()))
-        if hook:
-            _call_without_caller(machine, CONVERT, partial(getattr(machine, CONVERT), machine))
+        call_steps(machine, steps.up)
     machine.after_restore()
-    if not trial:
-        _running_of(root).server = None if machine is root else machine
 
 
 def _not_in_force(root: StateMachine, error: Exception, outcome: str) -> str:

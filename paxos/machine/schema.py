@@ -23,13 +23,14 @@ from paxos.machine.inspection import of_library
 from paxos.machine.schema_changes import notes
 from paxos.machine.state import State
 from paxos.machine.statemachine import StateMachine
+from paxos.machine.steps import Conversions
 
 #: The type of each place, as text. It is the same on every Python. A place is a noun and a name, such as ``class Order``.
 #: A part of a place follows after ``_PART``, as in ``class Order/field note``.
 Schema = Mapping[str, str]
 
-#: The places with the checksums of the user's code, of its ``upgrade_from``, and of the places that the user has declared.
-CODE, HOOK, _LAYOUT = "code", "conversion", "layout"
+#: The places with the checksums of the user's code, of its conversions, and of the places that the user has declared.
+CODE, CONVERSIONS, _LAYOUT = "code", "conversion", "layout"
 #: A class with ``wake_at`` has this place.
 TIMER: Final = "timer"
 #: The place that says where the state is, and its texts.
@@ -59,12 +60,17 @@ def schema_of(state: State) -> Schema:
     if owner.wake_at is not StateMachine.wake_at:
         places[TIMER] = "wake_at"
     parts = {f"{CODE}{_PART}{name}": checksum for name, checksum in source.parts.items()}
-    return places | {CODE: source.checksum, HOOK: source.conversion, _LAYOUT: layout} | parts
+    return places | {CODE: source.checksum, CONVERSIONS: source.conversion, _LAYOUT: layout} | parts
 
 
 def identity(schema: Schema) -> tuple[str, str]:
     """Returns what two classes must share to serve the same version. A new release of this library does not change it."""
     return schema[CODE], schema[_LAYOUT]
+
+
+def conversions_in(schema: Schema) -> Conversions:
+    """Returns the conversions of a schema. The empty schema has none."""
+    return Conversions(schema.get(CONVERSIONS, ""))
 
 
 def _is_named_base(base: type, owner: type) -> bool:
@@ -150,7 +156,7 @@ def differences(stored: Schema, own: Schema) -> list[str]:
         whole, _, part = place.partition(_PART)
         noun = whole.partition(" ")[0]
         on_both_sides = whole in stored and whole in own
-        if stored.get(place) == own.get(place) or place in (CODE, HOOK, _LAYOUT):
+        if stored.get(place) == own.get(place) or place in (CODE, CONVERSIONS, _LAYOUT):
             continue
         if whole == CODE:
             change = "is new" if place not in stored else "has changed" if place in own else "is gone"

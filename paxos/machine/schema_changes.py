@@ -10,7 +10,7 @@ import enum
 import inspect
 import re
 from collections import abc
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from functools import partial
 from typing import Any, Final, TypeVar, get_args
 
@@ -52,6 +52,7 @@ def notes(state: State) -> Iterator[tuple[str, str]]:
         yield f"{_NOTE}/items", items
     if state.shown:
         yield f"{_NOTE}/shown", " | ".join(map(type_name, state.shown))
+    yield from ((f"{_NOTE}/initial {name}", text) for name, text in (state.initial or {}).items())
     yield from _class_notes(state.stored.classes)
     for kind in (owner, *state.stored.in_state):
         for name, make in () if issubclass(kind, enum.Enum) else describe(kind).defaults.items():
@@ -154,6 +155,10 @@ class OldClass:
         self.fields, self.defaults, self.members = dict[str, str](), dict[str, str](), dict[str, str]()
         #: The defaults whose text does not show their value.
         self.encoded: dict[str, bytes] = {}
+        #: Of the state machine: the checksums of the values that ``__init__`` sets.
+        self.initial: dict[str, str] = {}
+        #: The fields whose values the conversion leaves out.
+        self.dropped: set[str] = set()
 
     def add(self, name: str, text: str) -> None:
         self.fields[name], *default = _split(ANY if text == "not annotated" else text, " = ")
@@ -182,9 +187,9 @@ def defaults_of(kind: Any) -> dict[str, Callable[[], object]]:
 
 
 class Changes:
-    """The differences between the state of a stored schema and that of new code."""
+    """The differences between the state of a stored schema and that of new code. For ``drop``, see :class:`Steps`."""
 
-    def __init__(self, schema: Mapping[str, str], after: State) -> None:
+    def __init__(self, schema: Mapping[str, str], after: State, drop: Container[str] = ()) -> None:
         self._after = after
         #: The classes by name. The old state machine has the empty name.
         self.old: dict[str, OldClass] = collections.defaultdict(OldClass)
@@ -196,6 +201,11 @@ class Changes:
         self.attributes = dict.fromkeys(after.unannotated, ANY) | {
             name: each.text for name, each in after.rules.attributes.items()
         }
+        #: The attributes and fields that the new code lacks, and that a conversion can drop.
+        self.gone = {f"{name}.{field}".lstrip("."): (name, field) for name, field in self._gone()}
+        for name, field in [self.gone[each] for each in self.gone if each in drop]:
+            del self.old[name].fields[field]
+            self.old[name].dropped.add(field)
         #: The classes that do not convert by themselves, each with a reason.
         self.changed = {name: why for name in [*self.old] if name and (why := self._why_changed(name))}
         items = schema.get(f"{_NOTE}/items", ANY)
@@ -233,9 +243,19 @@ class Changes:
                 self.old[inner].by_value = True
             case "note", "attributes":
                 self.old[inner].fields.update(dict.fromkeys(text.split(", "), ANY))
+            case "note", "initial":
+                self.old[""].initial[inner] = text
             case "note", "default":
                 name, _, field = inner.rpartition(".")
                 self.old[name].encoded[field] = bytes.fromhex(text)
+
+    def _gone(self) -> Iterator[tuple[str, str]]:
+        for name, old in self.old.items():
+            kind = self.new.get(name)
+            # The items of a tuple or a dict are no attributes, so a reader cannot leave them out.
+            if not name or (kind is not None and old.fields and not issubclass(kind, tuple | dict)):
+                new = self.attributes if kind is None else self.fields(kind)
+                yield from ((name, field) for field in old.fields if field not in new)
 
     def fields(self, kind: type) -> dict[str, str]:
         """Returns the type of each field of a new class."""

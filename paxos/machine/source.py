@@ -21,11 +21,13 @@ from typing import Any, Final, NamedTuple
 
 from paxos.codec.caching import cached
 from paxos.codec.classes import is_foreign, type_name
+from paxos.errors import ConfigError
 from paxos.hints import is_type
-from paxos.machine.declarations import CONVERT, rules_of, subclasses
+from paxos.machine.declarations import rules_of, subclasses
 from paxos.machine.imported import files_at, is_standard
 from paxos.machine.methods import Declaration
 from paxos.machine.program import Module, Program, Target, Trail, functions_in
+from paxos.machine.steps import CONVERT, is_step, methods_of, next_name
 from paxos.machine.syntax import FUNCTIONS, Use, bindings, in_order, is_ordinary_method, lines_of, locals_of, text_of
 
 #: Where the library enters the code. "hook" includes ``wake``. "class" is the rest of the class body, with the classes of the
@@ -41,7 +43,7 @@ class Source:
     parts: Mapping[str, str]
     """A short checksum for each name, such as ``Bank.deposit`` or ``FEE``. They are for messages."""
     conversion: str
-    """The checksum of the text of ``upgrade_from`` alone, or "" if the class has none."""
+    """The names and checksums of the conversions; see :class:`paxos.machine.steps.Conversions`."""
 
 
 class Piece(NamedTuple):
@@ -137,8 +139,10 @@ class _Outline:
             return "query" if value.is_query else "command"
         if not isinstance(node, FUNCTIONS):
             return "" if name.isupper() and not is_inherited and name not in rules_of(self.owner).hints else "class"
-        if name in ("__init__", "__post_init__", CONVERT):
-            return name.replace("post_", "")
+        if name in ("__init__", "__post_init__"):
+            return "__init__"
+        if is_step(name):
+            return CONVERT
         if is_inherited and not name.endswith("__"):
             return "hook"
         return "" if is_ordinary_method(node) and not name.endswith("__") else "class"
@@ -386,14 +390,19 @@ def checksum_of(words: Iterable[str]) -> str:
     return hashlib.sha256("\n".join(words).encode()).hexdigest()[:16]
 
 
-def _conversion(owner: type, reach: Reach) -> str:
-    """Only the body counts, because a new checksum makes the method run again."""
-    kind = next((each for each in owner.__mro__ if CONVERT in vars(each)), None)
-    if kind is None or vars(kind)[CONVERT] is None:
+def _conversion(owner: type, name: str, reach: Reach) -> str:
+    """Only the body counts, so a conversion keeps its checksum when it gets a number."""
+    kind = next(each for each in owner.__mro__ if name in vars(each))
+    pieces = [each for each in reach.outline.members if each.holder is kind and name in _names(each.node)]
+    if len(pieces) > 1:
+        raise ConfigError(
+            f"{kind.__name__} defines {name} twice, as after a merge of two branches. The one that was deployed keeps its "
+            f"name. Name the other one {next_name(owner)}"
+        )
+    if vars(kind)[name] is None:
         return ""
-    pieces = [each for each in reach.outline.members if each.holder is kind and CONVERT in _names(each.node)]
     if not pieces or not isinstance(pieces[-1].node, FUNCTIONS):
-        pieces = [piece for each in functions_in(vars(kind)[CONVERT]) for piece in reach.outline.locate(each)]
+        pieces = [piece for each in functions_in(vars(kind)[name]) for piece in reach.outline.locate(each)]
     if not pieces:
         return checksum_of([kind.__name__])
     function: Any = copy.copy(pieces[-1].node)
@@ -422,7 +431,8 @@ def source_of(owner: type) -> Source:
         whole += label, checksum
         parts.setdefault(name, []).append(checksum)
     short = {name: checksum_of(each)[:8] for name, each in parts.items()}
-    return Source(checksum_of(whole), short, _conversion(owner, reach))
+    conversions = " ".join(f"{name}={_conversion(owner, name, reach)}" for name in methods_of(owner))
+    return Source(checksum_of(whole), short, conversions)
 
 
 @cached

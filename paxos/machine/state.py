@@ -7,6 +7,7 @@ import enum
 import inspect
 import struct
 import sys
+import zlib
 from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
@@ -17,7 +18,7 @@ from paxos.codec.classes import FIELDS_SET, class_constants, describe, is_foreig
 from paxos.codec.errors import IN_THE_BODY, OR_TRANSIENT, Malformed, Undeclared, Unstorable
 from paxos.codec.leaves import LEAVES
 from paxos.codec.table import Table
-from paxos.codec.texts import holder_of, path_to
+from paxos.codec.texts import exact, holder_of, path_to
 from paxos.hints import is_type, resolved
 from paxos.machine.declarations import Rules, rules_of, subclasses, unnamed_subclasses
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine, read_exactly
@@ -55,6 +56,8 @@ class State:
         for kind in shown:
             for each in (self.logged, self.stored):
                 each.declare(kind, Place(f"a new {owner.__name__}", True))
+        #: A checksum of each attribute of the first new object. It tells a later conversion which values are defaults.
+        self.initial: dict[str, str] | None = None
         #: The codec of the state.
         self.table = (
             Table({}, {})
@@ -132,6 +135,11 @@ def next_piece(reader: SnapshotReader, name: str) -> bytes:
     return read_exactly(reader, size, f"the values of {name}") if size else b""
 
 
+def value_checksum(value: object) -> str:
+    """Returns a text by which a schema knows a value without showing it."""
+    return f"{zlib.crc32(exact(value).encode()):08x}"
+
+
 def _refusal(machine: object, error: Unstorable) -> str:
     return f"{type(machine).__name__}{path_to(error.value, machine)} {error}"
 
@@ -162,6 +170,8 @@ def state_of(machine: object, *, newest: bool) -> State:
             if not isinstance(error, Undeclared) or error.kind in shown or not _is_data(error.kind):
                 raise TypeError(_first_refusal(machine, error)) from None
             shown += (error.kind,)
+    if state.initial is None:
+        state.initial = {name: value_checksum(value) for name, value in own.items() if name != FIELDS_SET}
     if newest:
         _check_abstract(state)
         _check_subclasses(rules)

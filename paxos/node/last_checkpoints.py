@@ -3,24 +3,33 @@
 First the node proposes nothing more, and applies what is under way. So each value is in the checkpoint of the node that has
 proposed it. The checkpoints are written after the last instance. They replace neither the log nor a regular checkpoint.
 Like each checkpoint, they have the checksums that no record has yet. So the comparison goes on after the start (rule 19).
+
+If the code has stopped a group, its objects may have half of an instance. So the node builds the state before that instance
+again, while it still has this code. Corrected code can begin there; see ``paxos admin accept-code`` (rule 38).
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection
 from functools import partial
+from pathlib import Path
 from typing import Final
 
 from paxos.checkpoints.checkpoint import CheckpointStore
+from paxos.checkpoints.mirror import MirrorJob, replayed
 from paxos.checkpoints.progress import Copy
 from paxos.checkpoints.snapshot import Cut, Writing
 from paxos.cluster.timestamps import Timestamps
 from paxos.errors import CheckpointFailed, error_repr, group_title
 from paxos.group.group import Group
 from paxos.group.leader_calls import has_majority
+from paxos.group.state import State
 from paxos.logger import logger
+from paxos.machine.replicated import new_object
 from paxos.members.member_table import true_from
+from paxos.system.machines import Machines
+from paxos.system.records import Check
 from paxos.tasks.background import Workers
 from paxos.tasks.messages import Closes
 
@@ -46,9 +55,13 @@ class _SmallCopy(Copy):
 
 
 class Closing:
-    """The close of one node. ``now()`` reads its clock in ns. ``kept`` is the number of regular checkpoints of a group."""
+    """The close of one node. ``now()`` reads its clock in ns. ``kept`` is the number of regular checkpoints of a group.
 
-    def __init__(self, now: Callable[[], int], workers: Workers, kept: int) -> None:
+    ``directory`` has the log. None: the log is on a simulated disk.
+    """
+
+    def __init__(self, now: Callable[[], int], workers: Workers, kept: int, directory: Path | None) -> None:
+        self._directory = directory
         self._now = now
         self._workers = workers
         self._kept = kept
@@ -81,22 +94,25 @@ class Closing:
         # Other nodes may propose for ever, so the goal does not move.
         return group.applied + 1 < self._goals.setdefault(group.id, engine.chosen())
 
-    def make_checkpoints(self, groups: Iterable[Group], seconds: float) -> None:
+    def make_checkpoints(self, groups: Collection[Group], seconds: float) -> None:
         """Call this on any thread, after all other work of the groups has ended. Takes at most ``seconds``."""
         due = sorted(filter(_needs_checkpoint, groups), key=lambda group: (group.id > 0, group.checkpoints.size))
         left_out = {group: _obstacle(group) or _LATE for group in due}
         copies = {group: _SmallCopy() for group in due if left_out[group] == _LATE}
+        stopped = {group: Copy() for group in groups if self._directory and _can_be_rebuilt(group)}
+        left_out |= dict.fromkeys(stopped, _LATE)
 
-        def make(group: Group) -> None:
+        def make(group: Group, copy: Copy) -> None:
             try:
-                self._write(group, copies[group])
+                self._write(group, copy)
                 left_out[group] = ""
             except Exception as error:  # the log still has all values
                 left_out[group] = str(error) if isinstance(error, CheckpointFailed) else error_repr(error)
 
-        self._workers.run_all([partial(make, group) for group in copies], min(seconds, WRITE))
-        for copy in copies.values():
-            copy.break_off(_LATE)
+        for some, limit in (copies, min(seconds, WRITE)), (stopped, max(seconds - WRITE, 0)):
+            self._workers.run_all([partial(make, *each) for each in some.items()], limit)
+            for copy in some.values():
+                copy.break_off(_LATE)
         _report(left_out)
 
     def _write(self, group: Group, copy: Copy) -> None:
@@ -105,14 +121,15 @@ class Closing:
         end, members, older = applier.applied + 1, engine.membership(), store.list()
         if older and older[0].instance >= end:
             return  # a regular checkpoint has just been completed
-        if older and older[0].raw_size > SMALL:
+        if older and older[0].raw_size > SMALL and not applier.stopped:
             raise CheckpointFailed(_LARGE)
         if true_from(members) > end:
             raise CheckpointFailed("a change of the members is under way")
         assert applier.chain is not None
         cut = Cut(end, applier.chain, bytes.fromhex(engine.node.signature()), members)
+        machines = self._rebuilt(group, cut, copy) if applier.stopped else applier.machines
         with Writing(store, cut, copy) as writing:
-            writing.take(applier.by_id)
+            writing.take(machines.machines)
             manifest = writing.commit(at_close=True)
         store.prove(manifest, copy.step)
         # The log may begin at an earlier checkpoint of a close. Without that one, no replay could use the log.
@@ -121,6 +138,28 @@ class Closing:
         regular = [each.instance for each in older if not each.at_close]
         for instance in store.surplus(self._kept, (), base + regular):
             store.remove(instance)
+
+    def _rebuilt(self, group: Group, cut: Cut, copy: Copy) -> Machines:
+        """Does the work of a mirror in this process, because the files may have the corrected code by now."""
+        failed, typed, node = group.applier.machines, group.agreed.typed, group.engine.node
+        factory = {id_: partial(new_object, each, type(each)) for id_, each in typed.machines.items()}
+        revision = failed.results.revision
+        job = MirrorJob(
+            str(self._directory), node.node_id, node.incarnation, cut, factory, group=group.id,
+            first_epoch=failed.first_epoch, node_code=typed.for_mirror(), failures=[*failed.system.failed_calls.open.values()],
+            check=None if revision is None else failed.results.before_failure or Check(0, revision, [], []),
+        )  # fmt: skip
+        return replayed(job, group.engine.files(), copy.step)
+
+
+def _can_be_rebuilt(group: Group) -> bool:
+    """Whether typed code has stopped a group at its next instance, and all earlier outcomes are certain."""
+    applier, typed = group.applier, group.agreed.typed
+    if group.state.value is not State.FAILED or applier.chain is None or typed.waits:
+        return False
+    is_typed = applier.machines.typed_in_memory and typed.machines.keys() == group.agreed.classes.keys()
+    is_next = applier.failures.failed_at == applier.sure == applier.applied + 1
+    return is_typed and is_next and not applier.machines.skips.contains_skipped(applier.sure)
 
 
 def _needs_checkpoint(group: Group) -> bool:

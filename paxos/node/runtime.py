@@ -117,7 +117,9 @@ class NodeRuntime:
         self._log_budget = log_budget
         self._hangs = hangs
         self._shutdown_checksums = shutdown_checksums
-        self._closing = Closing(self.engine.now, platform.workers, platform.policy.kept)
+        self._closing = Closing(
+            self.engine.now, platform.workers, platform.policy.kept, None if platform.simulated else platform.directory
+        )
         self._comparisons = Comparisons(groups.running)
         self._key_alarms = KeyAlarms(groups.running)
         self.reports = Reports(groups.running)

@@ -181,13 +181,12 @@ class Survey:
     def _code(self) -> list[str] | None:
         """Returns the checksums of the code in force. Older code counts until each group of its kind has a later checkpoint."""
         schemas = self._first.agreed.versions.schemas
-        newest = {kind: schemas.newest(kind) for kind in schemas.bound}
+        newest = schemas.versions()
         behind = {
             group.kind
             for group in self._groups.snapshot().values()
-            if group.agreed.in_force < newest.get(group.kind, 0)
-            or group.agreed.typed.converted_at >= group.checkpoints.newest
-            if group.agreed.typed.begun and group.state.outside is None and not group.state.tombstoned
+            if group.needs_code_before(newest.get(group.kind, 0))
+            if group.state.outside is None and not group.state.tombstoned
         }
         found = {
             schema[CODE]

@@ -6,15 +6,18 @@ import os
 
 from msgspec.structs import replace
 
-from paxos.errors import ConfigError
+from paxos.checkpoints.checkpoint import CheckpointStore
+from paxos.errors import ConfigError, kind_title
+from paxos.log._files import Files
 from paxos.offline.stopped_node import StoppedNode
-from paxos.system.schemas import GUIDE, Accepted, Schemas
+from paxos.system.schemas import GUIDE, Accepted, Schemas, Stop
 
 
 def accept_code(directory: str | os.PathLike[str]) -> dict[str, Accepted]:
     """Notes the operator's leave in a data directory, and returns it by kind.
 
-    :raises ConfigError: the node has no typed state, or it has other members and its code has stopped no group.
+    :raises ConfigError: the node has no typed state, or it has other members and its code has stopped no group. Or
+        nothing could give back the state before a failed instance.
     :raises StorageError: the node runs.
     """
     with StoppedNode(directory) as node:
@@ -25,8 +28,10 @@ def accept_code(directory: str | os.PathLike[str]) -> dict[str, Accepted]:
             )
         alone, accepted = len(system.members) == 1, {}
         for kind in schemas.bound:
-            if (stop := schemas.stopped.get(kind)) is not None or alone:
-                accepted[kind] = Accepted(schemas.newest(kind) if stop is None else stop.version, stop, alone)
+            if (stops := schemas.stopped.get(kind, {})) or alone:
+                accepted[kind] = Accepted(schemas.newest(kind), stops, alone)
+            for group, stop in stops.items():
+                _check_state_before(stop, kind, node.checkpoint_files(group))
         if not accepted:
             raise ConfigError(
                 "this cluster has several nodes, and its code has stopped no group here. So the old code can still apply its "
@@ -34,3 +39,15 @@ def accept_code(directory: str | os.PathLike[str]) -> dict[str, Accepted]:
             )
         replace(schemas, accepted=schemas.accepted | accepted).write(files, system.signature)
         return accepted
+
+
+def _check_state_before(stop: Stop, kind: str, files: Files | None) -> None:
+    if files is None or stop.replayable:
+        return
+    if max([each.instance for each in CheckpointStore(files).list()], default=0) < stop.instance:
+        raise ConfigError(
+            f"{kind_title(kind)} has stopped at instance {stop.instance}. This node has neither a checkpoint of the state before "
+            "it nor a frozen copy of the old code, so new code could change acknowledged writes. Add the copy to the new code "
+            "with `paxos freeze MODULE:CLASS --from OLD_CHECKOUT`, start the node, stop it when the group has failed again, and "
+            "repeat this command. Or start the old code, and leave out the value with `paxos admin skip`"
+        )

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import importlib
+import itertools
 import os
 import re
 import shutil
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -14,14 +15,14 @@ from paxos.archive.archive_format import Archive
 from paxos.codec.classes import type_name
 from paxos.codec.leaves import leaf_of
 from paxos.errors import ConfigError, DamagedBackup, error_text, listed
-from paxos.machine.conversion import check_conversion
-from paxos.machine.declarations import CONVERT, Rules
-from paxos.machine.frozen import INIT, PRUNED, Package, folder_of, packages_in, series_of
+from paxos.machine.conversion import check_conversion, needed_drops
+from paxos.machine.declarations import Rules
+from paxos.machine.frozen import INIT, JOIN, Package, folder_of, packages_in, series_of
 from paxos.machine.imported import is_installed, is_standard
 from paxos.machine.nondeterminism import refusal_of
 from paxos.machine.program import Target
 from paxos.machine.replicated import new_object, state_in
-from paxos.machine.schema import CODE, IN_ATTRIBUTES, STORAGE, Schema, differences, identity, schema_of
+from paxos.machine.schema import CODE, IN_ATTRIBUTES, STORAGE, Schema, conversions_in, differences, identity, schema_of
 from paxos.machine.source import ROOTS, Reach
 from paxos.machine.statemachine import StateMachine, StateMachineFactory, make_machines
 from paxos.offline.archive_catalog import Catalog, choose_cluster, is_archive
@@ -33,6 +34,8 @@ from paxos.status import GroupInfo
 _ABOUT: Final = (
     '"""Frozen copies of state machines, written by `paxos freeze`. Deploy them with the rest of the code."""\n'
 )
+#: The last line of the facts of a copy names the checksum of the copy before it.
+_FOLLOWS: Final = b"# follows "
 
 
 def typed_machines(factory: StateMachineFactory) -> dict[int, StateMachine]:
@@ -197,6 +200,7 @@ class Series:
 
     def add_present(self, *, write: bool) -> Iterator[str]:
         """Checks all copies and the conversion to the present code. ``write``: also add or refresh the copy of that code."""
+        self._check_branches()
         for each in self._copies:
             each.load()
         if (refusal := refusal_of([self._owner])) is not None:
@@ -224,27 +228,45 @@ class Series:
                     "raises Applied. Deploy the clients first, with a default for each new field"
                 )
         if write:
-            self._copies = [*earlier, self._write(folder, self._files)]
+            self._copies = [*earlier, self._write(folder, self._files, earlier)]
         yield f"wrote {_shown(folder)}" if write else "no copy has the present code"
         yield from changes
 
     def _changes(self, earlier: list[Package]) -> Iterator[str]:
-        last, state, hook = earlier[-1], state_in(self._machine), self._facts.conversion
-        ran = [each.folder.name for each in earlier if each.facts.conversion == hook]
+        last, state = earlier[-1], state_in(self._machine)
+        goes_back = any(each.facts.checksum == self._facts.checksum for each in earlier)
         try:
             before = _schema(self._machine, last.load())
-            if before[STORAGE] == IN_ATTRIBUTES:
-                check_conversion(before, schema_of(state), state, hook=bool(hook and not ran))
+            had, has = conversions_in(before), conversions_in(schema_of(state))
+            if not goes_back:
+                had.check_kept(has)
+            warnings, steps = [] if goes_back else [*had.edits_in(has)], had.steps_to(has)
+            if before[STORAGE] == IN_ATTRIBUTES and not goes_back:
+                check_conversion(before, state, steps)
+            elif before[STORAGE] == IN_ATTRIBUTES and (drop := needed_drops(before, state, steps, last.load())):
+                warnings.append(
+                    f"this earlier code lacks {listed(drop)}, so it starts only after `paxos admin rollback`"
+                )
         except TypeError as error:
-            used = f"The present {CONVERT} came with {ran[0]}. " if hook and ran else ""
             raise ConfigError(
-                f"{self._owner.__name__} cannot follow {_shown(last.folder)}: {error}\n\n{used}If no node has ever run the "
-                "code of that copy, you can delete the copy instead"
+                f"{self._owner.__name__} cannot follow {_shown(last.folder)}: {error}\n\nIf the code of that copy was rolled "
+                "back, or was never in force, you can delete the copy instead. Keep it in your version control, for backups"
             ) from None
         yield f"changes since {last.folder.name}:"
         yield from (f"- {each}" for each in differences(before, schema_of(state)))
-        if hook:
-            yield f"{CONVERT} came with {ran[0]}, and does not run again" if ran else f"{CONVERT} runs at the upgrade"
+        yield from (f"{name} runs at the upgrade" for name in steps.up + steps.down)
+        yield from (f"warning: {each}" for each in warnings)
+        if steps.up and (lacking := has.lacking_reverses(had.count)):
+            yield f"a rollback of this release would need {listed(lacking)}"
+
+    def _check_branches(self) -> None:
+        """A deleted copy leaves a gap in the numbers. Without a gap, each copy must follow the one before it."""
+        for before, copy in itertools.pairwise(self._copies):
+            follows = copy.files[INIT].partition(_FOLLOWS)[2].strip().decode()
+            if copy.number == before.number + 1 and follows not in ("", before.facts.checksum):
+                raise ConfigError(
+                    f"two branches have each frozen: {_shown(copy.folder)} does not follow {before.folder.name}. {JOIN}"
+                )
 
     def prune(self, in_cluster: Collection[str], backups: Mapping[str, Collection[str]]) -> Iterator[str]:
         """Removes the copies before the oldest one whose checksum the cluster or a backup needs."""
@@ -264,8 +286,6 @@ class Series:
             count = min(count, first or 0)
         for each in self._copies[:count]:
             self._check_folder()
-            with (self._folder / INIT).open("a", encoding="utf-8") as file:  # an old backup must not miss a conversion
-                print(PRUNED.format(each.folder.name, each.facts.checksum, each.facts.conversion), file=file)
             shutil.rmtree(each.folder)
             yield f"removed {_shown(each.folder)}"
         if count:
@@ -278,8 +298,10 @@ class Series:
         if is_installed(str(self._folder)):
             raise ConfigError(f"{self._folder} is in an installed package. Run this command in your source tree")
 
-    def _write(self, folder: Path, files: Mapping[str, bytes]) -> Package:
+    def _write(self, folder: Path, files: Mapping[str, bytes], earlier: Sequence[Package] = ()) -> Package:
         self._check_folder()
+        follows = b"%s%s\n" % (_FOLLOWS, earlier[-1].facts.checksum.encode()) if earlier else b""
+        files = {**files, INIT: files[INIT].partition(_FOLLOWS)[0] + follows}
         draft = self._folder / ".unfinished"  # no node may see half of a copy
         if draft.exists():
             shutil.rmtree(draft)

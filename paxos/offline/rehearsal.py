@@ -19,7 +19,7 @@ from paxos.offline.replay import GroupSource, Replica, machines_of, raised_at, r
 from paxos.system.answers import Runs
 from paxos.system.records import BATCHES, CALLS, SYSTEM, Check, JoinParts, Samples, decode
 from paxos.system.results import OtherResults
-from paxos.system.schemas import Stop, code_of
+from paxos.system.schemas import code_of
 
 __all__ = ["Difference", "OtherResults", "Rehearsal", "Upgrade", "rehearse", "replayed"]
 
@@ -214,8 +214,7 @@ def _check_as_at_open(source: GroupSource, factory: StateMachineFactory) -> None
     if (refusal := schemas.refusal(kind, code)) is not None:
         raise refusal
     if kind in schemas.bound and schemas.in_force(kind).code != code.name:
-        if kind not in schemas.accepted or schemas.accepted[kind].stop != Stop(schemas.newest(kind), converting=True):
-            schemas.check_upgrade(kind, code)
+        schemas.check_upgrade(kind, code)
         code.check_copies(schemas.schema(kind, schemas.newest(kind)), machines)
         if (mistakes := refusal_of(state.rules.owner for state in code.states.values())) is not None:
             raise mistakes

@@ -171,7 +171,7 @@ def replica(
     # The first group has its schemas in its own state, and checks them there.
     if row is not None and (refusal := schemas.refusal(row.kind, state.agreed.code, used=True)) is not None:
         raise refusal
-    state.agreed.follow(FIRST if row is None else row.kind, lambda: schemas)
+    state.agreed.follow(FIRST if row is None else row.kind, lambda: schemas, 0 if row is None else row.id)
     with tempfile.TemporaryDirectory(prefix="paxos-replay-") as work, ExitStack() as opened:
         for id_, machine in machines.items():
             if has_marks(machine):

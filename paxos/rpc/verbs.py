@@ -119,6 +119,7 @@ VERBS: Final[dict[str, Verb]] = {
         "set_voters", b"PAXOS.MEMBER", _NODE, Effect.CLUSTER, {"name": str, "voters": _VOTERS}, GroupInfo
     ),
     "UPGRADE": Verb("upgrade", b"PAXOS.UPGRADE", _NODE, Effect.CLUSTER, {"kind": str | None}, int),
+    "ROLLBACK": Verb("rollback", b"PAXOS.UPGRADE", _NODE, Effect.CLUSTER, {"drop": list[str]}, dict[str, int]),
     "SETEVENTLIMIT": Verb("set_event_limit", b"PAXOS.EVENTLIMIT", _GROUP, Effect.CLUSTER, {"size": int}),
     "SETQUOTA": Verb("set_quota", b"PAXOS.QUOTA", _GROUP, Effect.CLUSTER, {"size": int}),
     "SETKEYLIMIT": Verb("set_key_limit", b"PAXOS.KEYS", _GROUP, Effect.CLUSTER, {"keys": int}),

@@ -34,6 +34,7 @@ from paxos.system.records import (
     Raise,
     ResetTime,
     Resume,
+    Rollback,
     Stamp,
     sized,
     take_sized,
@@ -146,7 +147,7 @@ class Agreed:
         """Whether an instance without records or a new version needs only ``times.take``, ``pass_time`` and ``plan_wake``."""
         # The fast path calls `plan_wake` only if the live code has a timer.
         usual = self.typed.begun and not self.typed.waits and (self._live_timers or not self._with_timers)
-        return usual and self.known[0] <= self._context.version
+        return usual and self.typed.replaced_at is None and self.known[0] <= self._context.version
 
     @property
     def has_timers(self) -> bool:
@@ -183,9 +184,9 @@ class Agreed:
         # Before its own record, a new cluster has the state of the old one. It does not know yet whether it is a copy.
         return ancestors if cluster == signature else ()
 
-    def follow(self, kind: str, schemas: Callable[[], Schemas]) -> None:
-        """Tells the group its kind, and the versions that the node has heard of. Call this before anything else."""
-        self.typed.follow(kind, schemas)
+    def follow(self, kind: str, schemas: Callable[[], Schemas], group: int = 0) -> None:
+        """Tells the group its kind, its id, and the versions that the node has heard of. Call this before anything else."""
+        self.typed.follow(kind, schemas, group)
 
     def _find_timers(self) -> None:
         """Call this after other classes may have begun to serve."""
@@ -216,6 +217,9 @@ class Agreed:
     def begin(self, instance: int, runs: Runs) -> None:
         """Takes the timestamp of an instance, which holds for all its values. Wakes the state machines whose time has come."""
         self._instance = self._context.instance = instance
+        if self.typed.replaced_at == instance:
+            self.typed.move_to(self.in_force, instance)
+            self._find_timers()
         if not runs or runs[-1][0] != SYSTEM or not is_stamp(stamp := runs[-1][1][-1]):
             return
         if (version := self.times.take(instance, stamp)) == PAUSED:
@@ -286,7 +290,7 @@ class Agreed:
         """For a seed: makes this the state of a named group of ``kind``, and converts it from ``version`` to ``newest``."""
         self._first = self.unbound = False
         self.versions.restore({}, {}, NO_SCHEMAS)
-        self.typed.renumber(kind, schemas, version)
+        self.typed.renumber(kind, schemas)
         self.begin(instance, [])
         self.in_force, self._next = version, newest
         self._put_in_force()
@@ -304,17 +308,16 @@ class Agreed:
         """Gives the values of a batch to their state machine, except for those whose keys have an outcome already."""
         return self.keys.take(record, self.times.steady, self.in_force, step, self.applies, values)
 
-    def change(self, change: Knows | Raise | Lifetime | KeyLimit | Quota | ResetTime | Resume) -> None:
+    def change(self, change: Knows | Raise | Rollback | Lifetime | KeyLimit | Quota | ResetTime | Resume) -> None:
         """Applies a record. Raises UnknownVersion if the record names a format that this build does not know."""
         self.news = True
         if isinstance(change, Knows):
             self.versions.add_row(change)
         elif isinstance(change, Raise):
             self._raise_format(change.format)
-            for kind, version in self.versions.possible(change.members, change.kind).items():
-                number = self.versions.raise_to(kind, version)
-                if kind == FIRST:
-                    self._next = max(self._next, number)
+            self._next = max(self._next, self.versions.upgrade(change).get(FIRST, 0))
+        elif isinstance(change, Rollback):
+            self._next = max(self._next, self.versions.roll_back(change).get(FIRST, 0))
         elif isinstance(change, ResetTime):
             self._resets_time = True  # all values of an instance have the same time
         elif isinstance(change, Resume):
@@ -414,7 +417,7 @@ class Agreed:
         if old or self._context.version > self.known[1]:
             raise self._unknown("the checkpoint was made under")
         if self.typed.chooses:
-            self.typed.before_restore(self.in_force)
+            self.typed.before_restore(self.in_force, self._context.instance)
             self._find_timers()
 
     def snapshot(self, write: Callable[[bytes], object]) -> None:

@@ -12,13 +12,13 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from paxos.errors import UnknownVersion, kind_title
-from paxos.machine.inspection import NEWEST
-from paxos.machine.replicated import convert_files, convert_state, serve_new, serve_with, serving, state_in
-from paxos.machine.schema import HOOK, TIMER, Schema, schema_of
+from paxos.machine.replicated import call_steps, convert_state, serve_new, serve_with, serving, state_in
+from paxos.machine.schema import CONVERSIONS, TIMER, Schema, conversions_in, schema_of
 from paxos.machine.source import source_of
 from paxos.machine.statemachine import StateMachine, has_marks, stores_state
+from paxos.machine.steps import Conversions, Steps
 from paxos.system.records import GroupSchema
-from paxos.system.schemas import FIRST, GUIDE, NO_SCHEMAS, Code, NodeCode, Schemas, Stop, Version
+from paxos.system.schemas import FIRST, GUIDE, NO_SCHEMAS, ROLL_BACK, Code, NodeCode, Schemas, Stop, Version
 from paxos.system.version_table import VersionTable
 
 
@@ -27,6 +27,14 @@ class Taking(NamedTuple):
 
     version: int
     classes: Mapping[int, type]
+
+
+class Goal(NamedTuple):
+    """The next version, for a trial. The last two fields are those of :class:`Steps`."""
+
+    schema: GroupSchema
+    drop: tuple[str, ...] = ()
+    only_defaults: bool = False
 
 
 class _Choice(NamedTuple):
@@ -49,7 +57,7 @@ class CodeInForce:
         applies: Callable[[int], bool],
         table: VersionTable | None,
     ) -> None:
-        self.kind, self._table = FIRST, table
+        self.kind, self._group, self._table = FIRST, 0, table
         self._of_node: Callable[[], Schemas] = lambda: NO_SCHEMAS
         #: In a named group with typed state machines: returns the highest version that the node has heard of.
         self.heard: Callable[[], int] | None = None
@@ -61,16 +69,17 @@ class CodeInForce:
         self.converted_at = -1
         #: Whether :meth:`after_restore` is due.
         self.restoring = False
-        self._machines = {id_: machines[id_] for id_ in code.schema}
+        self.machines = {id_: machines[id_] for id_ in code.schema}
         self._code = code
         self._applies = applies
         self._layouts: dict[int, Schema] = {}  # of the present states; empty before the first version
-        self._converted: dict[int, int] = {}  # the version up to which each state has had its `upgrade_from`
-        self.taking = Taking(1, {id_: type(machine) for id_, machine in self._machines.items()})
+        self.taking = Taking(1, {id_: type(machine) for id_, machine in self.machines.items()})
         #: The state machines whose code this node lacks.
         self.lacking: frozenset[int] = frozenset()
         #: Whether newer code takes the place of the code in force, and whether its results are then left unchecked.
         self.stands_in = self.unchecked = False
+        #: The instance at which newer code will take that place, or None.
+        self.replaced_at: int | None = None
         #: Whether a conversion runs, or has failed.
         self.converting = False
         #: Whether the group has needed code that this node lacks, since its last restore.
@@ -78,9 +87,9 @@ class CodeInForce:
 
     # -- the versions of the kind
 
-    def follow(self, kind: str, schemas: Callable[[], Schemas]) -> None:
-        """Takes the kind of the group, and the versions that the node has heard of."""
-        self.kind, self._of_node = kind, schemas
+    def follow(self, kind: str, schemas: Callable[[], Schemas], group: int) -> None:
+        """Takes the kind and the id of the group, and the versions that the node has heard of."""
+        self.kind, self._of_node, self._group = kind, schemas, group
         if self._code.name and self._table is None:
             self.heard, self.begun = lambda: schemas().newest(kind), False
         self._note(1, {})
@@ -116,27 +125,39 @@ class CodeInForce:
             self._table.restore(self._table.rows, self._table.kinds, schemas)
         return schemas.newest(self.kind)
 
-    def renumber(self, kind: str, schemas: Schemas, version: int) -> None:
-        """For a seed: goes on in another kind or cluster, where the code of the present state has this version."""
+    def renumber(self, kind: str, schemas: Schemas) -> None:
+        """For a seed: goes on in another kind or cluster."""
         self.kind, self._of_node, self._table = kind, lambda: schemas, None
-        self._converted = dict.fromkeys(self._converted, version)
 
     # -- the classes
 
-    def _choose(self, version: int, id_: int) -> _Choice:
+    def _stop(self) -> Stop | None:
+        """Returns the stop of this group from which on the operator has allowed newer code."""
+        accepted = self.schemas().accepted.get(self.kind)
+        return None if accepted is None else accepted.stops.get(self._group)
+
+    def _choose_all(self, version: int, instance: int) -> dict[int, _Choice]:
+        stop = self._stop()
+        self.replaced_at = stop.instance if stop and 0 < version <= stop.version and instance < stop.instance else None
+        return {id_: self._choose(version, id_, instance) if version else _Choice(None) for id_ in self.machines}
+
+    def _choose(self, version: int, id_: int, instance: int) -> _Choice:
         def find(version: int) -> type | None:
             stored = self.schemas().schema(self.kind, version).get(id_)
-            return None if stored is None else self._code.class_for(id_, stored, self._machines[id_])
+            return None if stored is None else self._code.class_for(id_, stored, self.machines[id_])
 
         found, accepted = find(version), self.schemas().accepted.get(self.kind)
         if accepted is None or version > accepted.version:
             return _Choice(found)
-        if found is not None and (accepted.stop is None or version < accepted.version):
+        stop = self._stop()
+        if accepted.stops and (stop is None or instance < stop.instance):  # callers have got these results
+            return _Choice(found)
+        if found is not None and (stop is None or version < stop.version):
             return _Choice(found)
         newer = (
             find(accepted.version + 1)
             if accepted.version < self.schemas().newest(self.kind)
-            else type(self._machines[id_])
+            else type(self.machines[id_])
         )
         return _Choice(newer, newer not in (None, found))
 
@@ -144,37 +165,37 @@ class CodeInForce:
         """Returns the error for missing code. ``what`` begins its sentence."""
         self.has_missed = True
         changes = self.schemas().changes(self.kind, version, self._code)
+        bound = self.schemas().bound.get(self.kind, {})
+        is_earlier = any(each.code == self._code.name for number, each in bound.items() if number < version)
         return UnknownVersion(
             f"{what} the code of version {version} of {kind_title(self.kind)}, but {self._code.title} differs from it, and has "
             f"no frozen copy of it: {changes}. Start this node with that code. Or add a copy to this code with "
-            f"{self._code.freeze_command}; see {GUIDE}"
+            f"{self._code.freeze_command}; see {GUIDE}" + f". {ROLL_BACK}" * is_earlier
         )
-
-    def check_copies(self, stored: GroupSchema) -> None:
-        """Raises ConfigError if a frozen copy of this code is there, but cannot be used."""
-        self._code.check_copies(stored, self._machines)
 
     def lacks_timer_on_disk(self) -> bool:
         """Whether missing code may have a timer in a stored state. No checkpoint says when that timer is due."""
-        return any(stores_state(self._machines[id_]) and TIMER in self._layouts[id_] for id_ in self.lacking)
+        return any(stores_state(self.machines[id_]) and TIMER in self._layouts[id_] for id_ in self.lacking)
 
     def note_begun(self, begun: bool) -> None:
         """Takes ``begun`` from a checkpoint."""
         self.begun = begun or not self.chooses
 
-    def before_restore(self, version: int) -> None:
-        """Prepares the objects that read a checkpoint of a version."""
+    def before_restore(self, version: int, instance: int) -> None:
+        """Prepares the objects that read a checkpoint of a version. ``instance`` is the last one in it."""
         version, self.restoring = version if self.begun else 0, True
         stored = self.schemas().schema(self.kind, version)
         if version and not stored:
             raise self.missing(version, "the checkpoint needs")
-        self._layouts, self._converted = dict(stored), dict.fromkeys(stored, version)
+        self._layouts = dict(stored)
         self.converting = self.has_missed = False
-        choices = {id_: self._choose(version, id_) if version else _Choice(None) for id_ in self._machines}
+        choices = self._choose_all(version, instance)
         for id_, (found, stands_in) in choices.items():
-            machine = self._machines[id_]
+            machine = self.machines[id_]
             if stores_state(machine):
                 serve_with(machine, found if version else type(machine))
+                if version:
+                    self._layouts[id_] = self._layout_on_disk(version, id_, choices[id_])
             else:
                 serve_with(machine, None if stands_in else found)
         self._note(version or 1, choices if version else {})
@@ -182,7 +203,7 @@ class CodeInForce:
     def after_restore(self) -> None:
         """Gives the restored state to code that stands in. A group that has not begun ignores its checkpoint."""
         self.restoring = False
-        for id_, machine in self._machines.items():
+        for id_, machine in self.machines.items():
             if not self._layouts:
                 serve_new(machine)
             elif self.stands_in and id_ not in self.lacking and not stores_state(machine):
@@ -190,64 +211,58 @@ class CodeInForce:
 
     def move_to(self, version: int, instance: int) -> None:
         """Begins with the new objects of a version, or converts the states from the version before. Raises UnknownVersion."""
-        choices = {id_: self._choose(version, id_) for id_ in self._machines}
+        choices = self._choose_all(version, instance)
         if any(found is None and self._applies(id_) for id_, (found, _) in choices.items()):
             raise self.missing(version, "the log needs")
-        if any(self._loses_hook(version, id_, each) for id_, each in choices.items()):
-            raise self.missing(version, f"accepted code must keep the upgrade_from of version {version}. The log needs")
         self.converting = True
         for id_, (found, _) in choices.items():
-            machine = self._machines[id_]
+            machine = self.machines[id_]
             if stores_state(machine) or found is None:
-                serve_with(machine, found)
-                begins, self._layouts[id_] = (
-                    id_ not in self._layouts,
-                    self.schemas().schema(self.kind, version).get(id_, {}),
-                )
-                if found is not None and self._applies(id_):
-                    runs_in = self._hook_version(id_, found)
-                    if runs_in == version or (begins and 0 < runs_in < version):
-                        convert_files(machine)
+                self._convert_files(version, id_, choices[id_])
             elif id_ in self._layouts:
                 self._convert(version, id_, found)
             else:
                 serve_with(machine, found, new=True)
-                self._took_over(id_, version)
+                self._took_over(id_)
         self.converting, self.converted_at, self.begun = False, instance if self.begun else -1, True
         self._note(version, choices)
 
-    def _loses_hook(self, version: int, id_: int, choice: _Choice) -> bool:
-        """Whether live code that stands in would leave out a sound conversion. That changes the whole state."""
-        if not (choice.stands_in and self.begun and self._applies(id_)):
-            return False
-        schemas = self.schemas()
-        accepted, hook = schemas.accepted[self.kind], schemas.schema(self.kind, version).get(id_, {}).get(HOOK, "")
-        if accepted.version < schemas.newest(self.kind) or accepted.stop == Stop(version, converting=True):
-            return False
-        own = self._code.schema[id_][HOOK]
-        corrects = bool(own and accepted.stop)  # the conversion may have been the cause of a later stop
-        return schemas.hook_version(self.kind, id_, hook) == version and hook != own and not corrects
+    def _steps(self, version: int, id_: int, found: type, count: int | None = None) -> Steps:
+        """Returns what prepares the present state for the class of a version. Raises UnknownVersion."""
+        had = conversions_in(self._layouts.get(id_, {}))
+        try:
+            steps = had.steps_to(Conversions(source_of(found).conversion), count)
+        except TypeError as error:  # code that stands in may lack a conversion
+            raise self.missing(version, f"{error}. The log needs") from None
+        if steps.down and serving(self.machines[id_]).commands_of is None:
+            raise self.missing(version - 1, "the reverse of a conversion needs")
+        return steps._replace(drop=self.schemas().drops.get(self.kind, {}).get(version, ()))
 
     def _convert(self, version: int, id_: int, found: type) -> None:
-        machine = self._machines[id_]
+        machine = self.machines[id_]
         if type(serving(machine)) is not found:
-            hook = self._hook_version(id_, found) > self._converted[id_]
-            convert_state(machine, found, self._layouts[id_], hook=hook)
-        self._took_over(id_, version)
+            convert_state(machine, found, self._layouts[id_], self._steps(version, id_, found))
+        self._took_over(id_)
 
-    def _took_over(self, id_: int, version: int) -> None:
-        self._layouts[id_], self._converted[id_] = schema_of(state_in(serving(self._machines[id_]))), version
+    def _took_over(self, id_: int) -> None:
+        self._layouts[id_] = schema_of(state_in(serving(self.machines[id_])))
 
-    def _hook_version(self, id_: int, found: type) -> int:
-        """Returns the version for which the ``upgrade_from`` of a class runs, or 0."""
-        version, accepted = (
-            self.schemas().hook_version(self.kind, id_, source_of(found).conversion),
-            self.schemas().accepted.get(self.kind),
-        )
-        corrects = accepted is not None and accepted.stop is not None and accepted.stop.converting
-        if accepted is not None and corrects and version in (accepted.version + 1, NEWEST):
-            return accepted.version  # the groups that the faulty hook could convert must not be converted twice
-        return version
+    def _convert_files(self, version: int, id_: int, choice: _Choice) -> None:
+        """Converts a state on disk, in the transaction of the present instance. A new one gets all conversions."""
+        machine, layout, steps = self.machines[id_], self._layout_on_disk(version, id_, choice), Steps()
+        if choice.kind is not None and self._applies(id_):
+            steps = self._steps(version, id_, choice.kind, conversions_in(layout).count)
+        call_steps(serving(machine), steps.down)
+        serve_with(machine, choice.kind)
+        call_steps(serving(machine), steps.up)
+        self._layouts[id_] = layout
+
+    def _layout_on_disk(self, version: int, id_: int, choice: _Choice) -> Schema:
+        """Files outlast a replay. So code that stands in brings its own conversions only in place of one that has failed."""
+        layout, stop = self.schemas().schema(self.kind, version).get(id_, {}), self._stop()
+        if choice.stands_in and choice.kind and stop and stop.converting and version >= stop.version:
+            return layout | {CONVERSIONS: source_of(choice.kind).conversion}
+        return layout
 
     def _note(self, version: int, choices: Mapping[int, _Choice]) -> None:
         self.lacking = frozenset(id_ for id_, each in choices.items() if each.kind is None)
@@ -259,15 +274,16 @@ class CodeInForce:
             heard = self._of_node()
             other = self.kind in heard.bound and heard.in_force(self.kind).code != self._code.name
             self.waits = other or any(
-                has_marks(each) and self._code.schema[id_][HOOK] for id_, each in self._machines.items()
+                has_marks(each) and self._code.schema[id_][CONVERSIONS] for id_, each in self.machines.items()
             )
         found = {id_: each.kind for id_, each in choices.items() if each.kind is not None}
-        self.taking = Taking(version, {id_: found.get(id_, type(machine)) for id_, machine in self._machines.items()})
+        self.taking = Taking(version, {id_: found.get(id_, type(machine)) for id_, machine in self.machines.items()})
 
-    def try_upgrade(self) -> None:
-        """Converts the states in memory for the live code, and drops the result. Raises each error of the conversion."""
+    def try_upgrade(self, goal: Goal) -> None:
+        """Converts the states in memory, and drops the result. Raises each error of the conversion."""
         for id_, old in self._layouts.items():
-            machine, new = self._machines[id_], self._code.schema[id_]
-            if not stores_state(machine) and type(serving(machine)) is not type(machine):
-                hook = self.schemas().hook_version(self.kind, id_, new[HOOK]) == NEWEST
-                convert_state(machine, type(machine), old, hook=hook, trial=True)
+            machine, new = self.machines[id_], goal.schema[id_]
+            kind = self._code.class_for(id_, new, machine)
+            if kind is not None and not stores_state(machine) and type(serving(machine)) is not kind:
+                up, down, *_ = conversions_in(old).steps_to(conversions_in(new))
+                convert_state(machine, kind, old, Steps(up, down, goal.drop, goal.only_defaults), trial=True)

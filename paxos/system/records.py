@@ -265,6 +265,18 @@ class Raise(_Tagged, frozen=True):
     format: int = 0
     kind: str | None = None
     """The only kind of groups whose version rises. None: all kinds."""
+    overrules: dict[str, int] = {}
+    """By kind: the version of a rollback that this record may undo."""
+    drop: tuple[str, ...] = ()
+    """The attributes and fields whose values the conversion leaves out."""
+
+
+class Rollback(_Tagged, frozen=True):
+    """Puts the code from before the last release in force, as a new version of each kind that the release has changed."""
+
+    versions: dict[str, int]
+    """The present versions of all typed kinds. With other ones, the record has no effect."""
+    drop: tuple[str, ...] = ()
 
 
 class Lifetime(_Tagged, frozen=True):
@@ -473,7 +485,7 @@ class ReportVoters(TableRecord, frozen=True):
 _Rare = (
     Knows | Raise | Lifetime | ResetTime | Skip | Tombstone | BeginDrop | NewEpoch | RestoreGroup | EndRestore
     | CreateGroup | DropGroup | KnownKinds | NodeLeaving | SetHosts | SetVoters | NodeJoining | ReportVoters | Check
-    | Bind | KeyLimit | EventLimit | Quota | NodeRemoved | Verdict | Resume | CheckAgain
+    | Bind | KeyLimit | EventLimit | Quota | NodeRemoved | Verdict | Resume | CheckAgain | Rollback
 )  # fmt: skip
 Record = Stamp | KeyedCalls | Calls | ValuePart | JoinParts | AbandonKey | _Rare
 

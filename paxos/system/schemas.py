@@ -19,15 +19,24 @@ from paxos.errors import ConfigError, SchemaDiffers, kind_title, listed
 from paxos.log import quarantine_mark
 from paxos.log._files import Files
 from paxos.logger import logger
-from paxos.machine.conversion import check_conversion
-from paxos.machine.declarations import CONVERT
-from paxos.machine.frozen import copies_of, history_of
+from paxos.machine.conversion import check_conversion, needed_drops
+from paxos.machine.frozen import copies_of
 from paxos.machine.imported import file_of, is_standard
-from paxos.machine.inspection import NEWEST
 from paxos.machine.replicated import new_object, state_in
-from paxos.machine.schema import CODE, HOOK, IN_ATTRIBUTES, ON_DISK, STORAGE, Schema, differences, identity, schema_of
+from paxos.machine.schema import (
+    CODE,
+    IN_ATTRIBUTES,
+    ON_DISK,
+    STORAGE,
+    Schema,
+    conversions_in,
+    differences,
+    identity,
+    schema_of,
+)
 from paxos.machine.state import State
 from paxos.machine.statemachine import StateMachine
+from paxos.machine.steps import Conversions
 from paxos.protocol._codec import checksum
 from paxos.system.records import GroupSchema
 
@@ -38,6 +47,11 @@ RETAINED: Final = 32
 #: The file beside the checkpoints with a copy of the bound schemas; see :mod:`paxos.cluster.schema_guard`.
 FILE: Final = "schemas"
 GUIDE: Final = "docs/how-to/change-your-code.md"
+#: The advice for a node that has the code of an earlier version.
+ROLL_BACK: Final = (
+    "To take a release back, start this node with the newer build again, and run `paxos admin rollback`. When that has "
+    "succeeded, start the previous build"
+)
 _NEW_DIRECTORY: Final = "While you develop, you can instead keep this directory, and start with a new directory"
 _HEAD: Final = struct.Struct("<I16s")  # of the file: the checksum of its rest, and the signature of the cluster
 
@@ -106,6 +120,24 @@ class Code:
                 raise ConfigError(f"the frozen copy in {kind.__module__} cannot be used: {error}") from error
         return None
 
+    def frozen(self, stored: GroupSchema, machines: Mapping[int, StateMachine]) -> Code:
+        """Returns the code of the copies that have a stored schema. Raises ConfigError if one cannot be used."""
+        self.check_copies(stored, machines)
+        classes = {id_: self.class_for(id_, schema, machines[id_]) for id_, schema in stored.items()}
+        if None in classes.values():
+            raise SchemaDiffers(f"this node has no frozen copy of that code. Add one with {self.freeze_command}")
+        return code_of({id_: new_object(machines[id_], kind) for id_, kind in classes.items() if kind})
+
+    def with_checksum(self, id_: int, stored: Schema) -> type:
+        """Returns the live or frozen class with the source of a stored schema. Raises TypeError if there is none."""
+        owner = self.states[id_].rules.owner
+        if stored[CODE] == self.schema[id_][CODE]:
+            return owner
+        for copy in copies_of(owner):
+            if copy.checksum == stored[CODE]:
+                return copy.load()
+        raise TypeError("only the code in force has the reverse of its conversion, and this build has no copy of it")
+
 
 BYTES: Final = Code()
 _codes: dict[object, Code] = {}
@@ -145,21 +177,34 @@ class Version(msgspec.Struct, frozen=True, array_like=True):
     """``self.paxos.version``, for the classes that number their own rules: state machines of bytes, and those of the library."""
 
 
-class Stop(msgspec.Struct, frozen=True, order=True):
+class Release(msgspec.Struct, frozen=True):
+    """A build whose code has come into force."""
+
+    codes: dict[str, str]
+    """The name of its code for each kind."""
+    before: dict[str, int]
+    """The earlier version of each kind that it has changed."""
+
+
+class Stop(msgspec.Struct, frozen=True):
     """The code of this version has stopped a group."""
 
     version: int
     converting: bool
     """Whether the conversion to this version has failed."""
+    instance: int
+    """The instance that has failed. 0 if the nodes differ, because this code then has no right state."""
+    replayable: bool
+    """Whether a later build can reach this instance without a new checkpoint: by a frozen copy, or by a state on disk."""
 
 
 class Accepted(msgspec.Struct, frozen=True):
     """The operator's leave to replay values with newer code: see ``paxos admin accept-code``."""
 
     version: int
-    """The code that follows this version takes the place of missing code, up to this version."""
-    stop: Stop | None
-    """With a stop, it takes the place of this version even if the node has its code."""
+    """The code that follows this version stands in, up to this version."""
+    stops: dict[int, Stop]
+    """By the id of the group. The code stands in only from these stops on. Without any, it stands in for all missing code."""
     alone: bool
     """Whether the cluster has only this node. The results are not compared then."""
 
@@ -171,10 +216,14 @@ class Schemas(msgspec.Struct, frozen=True, omit_defaults=True):
     bound: dict[str, dict[int, Version]] = {}
     #: By the name of the code: the bound schemas, and those in the rows of the members.
     texts: dict[str, GroupSchema] = {}
-    #: By kind, state machine and checksum: the first version that had this ``upgrade_from``. It runs for no other version.
-    hooks: dict[str, dict[int, dict[str, int]]] = {}
+    #: By kind and version: the attributes and fields that the conversion to this version leaves out.
+    drops: dict[str, dict[int, tuple[str, ...]]] = {}
+    #: The releases that a rollback can take back, the newest last.
+    releases: list[Release] = []
+    #: For each kind whose newest version is a rollback: the code that it has taken back.
+    withdrawn: dict[str, str] = {}
     #: These two are facts about one node, by kind. Only its file has them.
-    stopped: dict[str, Stop] = {}
+    stopped: dict[str, dict[int, Stop]] = {}
     accepted: dict[str, Accepted] = {}
 
     def newest(self, kind: str) -> int:
@@ -190,9 +239,21 @@ class Schemas(msgspec.Struct, frozen=True, omit_defaults=True):
         found = self.bound.get(kind, {}).get(version)
         return {} if found is None else self.texts.get(found.code, {})
 
-    def hook_version(self, kind: str, id_: int, hook: str) -> int:
-        """Returns the version for which an ``upgrade_from`` runs: NEWEST if no version has had it, and 0 without a hook."""
-        return self.hooks.get(kind, {}).get(id_, {}).get(hook, NEWEST) if hook else 0
+    def versions(self) -> dict[str, int]:
+        """Returns the highest version of each typed kind."""
+        return {kind: self.newest(kind) for kind in self.bound}
+
+    def previous(self) -> dict[str, Version]:
+        """Returns the version that a rollback would add to each kind. It is empty if no rollback is possible."""
+        before = self.releases[-1].before if self.releases else {}
+        if any(version not in self.bound[kind] for kind, version in before.items()):
+            return {}
+        return {kind: Version(self.bound[kind][each].code, self.in_force(kind).number) for kind, each in before.items()}
+
+    def earlier(self, kind: str, code: Code) -> int:
+        """Returns the last version of a kind that had this code, or 0. Code that a rollback has withdrawn is not earlier."""
+        found = [number for number, each in self.bound.get(kind, {}).items() if each.code == code.name]
+        return 0 if code.name == self.withdrawn.get(kind) else max(found, default=0)
 
     def reaches(self, other: Schemas) -> bool:
         """Returns whether this object has come at least as far in the log as ``other``."""
@@ -203,18 +264,19 @@ class Schemas(msgspec.Struct, frozen=True, omit_defaults=True):
         used = {*offered, *(each.code for versions in self.bound.values() for each in versions.values())}
         return replace(self, texts={name: text for name, text in {**new, **self.texts}.items() if name in used})
 
-    def with_next(self, kind: str, version: Version, copies: Container[str] = ()) -> Schemas:
+    def with_next(
+        self, kind: str, version: Version, copies: Container[str] = (), drop: tuple[str, ...] = ()
+    ) -> Schemas:
         """Binds the next version, whose text must be there. Forgets old versions whose code is not among ``copies``."""
-        number, hooks = self.newest(kind) + 1, dict(self.hooks.get(kind, {}))
+        number = self.newest(kind) + 1
         kept = {
             old: each
             for old, each in self.bound.get(kind, {}).items()
             if old > number - RETAINED or all(schema[CODE] in copies for schema in self.schema(kind, old).values())
         }
-        for id_, schema in self.texts.get(version.code, {}).items():
-            if hook := schema.get(HOOK):
-                hooks[id_] = {hook: number} | hooks.get(id_, {})
-        return replace(self, bound=self.bound | {kind: kept | {number: version}}, hooks=self.hooks | {kind: hooks})
+        drops = self.drops | {kind: self.drops.get(kind, {}) | {number: drop}} if drop else self.drops
+        withdrawn = {each: code for each, code in self.withdrawn.items() if each != kind}
+        return replace(self, bound=self.bound | {kind: kept | {number: version}}, drops=drops, withdrawn=withdrawn)
 
     def places(self, stored: str, own: str) -> list[str]:
         """Returns the differences between the codes with these names. The empty name stands for bytes."""
@@ -241,52 +303,54 @@ class Schemas(msgspec.Struct, frozen=True, omit_defaults=True):
             f"restore the old code, and give the new state machine a new kind in kinds=. {_NEW_DIRECTORY}"
         )
 
-    def check_upgrade(self, kind: str, code: Code, *, may_lag: bool = False) -> None:
-        """Raises SchemaDiffers if the state of a kind could not be converted for this code.
+    def check_upgrade(self, kind: str, code: Code, *, may_drop: bool = False) -> tuple[str, ...]:
+        """Is :meth:`check_change` for the live code, but raises SchemaDiffers."""
+        try:
+            return self.check_change(kind, code, code, may_drop=may_drop)
+        except TypeError as error:
+            earlier = self.earlier(kind, code)
+            was = f", which is the code of the earlier version {earlier}," if earlier else ""
+            raise SchemaDiffers(
+                f"{code.title}{was} cannot follow version {self.newest(kind)} of {kind_title(kind)}, so nothing was changed "
+                f"(see {GUIDE}): {error}" + f"\n\n{ROLL_BACK}" * bool(earlier)
+            ) from None
 
-        ``may_lag``: a later frozen copy may have come into force meanwhile.
-        """
-        newest = self.newest(kind)
+    def check_change(self, kind: str, code: Code, live: Code, *, may_drop: bool) -> tuple[str, ...]:
+        """Raises TypeError if the state of a kind could not be converted for ``code``. Returns what that must drop."""
+        newest, accepted, drop = self.newest(kind), self.accepted.get(kind), tuple[str, ...]()
+        corrects = accepted and any(each.converting and each.version == newest for each in accepted.stops.values())
         for id_, stored in self.schema(kind, newest).items():
             if identity(stored) == identity(own := code.schema.get(id_, stored)):
                 continue
-            ran = self.hook_version(kind, id_, own[HOOK])
+            _check_storage(stored, own)
+            had, has = conversions_in(stored), conversions_in(own)
+            if not self.earlier(kind, code):
+                had.check_kept(has)
+                self._check_unfrozen(kind, id_, code)
+            if corrects:  # a stopped group still has the state of the version before
+                continue
+            for warning in had.edits_in(has) if code is live else ():
+                logger.warning("%s.%s", code.states[id_].rules.owner.__name__, warning)
+            steps = had.steps_to(has)
+            before = live.with_checksum(id_, stored) if steps.down else object
+            if stored[STORAGE] == IN_ATTRIBUTES and may_drop:
+                drop += needed_drops(stored, code.states[id_], steps, before)
+            elif stored[STORAGE] == IN_ATTRIBUTES:
+                check_conversion(stored, code.states[id_], steps, before)
+        return drop
+
+    def _check_unfrozen(self, kind: str, id_: int, code: Code) -> None:
+        """Raises TypeError if code that ``paxos freeze`` has not seen passes over a conversion of the last frozen release."""
+        copies, own = copies_of(code.states[id_].rules.owner), code.schema[id_]
+        seen = {own[CODE], *(self.schema(kind, version)[id_][CODE] for version in self.bound[kind])}
+        if copies and copies[-1].checksum not in seen:
             try:
-                _check_storage(stored, own)
-                if (copy := self._passed_over(kind, id_, stored, code)) and not may_lag:
-                    raise TypeError(
-                        f"the frozen copy {copy} has an {CONVERT} that has never run in this cluster. Deploy that release "
-                        "first, and upgrade. If this code replaces that conversion, delete that copy, or its line in "
-                        "paxos_frozen/__init__.py if it was pruned"
-                    )
-                if stored[STORAGE] == IN_ATTRIBUTES and not copy:
-                    check_conversion(stored, own, code.states[id_], hook=ran > newest)
-            except TypeError as error:
-                earlier = [number for number, each in self.bound[kind].items() if each.code == code.name]
-                was = f", which is the code of the earlier version {earlier[-1]}," if earlier else ""
-                raise SchemaDiffers(
-                    f"{code.title}{was} cannot follow version {newest} of {kind_title(kind)}, so nothing was changed "
-                    f"(see {GUIDE}): {error}"
+                Conversions(copies[-1].conversion).check_kept(conversions_in(own))
+                list(Conversions(copies[-1].conversion).edits_in(conversions_in(own)))
+            except TypeError:
+                raise TypeError(
+                    f"the frozen copy {copies[-1].name} has a conversion that this code lacks. `paxos freeze` shows the ways out"
                 ) from None
-
-    def _passed_over(self, kind: str, id_: int, stored: Schema, code: Code) -> str | None:
-        """Returns the name of a copy after the one in force, if this code would leave out its ``upgrade_from``.
-
-        Raises TypeError if this code brings back the ``upgrade_from`` of a release from before the cluster.
-        """
-        history, own = history_of(code.states[id_].rules.owner), code.schema[id_][HOOK]
-        checksums = [checksum for _, checksum, _ in history]
-        for at, (name, _, hook) in enumerate(history) if stored[CODE] in checksums else ():
-            if self.hook_version(kind, id_, hook) == NEWEST:
-                is_later = at >= checksums.index(stored[CODE])
-                if is_later and hook != own:
-                    return name
-                if not is_later and hook == own and stored[STORAGE] != ON_DISK:
-                    raise TypeError(
-                        f"its {CONVERT} (of {name}) is older than the state of this cluster. Remove it. But if the state "
-                        "still needs it, the copies are out of order: keep it, and delete that copy, which never ran here"
-                    )
-        return None
 
     # -- the file
 

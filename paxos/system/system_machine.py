@@ -145,7 +145,7 @@ class SystemMachine(StateMachine):
         return results
 
     def _cluster_answer(self, instance: int, record: r.Record | None) -> object:
-        if isinstance(record, r.TableRecord | r.Knows | r.Raise | r.Bind):
+        if isinstance(record, r.TableRecord | r.Knows | r.Raise | r.Rollback | r.Bind):
             return self._dispatch(instance, record, Step())
         return DONE
 
@@ -164,7 +164,16 @@ class SystemMachine(StateMachine):
                 return TAKEN if self.parts.add(instance, record) else LOST
             case r.JoinParts():
                 return self._join(instance, record, step)
-            case r.Knows() | r.Raise() | r.Lifetime() | r.KeyLimit() | r.Quota() | r.ResetTime() | r.Resume():
+            case (
+                r.Knows()
+                | r.Raise()
+                | r.Rollback()
+                | r.Lifetime()
+                | r.KeyLimit()
+                | r.Quota()
+                | r.ResetTime()
+                | r.Resume()
+            ):
                 self.agreed.change(record)
                 return DONE
             case r.EventLimit():

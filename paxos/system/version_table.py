@@ -12,8 +12,8 @@ from msgspec.structs import replace
 from paxos.errors import kind_title, listed
 from paxos.machine.inspection import UNVERSIONED, Span
 from paxos.machine.schema import CODE, identity
-from paxos.system.records import GroupSchema, Incarnation, Knows
-from paxos.system.schemas import FIRST, NO_SCHEMAS, Schemas, Version
+from paxos.system.records import GroupSchema, Incarnation, Knows, Raise, Rollback
+from paxos.system.schemas import FIRST, NO_SCHEMAS, RETAINED, Release, Schemas, Version
 
 
 class VersionTable:
@@ -68,16 +68,21 @@ class VersionTable:
                 found[node] = row.codes.get(kind, "")
         return found
 
-    def possible(self, members: Sequence[Incarnation], only: str | None = None) -> dict[str, Version]:
+    def possible(
+        self, members: Sequence[Incarnation], only: str | None = None, overrules: Mapping[str, int] = {}
+    ) -> dict[str, Version]:
         """Returns the kinds whose version can rise, with the code and the highest number that all these members have.
 
-        With ``only``, considers only this kind. A kind without a schema gets none.
+        With ``only``, considers only this kind. A kind without a schema gets none. Code that a rollback has withdrawn counts
+        only if ``overrules`` has the version of that rollback.
         """
         found = {}
         for kind in sorted({kind for row in self.rows.values() for kind in row.spans if only in (None, kind)}):
             now, codes = self.rules_of(kind), set(self.offers(kind, members).values())
             number = min((high for _, high in self.spans(kind, members).values()), default=1)
             code = codes.pop() if now.code and len(codes) == 1 and self._same_machines(now.code, *codes) else now.code
+            if code == self.schemas.withdrawn.get(kind) and overrules.get(kind) != self.version_of(kind):
+                continue
             if (new := Version(code, max(number, now.number))) != now:
                 found[kind] = new
         return found
@@ -85,13 +90,46 @@ class VersionTable:
     def _same_machines(self, code: str, other: str) -> bool:
         return self.schemas.texts.get(code, {}).keys() == self.schemas.texts.get(other, {}).keys()
 
-    def raise_to(self, kind: str, version: Version, schema: GroupSchema | None = None) -> int:
+    def upgrade(self, record: Raise) -> dict[str, int]:
+        """Applies a record, and returns the new version of each kind that has risen."""
+        raised, releases = self.possible(record.members, record.kind, record.overrules), self.schemas.releases
+        for kind, version in raised.items():
+            self._note_release(kind, version.code)
+        if raised and self.schemas.releases is releases:  # numbered rules cannot go back, so no earlier release can
+            self.schemas = replace(self.schemas, releases=[])
+        return {kind: self.raise_to(kind, version, drop=record.drop) for kind, version in raised.items()}
+
+    def _note_release(self, kind: str, code: str) -> None:
+        """Notes what a rollback must undo. Several records may put the kinds of one release in force."""
+        if self.rules_of(kind).code in ("", code):
+            return
+        releases = self.schemas.releases[-RETAINED:]
+        if releases and releases[-1].codes.get(kind) == code and kind not in releases[-1].before:
+            last = releases.pop()
+        else:
+            last = Release(next(row.codes for row in self.rows.values() if row.codes.get(kind) == code), {})
+        releases.append(replace(last, before=last.before | {kind: self.version_of(kind)}))
+        self.schemas = replace(self.schemas, releases=releases)
+
+    def roll_back(self, record: Rollback) -> dict[str, int]:
+        """Applies a record, and returns the new version of each kind that has gone back."""
+        old = self.schemas
+        if record.versions != old.versions() or not (previous := old.previous()):
+            return {}
+        raised = {kind: self.raise_to(kind, each, old.texts[each.code], record.drop) for kind, each in previous.items()}
+        withdrawn = self.schemas.withdrawn | {kind: old.in_force(kind).code for kind in previous}
+        self.schemas = replace(self.schemas, releases=old.releases[:-1], withdrawn=withdrawn)
+        return raised
+
+    def raise_to(
+        self, kind: str, version: Version, schema: GroupSchema | None = None, drop: tuple[str, ...] = ()
+    ) -> int:
         """Adds the next version of a kind, and returns its number. ``schema`` is that of code that no row has."""
         if schema is not None:
             self.schemas = replace(self.schemas, texts=self.schemas.texts | {version.code: schema})
         if version.code:
             copies = {copy for row in self.rows.values() for copy in row.copies}
-            self.schemas = self.schemas.with_next(kind, version, copies)
+            self.schemas = self.schemas.with_next(kind, version, copies, drop)
             self._keep_texts({})
         number = self.schemas.newest(kind) or version.number
         if kind != FIRST:
@@ -116,6 +154,7 @@ class VersionTable:
             lowest = self.spans(kind, members).get(creator, UNVERSIONED)[0]
             version = Version(code, max(lowest, min(high for _, high in self.spans(kind, members).values())))
         if version is not None:
+            self._note_release(kind, version.code)
             self.raise_to(kind, version)
 
     def _keep_texts(self, new: Mapping[str, GroupSchema]) -> None:
@@ -152,11 +191,15 @@ class VersionTable:
 
     def fits(self, member: Incarnation, kinds: Iterable[str]) -> bool:
         """Returns whether a member has reported the code in force, live or frozen, for these typed kinds."""
+        return self.has_code(member, {kind: self.rules_of(kind) for kind in kinds})
+
+    def has_code(self, member: Incarnation, versions: Mapping[str, Version]) -> bool:
+        """Returns whether a member has reported the code of a version of each of some typed kinds, live or frozen."""
         row = self.rows.get(member[0])
         if row is None or row.incarnation != member[1]:
             return not self.schemas.bound
-        for kind in kinds:
-            stored = self.schemas.schema(kind, self.version_of(kind))
+        for kind, version in versions.items():
+            stored = self.schemas.texts.get(version.code, {})
             for live in [self.schemas.texts.get(name, {}) for name in self.offers(kind, [member]).values()]:
                 if live.keys() != stored.keys() or not all(
                     identity(each) == identity(live[id_]) or each[CODE] in row.copies for id_, each in stored.items()

@@ -242,6 +242,8 @@ class Report(Message, frozen=True):
     serves: Annotated[dict[Text, U32], Meta(max_length=1 << 16)]
     #: The kinds whose code in force the sender lacks, and for which its groups are not ready for an upgrade.
     unready: Annotated[list[Text], Meta(max_length=1 << 16)]
+    #: By kind that was rolled back: names the groups that have no checkpoint since then.
+    unsaved: Annotated[dict[Text, Text], Meta(max_length=1 << 16)]
 
 
 class AskReport(Report, frozen=True):

@@ -53,7 +53,7 @@ def judge_releases(
 
 
 class Deployments:
-    """Deploys release 2 in half of the runs. The other runs have up to three upgrades, with detours before each.
+    """Deploys release 2 in half of the runs. The other runs have up to three upgrades, with detours and rollbacks.
 
     ``repeat(what, attempt)`` repeats a call until it succeeds. ``now()`` reads the real time. ``changing``: the members change.
     """
@@ -90,12 +90,34 @@ class Deployments:
                 await self._make_detour(release)
             stops = self.varied and self._dice.random() < 0.3
             await (self._stop_and_start(release) if stops else self._roll_out(release))
-            if (version := await self.upgrade()) != len(self.versions):
-                raise Violation(f"upgrade() has returned version {version}, but the versions are {self.versions}")
-            self.versions[-1].latest = self._now()
-            self._hits["upgrades" if version == 2 else "further upgrades"] += 1
-            self._hits["upgrades to earlier code"] += release in [each.release for each in self.versions[:-1]]
+            await self._put_in_force(release)
+            if self.varied and not stops and self._dice.random() < 0.5:
+                await self._roll_back(self.versions[-2].release)
+                await self._roll_out(release)
+                await self._put_in_force(release)
         self.done = True
+
+    async def _put_in_force(self, release: int) -> None:
+        if (version := await self.upgrade()) != len(self.versions):
+            raise Violation(f"upgrade() has returned version {version}, but the versions are {self.versions}")
+        self.versions[-1].latest = self._now()
+        self._hits["upgrades" if version == 2 else "further upgrades"] += 1
+        self._hits["upgrades to earlier code"] += release in [each.release for each in self.versions[:-1]]
+
+    async def _roll_back(self, previous: int) -> None:
+        """Takes the last release back, and starts the previous build, which has no copy of it."""
+        await self._pause()
+        self.versions.append(Version(previous, self._now()))
+        versions = await self._repeat(
+            "rollback()", lambda: self._sim.node(self._shuffled()[0].id).admin.rollback(timeout=3)
+        )
+        if versions[""] != len(self.versions):
+            raise Violation(f"rollback() has returned {versions}, but the versions are {self.versions}")
+        self.versions[-1].latest = self._now()
+        self._hits["rollbacks across a conversion" if previous == 1 else "rollbacks"] += 1
+        for replica in self._shuffled():
+            await self._pause()
+            self._restart(replica, Release(previous, copies=previous == 1))
 
     async def upgrade(self) -> int:
         """Upgrades the cluster, and returns the version."""

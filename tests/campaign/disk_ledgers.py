@@ -122,6 +122,9 @@ class NewDiskLedger(DiskLedger, AnyNewLedger):
     def upgrade_from(self, old: object) -> None:
         self.db.execute("create table later (place)")
 
+    def downgrade_to_1(self, old: object) -> None:
+        self.db.execute("drop table later")
+
     def note(self, request: str, payload: bytes) -> Entry:
         entry = super().note(request, payload)
         self.db.execute("insert into later values (?)", (entry.place,))

@@ -158,6 +158,9 @@ class NewLedger(AnyNewLedger):
         self.pages.insert(0, old.listed)
         self.due = deque(old.due)
 
+    def downgrade_to_1(self, old: Any) -> None:
+        old.listed, old.due, _ = self.entries(), list(self.due), self.last_page
+
     @override
     def after_restore(self) -> None:
         self.count = sum(map(len, self.pages))

@@ -7,11 +7,13 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 import paxos
+from marks import proofs
 from nodes import DEADLINE, book
 from paxos.cli.app import run
 from paxos.machine.choice import Choice
@@ -136,14 +138,14 @@ def test_each_change_of_the_rules_gets_a_copy(project: Project, freeze: Freeze) 
     assert "no upgrade is needed" in freeze()
     assert "809" in (COPIES / "shop_0001/mart/state.py").read_text()
     project.edit("paid", "spent")
-    assert "\n    def upgrade_from(self, old) -> None:\n" in freeze(status=1)
+    assert "\n    def upgrade_from_1(self, old) -> None:\n" in freeze(status=1)
     assert written() == ["shop_0001"]
     project.edit("    def _shown", HOOK)
     assert "upgrade_from runs at the upgrade" in freeze()
     project.edit("101", "201")
     told = freeze()
     assert "FEE" in told
-    assert "came with shop_0002, and does not run again" in told
+    assert "runs at the upgrade" not in told
     freeze()
     assert written() == ["shop_0001", "shop_0002", "shop_0003"]
 
@@ -266,13 +268,13 @@ def test_an_old_state_does_not_pass_over_a_pruned_conversion(project: Project, f
     freeze()
     start()
     hook = HOOK.replace("spent", "paid")
-    for old, new in ("    def _shown", hook), (hook, "    limit: int = 9\n\n    def _shown"):
+    for old, new in ("    def _shown", hook), (hook, "    upgrade_from_1 = None\n    limit: int = 9\n\n    def _shown"):
         project.edit(old, new)
         freeze()
     shop = project.load()
     list(Series(shop()).prune([copies_of(shop)[-1].checksum], {}))
     assert written() == ["shop_0003"]
-    with pytest.raises(paxos.VersionRefused, match="shop_0002 has an upgrade_from that has never run"):
+    with pytest.raises(paxos.SchemaDiffers, match="has not had upgrade_from_1"):
         start()
 
 
@@ -309,3 +311,41 @@ def test_pruning_keeps_what_the_cluster_and_a_backup_need(
         paid = node.execute(shop.buy("ann"))
     with opened(shop := project.load()) as node:
         assert node.execute(shop.buy("ann")) == paid + shop().buy("ann")
+
+
+@pytest.mark.proof
+def test_freeze_says_what_becomes_of_an_edited_conversion(project: Project, freeze: Freeze) -> None:
+    freeze()
+    project.edit("    def _shown", HOOK.replace("spent", "paid"))
+    assert "a rollback of this release would need downgrade_to_1" in freeze()
+    project.edit("old.paid", "{**old.paid}")
+    assert "name it upgrade_from_1" in freeze(status=1)
+    project.edit("upgrade_from", "upgrade_from_1")
+    assert "upgrade_from_1 has changed, but does not run again" in freeze()
+    project.edit("upgrade_from_1", "unused")
+    assert "`upgrade_from_1 = None`" in freeze(status=1)
+
+
+@pytest.mark.parametrize("conflict", [False, *proofs(True)])
+def test_two_branches_that_have_each_frozen_are_found_and_joined(
+    project: Project, freeze: Freeze, conflict: bool
+) -> None:
+    project.write(
+        {"till.py": "import paxos\nclass Till(paxos.Replicated):\n @paxos.command\n def get(self) -> int: return 70"}
+    )
+    freeze, copies = partial(freeze, name="till:Till"), Path("paxos_frozen")
+    freeze()
+    copies.rename("../deployed")
+    for number in 70, 71:
+        project.edit(f"return {number}", f"return {number + 1}")
+        freeze()
+    shutil.copytree("../deployed", copies, dirs_exist_ok=True)
+    if conflict:
+        (copies / "till_0001/__init__.py").write_text(
+            "#\n<<<<<<< HEAD\nTEXT = 'a'\n=======\nTEXT = 'b'\n>>>>>>> other\n"
+        )
+    assert "two branches have each frozen" in freeze("--check", status=1)
+    shutil.rmtree(copies)
+    shutil.copytree("../deployed", copies)
+    freeze()
+    freeze("--check")

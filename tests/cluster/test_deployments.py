@@ -13,6 +13,7 @@ from collections.abc import Callable, Coroutine, Iterator
 from functools import partial
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 from click.testing import CliRunner
@@ -50,6 +51,12 @@ IN_CENTS = """
     def upgrade_from(self, old):
         self.total = old.total * 100
 """
+IN_EUROS = """
+    def downgrade_to_1(self, old):
+        old.total = self.total // 100
+"""
+REMOVED = "    upgrade_from_1 = None\n"
+EDITED = IN_CENTS.replace("old.total * 100", "100 * old.total")
 FAULTY = """
     def upgrade_from(self, old):
         self.total = old.total * 100 + 0 // (old.total - 7)
@@ -93,6 +100,10 @@ def release(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Release
     yield make
     for name in names:
         del sys.modules[name]
+
+
+def numbered(conversion: str, number: int) -> str:
+    return conversion.replace("upgrade_from", f"upgrade_from_{number}")
 
 
 class Service:
@@ -167,7 +178,7 @@ def test_a_rolling_deployment_under_load_changes_no_acknowledged_result(release:
 @both_kinds
 def test_an_upgrade_from_runs_once_also_if_its_code_returns(release: Release, kind: str) -> None:
     codes = [release()]
-    for fee, more in (0, IN_CENTS), (1, IN_CENTS), (1, ""), (0, IN_CENTS):
+    for fee, more in (0, IN_CENTS), (1, IN_CENTS), (1, REMOVED), (0, IN_CENTS):
         codes.append(release(fee, more, tuple(codes)))
 
     async def story(bank: Service) -> None:
@@ -184,7 +195,7 @@ def test_a_release_must_not_pass_over_the_conversion_of_an_earlier_one(release: 
 
     async def story(bank: Service) -> None:
         await bank.at(1).execute(old.deposit(7))
-        with pytest.raises(paxos.VersionRefused, match="has an upgrade_from that has never run"):
+        with pytest.raises(paxos.SchemaDiffers, match="has a conversion that this code lacks"):
             await bank.upgrade(release(1, copies=(old, release(0, IN_CENTS))))
 
     play(story, old)
@@ -192,14 +203,14 @@ def test_a_release_must_not_pass_over_the_conversion_of_an_earlier_one(release: 
 
 def test_older_code_does_not_convert_a_state_that_has_begun_after_it(release: Release) -> None:
     earlier = release(0, IN_CENTS)
-    first = release(copies=(earlier,))
+    first = release(0, REMOVED, (earlier,))
 
     async def story(bank: Service) -> None:
         await bank.at(1).execute(first.deposit(700))
-        with pytest.raises(paxos.SchemaDiffers, match=r"older than the state of this cluster.*still needs"):
-            await bank.upgrade(release(0, IN_CENTS, (earlier, first)))
+        await bank.upgrade(release(0, numbered(IN_CENTS, 1), (earlier, first)))
+        assert await bank.everywhere(first.get()) == {700}
 
-    play(story, first, nodes=1)
+    play(story, first)
 
 
 def test_older_code_drops_nothing_silently(release: Release) -> None:
@@ -367,7 +378,196 @@ def test_a_new_release_of_a_recipe_needs_no_copy_and_its_rules_begin_at_the_upgr
     play(story, old)
 
 
+# -- numbered conversions
+
+
+@pytest.mark.parametrize("frozen", [False, True])
+def test_only_a_new_number_runs_a_conversion(release: Release, frozen: bool, caplog: pytest.LogCaptureFixture) -> None:
+    codes = [release()]
+
+    async def story(bank: Service) -> None:
+        async def total_with(more: str) -> int:
+            await bank.close()
+            await bank.deploy(code := release(0, more, tuple(codes) * frozen), 1)
+            await bank.at(1).admin.upgrade()
+            codes.append(code)
+            return int(await bank.at(1).read(code.get()))
+
+        logging.getLogger("paxos").setLevel(logging.WARNING)  # until the simulation ends
+        await bank.at(1).execute(codes[0].deposit(7))
+        assert await total_with(IN_CENTS) == 700
+        for more, refusal in [
+            (EDITED, "name it upgrade_from_1.*name it upgrade_from_2"),
+            ("    limit: int = 1", "`upgrade_from_1 = None`"),
+            ("", "no reverse downgrade_to_1"),
+            (numbered(EDITED, 3), "has not had upgrade_from_2"),
+            (numbered(EDITED, 1) + numbered(IN_CENTS, 2), "has run already, as conversion 1"),
+        ]:
+            with pytest.raises(paxos.SchemaDiffers, match=refusal):
+                await total_with(more)
+        assert await total_with(numbered(EDITED, 1)) == 700
+        assert "upgrade_from_1 has changed, but does not run again" in caplog.text
+        assert await total_with(numbered(IN_CENTS.replace("* 100", "+ 1"), 2) + numbered(IN_CENTS, 3)) == 70100
+
+    play(story, codes[0], nodes=1)
+
+
+# -- rollbacks
+
+
+@pytest.mark.parametrize(("kind", "more"), [("", ""), ("bank", ""), pytest.param("", SNAPSHOTS, id="snapshots")])
+def test_after_a_rollback_the_previous_build_starts_and_the_conversion_runs_again(
+    release: Release, kind: str, more: str
+) -> None:
+    old = release(0, more)
+    new = release(100, more + IN_CENTS + IN_EUROS, (old,))
+
+    async def story(bank: Service) -> None:
+        await bank.at(1).execute(old.deposit(7))
+        await bank.upgrade(new)
+        assert await bank.at(1).execute(old.deposit(300)) == 900
+        with pytest.raises(paxos.SchemaDiffers, match="paxos admin rollback"):
+            await bank.deploy(old, 1)
+        await bank.deploy(new, 1)
+        assert await bank.world.node(2).admin.rollback() == {kind: 3}
+        for node in (1, 2, 3):  # without a close, and without a node that could help
+            await bank.world.crash(node)
+        await bank.deploy(old)
+        assert await bank.at(3).execute(old.deposit(1), timeout=30) == 10
+        assert await bank.upgrade(new) == 4
+        assert await bank.everywhere(old.get()) == {1000}
+
+    play(story, old, kind)
+
+
+@both_kinds
+def test_a_rollback_names_missing_checkpoints_and_nothing_repeats_or_undoes_it(release: Release, kind: str) -> None:
+    first = release()
+    second = release(1, copies=(first,))
+    third = release(2, copies=(first, second))
+
+    async def story(bank: Service) -> None:
+        await bank.at(1).execute(first.deposit(0))
+        with pytest.raises(paxos.VersionRefused, match="no upgrade"):
+            await bank.world.node(1).admin.rollback()
+        await bank.upgrade(second)
+        await bank.deploy(third, 2)
+        await bank.at(2).read(first.get())
+        with pytest.raises(paxos.VersionRefused, match=r"node 2 has code .* not in force"):
+            await bank.world.node(1).admin.rollback()
+        await bank.upgrade(third)
+        await bank.world.sleep(1)
+        with pytest.raises(paxos.SchemaDiffers, match=r"earlier version 2.*paxos admin rollback"):
+            await bank.deploy(second, 3)
+        with pytest.raises(paxos.OutcomeUnknown, match="checkpoints: node 3 is down"):
+            await bank.world.node(1).admin.rollback(timeout=6)
+        await bank.deploy(third, 3)
+        await bank.world.sleep(3)
+        assert await bank.world.node(3).admin.rollback() == {kind: 4}
+        assert await bank.at(1).execute(first.deposit(10)) == 9
+        await bank.deploy(second)
+        await bank.world.sleep(2)
+        assert await bank.world.node(3).admin.rollback() == {kind: 5}
+        assert await bank.at(1).execute(first.deposit(10)) == 19
+
+    play(story, first, kind, auto_upgrade=True)
+
+
+@pytest.mark.parametrize(
+    ("more", "refusal"),
+    [
+        (IN_CENTS, "no reverse downgrade_to_1"),
+        (IN_CENTS + IN_EUROS.replace("100", "0"), "ZeroDivision"),
+        ("", "no frozen copy"),
+    ],
+    ids=["no reverse", "bad reverse", "no copy"],
+)
+def test_a_rollback_that_would_fail_changes_nothing(release: Release, more: str, refusal: str) -> None:
+    old = release()
+
+    async def story(bank: Service) -> None:
+        await bank.at(1).execute(old.deposit(7))
+        await bank.close()
+        await bank.deploy(release(1, more, (old,) * bool(more)), 1)
+        await bank.at(1).admin.upgrade()
+        with pytest.raises(paxos.VersionRefused, match=refusal):
+            await bank.at(1).admin.rollback()
+        assert await bank.at(1).execute(old.deposit(1)) == (700 if more else 7)
+
+    play(story, old, nodes=1)
+
+
+def test_a_rollback_takes_back_all_kinds_of_the_last_release_and_no_other(release: Release) -> None:
+    old = release()
+    new = release(1, copies=(old,))
+
+    async def story(world: SimCluster) -> None:
+        for kind in "abc":
+            await world.node(1).create_group(kind, kind=kind)
+        for changed in "a", "abc":
+            node = await world.deploy(1, kinds={kind: new if kind in changed else old for kind in "abc"})
+            for kind in changed:
+                await node.admin.upgrade(kind=kind)
+        assert await node.admin.rollback() == {"b": 3, "c": 3}
+        await node.drop_group("c")
+        await node.create_group("c", kind="c")  # the first group of a kind would bring new code into force
+        assert [await node.group(kind).execute(old.deposit(7)) for kind in "abc"] == [6, 7, 7]
+
+    with SimCluster(None, nodes=1, kinds=dict.fromkeys("abc", old)) as world:
+        world.run(story(world))
+
+
+def test_the_command_drops_a_new_field_only_at_the_word_of_the_operator(release: Release, tmp_path: Path) -> None:
+    old, addresses = release(), book(2)
+
+    def start(code: Any) -> paxos.SyncNode:
+        return paxos.SyncNode.open(
+            tmp_path / "1", node_id=1, cluster={1: addresses[1]}, state_machine=code, serve=addresses[2]
+        )
+
+    def roll_back(*words: str) -> str:
+        return (
+            CliRunner().invoke(admin.command, ["rollback", "--at", addresses[2], *words], catch_exceptions=False).output
+        )
+
+    with start(old) as node:
+        node.execute(old.deposit(7), timeout=DEADLINE)
+    with start(release(0, "    limit: int = 9", (old,))) as node:
+        node.admin.upgrade(timeout=DEADLINE)
+        with pytest.raises(paxos.PaxosError, match="`--drop limit`"):
+            roll_back("--drop", "total")
+        assert "backups and moments" in roll_back("--drop", "limit", "--drop", "total")
+    with start(old) as node:
+        assert (node.read(old.get(), timeout=DEADLINE), node.status().version) == (7, 3)
+
+
 # -- without a copy
+
+
+@both_kinds
+@pytest.mark.parametrize(
+    "typo", ["    limt: int = 9\n", "    def __init__(self): self.limt = 9\n"], ids=["body", "init"]
+)
+@pytest.mark.parametrize("value", [9, 0])
+def test_a_lone_node_drops_a_field_only_if_it_has_its_default(
+    release: Release, kind: str, typo: str, value: int
+) -> None:
+    old = release(0, typo + "    @paxos.command\n    def put(self, value: int) -> None: self.limt = value")
+
+    async def story(bank: Service) -> None:
+        await bank.at(1).execute(old.deposit(7))
+        await bank.at(1).execute(old.put(value))
+        await bank.close()
+        if value == 9:
+            await bank.deploy(release(), 1)
+            assert await bank.at(1).read(old.get()) == 7
+            return
+        with pytest.raises(paxos.VersionRefused, match="limt is gone"):
+            await bank.deploy(release(), 1)
+        await bank.deploy(old, 1)
+        assert await bank.at(1).read(old.get("limt")) == 0
+
+    play(story, old, kind, nodes=1)
 
 
 @pytest.mark.parametrize("kind", ["", "bank"])
@@ -671,6 +871,47 @@ def test_one_step_lets_a_killed_single_node_go_on(
             assert (bank.status().version, bank.status().alarms) == (2, {})
 
 
+STOPS = """
+    stop_on_error = True
+
+    @paxos.command
+    def spoil(self) -> None:
+        self.total += 1000
+        assert False
+"""
+
+
+@both_kinds
+@pytest.mark.parametrize("killed", [False, True])
+def test_corrected_code_begins_at_the_instance_that_has_failed(
+    release: Release, tmp_path: Path, kind: str, killed: bool
+) -> None:
+    old, path = release(0, STOPS), tmp_path / ("killed" if killed else "node")
+    new = release(1, STOPS.replace("False", "True"), (old,) * killed)
+    with opened(tmp_path / "node", old, kind) as (node, bank):
+        if kind:
+            node.create_group("b", kind=kind, timeout=DEADLINE).execute(old.deposit(5), timeout=DEADLINE)
+        assert [bank.execute(old.deposit(each), timeout=DEADLINE) for each in (100, 3)] == [100, 103]
+        with pytest.raises(paxos.PaxosError, match="AssertionError"):
+            bank.execute(old.spoil(), timeout=DEADLINE)
+        asyncio.run(
+            until(lambda: b"stopped" in (tmp_path / "node/checkpoints/schemas").read_bytes(), "the stop is noted")
+        )
+        shutil.copytree(tmp_path / "node", tmp_path / "killed")
+    if killed:
+        with pytest.raises(paxos.ConfigError, match=r"freeze .* --from .*paxos admin skip"):
+            accept(path)
+        with mock.patch("paxos.node.last_checkpoints.Closing.make_checkpoints"), opened(path, new, kind):
+            asyncio.run(
+                until(lambda: b'"replayable":true' in (path / "checkpoints/schemas").read_bytes(), "the copy stops")
+            )
+    assert "acknowledged writes stay" in accept(path)
+    for _ in range(2):
+        with opened(path, new, kind) as (node, bank):
+            assert bank.execute(old.deposit(1), timeout=DEADLINE) == 1103
+            assert not kind or node.group("b").read(old.get(), timeout=DEADLINE) == 5
+
+
 def test_accepted_code_may_raise_where_the_old_code_has_succeeded(release: Release, tmp_path: Path) -> None:
     old, new = release(), release("0 // (amount - 7)")
     with opened(tmp_path / "node", old, "") as (node, _):
@@ -697,7 +938,10 @@ def test_accepted_code_must_keep_a_conversion_that_no_checkpoint_has(
         assert bank.execute(old.deposit(2), timeout=DEADLINE) == 702
         shutil.copytree(tmp_path / "node", killed)
     accept(killed)
-    with pytest.raises(paxos.SchemaDiffers, match="keep the upgrade_from"), opened(killed, release(1), kind):
+    with (
+        pytest.raises(paxos.SchemaDiffers, match="has not had upgrade_from_1"),
+        opened(killed, release(1, REMOVED), kind),
+    ):
         pass
     with opened(killed, release(1, IN_CENTS), kind) as (_, bank):
         assert bank.read(old.get(), timeout=DEADLINE) == 701

@@ -19,6 +19,7 @@ from paxos.machine import outcomes
 from paxos.machine.conversion import check_conversion
 from paxos.machine.replicated import convert_state, serve_with, serving, state_in
 from paxos.machine.schema import differences, schema_of
+from paxos.machine.steps import Steps, methods_of
 from paxos.testing import SimCluster
 
 #: The values of each plain type. The first two may be defaults.
@@ -199,7 +200,7 @@ def with_hook(old: Plan, new: Plan) -> Code:
 
 def refusal(old: Code, new: Code) -> str:
     try:
-        check_conversion(old.schema, new.schema, state_in(new.shop()), hook=False)
+        check_conversion(old.schema, state_in(new.shop()), Steps())
     except TypeError as error:
         return str(error)
     return ""
@@ -241,7 +242,7 @@ class Nodes:
 
     def convert(self, machine: Any) -> None:
         old, new = self.codes
-        convert_state(machine, new.shop, old.schema, hook=hasattr(new.shop, "upgrade_from"))
+        convert_state(machine, new.shop, old.schema, Steps((*methods_of(new.shop),)))
 
     def upgrade(self, code: Code) -> None:
         """The first node has only the bytes of a checkpoint."""

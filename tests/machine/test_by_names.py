@@ -19,6 +19,7 @@ from paxos.codec._checksum import Walk
 from paxos.machine.conversion import check_conversion, convert, new_like
 from paxos.machine.schema import _places
 from paxos.machine.state import state_of
+from paxos.machine.steps import Steps
 
 HEAD = """
 from __future__ import annotations
@@ -57,10 +58,16 @@ class Deployment:
         return vars(module)
 
     def check(self) -> None:
-        check_conversion(self.schema, dict(_places(self.after)), self.after, hook=self.hook)
+        check_conversion(self.schema, self.after, Steps(("upgrade_from",) * self.hook))
 
     def convert(self, source: Any = None) -> Any:
-        convert(source or (self.serving, self.before), self.schema, made := self.new["M"](), self.after, hook=self.hook)
+        convert(
+            source or (self.serving, self.before),
+            self.schema,
+            made := self.new["M"](),
+            self.after,
+            Steps(("upgrade_from",) * self.hook),
+        )
         self.after.write(made, io.BytesIO())
         return made
 
@@ -260,7 +267,7 @@ REFUSED = [
     (
         machine("«a→b»: int = 0"),
         "",
-        r"M.a is gone. Give M this method:\s+def upgrade_from\(self, old\) -> None:\s+self.NEW_NAME = old.a",
+        r"M.a is gone. Give M this method:\s+def upgrade_from_1\(self, old\) -> None:\s+self.NEW_NAME = old.a",
     ),
     (
         machine("def __init__(self): self.«a→b» = 0"),
@@ -300,7 +307,7 @@ def test_a_loss_is_refused_without_the_state(text: str, hook: str, words: str) -
 def test_a_method_that_has_run_does_not_cover_a_later_loss() -> None:
     deployment = Deployment(machine("«a→b»: int = 0"), "", "self.b = old.a")
     deployment.hook = False
-    with pytest.raises(TypeError, match="does not run again"):
+    with pytest.raises(TypeError, match="def upgrade_from_2"):
         deployment.check()
 
 

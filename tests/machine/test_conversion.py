@@ -136,7 +136,7 @@ class Venue(paxos.Replicated):
 class ThirdVenue(Venue):
     count: int = 0
 
-    def upgrade_from(self, old: Any) -> None:
+    def upgrade_from_2(self, old: Any) -> None:
         self.count = len(old.guests)
         self.trace.append("2 to 3")
 

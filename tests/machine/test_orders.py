@@ -13,6 +13,7 @@ import paxos
 from paxos.machine.events import event_value
 from paxos.machine.replicated import convert_state, emit_into, serve_with, serving, state_in, wake
 from paxos.machine.schema import schema_of
+from paxos.machine.steps import Steps
 
 
 class OldTrail(paxos.Replicated):
@@ -85,7 +86,12 @@ class Replica:
     def upgrade(self) -> None:
         if self.version < 2:
             self.version += 1
-            convert_state(self.machine, RELEASES[self.version], schema_of(state_in(serving(self.machine))), hook=True)
+            convert_state(
+                self.machine,
+                RELEASES[self.version],
+                schema_of(state_in(serving(self.machine))),
+                Steps(("upgrade_from",)),
+            )
             self.steps += str(self.version)
 
     def checkpoint(self) -> None:
