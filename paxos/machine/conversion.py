@@ -55,7 +55,7 @@ def _uses(owner: type, name: str, source: int) -> _Uses:
     helpers = {used for each in named_by(function, owner)[1:] if is_own_function(each) for used in uses_of(each).others}
     others = old.others | helpers
     reads = old.reads | (others if old.passes_on else helpers if source == 0 else set())
-    return _Uses(reads, others, new.writes, new.reads | helpers)
+    return _Uses(reads, others, new.writes, new.reads | helpers | (new.others if new.passes_on else set()))
 
 
 def check_conversion(schema: Mapping[str, str], after: State, steps: Steps, before: type = object) -> None:

@@ -939,7 +939,7 @@ def test_accepted_code_must_keep_a_conversion_that_no_checkpoint_has(
         shutil.copytree(tmp_path / "node", killed)
     accept(killed)
     with (
-        pytest.raises(paxos.SchemaDiffers, match="has not had upgrade_from_1"),
+        pytest.raises(paxos.UnknownVersion, match="has not had upgrade_from_1"),
         opened(killed, release(1, REMOVED), kind),
     ):
         pass

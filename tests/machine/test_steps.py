@@ -139,7 +139,8 @@ def test_a_dropped_field_leaves_no_trace(shop: Make, order: str, note: str) -> N
     old, new = shop(order=order), shop("limit: int = 9", "name: str; note: str = ''", order)
     old.add({"name": "ada"})
     new.add({"name": "ada", "note": note})
-    assert (drop := needed_drops(schema_of(state_in(new)), state_in(old), Steps())) == ("Order.note", "limit")
+    drop = needed_drops(schema_of(state_in(new)), state_in(old), Steps())
+    assert drop == ("Order.note", "limit")
     if note:
         with pytest.raises(TypeError, match=r"Order\.note is gone"):
             moved(new, old, drop=drop, only_defaults=True)
