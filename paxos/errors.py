@@ -143,7 +143,7 @@ class KeyReused(Refused):
 
 class VersionRefused(Refused):
     """The call needs a version of the rules, or a format, that is not in force. Or some members keep ``upgrade`` from
-    raising it. The message says what to do."""
+    raising it. Or the classes of this process do not fit an event, or the result of a query. The message says what to do."""
 
 
 class OutcomeUnknown(PaxosError):

@@ -11,7 +11,7 @@ from typing import Any, Final, Self
 
 from paxos.api.backend import GroupCalls
 from paxos.api.waiting import GRACE, STUCK, Waiter, blocking
-from paxos.errors import ConfigError, EventsLost, NodeClosed, NotAvailable
+from paxos.errors import ConfigError, EventsLost, NodeClosed, NotAvailable, VersionRefused
 from paxos.logger import logger
 from paxos.machine.choice import machine_id
 from paxos.machine.events import LONGEST_TOPIC, event_value, topic_bytes, topic_text
@@ -44,7 +44,8 @@ class Event:
     def value(self) -> Any:
         """A copy of the object that was given to ``emit``. Each subscriber has its own copy.
 
-        :raises TypeError: this process has not imported the class of the state machine, or its code is too old for the event.
+        :raises TypeError: this process has not imported the class of the state machine.
+        :raises VersionRefused: the code of this process does not fit the event.
         """
         if self._value is _UNREAD:
             self._value = event_value(self._class_of(self._entry[2]), self._entry[4])
@@ -58,7 +59,7 @@ class Event:
     def __repr__(self) -> str:
         try:
             value = repr(self.value)
-        except TypeError:
+        except (TypeError, VersionRefused):
             value = "<unknown>"
         return f"Event(topic={self.topic!r}, value={value}, cursor={self.cursor!r})"
 

@@ -19,7 +19,7 @@ class Layout:
     - ``rebuilds`` says whether ``after_restore`` of a new object is called.
     - ``adapt(target, values)`` sets the attributes, if the writer had other fields than this class.
     - ``places`` has the new index of each item, if the writer had other fields in a named tuple. ``blank(mark)`` returns the
-      items of a new tuple then, with the mark at these places.
+      items of a new tuple then, with the mark at these places. An item with the index -1 is left out.
     """
 
     def __init__(

@@ -915,6 +915,8 @@ cdef class Reader:
                 place = index
                 if layout is not None and layout.places is not None:
                     place = layout.places[index]
+                    if place < 0:
+                        continue
                 old = PyTuple_GET_ITEM(target, place)
                 Py_INCREF(item)
                 PyTuple_SET_ITEM(target, place, item)

@@ -11,7 +11,7 @@ import operator
 import re
 import types
 import typing
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Annotated, Any, Final, Literal, NamedTuple, TypeVar
 
 import typing_extensions
@@ -39,6 +39,8 @@ _STANDS_FOR: Final = {
 }  # fmt: skip
 #: Libraries derive all models from these classes. Each process has other subclasses.
 MODEL_BASES: Final = ("pydantic.BaseModel", "pydantic.RootModel", "msgspec.Struct")
+#: Without brackets, these annotations allow objects of any class.
+_OPEN: Final = re.compile(r"Any|list|tuple|dict|(frozen)?set|collections\.\w+|paxos\.\w+Set|types\.SimpleNamespace")
 _WRAPPERS: Final = (Final, typing.Required, typing.NotRequired, getattr(typing_extensions, "ReadOnly", Final))
 #: The limits in ``Annotated``, by the attribute that msgspec, pydantic and annotated-types use for them.
 _LIMITS: Final[dict[str, Callable[[Any, Any], object]]] = {
@@ -118,6 +120,19 @@ class Annotations:
         other = Annotations()
         vars(other).update({name: found.copy() for name, found in vars(self).items()})
         return other
+
+    def classes_in(self, shapes: Iterable[Shape]) -> set[type]:
+        """Returns the classes with fields whose objects may be anywhere in values of these shapes."""
+        # Only the text of a shape has all its classes. The shape of Page[Line] checks nothing about Line.
+        texts, others, aliases = [each.text for each in shapes], dict(self.fields), dict(self.aliases)
+        protocols = {type_name(kind) for kind, _ in self.abstract if getattr(kind, "_is_protocol", False)}
+        for word in (word for text in texts for word in re.findall(r"[\w.]+\[?", text)):  # the list grows meanwhile
+            if (name := word.removesuffix("[")) in protocols or _OPEN.fullmatch(word):
+                return {*self.fields}
+            texts.append(aliases.pop(name, ""))
+            for kind in [each for each in others if name in map(type_name, each.__mro__)]:
+                texts += [shape.text for shape in others.pop(kind).values()]
+        return self.fields.keys() - others.keys()
 
     def or_none(self, shape: Shape) -> Shape:
         """Returns a shape with the same text that also allows None."""

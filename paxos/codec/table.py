@@ -10,17 +10,19 @@ import inspect
 import random
 import types
 import zlib
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from decimal import Decimal
 from fractions import Fraction
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
 from paxos.codec._objects import attributes
 from paxos.codec._shapes import Shape
 from paxos.codec._values import Codec, Layout, set_attribute
+from paxos.codec.caching import cached
 from paxos.codec.classes import FIELDS_SET, Description, describe, name_of_member, type_name
+from paxos.codec.containers import CONTAINERS
 from paxos.codec.errors import Malformed, Undeclared, Unknown, Unstorable
 from paxos.codec.leaves import leaf_of
 from paxos.codec.ordered_set import FrozenOrderedSet, OrderedSet
@@ -36,9 +38,17 @@ _FACTORIES: Final = (bool, int, float, str, bytes, list, tuple, dict, Decimal, F
 _ROOT: Final = ""  # the name of the state machine's class, which may be renamed at any time
 _ATTRS_HASH: Final = "_attrs_cached_hash"
 
-#: A layout in bytes: the name of the class, a checksum of the type of each field, and the names of the attributes.
-#: None stands for the names of the fields.
-read_layout: Final = msgspec.msgpack.Decoder(tuple[str, dict[str, int], tuple[str, ...] | None]).decode
+
+class _Written(NamedTuple):
+    """A layout in bytes."""
+
+    name: str
+    types: dict[str, int]  # a checksum of the type of each field
+    names: tuple[str, ...] | None  # of the attributes. None stands for the names of the fields
+    base: str = ""  # the built-in container, for a reader that lacks the class
+
+
+read_layout: Final = msgspec.msgpack.Decoder(_Written).decode
 
 
 def names_for(classes: Iterable[type]) -> dict[type, str]:
@@ -122,8 +132,9 @@ class Table(Codec):
             raise Unstorable(value, "has an attribute whose name is no text, or two attributes with one name")
         if description.container is not None and description.container.kind is tuple:
             types = dict.fromkeys(getattr(kind, "_fields", ()), 0)
+        base = [description.container.kind.__name__] if description.container and kind not in _ALWAYS else []
         try:
-            text = msgspec.msgpack.encode((name.decode(), types, None if names == (*types,) else names))
+            text = msgspec.msgpack.encode((name.decode(), types, None if names == (*types,) else names, *base))
         except UnicodeError:
             raise Unstorable(value, "has an attribute whose name is not valid Unicode") from None
         made = description.defaults
@@ -155,7 +166,11 @@ class Table(Codec):
         return found
 
     def layout_to_read(self, text: bytes) -> Layout:
-        name, theirs, names = read_layout(text)
+        return self._layout(text, ())
+
+    def _layout(self, text: bytes, tolerant: Collection[type]) -> Layout:
+        """The ``tolerant`` classes leave out the fields that only the writer has."""
+        name, theirs, names, _ = read_layout(text)
         kind = self.class_named(name.encode())
         if kind in _FACTORIES or issubclass(kind, enum.Enum):
             raise Unknown(f"{kind.__name__} has no fields")
@@ -163,6 +178,10 @@ class Table(Codec):
         names = (*theirs,) if names is None else names
         if description.container is not None and description.container.kind is tuple:
             if (*theirs,) != getattr(kind, "_fields", ()):
+                if kind in tolerant and own and own.keys() < theirs.keys() and not names:
+                    places = tuple([*own].index(each) if each in own else -1 for each in theirs)
+                    layout = functools.partial(Layout, kind, description.container, text, (), (), None, (), False)
+                    return layout(places=places, blank=lambda mark: [mark] * len(own))
                 raise Unknown(f"{kind.__name__} has other fields than {', '.join(theirs):.200}")
             own = theirs
         unknown = dict.fromkeys(each for each in theirs if each not in own)
@@ -174,19 +193,21 @@ class Table(Codec):
             raise Unknown(f"the field {kind.__name__}.{lacking[0]} is missing")
         if skipped := description.skipped.intersection(names).difference(unknown):
             raise Unknown(f"{kind.__name__}.{min(skipped)} is not stored")
-        setters = [
-            f"field {kind.__name__}.{each:.80}" if each in unknown else setter_of(description, each) for each in names
-        ]
+        # With a missing field, an unknown one may be its new name. The default would then hide the real value.
+        ignores = kind in tolerant and not missing
+        refusals = {each: None if ignores else f"field {kind.__name__}.{each:.80}" for each in unknown}
+        setters = [refusals[each] if each in unknown else setter_of(description, each) for each in names]
         resets = resets_of(description)
         rebuilds = bool(description.transient) and kind is not self._root
-        adapt = functools.partial(self._adapt, description, missing, changed) if unknown or missing or changed else None
-        if issubclass(kind, OrderedSet | FrozenOrderedSet):
-            adapt = functools.partial(self._adapt, description, missing, changed)
+        adapt = None
+        if unknown or missing or changed or issubclass(kind, OrderedSet | FrozenOrderedSet):
+            adapt = functools.partial(self._adapt, description, [*unknown], missing, changed)
         return Layout(kind, description.container, text, names, tuple(setters), None, resets, rebuilds, adapt)
 
     def _adapt(
-        self, description: Description, missing: list[str], changed: list[str], target: object, values: dict[str, Any]
-    ) -> None:
+        self, description: Description, unknown: list[str], missing: list[str], changed: list[str], target: object,
+        values: dict[str, Any],
+    ) -> None:  # fmt: skip
         """Sets the attributes of an object that another version has written, or of an ordered set."""
         kind = description.kind
         if issubclass(kind, OrderedSet | FrozenOrderedSet) and type(values.get("_items")) is not dict:
@@ -200,7 +221,7 @@ class Table(Codec):
         if FIELDS_SET in values:
             values[FIELDS_SET] &= {*description.fields, *(values.get("__pydantic_extra__") or ())}
         for name in dict.fromkeys([*description.fields, *values]):
-            if name in values:
+            if name in values and name not in unknown:
                 set_attribute(target, name, setter_of(description, name), values[name])
 
     def _fits(self, kind: type, name: str, value: object) -> bool:
@@ -209,6 +230,53 @@ class Table(Codec):
         except Unstorable as error:
             raise Malformed(f"the field {kind.__name__}.{name} {error}") from None
         return self._fields[kind][name].misfit(value) is None
+
+
+class TolerantTable(Table):
+    """Reads the results of newer code. The ``tolerant`` classes leave out the fields that they lack.
+
+    Such a field may hold a class or a member that ``table`` lacks, too. A stand-in takes its place while the bytes are read.
+    """
+
+    def __init__(self, table: Table, tolerant: Collection[type]) -> None:
+        super().__init__(table._names, table._fields)
+        self._table, self._tolerant = table, tolerant
+
+    def decode_result(self, data: bytes, start: int = 0) -> Any:
+        value = super().decode_result(data, start)
+        try:
+            self.encode_result(value, False)  # finds each stand-in that the caller would get
+        except Undeclared as error:
+            raise Unknown(error.kind.__doc__) from None
+        except Unstorable as error:
+            raise Malformed(f"a value {error}") from None
+        return value
+
+    def class_named(self, name: bytes) -> type:
+        try:
+            return self._table.class_named(name)
+        except Unknown as error:
+            return _stand_in(str(error))
+
+    def member_named(self, name: bytes, member: bytes) -> Any:
+        try:
+            return self._table.member_named(name, member)
+        except Unknown as error:
+            return _stand_in(str(error))()
+
+    def layout_to_read(self, text: bytes) -> Layout:
+        try:
+            return self._table._layout(text, self._tolerant)
+        except Unknown as error:
+            _, theirs, names, base = read_layout(text)
+            kind, names = _stand_in(str(error), base), (*theirs,) if names is None else names
+            return Layout(kind, describe(kind).container, text, names, (True,) * len(names), None, (), False)
+
+
+@cached
+def _stand_in(why: str, base: str = "") -> type:
+    bases = tuple(each for each in CONTAINERS if each.__name__ == base)
+    return type("StandIn", bases, {"__doc__": why, "__hash__": object.__hash__})
 
 
 def resets_of(description: Description) -> tuple[str, ...]:

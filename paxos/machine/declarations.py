@@ -14,9 +14,9 @@ from paxos.codec.annotations import Annotations, Place
 from paxos.codec.caching import cached
 from paxos.codec.classes import describe, is_foreign, is_immutable, type_name
 from paxos.codec.errors import Unstorable
-from paxos.codec.table import Table
+from paxos.codec.table import Table, TolerantTable
 from paxos.hints import annotations_of, choices_of, signature_of
-from paxos.machine.inspection import UNVERSIONED, known_versions
+from paxos.machine.inspection import UNVERSIONED, known_versions, of_library
 from paxos.machine.methods import Calls, Declaration, Method, Signature
 from paxos.machine.statemachine import StateMachine
 
@@ -66,10 +66,17 @@ class Rules:
         _declare_subclasses(known, known.classes, owner)
         #: The table for results, exceptions and queries.
         self.results = Table(known.classes, known.fields)
+        # No caller sends a private command of a recipe.
+        private = {name for base in filter(of_library, owner.__mro__) for name in vars(base) if name.startswith("_")}
+        sent = [each.shape for name in commands.keys() - private for each in signatures[name].parameters.values()]
+        #: The classes that a caller can send back. If it left out a new field, its command would erase that field (rule 38).
+        self.sendable = self.logged.classes_in(sent) | self.logged.in_commands.keys()
+        #: The tables that a caller tries for an outcome or an event.
+        self.readers = self.results, TolerantTable(self.results, known.classes.keys() - self.sendable)
 
         def calls(noun: str, found: dict[str, Declaration], table: Table) -> Calls:
             methods = {
-                name: Method(owner, name, each, signatures[name], table, self.results) for name, each in found.items()
+                name: Method(owner, name, each, signatures[name], table, self.readers) for name, each in found.items()
             }
             for method in methods.values():
                 _check_defaults(method)

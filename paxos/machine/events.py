@@ -10,6 +10,7 @@ from typing import Final, TypeAlias
 from paxos.codec.classes import type_name
 from paxos.codec.errors import Unstorable
 from paxos.codec.texts import brief, path_to
+from paxos.errors import VersionRefused
 from paxos.machine import outcomes
 from paxos.machine.commands import classes_of, with_copies
 from paxos.machine.declarations import Rules, own_events, rules_of, subclasses
@@ -66,16 +67,16 @@ def encoded(rules: Rules, topic: object, event: object) -> tuple[bytes, bytes]:
 
 
 def event_value(owner: type, data: bytes) -> object:
-    """Returns the value of an event of a class. Raises TypeError if it cannot be read.
+    """Returns the value of an event of a class. Raises VersionRefused or TypeError if it cannot be read.
 
     No upgrade converts the history. So an old event that does not fit the live classes comes in those of a frozen copy.
     """
-    tables = [rules_of(owner).results]
+    readers = rules_of(owner).readers
     try:
-        return outcomes.of_event(data, tables)
-    except TypeError:
-        tables = [rules_of(kind).results for kind in with_copies(owner)]
-    return outcomes.of_event(data, tables)
+        return outcomes.of_event(data, readers)
+    except VersionRefused:
+        copies = [rules_of(kind).results for kind in with_copies(owner)]
+    return outcomes.of_event(data, [*copies, *readers])  # the last table gives the error
 
 
 def names_of(owner: type) -> ClassNames:

@@ -49,7 +49,7 @@ class _Forms:
 
     def _layout(self, text: bytes) -> tuple[bytes, int | None, _Labels]:
         try:
-            name, fields, names = read_layout(text)
+            name, fields, names, _ = read_layout(text)
         except (msgspec.DecodeError, UnicodeError) as error:
             raise Malformed(f"a layout is not valid: {error}") from error
         # pydantic notes which fields the caller has named. A retry may name a field that the first call left at its default.

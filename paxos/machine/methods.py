@@ -115,7 +115,7 @@ class _Form(NamedTuple):
 
 
 class Method:
-    """A command or a query of a class. ``table`` is for its arguments, and ``results`` for its result."""
+    """A command or a query of a class. ``table`` is for its arguments, and ``readers`` are for its result."""
 
     def __init__(
         self,
@@ -124,16 +124,16 @@ class Method:
         declaration: Declaration,
         signature: Signature,
         table: Table,
-        results: Table,
+        readers: Sequence[Table],
     ) -> None:
         self.owner, self.name, self.what = owner, name, signature.what
         self.function, self.raises = declaration.function, declaration.raises
         self._declared = None if declaration.is_query else self.raises
         self.signature = signature
         self.table = table
-        self._results = results
+        self._readers = readers
         #: Decodes an outcome of this method. Raises the exception that it may contain.
-        self.result = usual_reader(results.decode_result, self._outcome)
+        self.result = usual_reader(readers[0].decode_result, self._outcome)
         self._forms: dict[tuple[str, ...], _Form] = {}
 
     def _form(self, names: tuple[str, ...]) -> _Form:
@@ -218,7 +218,7 @@ class Method:
         if type(data) is not bytes:
             kind = TypeError if self._declared is None else Applied
             raise kind(f"{self.what} got the result {brief(data)}, which does not come from a paxos.Replicated")
-        return outcomes.decoded(data, self.what, [self._results], self._declared)
+        return outcomes.decoded(data, self.what, self._readers, self._declared)
 
     def arguments(self, data: bytes) -> dict[str, Any]:
         """Returns copies of the arguments that a valid call gives, by name."""

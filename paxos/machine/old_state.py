@@ -202,7 +202,7 @@ class OldReader(Table):
         return made[member]
 
     def layout_to_read(self, text: bytes) -> Layout:
-        name, theirs, stored = read_layout(text)
+        name, theirs, stored, _ = read_layout(text)
         names = (*theirs,) if stored is None else stored
         kind, old = self._classes.get(name), self._changes.old[name]
         if kind is not None and kind is self._root:

@@ -158,25 +158,30 @@ def _slots(kind: type) -> dict[str, Any]:
 class _NoResult(Exception):
     """A call has run, but its outcome cannot be delivered. The text continues a sentence."""
 
+    @property
+    def for_reader(self) -> type[Exception]:
+        """The class of the error for a query or an event."""
+        return VersionRefused if isinstance(self.__cause__, Unknown) else TypeError
+
 
 def decoded(data: bytes, what: str, tables: Sequence[Table], declared: Sequence[type[BaseException]] | None) -> Any:
     """Returns the result in an outcome, or raises its exception. It uses the first table that knows the classes.
 
     ``declared`` has the exceptions of a command, and is None for a query. If the outcome cannot be delivered, this raises
-    Applied for a command. A query has changed nothing, so it gets a TypeError.
+    Applied for a command. A query has changed nothing, so it gets VersionRefused or TypeError.
     """
     try:
         return _decoded(data, what, tables, declared)
     except _NoResult as why:
-        raise (TypeError if declared is None else Applied)(f"{what} has run, but {why}") from None
+        raise (why.for_reader if declared is None else Applied)(f"{what} has run, but {why}") from None
 
 
 def of_event(data: bytes, tables: Sequence[Table]) -> Any:
-    """Returns the value of an event, which is encoded like a result. Raises TypeError if it cannot be read."""
+    """Returns the value of an event, which is encoded like a result. Raises VersionRefused or TypeError."""
     try:
         return _value(data, _HEAD if data[:1] == SUMMED else 0, tables, "the event")
     except _NoResult as why:
-        raise TypeError(str(why)) from None
+        raise why.for_reader(str(why)) from None
 
 
 def _decoded(data: bytes, what: str, tables: Sequence[Table], declared: Sequence[type[BaseException]] | None) -> Any:
@@ -211,7 +216,7 @@ def _value(data: bytes, start: int, tables: Sequence[Table], what: str = "its re
                 advice = (
                     ". Run the code of the cluster's version in this process, and call the nodes' own class, not its base class"
                 ) * isinstance(error, Unknown)
-                raise _NoResult(f"this process cannot read {what}: {error}{advice}") from None
+                raise _NoResult(f"this process cannot read {what}: {error}{advice}") from error
     raise AssertionError("there is no table")
 
 

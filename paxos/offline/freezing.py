@@ -101,18 +101,21 @@ def _schema(machine: StateMachine, kind: type) -> Schema:
     return schema_of(state_in(new_object(machine, kind)))
 
 
-def _new_result_fields(old: Rules, new: Rules) -> Iterator[str]:
-    """Yields the fields that the results of old calls may have now, and that old callers lack."""
-    # Only the text of a shape has all its classes. The shape of Page[Line] checks nothing about Line.
-    texts = [each.signature.result.text for calls in (old.commands, old.queries) for each in calls.methods.values()]
+def _warnings_for_callers(old: Rules, new: Rules) -> Iterator[str]:
+    """Yields a warning for each change that makes calls of the old code fail."""
+    methods = {**old.commands.methods, **old.queries.methods}
+    if gone := sorted(methods.keys() - new.commands.methods.keys() - new.queries.methods.keys()):
+        yield f"warning: callers with the old code can no longer call {listed(gone)}. Keep a method until nobody calls it"
+    received = old.known.classes_in([*(each.signature.result for each in methods.values()), *old.events.values()])
     now = {type_name(kind): fields for kind, fields in new.known.fields.items() if kind in new.known.classes}
-    classes, aliases = dict(old.known.fields), dict(old.known.aliases)
-    for name in (name for text in texts for name in re.findall(r"[\w.]+", text)):  # the list grows meanwhile
-        texts.append(aliases.pop(name, ""))
-        for kind in [each for each in classes if name in map(type_name, each.__mro__)]:
-            fields = classes.pop(kind)
-            texts += [shape.text for shape in fields.values()]
-            yield from (f"{type_name(kind)}.{each}" for each in now.get(type_name(kind), ()) if each not in fields)
+    for kind in sorted(received & old.sendable, key=type_name):
+        name = type_name(kind)
+        if fields := [f"{name}.{each}" for each in now.get(name, ()) if each not in old.known.fields[kind]]:
+            yield (
+                f"warning: a caller with the old code cannot read a result or an event that sets {' or '.join(fields)}, "
+                f"because it could erase that value by sending the {name} back in a command. Deploy the clients first, "
+                "with a default for each new field"
+            )
 
 
 def _content(value: Any, depth: int = 6) -> object:
@@ -218,11 +221,7 @@ class Series:
             folder = self._next()
         if self._copies:
             old = state_in(new_object(self._machine, self._copies[-1].load()))
-            if fields := " or ".join(_new_result_fields(old.rules, state_in(self._machine).rules)):
-                changes.append(
-                    f"warning: a client with the old code cannot read a result that sets {fields}. Its command runs, but "
-                    "raises Applied. Deploy the clients first, with a default for each new field"
-                )
+            changes += _warnings_for_callers(old.rules, state_in(self._machine).rules)
         if write:
             self._copies = [*earlier, self._write(folder, self._files)]
         yield f"wrote {_shown(folder)}" if write else "no copy has the present code"

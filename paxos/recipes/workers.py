@@ -23,6 +23,7 @@ from paxos import (
     PartialOutcome,
     PaxosError,
     ResultNotKept,
+    VersionRefused,
 )
 from paxos.recipes.handle import TEMPORARY_ERRORS, AnyGroup, Handle
 from paxos.recipes.jobs import CALLS, LONGEST_ERROR, Counts, DeadLetter, Job, JobMachine
@@ -78,11 +79,11 @@ class AsyncJobs(Jobs, Generic[T]):
 
     async def dead_letters(self, limit: int = 100) -> list[DeadLetter[T]]:
         """Returns the oldest dead letters, at most 1,000, and about 1 MiB of items. Retry or delete them to see the next ones."""
-        with contextlib.suppress(TypeError):  # this process cannot read an item, which must not hide the others
+        with contextlib.suppress(TypeError, VersionRefused):  # an unreadable item must not hide the others
             return await self._read(self._kind.dead_jobs(self._name, limit))
         letters = await self._read(self._kind.dead_jobs(self._name, limit, False))
         for index, letter in enumerate(letters):
-            with contextlib.suppress(TypeError):
+            with contextlib.suppress(TypeError, VersionRefused):
                 letters[index] = replace(letter, item=await self._read(self._kind.job_item(letter.id)))
         return letters
 

@@ -121,8 +121,10 @@ def test_a_new_attribute_or_command_is_listed_once(project: Project, freeze: Fre
 
 @pytest.mark.parametrize("sort", ["command", "query"])
 @pytest.mark.parametrize("result", ["Line", "Bill | None", "Page[Line]", "int"])
-def test_a_new_field_of_a_result_needs_new_clients(project: Project, freeze: Freeze, sort: str, result: str) -> None:
-    code = TILL.format(sort, result)
+def test_a_new_field_that_callers_send_back_needs_new_clients(
+    project: Project, freeze: Freeze, sort: str, result: str
+) -> None:
+    code = TILL.format(sort, result).replace("open(self)", "open(self, line: Line)")
     told = changes(project, freeze, code, code.replace("# new: ", ""))
     assert ("sets Line.tax" in told and "Deploy the clients" in told) == (result != "int")
 

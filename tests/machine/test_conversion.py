@@ -322,7 +322,9 @@ def test_clients_with_the_old_and_the_new_class(tmp_path: Path) -> None:
             for early in (Venue.book("1C", "eve", vip=True), Venue.cancel("ada")):
                 with pytest.raises(paxos.VersionRefused, match="does not fit the code in force"):
                     await client.execute(early)
-            with pytest.raises(TypeError, match=r"cannot read its result.*Guest"):  # a field has been renamed
+            with pytest.raises(
+                paxos.VersionRefused, match=r"cannot read its result.*Guest"
+            ):  # a field has been renamed
                 await client.read(Venue.guest("1A"))
             await c.nodes[1].admin.upgrade(timeout=DEADLINE)
             await client.execute(OldVenue.book("1C", "eve"))
@@ -331,7 +333,7 @@ def test_clients_with_the_old_and_the_new_class(tmp_path: Path) -> None:
             assert await client.read(OldVenue.emails()) == ADA | {"1B": "bob", "1C": "eve"}
             assert await client.read(Venue.guest("1C")) == Guest("eve", vip=False)
             with pytest.raises(
-                TypeError, match=r"cannot read its result.*Guest.*Run the code of the cluster's version"
+                paxos.VersionRefused, match=r"cannot read its result.*Guest.*Run the code of the cluster's version"
             ):
                 await client.read(OldVenue.guest("1C"))
 
