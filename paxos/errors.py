@@ -320,8 +320,8 @@ def error_text(error: BaseException) -> str:
 
 
 def group_title(name: str) -> str:
-    """Returns the words for a group in a message."""
-    return f"group {name!r}" if name else "the first group"
+    """Returns the words for a group in a message. Most users have only the first group, and know nothing of groups."""
+    return f"group {name!r}" if name else "the main state machine"
 
 
 def how_to_name(group: str) -> tuple[str, str]:
@@ -331,7 +331,7 @@ def how_to_name(group: str) -> tuple[str, str]:
 
 def kind_title(kind: str) -> str:
     """Returns the words for a kind of groups in a message. The kind of the first group is empty."""
-    return f"kind {kind!r}" if kind else "the first group"
+    return f"kind {kind!r}" if kind else group_title("")
 
 
 def listed(texts: Sequence[str], separator: str = ", ") -> str:

@@ -189,7 +189,7 @@ class BackupReader:
         done, total = 0, manifest.stored
         for index, entry in enumerate(manifest.entries):
             file = f"file {entry.path!r}" if entry.path else "the snapshot"
-            what = f"{file} of state machine {entry.machine} in {group_title(name)}"
+            what = f"{file} of state machine {entry.machine}" + (f" in {group_title(name)}" if name else "")
             whole = 0
             for piece, crc in enumerate(entry.pieces):
                 data = self._record(what, entry.piece_size(piece))

@@ -59,7 +59,7 @@ Examples:
 """,
 )
 @click.option(
-    "--group", metavar="NAME", help="Only this group. '' is the first group.  [default: all groups on the node]"
+    "--group", metavar="NAME", help="Only this group. '' is the main state machine.  [default: all groups on the node]"
 )
 @click.option("--timeout", type=click.FloatRange(min=0.1), default=3600.0, show_default=True,
               help="Seconds after which the command gives up.")  # fmt: skip
@@ -174,7 +174,7 @@ Examples:
 """,
 )
 @click.option("--group", metavar="NAME", help="Only the kind of this group, and so ALL groups of this kind. '' is the "
-              "first group.  [default: all kinds]")  # fmt: skip
+              "main state machine.  [default: all kinds]")  # fmt: skip
 @at_option
 def upgrade(group: str | None, at: Target) -> None:
     """Put new rules and formats in force, after all nodes have the new code.
@@ -264,8 +264,8 @@ Examples:
 @click.argument("instance", metavar="INSTANCE", type=click.IntRange(0))
 @click.argument("index", metavar="INDEX", type=click.IntRange(0))
 @click.argument("checksum", metavar="CHECKSUM")
-@click.option("--group", metavar="NAME", help="The group of the value. '' is the first group.  [default: the first "
-              "group if the value is there, otherwise the only group that has failed]")  # fmt: skip
+@click.option("--group", metavar="NAME", help="The group of the value. '' is the main state machine.  [default: the main "
+              "state machine if the value is there, otherwise the only group that has failed]")  # fmt: skip
 @at_option
 def skip(instance: int, index: int, checksum: str, group: str | None, at: Target) -> None:
     """Skip a value that no node can apply.
@@ -350,7 +350,9 @@ Examples:
   paxos admin reset-time --group shop --at unix:/run/app/paxos.sock
 """,
 )
-@click.option("--group", metavar="NAME", default="", help="The group that has the alarm.  [default: the first group]")
+@click.option(
+    "--group", metavar="NAME", default="", help="The group that has the alarm.  [default: the main state machine]"
+)
 @at_option
 def reset_time(group: str, at: Target) -> None:
     """Set the agreed time of a group back, after the alarm clock-wrong.
@@ -371,7 +373,7 @@ Examples:
   paxos admin resume --group shop --at unix:/run/app/paxos.sock
 """,
 )
-@click.option("--group", metavar="NAME", help="Only this group. '' is the first group.")
+@click.option("--group", metavar="NAME", help="Only this group. '' is the main state machine.")
 @click.option("--all", "every", is_flag=True, help="All groups.")
 @at_option
 def resume(group: str | None, every: bool, at: Target) -> None:

@@ -263,7 +263,7 @@ Examples:
               help="Number of values in one call. With more than 1, the clients call propose_many.")  # fmt: skip
 @window_option
 @click.option("--groups", type=click.IntRange(0, 10_000), default=0, metavar="N",
-              help="Spread the clients over N groups, led by all nodes.  [default: only the first group]")  # fmt: skip
+              help="Spread the clients over N groups, led by all nodes.  [default: only the main state machine]")  # fmt: skip
 @click.option("--loop", type=click.Choice(["asyncio", "uvloop"]), default="asyncio", show_default=True,
               help="The event loop of the nodes and their clients.")  # fmt: skip
 @click.option("--remote", is_flag=True, help="Propose at another node instead of the leader.")

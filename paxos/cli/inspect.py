@@ -58,7 +58,9 @@ def command() -> None:
     """Show and check the data of a node or of a backup. These commands change nothing."""
 
 
-_group_option = click.option("--group", metavar="NAME", default="", help="A named group.  [default: the first group]")
+_group_option = click.option(
+    "--group", metavar="NAME", default="", help="A named group.  [default: the main state machine]"
+)
 
 
 def _json_text(data: object, indent: int | None = None) -> str:

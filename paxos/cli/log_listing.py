@@ -348,8 +348,8 @@ Examples:
     "--instance", type=click.IntRange(min=0), help="Print the records with a value for this instance, chosen or not."
 )
 @click.option(
-    "--group", type=click.IntRange(min=0), help="Show only the group with this id. 0: the first group. Without this "
-    "option, --records shows the records of all groups, and the rest is about the first group."
+    "--group", type=click.IntRange(min=0), help="Show only the group with this id. 0: the main state machine. Without this "
+    "option, --records shows the records of all groups, and the rest is about the main state machine."
 )  # fmt: skip
 @click.option("--hex", "as_hex", is_flag=True, help="With --instance: print the whole value in hexadecimal.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object in each line.")

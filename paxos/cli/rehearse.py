@@ -167,7 +167,7 @@ def command(
 
     It checks the code as a starting node does. It replays the log with the frozen copies, and compares the results with those of
     the nodes. Then it converts the state, and measures the time. It also writes and restores checkpoints, in a temporary folder.
-    Without --kind and --group, it rehearses the first group. At a running node, the user needs the right +backup.
+    Without --kind and --group, it rehearses the main state machine. At a running node, the user needs the right +backup.
     It looks for the code in the current folder first, and then beside the file of -c.
 
     \b
@@ -211,7 +211,9 @@ def command(
             else verdict.upper()
         )
         if verdict == "failed" and others and not (kind or names or reports[0].replayed):
-            click.echo("Only the first group was rehearsed. If this class belongs to named groups, add --kind KIND.")
+            click.echo(
+                "Only the main state machine was rehearsed. If this class belongs to named groups, add --kind KIND."
+            )
         for line in (*_findings(reports), *_summary(reports, others), *(f"code: {each}" for each in code), last):
             click.echo(printable(line))
     raise SystemExit(_STATUS[verdict])

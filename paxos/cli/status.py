@@ -198,7 +198,7 @@ def command(at: Target, every: bool, watch: bool, as_json: bool) -> int:
       1  no node answers at the address, or it refuses the user
       2  wrong usage
       3  degraded: the cluster takes writes, but something needs attention
-      4  down: the first group takes no writes, as far as this node can tell
+      4  down: the main state machine takes no writes, as far as this node can tell
     """
     told = _ask(at, every)  # a wrong address also ends --watch
     while True:

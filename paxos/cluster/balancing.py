@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from paxos.cluster.leader_scores import Scores, Voters, beats
-from paxos.errors import ConfigError, NotAvailable
+from paxos.errors import ConfigError, NotAvailable, group_title
 from paxos.group.group import Group
 from paxos.logger import logger
 from paxos.status import Leader
@@ -96,7 +96,7 @@ class Balancer:
             if not offers:
                 logger.info(
                     "offers the leadership of %s to node %d: this node needs %.0f ms to reach a majority and %.0f ms for a "
-                    "log write, and that node needs %.0f ms in all", f"the group {group.name!r}" if id_ else "the first group",
+                    "log write, and that node needs %.0f ms in all", group_title(group.name),
                     to, *(1000 * seconds for seconds in (*self._scores.lost_with(voters), score)),
                 )  # fmt: skip
             self._offers[id_] = offers + 1, now + (10**9 << min(offers, 9))  # new values wait during each attempt

@@ -29,6 +29,7 @@ from typing import Any, Final, TypeVar
 from paxos.alarm import Alarms
 from paxos.engine._node_engine import GroupEngine
 from paxos.engine.engine_events import Chosen, ChunkFailed, Event, Settled
+from paxos.errors import group_title
 from paxos.group.applier import Applier
 from paxos.group.proposals import Proposals
 from paxos.group.state import GroupState
@@ -334,7 +335,7 @@ class ThreadApplier(Applier):
         )  # fmt: skip
 
     def _group(self) -> str:
-        return f"group {self.state.name!r}" if self.state.name else "the first group"
+        return group_title(self.state.name)
 
 
 class StoringApplier(ThreadApplier):

@@ -15,6 +15,7 @@ from msgspec import Struct
 from paxos.alarm import Alarms
 from paxos.engine._meter import Meter
 from paxos.engine._node_engine import NodeEngine
+from paxos.errors import group_title
 
 #: For this long after a line, only a call that is twice as slow gets a line.
 QUIET: Final = 5 * 10**9
@@ -43,9 +44,8 @@ class SlowCommand(Struct, frozen=True):
     seconds: float
 
     def __str__(self) -> str:
-        group = f"group {self.group!r}" if self.group else "the first group"
         calls = f" for {self.calls} calls" if self.calls > 1 else ""
-        return f"{self.name} in {group} took {self.seconds:.3f} s{calls}"
+        return f"{self.name} in {group_title(self.group)} took {self.seconds:.3f} s{calls}"
 
 
 class SlowCall(Struct, frozen=True):

@@ -251,7 +251,7 @@ def _outages(
             f"node {own} knows no leader", "An election takes seconds. If this stays, mend the other problems"
         )
     elif all(node in facts and facts[node].troubles.get(0) in (FAILED, HANGS) for node in voters if node in reached):
-        yield Problem("no voter applies the values of the first group", "Follow the alarms")
+        yield Problem("no voter applies the values of the main state machine", "Follow the alarms")
 
 
 def _too_many_full(voters: Collection[int], facts: dict[int, Facts]) -> list[int]:
@@ -309,7 +309,7 @@ def _problems_of(node: int, facts: Facts, answering: Collection[int], slow_disk:
             "Look for other load on this disk, or give the node a faster one",
         )
     if (trouble := facts.troubles.get(0)) in (FAILED, HANGS):
-        yield Problem(f"the first group {trouble} on node {node}", "Follow the alarm of this node")
+        yield Problem(f"the main state machine {trouble} on node {node}", "Follow the alarm of this node")
     elif facts.lag > MAX_LAG and not {FAILED, HANGS}.intersection(facts.troubles.values()):
         yield Problem(
             f"node {node} is {facts.lag} instances behind", "Wait. If the lag grows, check its processor and its disk"

@@ -103,7 +103,7 @@ class GroupRestore:
         self._call, self._source, self._name, self._kind = call, source, name, kind or source.kind
         if not self._kind:
             raise ConfigError(
-                "the first group has no kind, but the new group needs one. Add the class of state_machine to kinds on all "
+                "the main state machine has no kind, but the new group needs one. Add the class of state_machine to kinds on all "
                 'nodes, as in kinds = { old = "MODULE:CLASS" }, and restart the nodes one by one. Then repeat this with '
                 "--kind old, or kind= in Python. `paxos inspect state --before MOMENT` prints the old state without a restart"
             )

@@ -235,7 +235,7 @@ class Schemas(msgspec.Struct, frozen=True, omit_defaults=True):
             return None
         names = f" ({code.title})" if code.name else ""
         return SchemaDiffers(
-            f"the state machines of {kind_title(kind)}{names} are not those of the cluster: "
+            f"the state machines of {kind_title(kind) if kind else 'this node'}{names} are not those of the cluster: "
             f"{listed(_places(stored, code.schema), '; ')}. No version can add or remove a state machine, or change it between "
             f"bytes and typed commands. Check the setting {'kinds' if kind else 'state_machine'}=. If the code has changed, "
             f"restore the old code, and give the new state machine a new kind in kinds=. {_NEW_DIRECTORY}"

@@ -142,7 +142,7 @@ async def test_checkpoint_reaches_one_group_or_all_groups(site: Site) -> None:
         assert list(saved()) == ["a"]
         assert said == f"node 1: group 'a': a checkpoint of {saved()['a']} instances is on disk, and was read again\n"
         assert (await site.paxos("admin", "checkpoint", "--group", "")).startswith(
-            "node 1: the first group: a checkpoint of"
+            "node 1: the main state machine: a checkpoint of"
         )
         before = saved()
         assert list(before) == ["", "a"]
@@ -258,7 +258,7 @@ def test_the_advice_of_the_alarm_skips_the_value_in_its_group_only(site: Site, n
             advice = re.search(r"paxos (admin skip .*) --at ADDRESS", (await site.poison(group)).text)
             assert advice is not None
             said = await site.paxos(*shlex.split(advice[1]))
-            assert said.startswith(f"group {name!r}: the value" if name else "the first group: the value")
+            assert said.startswith(f"group {name!r}: the value" if name else "the main state machine: the value")
             assert "restart each node that has raised the alarm restart-needed" in said
             assert await until(site.skipped, "the alarm") == [name or None]
         async with site.running() as node:
@@ -303,7 +303,7 @@ async def test_a_repeated_skip_for_the_first_group_leaves_other_groups_alone(sit
             lambda: node.groups().result() and node.group("shop").status().result().state_machine_error,
             "the shop fails again",
         )
-        assert (await site.paxos("admin", "skip", *numbers(own))).startswith("the first group: ")
+        assert (await site.paxos("admin", "skip", *numbers(own))).startswith("the main state machine: ")
         assert "shop" not in site.skipped()
 
 
@@ -324,10 +324,10 @@ async def test_upgrade_raises_one_kind_or_all_kinds(site: Site) -> None:
         assert "shop" not in said
         assert await fees() == [0, 1, 1, 0]
         said = await site.paxos("admin", "upgrade", "--group", "")
-        assert said.splitlines()[0] == "the first group: version 2 of the rules (before: 1)"
+        assert said.splitlines()[0] == "the main state machine: version 2 of the rules (before: 1)"
         assert await fees() == [1, 1, 1, 0]
         assert (await site.paxos("admin", "upgrade")).splitlines()[:3] == [  # without the kind "idle"
-            "the first group: version 2 of the rules, as before",
+            "the main state machine: version 2 of the rules, as before",
             "kind 'bank' (2 groups): version 2 of the rules, as before",
             "kind 'shop' (1 group): version 2 of the rules (before: 1)",
         ]

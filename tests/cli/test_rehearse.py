@@ -294,9 +294,9 @@ def test_a_rehearsal_that_compares_nothing_does_not_pass(rehearse: Rehearse) -> 
     ("app", "options", "words"),
     [
         ("Bank", "--kind bank", ["from version 1 to 2", "in all 3 groups", "checkpoints of group 'idle'", "PASSED"]),
-        ("Bank result 3", "", ["the first group: the results of instances", "cannot say which value", "FAILED"]),
+        ("Bank result 3", "", ["the main state machine: the results of instances", "cannot say which value", "FAILED"]),
         ("FailsOnRealState", "", ["too \\x1b rich"]),
-        ("Bank", "--results-revision 1", ["2 in the first group", "--results-revision 0", "NOT COMPARED"]),
+        ("Bank", "--results-revision 1", ["2 in the main state machine", "--results-revision 0", "NOT COMPARED"]),
     ],
 )
 def test_the_text(

@@ -256,7 +256,7 @@ def test_a_short_script_learns_that_its_edit_is_not_in_force(
         assert "earlier code" not in caplog.text
         with paxos.SyncNode.open(tmp_path / "data", node_id=1, cluster=cluster, state_machine=code) as node:
             assert node.execute(code.deposit(7), timeout=DEADLINE) == total
-    assert "the first group runs its earlier code until the upgrade" in caplog.text
+    assert "the main state machine runs its earlier code until the upgrade" in caplog.text
 
 
 def test_code_that_is_not_in_force_is_logged_and_later_raises_an_alarm(

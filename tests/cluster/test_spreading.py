@@ -137,7 +137,7 @@ def test_a_far_leader_hands_over_each_time_and_says_why(caplog: pytest.LogCaptur
             elect(cluster, 3)
             cluster.run(30)
             assert leader_of(cluster).id == 2
-        assert re.search(r"the first group to node 2: this node needs 20\d ms to reach a majority", caplog.text)
+        assert re.search(r"the main state machine to node 2: this node needs 20\d ms to reach a majority", caplog.text)
         assert "to node 1" not in caplog.text
         overview = take_overview(cluster.replicas[0].runtime, 0)
         assert overview is not None

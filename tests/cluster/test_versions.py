@@ -315,7 +315,7 @@ def test_the_command_line_upgrades(tmp_path: Path, capsys: pytest.CaptureFixture
         await deploy(c, FeeBank, 1, serve=f"unix:{tmp_path}/s")
         assert await asyncio.to_thread(main, ["admin", "upgrade", "--at", f"unix:{tmp_path}/s"]) == 0
         assert capsys.readouterr().out.splitlines() == [
-            "the first group: version 2 of the rules (before: 1)",
+            "the main state machine: version 2 of the rules (before: 1)",
             f"the cluster: format {formats.NEWEST}, as before",
         ]
 

@@ -167,7 +167,7 @@ def test_a_call_behind_a_slow_command_names_that_command(bank: type[Bank]) -> No
         await s.sim.sleep(0.02)
         s.world.pause_python(s.index, False)
         await waiting
-        assert f"{bank.__name__}.audit in the first group took 0.250 s" in str(s.blames("queue"))
+        assert f"{bank.__name__}.audit in the main state machine took 0.250 s" in str(s.blames("queue"))
 
     play(story, bank)
 
@@ -259,7 +259,7 @@ def test_a_slow_conversion_is_no_slow_command() -> None:
         await node.execute(Converting.deposit(1))
         overview = take_overview(node._runtime, 0)
         assert overview is not None
-        assert overview.slow[0].text.startswith("node 1: the conversion of the state in the first group took")
+        assert overview.slow[0].text.startswith("node 1: the conversion of the state in the main state machine took")
         assert "only once" in overview.slow[0].advice
 
     with SimCluster(Bank, nodes=1, slow_call=0.2) as sim:

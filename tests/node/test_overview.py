@@ -278,16 +278,16 @@ async def test_each_node_says_what_a_new_version_waits_for(sim: SimCluster) -> N
     assert await waiting() == []
     await sim.deploy(1, FeeBank)
     assert await waiting() == [
-        "the new version of the first group is not in force: it needs the new code on nodes 2, 3"
+        "the new version of the main state machine is not in force: it needs the new code on nodes 2, 3"
     ]
     await sim.deploy(2, FeeBank)
     await sim.deploy(3, OtherFeeBank)
     assert await waiting() == [
-        "the new version of the first group is not in force: the nodes have different new code. Give all the same"
+        "the new version of the main state machine is not in force: the nodes have different new code. Give all the same"
     ]
     await sim.deploy(3, FeeBank)
     assert await waiting() == [
-        "the new version of the first group is not in force: all members have it, and "
+        "the new version of the main state machine is not in force: all members have it, and "
         "`paxos admin upgrade` puts it in force. Only a new deployment can undo that"
     ]
     await sim.node(1).admin.upgrade()

@@ -157,7 +157,7 @@ def test_groups_on_other_nodes_are_never_left_out_silently(tmp_path: Path) -> No
         nodes[1].admin.backup(two, partial=True)
         nodes[1].close()
         # Node 1 cannot know whether it has all values.
-        with pytest.raises(paxos.PaxosError, match="the first group: no majority"):
+        with pytest.raises(paxos.PaxosError, match="the main state machine: no majority"):
             nodes[0].admin.backup(io.BytesIO(), partial=True, timeout=0.1)
     with pytest.raises(RecoveryRefused, match="would lack these groups: 'on 2'"):
         restore(one, to=tmp_path / "part", nodes=[1], copy=False)
@@ -215,7 +215,7 @@ def test_a_damaged_checkpoint_fails_the_backup_and_raises_an_alarm(tmp_path: Pat
     ):
         stream.read(20)
         next((tmp_path / "1/checkpoints").glob("*-0.data")).write_bytes(b"rotten")
-        with pytest.raises(paxos.PaxosError, match="cannot read its checkpoint of the first group"):
+        with pytest.raises(paxos.PaxosError, match="cannot read its checkpoint of the main state machine"):
             stream.read()
         with pytest.raises(paxos.PaxosError, match="has failed"):
             stream.read()

@@ -55,7 +55,7 @@ HOSTILE = {
     "another cluster": changed(0, b"0000", b"1111"),
     "has no valid name": changed(2, b"aa_aa_", b"../../", path="aa_aa_x"),
     "no valid name": changed(2, b"aetc_", b"/etc/", path="aetc_x"),
-    "file 'a_b' of state machine 0 in the first group.: this piece": changed(3, b"state", b"other", path="a_b"),
+    "file 'a_b' of state machine 0.: this piece": changed(3, b"state", b"other", path="a_b"),
     "instance = 0 ": framed(bodies(instance=0)),
     "instance = 18446744073709551615": framed(bodies(instance=2**64 - 1)),
     "leadership = ": framed(bodies(members=membership_bytes(1, {1: (1, 1)}, leadership=2**64 - 1, settled=0))),
