@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import threading
 from collections.abc import Iterator
 from contextvars import ContextVar
 from typing import Any, Final
@@ -23,6 +24,24 @@ def logs_as(node_id: int) -> Iterator[None]:
         yield
     finally:
         _NODE.set(before)
+
+
+class _ReplayFilter(threading.local):
+    """Drops the records of the user's code while this thread repeats a command. The debug log keeps them."""
+
+    active = False
+
+    def install(self) -> None:
+        """The filter of a logger would not see the records of its children, so each handler gets this one."""
+        for each in logging.root, *logging.root.manager.loggerDict.copy().values():
+            for handler in filter(None, [*getattr(each, "handlers", ()), logging.lastResort]):
+                handler.addFilter(self)
+
+    def filter(self, record: logging.LogRecord) -> bool:
+        return not self.active or record.name == logger.name or logger.isEnabledFor(logging.DEBUG)
+
+
+replay_filter: Final = _ReplayFilter()
 
 
 class _Records:

@@ -50,6 +50,7 @@ from paxos.log._data_dir import DataDir
 from paxos.log._files import Files
 from paxos.log._reserve import with_reserve
 from paxos.logger import logger
+from paxos.machine.replicated import expect_replay
 from paxos.machine.statemachine import StateMachineFactory, make_machines
 from paxos.system import schemas
 from paxos.system.group_table import GroupTable, files_of_group
@@ -228,7 +229,8 @@ class Mirror:
                 raise self._failure(self._cancelled)
             try:
                 self._process = with_reserve(lambda: subprocess.Popen(
-                    [*command, "-c", _BOOT, str(theirs.fileno())], stdin=subprocess.DEVNULL, pass_fds=[theirs.fileno()]
+                    [*command, "-c", _BOOT, str(theirs.fileno())], stdin=subprocess.DEVNULL, pass_fds=[theirs.fileno()],
+                    stdout=subprocess.DEVNULL,  # the commands have printed their lines in the node
                 ))  # fmt: skip
             except OSError as error:
                 raise self._failure(f"the child process could not be started: {error}") from error
@@ -388,6 +390,7 @@ def _restore_newest(job: MirrorJob, store: CheckpointStore, skips: SkipList) -> 
 def _new_machines(job: MirrorJob, skips: SkipList) -> Machines:
     machines = make_machines(job.factory)
     for machine in machines.values():
+        expect_replay(machine, job.cut.instance)
         if (last := machine.last_applied()) != -1:
             raise ConfigError(
                 f"a new {type(machine).__name__} has already applied the instances up to {last}, so it keeps its state "

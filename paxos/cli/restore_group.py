@@ -37,7 +37,7 @@ def group_options(command: Callable[..., Any]) -> Callable[..., Any]:
         before_option,
         click.option("--as", "new_name", metavar="NAME", help="Bring one group back under this new name."),
         click.option("--group", metavar="NAME",
-                     help="The group to bring back, or the group of the instance in --before.  [default: the main state machine]"),
+                     help="The group to bring back, or that of the instance in --before.  [default: the main state machine]"),
     ):  # fmt: skip
         option(command)
     return at_option(command)

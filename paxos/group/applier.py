@@ -21,7 +21,8 @@ from paxos.group.proposals import SKIPPED, Proposals
 from paxos.group.reads import GRACE
 from paxos.group.state import Change, GroupState
 from paxos.group.withheld import ANY_NODE, Withheld
-from paxos.machine.statemachine import StateMachine
+from paxos.machine.replicated import expect_replay
+from paxos.machine.statemachine import StateMachine, unwrapped
 from paxos.system.answers import Runs
 from paxos.system.failed_calls import OtherOutcome
 from paxos.system.machines import Machines
@@ -410,6 +411,8 @@ class Applier(Receiver):
 
     def begin_replay(self, chosen: int) -> None:
         """Notes the number of instances that the log has at the start."""
+        for machine in self.by_id.values():
+            expect_replay(unwrapped(machine), chosen)
         results = self.machines.results
         if chosen and results.revision is not None:
             orderly = results.tail_end == chosen

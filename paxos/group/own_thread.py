@@ -330,12 +330,9 @@ class ThreadApplier(Applier):
             super().report_left_behind(seconds)
             return
         logger.error(
-            "the node closes, but the state machine of %s has not returned within %g s. It still runs in its thread: do "
-            "not use this state machine again", self._group(), seconds,
+            "the node closes, but a method of %s has not returned within %g s. It still runs in its thread: do "
+            "not use this state machine again", group_title(self.state.name), seconds,
         )  # fmt: skip
-
-    def _group(self) -> str:
-        return group_title(self.state.name)
 
 
 class StoringApplier(ThreadApplier):

@@ -20,7 +20,7 @@ from paxos.codec.errors import Malformed, Unavailable, Unknown
 from paxos.codec.texts import brief
 from paxos.errors import ConfigError, EventRefused, InvalidValue, VersionRefused
 from paxos.hints import annotated_names, signature_of
-from paxos.logger import logger
+from paxos.logger import logger, replay_filter
 from paxos.machine import outcomes
 from paxos.machine._calls import ANSWERING, Answerer, Emitting
 from paxos.machine.commands import Command, Query, takes_calls_of
@@ -44,6 +44,7 @@ from paxos.machine.statemachine import (
 )
 
 M = TypeVar("M", bound=StateMachine)
+T = TypeVar("T")
 
 _FORMAT: Final = 3  # of the snapshots
 _HEAD: Final = struct.Struct("<I")  # the format
@@ -170,10 +171,10 @@ class Replicated(StateMachine):
         if not values:
             return []
         running = _running.get(id(self))
-        if running is not None and running.server is None:  # the usual case
+        if running is not None and running.server is None and not running.replayed:  # the usual case
             return running.apply(self, self, values)
         machine = serving(self)
-        return _running_of(machine).apply(self, machine, values)
+        return _quiet_in_replay(self, _running_of(machine).apply, self, machine, values)
 
     def _paxos_refuse(self, value: bytes) -> None:
         """Raises an error if neither this class nor a frozen copy takes a value."""
@@ -236,7 +237,7 @@ def _after_head(reader: SnapshotReader, kind: type) -> SnapshotReader:
 class _Running:
     """The library's own data for one state machine. It is kept apart, because the attributes are the state."""
 
-    __slots__ = ("answerer", "apply", "class_values", "emitting", "record", "server", "state", "used")
+    __slots__ = ("answerer", "apply", "class_values", "emitting", "record", "replayed", "server", "state", "used")
 
     def __init__(self, state: State) -> None:
         self.state = state
@@ -254,6 +255,8 @@ class _Running:
         self.server: StateMachine | None = None
         #: Whether this object has had the state of a group, and so is not new any more.
         self.used = False
+        #: The number of instances that the log had at the start. 0: the replay is over.
+        self.replayed = 0
 
 
 _running: Final[dict[int, _Running]] = {}  # by the id of the object
@@ -318,6 +321,24 @@ def _needs_no_arguments(kind: type) -> bool:
     return True
 
 
+def expect_replay(root: StateMachine, end: int) -> None:
+    """Keeps the commands and timers of the instances below ``end`` from repeating their log lines."""
+    if end and isinstance(root, Replicated):
+        _running_of(root).replayed = end
+        replay_filter.install()
+
+
+def _quiet_in_replay(root: StateMachine, call: Callable[..., T], *arguments: object) -> T:
+    running = _running_of(cast("Replicated", root))
+    if running.replayed and root.paxos.instance >= running.replayed:
+        running.replayed = 0
+    replay_filter.active = running.replayed > 0
+    try:
+        return call(*arguments)
+    finally:
+        replay_filter.active = False
+
+
 # -- events
 
 
@@ -336,7 +357,7 @@ def wake(root: StateMachine, call: Callable[[], object] | None = None) -> None:
     if not isinstance(machine, Replicated):
         machine.wake()
         return
-    _call_without_caller(machine, "wake", call or machine.wake)
+    _quiet_in_replay(root, _call_without_caller, machine, "wake", call or machine.wake)
 
 
 def _call_without_caller(machine: Replicated, name: str, call: Callable[[], object]) -> None:

@@ -148,7 +148,8 @@ def test_a_typed_dict_keeps_a_new_key() -> None:
     parts = {"style": "class Order(TypedDict):", "base": "paxos.Replicated", "body": "", "sent": "Order"}
     old = module_of(source.format(field="", made="total=5", **parts))
     new = module_of(source.format(field="net: NotRequired[int]", made="total=5, net=4", **parts))
-    assert (order := answer(new, old.Shop.find())) == {"total": 5, "net": 4}
+    order = answer(new, old.Shop.find())
+    assert order == {"total": 5, "net": 4}
     with pytest.raises(paxos.InvalidValue, match="net"):
         old.Shop.place(other=order)
 
