@@ -6,10 +6,12 @@ hides the class ``list`` even in the lines above it. Older Pythons evaluate each
 
 from __future__ import annotations
 
+import ast
 import builtins
 import functools
 import inspect
 import sys
+import threading
 import types
 import typing
 from collections.abc import Callable, Mapping
@@ -17,6 +19,13 @@ from typing import Any, Final
 
 _TYPING: Final = ("typing", "typing_extensions", "annotationlib")
 _BODY: Final = "__classdict__"  # through this cell, late annotations see the body of their class
+_parsing: Final = threading.RLock()
+
+
+def parsed(source: str | bytes, path: str = "<unknown>", mode: str = "exec") -> Any:
+    """Is ``ast.parse``. Some Pythons raise SystemError if two threads parse at once (cpython#106905)."""
+    with _parsing:
+        return ast.parse(source, path, mode)
 
 
 def signature_of(function: Callable[..., object]) -> inspect.Signature:

@@ -24,6 +24,7 @@ import msgspec
 
 from paxos.codec.caching import cached
 from paxos.errors import ConfigError, error_text
+from paxos.hints import parsed
 from paxos.machine.declarations import rules_of
 from paxos.machine.imported import FROZEN, defining_file, is_standard
 from paxos.machine.source import checksum_of, source_of
@@ -68,7 +69,7 @@ def text_checksum(files: Mapping[str, bytes]) -> str:
     """Returns a checksum of all statements of a copy, also of its queries. No formatter changes it."""
     found = set()
     for path in files.keys() - {INIT}:
-        tree = ast.parse(files[path], path)
+        tree = parsed(files[path], path)
         for node in ast.walk(tree):
             if isinstance(node, ast.Import | ast.ImportFrom):
                 origin = getattr(node, "level", 0), getattr(node, "module", "")
@@ -92,7 +93,7 @@ class Package(importlib.abc.SourceLoader):
         self.number = int(number)
         self._top = FROZEN + checksum_of([ascii((folder, sorted(files.items())))])
         try:
-            lines = [each for each in ast.parse(files[INIT]).body if isinstance(each, ast.Assign)]
+            lines = [each for each in parsed(files[INIT]).body if isinstance(each, ast.Assign)]
             self.facts = msgspec.convert(
                 {ast.unparse(each.targets[0]): ast.literal_eval(each.value) for each in lines}, Facts
             )

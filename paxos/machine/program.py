@@ -22,6 +22,7 @@ from typing import Any, Final, NamedTuple
 
 from paxos.codec.caching import cached
 from paxos.errors import ConfigError, error_text
+from paxos.hints import parsed
 from paxos.kernel import process_start
 from paxos.machine.imported import (
     FROZEN,
@@ -51,7 +52,7 @@ class Module:
         try:
             self.text = importlib.util.decode_source(data or b"")
             with warnings.catch_warnings(action="ignore"):  # the import has shown them
-                self.body = ast.parse(self.text, file.path).body
+                self.body = parsed(self.text, file.path).body
         except (SyntaxError, ValueError):
             raise file.replaced() from None
         #: The statements that bind each global name.

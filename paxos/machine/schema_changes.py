@@ -23,6 +23,7 @@ from paxos.codec.containers import CONTAINERS
 from paxos.codec.errors import Unstorable
 from paxos.codec.ordered_set import FrozenOrderedSet, OrderedSet
 from paxos.codec.texts import exact
+from paxos.hints import parsed
 from paxos.machine.bytecode import is_deterministic, set_by_constructor
 from paxos.machine.state import State
 
@@ -107,7 +108,7 @@ def undeclared(classes: list[type]) -> Iterator[tuple[str, str]]:
 def literal(text: str) -> Any:
     """Returns the value for which :func:`exact` gave a text, or ``...`` if the text does not show it."""
     try:
-        return ast.literal_eval(text)
+        return ast.literal_eval(parsed(text, mode="eval"))
     except (SyntaxError, ValueError):
         return ...
 

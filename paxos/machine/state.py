@@ -18,7 +18,7 @@ from paxos.codec.errors import IN_THE_BODY, OR_TRANSIENT, Malformed, Undeclared,
 from paxos.codec.leaves import LEAVES
 from paxos.codec.table import Table
 from paxos.codec.texts import holder_of, path_to
-from paxos.hints import is_type, resolved
+from paxos.hints import is_type, parsed, resolved
 from paxos.machine.declarations import Rules, rules_of, subclasses, unnamed_subclasses
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine, read_exactly
 
@@ -264,7 +264,7 @@ def _dropped_annotations(kind: type) -> Iterator[tuple[str, str]]:
     """Yields the name and the annotation of each ``self.name: annotation`` in ``__init__``, if its source is there."""
     try:
         source = inspect.getsource(vars(kind)["__init__"])
-        tree = ast.parse(f"if True:\n{source}" if source[0].isspace() else source)
+        tree = parsed(f"if True:\n{source}" if source[0].isspace() else source)
     except (KeyError, OSError, TypeError, SyntaxError):
         return
     for node in ast.walk(tree):

@@ -9,9 +9,10 @@ import ast
 import itertools
 import re
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Any, Final, Literal, NamedTuple, TypeGuard
+from typing import Any, Final, Literal, NamedTuple, TypeGuard, cast
 
 from paxos.codec.caching import cached
+from paxos.hints import parsed
 
 FUNCTIONS: Final = (ast.FunctionDef, ast.AsyncFunctionDef, ast.Lambda)
 _COMPREHENSIONS: Final = (ast.ListComp, ast.SetComp, ast.DictComp, ast.GeneratorExp)
@@ -156,7 +157,7 @@ def is_ordinary_method(node: ast.AST) -> TypeGuard[ast.FunctionDef | ast.AsyncFu
 
 def _quoted(text: str) -> ast.expr | None:
     try:
-        return ast.parse(text.strip(), mode="eval").body
+        return cast("ast.expr", parsed(text.strip(), mode="eval").body)
     except (SyntaxError, ValueError):
         return None
 
