@@ -5,9 +5,11 @@ from __future__ import annotations
 import contextlib
 import logging
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextvars import ContextVar
-from typing import Any, Final
+from typing import Any, Final, TypeVar
+
+T = TypeVar("T")
 
 #: The node that the present thread or callback works for. 0: not known.
 _NODE: Final = ContextVar("paxos-node", default=0)
@@ -36,6 +38,13 @@ class _ReplayFilter(threading.local):
         for each in logging.root, *logging.root.manager.loggerDict.copy().values():
             for handler in filter(None, [*getattr(each, "handlers", ()), logging.lastResort]):
                 handler.addFilter(self)
+
+    def run(self, call: Callable[..., T], *arguments: object) -> T:
+        self.active = True
+        try:
+            return call(*arguments)
+        finally:
+            self.active = False
 
     def filter(self, record: logging.LogRecord) -> bool:
         return not self.active or record.name == logger.name or logger.isEnabledFor(logging.DEBUG)

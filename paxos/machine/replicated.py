@@ -332,11 +332,7 @@ def _quiet_in_replay(root: StateMachine, call: Callable[..., T], *arguments: obj
     running = _running_of(cast("Replicated", root))
     if running.replayed and root.paxos.instance >= running.replayed:
         running.replayed = 0
-    replay_filter.active = running.replayed > 0
-    try:
-        return call(*arguments)
-    finally:
-        replay_filter.active = False
+    return replay_filter.run(call, *arguments) if running.replayed else call(*arguments)
 
 
 # -- events

@@ -416,7 +416,7 @@ def test_close_waits_only_for_a_while_for_a_slow_apply(tmp_path: Path, caplog: p
     call = submit(node.create_group("calling", kind="calling", timeout=DEADLINE), b"stop", timeout=DEADLINE)
     assert gate.reached.wait(DEADLINE)
     node.close(timeout=0.1)
-    assert "the state machine of group 'calling' has not returned" in caplog.text
+    assert "a method of group 'calling' has not returned" in caplog.text
     assert isinstance(call.exception(0), paxos.OutcomeUnknown)
     assert "its own thread" in str(errors[0])
     gate.open.set()

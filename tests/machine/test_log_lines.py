@@ -37,6 +37,7 @@ class Shop(paxos.Replicated):
 @pytest.mark.parametrize(("level", "times"), [(logging.INFO, 1), (logging.DEBUG, 2)])
 def test_only_the_debug_log_has_the_lines_of_a_replay(caplog: pytest.LogCaptureFixture, level: int, times: int) -> None:
     async def story() -> None:
+        logging.getLogger("paxos").setLevel(level)  # `run` has set another level, and restores the first one
         await world.node(1).execute(Shop.place("tea"))
         await world.sleep(1)
         await world.node(1).execute(Shop.rest())
@@ -48,5 +49,5 @@ def test_only_the_debug_log_has_the_lines_of_a_replay(caplog: pytest.LogCaptureF
         lines = [each.message for each in caplog.records if each.name == log.name]
         assert lines == [*["tea", "sent"] * times, "open", "jam"]
 
-    with SimCluster(Shop, nodes=1) as world, caplog.at_level(level, "paxos"):
+    with SimCluster(Shop, nodes=1) as world:
         world.run(story())
