@@ -29,6 +29,7 @@ from typing import Any, Final, TypeVar
 from paxos.alarm import Alarms
 from paxos.engine._node_engine import GroupEngine
 from paxos.engine.engine_events import Chosen, ChunkFailed, Event, Settled
+from paxos.errors import group_title
 from paxos.group.applier import Applier
 from paxos.group.proposals import Proposals
 from paxos.group.state import GroupState
@@ -329,12 +330,9 @@ class ThreadApplier(Applier):
             super().report_left_behind(seconds)
             return
         logger.error(
-            "the node closes, but the state machine of %s has not returned within %g s. It still runs in its thread: do "
-            "not use this state machine again", self._group(), seconds,
+            "the node closes, but a method of %s has not returned within %g s. It still runs in its thread: do "
+            "not use this state machine again", group_title(self.state.name), seconds,
         )  # fmt: skip
-
-    def _group(self) -> str:
-        return f"group {self.state.name!r}" if self.state.name else "the first group"
 
 
 class StoringApplier(ThreadApplier):

@@ -224,7 +224,7 @@ class OldReader(Table):
         return made[member]
 
     def layout_to_read(self, text: bytes) -> Layout:
-        name, theirs, stored = read_layout(text)
+        name, theirs, stored, _ = read_layout(text)
         if name.startswith(_READY):
             return super().layout_to_read(text)
         names = (*theirs,) if stored is None else stored
