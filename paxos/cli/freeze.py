@@ -105,8 +105,10 @@ def command(
         series = Series(machine)
         click.echo(f"{type(machine).__name__}:")
         if checkout is not None:
-            if (files := earlier_files(name, checkout).get(id_)) is None:
+            if (earlier := earlier_files(name, checkout).get(id_)) is None:
                 raise ConfigError(f"in {checkout}, {name} has no paxos.Replicated of your own, so it needs no --from")
+            files, mistakes = earlier
+            _tell(f"warning: in the earlier code, {each}" for each in mistakes)
             _tell(series.add_earlier(files))
         _tell(series.prune(needed, backups) if prune else series.add_present(write=not check))
         if check and not series.is_complete():

@@ -19,7 +19,7 @@ from paxos.errors import ConfigError, PaxosError, SchemaDiffers, UnknownVersion,
 from paxos.group.group import Group
 from paxos.logger import logger
 from paxos.machine.frozen import lacks_own_copy
-from paxos.machine.nondeterminism import refusal_of
+from paxos.machine.nondeterminism import refusal_of, warn_if_unchecked
 from paxos.system.agreed import FIRST
 from paxos.system.records import Bind, Knows
 from paxos.system.schemas import BYTES, NO_SCHEMAS, Accepted, Code, Schemas, Stop
@@ -104,10 +104,11 @@ class SchemaChecks:
         for owner in {
             state.rules.owner: None for code in self.codes.values() if code for state in code.states.values()
         }:
+            warn_if_unchecked(owner)
             if lacks_own_copy(owner):
                 logger.warning(
                     "no frozen copy has the present code of %s, which the next rolling deployment needs. Run `paxos freeze`. If "
-                    "another module changes globals of this code, or passes them on, give that module as MODULE", owner.__name__,
+                    "another module registers functions or classes in this code, give that module as MODULE", owner.__name__,
                 )  # fmt: skip
         if row.texts and (size := len(row.encode())) > (limit := self._first.proposals.max_value):
             raise ConfigError(

@@ -185,8 +185,8 @@ class Versions:
 
     def check_code(self) -> None:
         """Call this before the first group starts. Raises SchemaDiffers if the code does not fit the data directory."""
+        self.schemas.check_mistakes(joins=self._joins)  # first, because a schema shows defaults, which may be settings
         self.schemas.check_code(self._row)
-        self.schemas.check_mistakes(joins=self._joins)
 
     def begin(self, first: Group) -> None:
         """Call this after the first group has restored its state, before the engine starts."""

@@ -53,7 +53,7 @@ class Command(EncodedCall, Generic[R_co]):
         Raises InvalidValue if they are no command of this class, nor of one of its frozen copies.
         """
         errors = []
-        for each in with_copies(kind):
+        for each in with_copies(kind, bytes(data).partition(b"(")[0].decode(errors="replace")):
             try:
                 return Command(rules_of(each).commands.decode(data)[0].method, data)
             except (Malformed, Unavailable) as error:
@@ -119,12 +119,12 @@ class QueryMethod(_Descriptor[S, P, R]):
         def __get__(self, machine: Any, owner: type | None = None, /) -> Any: ...
 
 
-def with_copies(owner: type) -> Iterator[type]:
-    """Yields a class, and then loads its frozen copies, the newest first."""
+def with_copies(owner: type, command: str | None = None) -> Iterator[type]:
+    """Yields a class, and then loads its frozen copies, the newest first. With ``command``, only those that have it."""
     from paxos.machine.frozen import copies_of  # a client need not load the analysis of code
 
     yield owner
-    yield from (copy.load() for copy in reversed(copies_of(owner)))
+    yield from (copy.load() for copy in reversed(copies_of(owner)) if command is None or command in copy.commands)
 
 
 def classes_of(owner: type) -> list[type]:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+import itertools
 import os
 import sys
 from collections.abc import Callable, Sequence
@@ -74,7 +76,10 @@ def event_value(owner: type, data: bytes) -> object:
     try:
         return outcomes.of_event(data, tables)
     except TypeError:
-        tables = [rules_of(kind).results for kind in with_copies(owner)]
+        for kind in itertools.islice(with_copies(owner), 1, None):
+            tables.append(rules_of(kind).results)
+            with contextlib.suppress(TypeError):  # an older copy may fit
+                return outcomes.of_event(data, tables)
     return outcomes.of_event(data, tables)
 
 

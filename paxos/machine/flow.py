@@ -7,14 +7,14 @@ import re
 from collections.abc import Callable, Iterator
 from typing import Any, Final, Literal
 
+from paxos.machine.program import is_instrument
 from paxos.machine.source import Definition
-from paxos.machine.syntax import FUNCTIONS, bindings, path_of
+from paxos.machine.syntax import FUNCTIONS, bindings, has_allow, path_of
 
 ALLOW: Final = "# paxos: allow"
 #: To what a value belongs. A "shared" one is in a module or in a class. "": to the running call, or it is not known.
 Storage = Literal["state", "transient", "shared", ""]
 
-_ALLOW: Final = re.compile(r"#\s*paxos:\s*allow\b")
 _LOGS: Final = {"print", "debug", "info", "warning", "error", "exception", "critical", "observe", "set_attribute"}
 _METRICS: Final = {"log", "inc", "incr", "dec", "set", "add", "record", "timing", "gauge", "histogram", "write"}
 _ADDS: Final = {"append", "appendleft", "insert", "add", "setdefault"}
@@ -91,12 +91,15 @@ class Flow:
 
     def is_allowed(self, node: ast.AST) -> bool:
         """Whether the comment is in a line of the statement, or in the head of the function."""
-        for each in self.statement(node), self.node:
-            body = getattr(each, "body", None)
-            last = max(each.lineno, body[0].lineno - 1) if isinstance(body, list) else each.end_lineno
-            if any(map(_ALLOW.search, self.definition.text.split("\n", last)[each.lineno - 1 : last])):
-                return True
-        return False
+        return any(has_allow(self.definition.text, each) for each in (self.statement(node), self.node))
+
+    def given_at_import(self) -> list[ast.expr]:
+        """Returns the defaults of the parameters, and the arguments of the decorators that are no instruments."""
+        found = [*self.node.args.defaults, *filter(None, self.node.args.kw_defaults)] if self.is_function else []
+        for each in getattr(self.node, "decorator_list", ()):
+            if isinstance(each, ast.Call) and not is_instrument(self.definition.resolve(each.func, -1)):
+                found += [*each.args, *(keyword.value for keyword in each.keywords)]
+        return found
 
     # -- local variables
 

@@ -7,13 +7,15 @@ modules under their own names, with relative imports. The copies whose names dif
 from __future__ import annotations
 
 import ast
+import contextlib
 import functools
 import importlib
 import importlib.abc
 import importlib.util
+import os
 import re
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from importlib.machinery import ModuleSpec
 from pathlib import Path
@@ -24,10 +26,11 @@ import msgspec
 
 from paxos.codec.caching import cached
 from paxos.errors import ConfigError, error_text
+from paxos.machine.borrowed import Borrowed, Borrower
 from paxos.machine.declarations import rules_of
-from paxos.machine.imported import FROZEN, defining_file, is_standard
-from paxos.machine.source import checksum_of, source_of
-from paxos.machine.syntax import says_nothing, text_of
+from paxos.machine.imported import FROZEN, defining_file, is_standard, original
+from paxos.machine.source import STATED, checksum_of, source_of
+from paxos.machine.syntax import plain_words, says_nothing
 
 #: Classes in memory that count as copies of a class, the oldest first. The simulator and tests fill it.
 EARLIER_CLASSES: Final[dict[type, tuple[type, ...]]] = {}
@@ -48,6 +51,7 @@ class Copy:
     load: Callable[[], type]
     """Returns the class, and always the same one. Raises ConfigError."""
     class_name: str
+    commands: Collection[str]
 
 
 class Facts(msgspec.Struct, frozen=True, rename="upper"):
@@ -62,21 +66,20 @@ class Facts(msgspec.Struct, frozen=True, rename="upper"):
     conversion: str
     text: str
     """See :func:`text_checksum`."""
+    borrowed: list[Borrowed]
 
 
-def text_checksum(files: Mapping[str, bytes]) -> str:
-    """Returns a checksum of all statements of a copy, also of its queries. No formatter changes it."""
-    found = set()
+def text_checksum(files: Mapping[str, bytes], checksum: str, borrowed: list[Borrowed]) -> str:
+    """Returns a checksum of all statements of a copy, also of its queries, and of two facts. No formatter changes it."""
+    found = {checksum, msgspec.json.encode(borrowed).decode()}
     for path in files.keys() - {INIT}:
         tree = ast.parse(files[path], path)
         for node in ast.walk(tree):
             if isinstance(node, ast.Import | ast.ImportFrom):
                 origin = getattr(node, "level", 0), getattr(node, "module", "")
                 found |= {ascii((path, origin, each.name, each.asname)) for each in node.names}
-        for node in tree.body:
-            if not says_nothing(node):
-                words = [each if isinstance(each, str) else ".".join(each.path) for each in text_of(node).words]
-                found.add(checksum_of([path, *words]))
+        words = [word for node in tree.body if not says_nothing(node) for word in plain_words(node)]
+        found.add(checksum_of([path, *words]))
     return checksum_of(sorted(found))
 
 
@@ -99,21 +102,28 @@ class Package(importlib.abc.SourceLoader):
         except (KeyError, SyntaxError, ValueError) as error:
             raise ConfigError(f"the frozen copy {folder} has no valid {INIT}: {error}. {_RESTORE}") from None
 
-    def run(self) -> type:
+    def run(self, live: type) -> type:
         """Imports the copy without any check, and returns its class. Raises whatever its code raises."""
         if self._top not in sys.modules:
+            self._borrower = Borrower(self._top, self.facts.borrowed, live)
             sys.meta_path.insert(0, self)
         modules = [importlib.import_module(f"{self._top}.{name}") for name in (*self.facts.imports, self.facts.module)]
         return cast("type", getattr(modules[-1], self.facts.name))
 
+    def check_text(self) -> None:
+        """Raises ConfigError if the copy was edited. It imports nothing."""
+        with contextlib.suppress(SyntaxError, ValueError):
+            if text_checksum(self.files, self.facts.checksum, self.facts.borrowed) == self.facts.text:
+                return
+        raise ConfigError(f"the frozen copy {self.folder} was edited, or lacks a file. {_RESTORE}")
+
     @cached
-    def load(self) -> type:
-        """Returns the class. Raises ConfigError."""
+    def load(self, live: type) -> type:
+        """Returns the class. It borrows from the program of the class ``live``. Raises ConfigError."""
+        self.check_text()
         try:
-            if text_checksum(self.files) == self.facts.text:
-                source = source_of(kind := self.run())
-                if (source.checksum, source.conversion) == (self.facts.checksum, self.facts.conversion):
-                    return kind
+            if source_of(kind := self.run(live)).conversion == self.facts.conversion:
+                return kind
         except Exception as error:
             advice = "Install the libraries that it needs" if isinstance(error, ImportError) else _RESTORE
             raise ConfigError(
@@ -142,7 +152,11 @@ class Package(importlib.abc.SourceLoader):
 
     def exec_module(self, module: ModuleType) -> None:
         vars(module)["__getattr__"] = functools.partial(self._submodule, module.__name__)
-        super().exec_module(module)
+        if original(module.__name__) == self.facts.module:
+            vars(module)[STATED] = {self.facts.name: self.facts.checksum}
+        path = self._path(module.__name__) or INIT
+        live_file = self.folder.parent.parent / (".." if "." in self.facts.module else "") / path
+        self._borrower.run(vars(module), ast.parse(self.files[path], path), os.path.normpath(live_file))
 
     def _submodule(self, package: str, name: str) -> ModuleType:
         """``import shop.fees`` has no relative form. So a copy imports only ``shop``, and gets ``fees`` at its first use."""
@@ -208,13 +222,23 @@ def _on_disk(owner: type) -> list[Copy]:
     own = series_of(owner, packages) if packages else []
     found = [each for each in packages if (each.facts.module, each.facts.name) in bases and each not in own] + own
     return [
-        Copy(each.folder.name, each.facts.checksum, each.facts.conversion, each.load, each.facts.name) for each in found
+        Copy(
+            each.folder.name,
+            each.facts.checksum,
+            each.facts.conversion,
+            functools.partial(each.load, owner),
+            each.facts.name,
+            each.facts.commands,
+        )
+        for each in found
     ]
 
 
 def _in_memory(kind: type) -> Copy:
     source = source_of(kind)
-    return Copy(kind.__name__, source.checksum, source.conversion, lambda: kind, kind.__name__)
+    return Copy(
+        kind.__name__, source.checksum, source.conversion, lambda: kind, kind.__name__, rules_of(kind).commands.methods
+    )
 
 
 def copies_of(owner: type) -> Sequence[Copy]:

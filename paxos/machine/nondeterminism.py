@@ -11,6 +11,7 @@ import datetime
 import inspect
 import os
 import random
+import sys
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final
@@ -20,11 +21,14 @@ from paxos.codec.classes import class_constants, describe, own_classes
 from paxos.codec.ordered_set import OrderedSet
 from paxos.errors import ConfigError
 from paxos.hints import annotated_names
+from paxos.logger import logger
+from paxos.machine.constants import Constants, Variable
 from paxos.machine.declarations import CONVERT, rules_of
 from paxos.machine.flow import ALLOW, Flow, Storage, called
 from paxos.machine.hooks import hooks_of
-from paxos.machine.source import reached
-from paxos.machine.syntax import path_of
+from paxos.machine.program import is_instrument
+from paxos.machine.source import outline_of, reached
+from paxos.machine.syntax import has_allow, path_of, text_of
 
 _CLOCK: Final = "reads the clock of one node. Use self.paxos.now for a date, or self.paxos.steady for a duration"
 _DATE: Final = "reads the clock of one node. Use datetime.fromtimestamp(self.paxos.now, UTC)"
@@ -44,6 +48,10 @@ _QUERY: Final = (
 )
 _CACHE: Final = "keeps results, which would be out of date on some nodes. Remove the cache"
 _DEFAULT: Final = "changes the default of a parameter, which no checkpoint has. Use None as the default"
+_NO_CONSTANT: Final = (
+    "is no constant, because {}. Pass the value as an argument, or keep it in the state and set it with a command"
+)
+_IMPORT: Final = "hides code from the checksum and the frozen copy. Write an import statement at the top of the file"
 _STOPS: Final = "is an OSError, which stops the nodes. Name its class in raises= of the command"
 
 #: The reason to refuse each function, by the name of its real module.
@@ -56,6 +64,7 @@ _FUNCTIONS: Final = {
         _RANDOM: "random.SystemRandom",
         _ID: "uuid.uuid1 uuid.uuid4 uuid.uuid6 uuid.uuid7",
         _HASH: "builtins.hash",
+        _IMPORT: "builtins.__import__ importlib.import_module pkgutil.resolve_name",
         _LOCAL: "os.getenv posix.getpid posix.getcwd posix.getlogin posix.uname posix.urandom _socket.gethostname socket.getfqdn "
         "platform.node getpass.getuser uuid.getnode _thread.get_ident secrets.token_bytes secrets.token_hex "
         "secrets.token_urlsafe secrets.randbelow",
@@ -104,6 +113,9 @@ class _Scan:
         self._stored = {base.__name__: kind for kind in in_state for base in own_classes(kind)}
         described = [kind for kind in self._stored.values() if kind is owner or kind in self._rules.stored.fields]
         self._transient = {name for kind in described for name in describe(kind).skipped}
+        self.constants = Constants(
+            outline_of(owner).program, {each.node for each in reached(owner)}, on_disk=self._rules.on_disk
+        )
         self._named: dict[str, list[Flow]] = {}
         for definition in reached(owner):
             waiting: list[tuple[Any, str]] = [(definition.node, getattr(definition.member_of, "__name__", ""))]
@@ -113,6 +125,8 @@ class _Scan:
                 else:
                     flow = Flow(definition, node, holder, self._storage, self._rules.hints)
                     self._named.setdefault(flow.name, []).append(flow)
+                    if flow.is_function and not holder and definition.name != flow.name:  # it registers in this table
+                        self._named.setdefault(definition.name, []).append(flow)
 
     def mistakes(self) -> Iterator[tuple[Flow, Any, str]]:
         """Yields each wrong node, with the reason."""
@@ -135,6 +149,46 @@ class _Scan:
                         running += new
                         if why:
                             yield flow, flow.call_of(node) or node, why
+            if check == self._in_command:
+                yield from ((flow, node, _NO_CONSTANT.format(why)) for flow, node, why in self._reads(running) if why)
+
+    def _reads(self, running: list[Flow]) -> Iterator[tuple[Flow, ast.AST, str | None]]:
+        """Yields each place where running code reads a variable, with the reason why that is no constant."""
+        constants, program = self.constants, self.constants.program
+        values = [flow.definition.resolve(node, end) for flow in running for node in flow.parents for end in (None, -1)]
+        named = [each if isinstance(each, type) else type(each) for each in values]
+        classes = [
+            each
+            for each in dict.fromkeys([self._owner, *self._rules.stored.classes, *named])
+            if program.is_own(each.__module__)
+        ]
+        for flow in running:
+            module, uses = flow.definition.module, text_of(flow.definition.node).uses
+            selves = [kind for kind in classes if flow.holder in [base.__name__ for base in kind.__mro__]]
+            for node in flow.parents:
+                if not isinstance(getattr(node, "ctx", None), ast.Load) or _is_at_import(flow, node):
+                    continue
+                found: list[Variable] = []
+                if flow.definition.is_global(node):
+                    found = [each for to in program.resolve(module, uses[node], set()) for each in constants.named(to)]
+                elif isinstance(node, ast.Attribute) and node.attr not in self._transient:
+                    kinds = selves if path_of(node.value) in (("self",), ("cls",)) else classes
+                    found = [each for kind in kinds for each in constants.member(kind, node.attr)]
+                if found and not flow.is_allowed(node) and not flow.is_only_shown(node):
+                    yield from ((flow, node, constants.flaw(each)) for each in found)
+            for node in flow.given_at_import():
+                if not flow.is_allowed(node) and not has_allow(module.text, node):
+                    yield flow, node, constants.flaw_in(module, node, flow.definition.member_of)
+        # The schema has the defaults of fields and the members of enums, whether a command reads them or not.
+        for kind in classes:
+            fields = self._rules.attributes if kind is self._owner else self._rules.stored.fields.get(kind, ())
+            used = [each for each in self._members(kind.__mro__, annotated_names(kind)) if each in running]
+            names = {*fields, *(each.name for each in used), *getattr(kind, "__members__", ())}
+            for flow in self._members(kind.__mro__, names - self._transient - class_constants(kind)):
+                yield from (
+                    (flow, ast.copy_location(ast.Name(each.title), flow.node), constants.flaw(each))
+                    for each in constants.member(kind, flow.name)
+                )
 
     def _storage(self, flow: Flow, path: list[str]) -> Storage:
         if self._transient.intersection(path):
@@ -239,6 +293,12 @@ class _Scan:
             given = [*getattr(kind, "__match_args__", ())[: len(call.args)], *(each.arg for each in call.keywords)]
             is_open = None in given or any(isinstance(each, ast.Starred) for each in call.args)
             fields = [] if is_open else [name for name in fields if name not in given]
+        fields += [
+            each.name
+            for flows in self._named.values()
+            for each in flows
+            if any("validator" in ast.unparse(one) for one in each.decorators)
+        ]
         return self._members(kind.__mro__, [*_CONSTRUCTORS, *(name for name in fields if name not in self._transient)])
 
     # -- what is wrong
@@ -313,7 +373,11 @@ class _Scan:
         value, holder, call = flow.definition.resolve(node), flow.definition.resolve(node, -1), flow.call_of(node)
         name, arguments = _name_of(value), [*call.args, *call.keywords] if call else []
         if value is os.environ or holder is os.environ or name == "os.getenv":
-            return None if _is_at_import(flow, node) else _LOCAL  # a setting is meant to be the same everywhere
+            return None if _is_at_import(flow, node) else _LOCAL  # `_reads` names the place that reads the variable
+        if value is sys.modules or holder is sys.modules:
+            return _IMPORT
+        if call and isinstance(value, type) and "BaseSettings" in [base.__name__ for base in value.__mro__]:
+            return None if _is_at_import(flow, node) else _LOCAL
         generator = getattr(value, "__self__", None) if name else None
         if isinstance(generator, random.Random) or (
             isinstance(holder, random.Random) and not _is_at_import(flow, node)
@@ -351,11 +415,33 @@ def _is_optional(flow: Flow, node: ast.AST) -> bool:
     return not flow.decorators and any(getattr(each, "id", "") in flow.parameters for each in flags)
 
 
+_scan: Final = cached(_Scan)
+
+
+@cached
+def checked_constants(owner: type) -> set[Variable]:
+    """Returns the variables that the commands of a class read, and that are constants without the user's word."""
+    mistakes_in(owner)
+    passed = {each for (each, _), why in _scan(owner).constants.flaws.items() if not why}
+    return {each for each in passed if not (each.is_code or each.is_allowed or is_instrument(each.value))}
+
+
+@cached
+def warn_if_unchecked(owner: type) -> None:
+    """Says once that a class, or one of its bases, has no source."""
+    outline = outline_of(owner)
+    if any(outline.program.is_own(each.__module__) for each in outline.others):
+        logger.warning(
+            "%s has no source file, so the node has not checked its commands, and will not notice a change of them. Define "
+            "the class and its bases in a .py file before you keep real data", owner.__name__,
+        )  # fmt: skip
+
+
 @cached
 def mistakes_in(owner: type) -> Sequence[str]:
     """Returns the mistakes of a class, each with its file, its line and the way out. Raises the errors of ``reached``."""
     found: dict[tuple[str, int, str], str] = {}
-    for flow, node, why in _Scan(owner).mistakes():
+    for flow, node, why in _scan(owner).mistakes():
         advice = ". Pass the value in from the command" if "self.paxos" in why and not flow.definition.member_of else ""
         found.setdefault((flow.definition.file, node.lineno, why + advice), ast.unparse(node))
     return [f"{file}:{line}: `{code:.60}` {why}" for (file, line, why), code in sorted(found.items())]

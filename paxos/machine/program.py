@@ -10,17 +10,18 @@ import importlib.util
 import inspect
 import itertools
 import json
-import logging
 import re
 import sys
 import urllib.parse
 import warnings
+from collections import deque
 from collections.abc import Iterator
 from pathlib import Path
-from types import CodeType, FunctionType
+from types import CodeType, FunctionType, MappingProxyType, ModuleType
 from typing import Any, Final, NamedTuple
 
 from paxos.codec.caching import cached
+from paxos.codec.ordered_set import OrderedSet
 from paxos.errors import ConfigError, error_text
 from paxos.kernel import process_start
 from paxos.machine.imported import (
@@ -35,9 +36,11 @@ from paxos.machine.imported import (
     original,
 )
 from paxos.machine.methods import Declaration
-from paxos.machine.syntax import FUNCTIONS, Import, Use, bindings, effects_of
+from paxos.machine.syntax import FUNCTIONS, Import, Use, bindings, effects_of, lines_of
 
 _CONSTRUCTORS: Final = ("__new__", "__init__", "__post_init__", "__call__")
+TABLES: Final = dict, MappingProxyType, list, tuple, set, frozenset, deque, OrderedSet
+_INSTRUMENTS: Final = {"logging", "loguru", "opentelemetry", "prometheus_client", "structlog"}
 
 
 class Module:
@@ -89,6 +92,9 @@ class Module:
     def defining(self, name: str) -> list[ast.stmt]:
         """Returns the statements that bind a name, without plain imports."""
         return [*{each: None for each, how in self.bound.get(name, ()) if how is None or how.statement is not each}]
+
+    def place(self, node: ast.AST) -> str:
+        return f"{self.file.path}:{lines_of(node).start}"
 
     def origin(self, statement: ast.ImportFrom) -> str:
         """Returns the full name of the module after ``from``."""
@@ -280,6 +286,11 @@ class Program:
                 value = definer.names.get(path[0])
                 if verb != "assigns" and isinstance(inspect.getattr_static(value, path[-1], None), Declaration):
                     continue  # `Counter.add(1)` only makes a command
+                if (
+                    any(map(is_instrument, (value, inspect.getattr_static(value, "".join(path[1:2]), None))))
+                    and path[1:]
+                ):
+                    continue  # the program sets up its logger
                 if verb == "assigns" or (verb == "may change" and _can_change(value, path[1:])):
                     yield Target(definer, path[:1])
                 elif verb != "may change":
@@ -288,12 +299,17 @@ class Program:
                         given = [each for argument in arguments for each in self._globals(module, argument)]
                         yield from (Target(at, name) for at, name in given if _is_table(at.names.get(name[0])))
 
+    def is_imported(self, module: Module, use: Use) -> bool:
+        """Whether the imports of a name in a function have run."""
+        return all(
+            (module.origin(statement) if isinstance(statement, ast.ImportFrom) else alias.name) in sys.modules
+            for statement, alias in use.imports
+        )
+
     def _globals(self, module: Module, use: Use) -> list[tuple[Module, tuple[str, ...]]]:
         """Is :meth:`resolve` for code that the class may not reach. So it must not import a module for that code."""
-        for statement, alias in use.imports:
-            if (module.origin(statement) if isinstance(statement, ast.ImportFrom) else alias.name) not in sys.modules:
-                return []
-        return [(definer, path) for definer, path in self.resolve(module, use, set()) if definer and path]
+        found = self.resolve(module, use, set()) if self.is_imported(module, use) else []
+        return [(definer, path) for definer, path in found if definer and path]
 
     def loaded(self) -> list[File]:
         """Returns the loaded files that may be the user's, in the order in which their imports end."""
@@ -303,13 +319,21 @@ class Program:
         return self._loaded
 
     def may_fill(self, module: Module, name: str) -> list[Module]:
-        """Returns the modules that have imported a table, or a function that changes it. To parse all would take too long."""
+        """Returns the modules that may fill a global, if it is a table."""
         value = module.names.get(name)
-        if not _is_table(value) and not (isinstance(value, type) and _has_table(value)):
-            return []
+        return (
+            self.importers(module, name) if _is_table(value) or (isinstance(value, type) and _has_table(value)) else []
+        )
+
+    def importers(self, module: Module, name: str) -> list[Module]:
+        """Returns the modules that have imported a global, or a function that changes it. To parse all would take too long."""
         if (module, name) in self._fillers:
             return self._fillers[module, name]
-        ways = [value, *map(sys.modules.get, itertools.accumulate(module.name.split("."), "{}.{}".format))]
+        value = module.names.get(name)
+        ways = [
+            None if type(value) in (bool, int, str, bytes, tuple) else value,
+            *map(sys.modules.get, itertools.accumulate(module.name.split("."), "{}.{}".format)),
+        ]
         ways += [module.names.get(each) for each in _mentioning(module, name)]
         wanted = {id(each) for each in ways if each is not None}
         files = [each for each in self.loaded() if not wanted.isdisjoint(map(id, [*each.names.values()]))]
@@ -347,7 +371,7 @@ def _mentioning(module: Module, name: str) -> set[str]:
 def _can_change(value: object, attributes: tuple[str, ...]) -> bool:
     if isinstance(value, type) or inspect.isfunction(value):
         return bool(attributes)  # not `Order().save()`
-    return not isinstance(value, logging.Logger | str | bytes | int | float | None)
+    return not isinstance(value, str | bytes | int | float | None) and not is_instrument(value)
 
 
 def _is_table(value: object) -> bool:
@@ -355,12 +379,54 @@ def _is_table(value: object) -> bool:
     if inspect.isfunction(value):
         return hasattr(value, "register")  # singledispatch
     is_users = not isinstance(value, type) and not is_standard(type(value).__module__)
-    return is_users or isinstance(value, dict | list | set)
+    return (is_users or isinstance(value, dict | list | set)) and not is_instrument(value)
+
+
+def parts_of(value: Any, depth: int = 6) -> Iterator[object]:
+    """Yields a value, and all that its tables hold."""
+    yield value
+    if depth and issubclass(type(value), TABLES):
+        for each in [*value.items()] if hasattr(value, "items") else [*value]:
+            yield from parts_of(each, depth - 1)
 
 
 def _has_table(kind: type) -> bool:
     own = [each for name, each in vars(kind).items() if not name.endswith(("_", "model_config", "_field_defaults"))]
     return any(isinstance(each, dict | list | set) for each in own)
+
+
+# -- instruments: loggers, metrics and tracers
+
+
+class Silent(contextlib.nullcontext[Any]):
+    """Stands in a frozen copy for an instrument that the live program no longer has."""
+
+    def __init__(self) -> None:
+        super().__init__(self)
+
+    def __getattr__(self, name: str) -> Any:
+        return object.__getattribute__(self, name) if name.startswith("_") else self
+
+    def __getitem__(self, key: object) -> Silent:
+        return self
+
+    def __call__(self, /, *args: object, **kwargs: object) -> object:
+        return args[0] if len(args) == 1 and hasattr(type(args[0]), "__get__") else self  # it may decorate a function
+
+
+def instrument_form(value: Any, depth: int = 1) -> str:
+    """Returns the library and the labels of an instrument, or of a dict or an object full of them. Else returns ""."""
+    if libraries := _INSTRUMENTS & {str(each.__module__).partition(".")[0] for each in type(value).__mro__}:
+        return " ".join([min(libraries), *inspect.getattr_static(value, "_labelnames", ())])
+    has_parts = type(value).__dictoffset__ and not callable(value) and not issubclass(type(value), ModuleType)
+    parts = value if type(value) is dict else getattr(value, "__dict__", {}) if has_parts else {}
+    if not depth or not all(instrument_form(each, 0) for each in [*parts.values()]):
+        return ""
+    return ", ".join(f"{name}: {instrument_form(each, 0)}" for name, each in parts.items())
+
+
+def is_instrument(value: object) -> bool:
+    return type(value) is Silent or bool(instrument_form(value))
 
 
 # -- distributions

@@ -23,14 +23,26 @@ from paxos.codec.caching import cached
 from paxos.codec.classes import is_foreign, type_name
 from paxos.hints import is_type
 from paxos.machine.declarations import CONVERT, rules_of, subclasses
-from paxos.machine.imported import files_at, is_standard
+from paxos.machine.imported import defining_file, files_at, is_standard
 from paxos.machine.methods import Declaration
-from paxos.machine.program import Module, Program, Target, Trail, functions_in
-from paxos.machine.syntax import FUNCTIONS, Use, bindings, in_order, is_ordinary_method, lines_of, locals_of, text_of
+from paxos.machine.program import Module, Program, Target, Trail, functions_in, parts_of
+from paxos.machine.syntax import (
+    DEFINITIONS,
+    FUNCTIONS,
+    Use,
+    bindings,
+    in_order,
+    is_ordinary_method,
+    lines_of,
+    locals_of,
+    text_of,
+)
 
 #: Where the library enters the code. "hook" includes ``wake``. "class" is the rest of the class body, with the classes of the
 #: state, the arguments and the events.
 ROOTS: Final = ("class", "__init__", "command", "hook", CONVERT, "query")
+#: The global in which a module of a frozen copy has the checksum of its class, by name.
+STATED: Final = "__checksums__"
 
 
 @dataclass(frozen=True)
@@ -69,6 +81,10 @@ class Definition:
     """Those of :data:`ROOTS` from which it is reached."""
     _piece: Piece = field(repr=False)
     _outline: _Outline = field(repr=False)
+
+    @property
+    def module(self) -> Module:
+        return self._piece.module
 
     def is_global(self, node: ast.AST) -> bool:
         """Whether a whole expression such as ``a`` or ``a.b.c`` begins with a global name, or with an imported one."""
@@ -173,7 +189,7 @@ class _Outline:
         return self._around.get(value, {})
 
 
-_outline: Final = cached(_Outline)
+outline_of: Final = cached(_Outline)
 
 
 class Reach:
@@ -183,7 +199,7 @@ class Reach:
     """
 
     def __init__(self, owner: type, roots: Collection[str]) -> None:
-        self.outline = outline = _outline(owner)
+        self.outline = outline = outline_of(owner)
         self.program = outline.program
         #: The words of each piece, in which labels stand for the global names.
         self.words: dict[Piece, list[str]] = {}
@@ -346,6 +362,11 @@ class Reach:
         value, is_machine = definer.names.get(name), label.startswith("<")
         modules = {*self._modules, *self.program.may_fill(definer, name)}
         found = [Piece(module, each) for module in modules for each in self._changes(target, module)]
+        # The rest of the program may register code. What else it does to a variable is start-up code, and makes it no constant.
+        has_code = any(map(callable, parts_of(value)))
+        found = [
+            each for each in found if has_code or each.module in self._modules or isinstance(each.node, DEFINITIONS)
+        ]
         if isinstance(value, type) and not is_machine and self.program.is_own(value.__module__):
             registers = "__init_subclass__" in vars(value) or self.program.is_own(type(value).__module__)
             for kind in subclasses(value) if registers or "__subclasses__" in self._attributes else ():
@@ -422,13 +443,15 @@ def source_of(owner: type) -> Source:
         whole += label, checksum
         parts.setdefault(name, []).append(checksum)
     short = {name: checksum_of(each)[:8] for name, each in parts.items()}
-    return Source(checksum_of(whole), short, _conversion(owner, reach))
+    # The search looks at the values of variables. A frozen copy borrows some of those, so it states its checksum.
+    stated = defining_file(owner).names.get(STATED, {}).get(owner.__name__)
+    return Source(stated or checksum_of(whole), short, _conversion(owner, reach))
 
 
 @cached
 def reached(owner: type) -> Sequence[Definition]:
     """Returns the code that a class reaches, also from its queries. Raises the errors of :func:`source_of`."""
-    outline = _outline(owner)
+    outline = outline_of(owner)
     found: dict[Piece, Definition] = {}
     for root in ROOTS:
         for _, name, pieces in Reach(owner, [root]).named():

@@ -14,6 +14,8 @@ from typing import Any, Final, Literal, NamedTuple, TypeGuard
 from paxos.codec.caching import cached
 
 FUNCTIONS: Final = (ast.FunctionDef, ast.AsyncFunctionDef, ast.Lambda)
+DEFINITIONS: Final = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)
+_ALLOW: Final = re.compile(r"#\s*paxos:\s*allow\b")
 _COMPREHENSIONS: Final = (ast.ListComp, ast.SetComp, ast.DictComp, ast.GeneratorExp)
 _WITHOUT_MEANING: Final = frozenset({"ctx", "kind", "type_comment", "simple", "str"})
 _NAME: Final = re.compile(r"\w+")
@@ -28,6 +30,7 @@ _REFLECTION: Final = frozenset({
 })  # fmt: skip
 #: Methods that change their object although their result is used, and functions that change their first argument.
 _CHANGING_METHODS: Final = frozenset({"add", "append", "pop", "popitem", "popleft", "register", "setdefault", "update"})
+_WRITING_METHODS: Final = _CHANGING_METHODS | {"clear", "discard", "extend", "insert", "remove"}
 _CHANGING_FUNCTIONS: Final = frozenset(
     {"delattr", "heapify", "heappush", "insort", "next", "setattr", "setitem", "shuffle"}
 )
@@ -63,6 +66,13 @@ def path_of(node: ast.AST) -> tuple[str, ...]:
 def lines_of(node: Any) -> range:
     """Returns the numbers of the lines of a statement, with its decorators."""
     return range(min(each.lineno for each in (node, *getattr(node, "decorator_list", ()))), node.end_lineno + 1)
+
+
+def has_allow(text: str, node: Any) -> bool:
+    """Whether ``# paxos: allow`` is in a line of a statement, or in the head of one with a body. ``text`` is its file."""
+    body = getattr(node, "body", None)
+    last = max(node.lineno, body[0].lineno - 1) if isinstance(body, list) else node.end_lineno
+    return any(map(_ALLOW.search, text.split("\n", last)[node.lineno - 1 : last]))
 
 
 def _use(path: tuple[str, ...], scope: Scope, at_import: bool = False) -> Use | None:
@@ -282,6 +292,41 @@ def _fields(node: ast.AST, place: _Place) -> Iterator[tuple[str, object, _Place]
 text_of: Final = cached(Text)
 
 
+def plain_words(node: ast.AST) -> list[str]:
+    """Returns the words of a definition, with the names as they are written."""
+    return [each if isinstance(each, str) else ".".join(each.path) for each in text_of(node).words]
+
+
+@cached
+def import_uses(node: ast.AST, called: bool) -> list[tuple[ast.AST, Use, bool]]:
+    """Returns the names that a statement reads at the import, and whether it calls each. ``called``: all its code runs."""
+    nodes, uses = [*(ast.walk(node) if called else _running([node], classes=False))], text_of(node).uses
+    hints = [getattr(each, field, None) for each in nodes for field in ("annotation", "returns")]
+    idle = {part for each in hints if each for part in ast.walk(each)}
+    calls = {each.func for each in nodes if isinstance(each, ast.Call)}
+    reads = [each for each in nodes if each in uses and each not in idle and isinstance(vars(each)["ctx"], ast.Load)]
+    return [(each, uses[each], called or each in calls) for each in reads]
+
+
+def is_kept_result(node: ast.AST) -> bool:
+    """Whether a function is a variable in disguise, as ``@cache def get_settings()`` is."""
+    if not isinstance(node, ast.FunctionDef) or any(ast.iter_child_nodes(node.args)):
+        return False
+    return any(
+        path_of(getattr(each, "func", each))[-1:] in (("cache",), ("lru_cache",)) for each in node.decorator_list
+    )
+
+
+def assignments(body: Iterable[ast.AST]) -> Iterator[tuple[str, Any]]:
+    """Yields the plain assignments outside of functions, each after a name such as ``FEE`` or ``Fees.CARD``."""
+    for node in _running(body, classes=False):
+        match node:
+            case ast.Assign(targets=[ast.Name(name)]) | ast.AnnAssign(target=ast.Name(name), value=ast.expr()):
+                yield name, node
+            case ast.ClassDef():
+                yield from ((f"{node.name}.{name}", each) for name, each in assignments(node.body))
+
+
 # -- what a statement changes
 
 
@@ -305,6 +350,27 @@ def _holder(node: ast.AST) -> tuple[str, ...]:
 def effects_of(node: ast.AST, calls: int = 0) -> list[Effect]:
     """Returns the effects of a statement. With ``calls=1``, those of a call of this function; with 2, also of its result."""
     return [*(_of_call(node, {}, calls) if calls else _effects([node], {}))]
+
+
+@cached
+def writes_of(statement: ast.AST) -> list[tuple[ast.AST, Use]]:
+    """Returns the plain changes of globals in a statement, also in its functions and in the part that only a script runs."""
+    script = (
+        statement.body
+        if isinstance(statement, ast.If) and _is_skipped(statement) and "__main__" in ast.unparse(statement.test)
+        else []
+    )
+    uses = {node: use for each in (statement, *script) for node, use in text_of(each).uses.items()}
+    found = []
+    for node in ast.walk(statement):
+        changes = isinstance(node, ast.Call) and getattr(node.func, "attr", "") in _WRITING_METHODS
+        if changes or isinstance(getattr(node, "ctx", None), ast.Store | ast.Del):
+            start = node.func if isinstance(node, ast.Call) else node
+            while start not in uses and isinstance(start, ast.Attribute | ast.Subscript):
+                start = start.value
+            if start in uses and (script or not (isinstance(node, ast.Name) and uses[start].at_import)):
+                found.append((node, uses[start]))
+    return found
 
 
 def _of_call(function: ast.AST, outer: Scope, calls: int) -> Iterator[Effect]:

@@ -15,6 +15,7 @@ import msgspec
 
 from paxos.errors import ConfigError, error_text
 from paxos.machine.imported import file_of, is_installed
+from paxos.machine.nondeterminism import mistakes_in
 from paxos.offline.extract import Extract
 from paxos.offline.freezing import proven_files, typed_machines
 
@@ -45,8 +46,8 @@ def _check_out(revision: str, beside: Path, into: Path) -> Path:
     return Path(top)
 
 
-def earlier_files(name: str, checkout: str) -> dict[int, dict[str, bytes]]:
-    """Returns the files of a copy for each state machine that ``MODULE:CLASS`` had in a folder, or in a revision of git.
+def earlier_files(name: str, checkout: str) -> dict[int, tuple[dict[str, bytes], list[str]]]:
+    """Returns a copy and the mistakes of each state machine that ``MODULE:CLASS`` had in a folder, or in a revision of git.
 
     This process must have imported the present module. Raises ConfigError.
     """
@@ -62,7 +63,7 @@ def earlier_files(name: str, checkout: str) -> dict[int, dict[str, bytes]]:
         moved = [old / each.relative_to(top) for each in folders if each.is_relative_to(top)]
         result, failure = Path(scratch, "result"), f"{name} cannot be frozen from {checkout}"
         _run(sys.executable, "-BPm", __name__, name, result, *moved, folder=old, failure=failure)
-        return msgspec.json.decode(result.read_bytes(), type=dict[int, dict[str, bytes]])
+        return msgspec.json.decode(result.read_bytes(), type=dict[int, tuple[dict[str, bytes], list[str]]])
 
 
 def _in_child(name: str, result: str, *folders: str) -> None:
@@ -72,7 +73,8 @@ def _in_child(name: str, result: str, *folders: str) -> None:
         for module in [module for each in machines.values() for module in Extract(type(each)).modules]:
             if not Path(module.file.path).resolve().is_relative_to(Path.cwd()):
                 raise ImportError(f"it has no module {module.name}")
-        Path(result).write_bytes(msgspec.json.encode({id_: proven_files(each) for id_, each in machines.items()}))
+        found = {id_: (proven_files(each), mistakes_in(type(each))) for id_, each in machines.items()}
+        Path(result).write_bytes(msgspec.json.encode(found))
     except (ImportError, AttributeError) as error:
         sys.exit(
             f"{error_text(error)}. If the class had another name or place, run `paxos freeze` in that checkout, and take the "

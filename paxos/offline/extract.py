@@ -3,19 +3,25 @@
 from __future__ import annotations
 
 import ast
+import enum
+import inspect
 import itertools
 import json
-from collections.abc import Iterator
-from typing import Final
+from collections.abc import Collection, Iterator
+from typing import Final, cast
 
 import msgspec
 
 from paxos.errors import ConfigError
+from paxos.hints import is_type
+from paxos.machine.borrowed import Borrowed, definition_of
+from paxos.machine.constants import Constants, Variable
 from paxos.machine.declarations import rules_of
 from paxos.machine.frozen import INIT, Facts, text_checksum
-from paxos.machine.program import Module, Target
-from paxos.machine.source import ROOTS, Reach, source_of
-from paxos.machine.syntax import FUNCTIONS, bindings, lines_of, text_of
+from paxos.machine.nondeterminism import checked_constants
+from paxos.machine.program import Module, Target, is_instrument, parts_of
+from paxos.machine.source import ROOTS, Piece, Reach, source_of
+from paxos.machine.syntax import DEFINITIONS, assignments, is_kept_result, lines_of, text_of, writes_of
 
 _HEAD: Final = """\
 # Written by `paxos freeze`. Commit this file, and do not edit it.
@@ -23,8 +29,6 @@ _HEAD: Final = """\
 # isort: skip_file
 # mypy: ignore-errors
 """
-#: With these, a copy could get at the live modules.
-_IMPORTERS: Final = ("__import__", ":importlib.import_module", ":pkgutil.resolve_name", ":sys.modules")
 
 #: The offsets of some bytes in a module, and the text that replaces them.
 _Edit = tuple[int, int, str]
@@ -49,9 +53,10 @@ class Extract:
         for module in self.modules:
             if not module.has_source:
                 raise self._refusal(f"{module.name} has no source. Install that module as a library of its own")
-        for (module, node, _), words in reach.words.items():
-            if found := [each.lstrip(":") for each in words if each.startswith(_IMPORTERS)]:
-                raise self._refusal(f"{_place(module, node)} uses {found[0]}. Write an import statement instead")
+        self.constants = Constants(reach.program, self._kept, on_disk=rules_of(owner).on_disk)
+        self._known = rules_of(owner).known.classes
+        targets = [each for each in Reach(owner, ROOTS[:-1]).labels if isinstance(each, Target)]
+        self._counted = {each for target in targets for each in self.constants.named(target)}  # in the checksum
 
     def _refusal(self, why: str) -> ConfigError:
         return ConfigError(f"{self._owner.__name__} cannot be frozen: {why}")
@@ -74,31 +79,92 @@ class Extract:
         }
         definer, commands = reach.outline.classes[owner].module.name, sorted(rules_of(owner).commands.methods)
         imports = [each.name for each in reach.program.loaded() if each in fillers]
+        borrowed = [*self._borrowed()]
         facts = Facts(
-            definer, owner.__name__, commands, imports, source.checksum, source.conversion, text_checksum(files)
+            definer,
+            owner.__name__,
+            commands,
+            imports,
+            source.checksum,
+            source.conversion,
+            text_checksum(files, source.checksum, borrowed),
+            borrowed,
         )
         lines = [
             f"{name} = {json.dumps(value, ensure_ascii=False)}\n" for name, value in msgspec.to_builtins(facts).items()
         ]
         return files | {INIT: "".join([_HEAD, "\n", *lines]).encode()}
 
-    def warnings(self) -> Iterator[str]:
-        """Yields a sentence for each global of the copy that the rest of the program may change while it runs."""
-        used = {Target(at, use.path[:1]) for at, node, _ in self._reach.words for use in text_of(node).uses.values()}
-        for module in sorted(self.modules, key=lambda each: each.name):
-            for top in [each for each in module.body if each not in self._kept]:
-                changed: set[Target] = set()
-                for node in ast.walk(top):
-                    if isinstance(node, FUNCTIONS):
-                        changed.update(self._reach.program.changed_by(module, node, 1, set()))
-                for node in top.body if isinstance(top, ast.If) and "__main__" in ast.unparse(top.test) else ():
-                    changed.update(self._reach.program.changed_by(module, node, 0, set()))
-                    changed.update(Target(module, (name,)) for name, _ in bindings(node))
-                for name in sorted(each.path[0] for each in changed & {*used, *self._globals}):
-                    yield (
-                        f"{_place(module, top)} may change {name}, but the copy has its own {name}. If a result depends on it, "
-                        "keep the value in the state, and set it with a command"
-                    )
+    def _variables(self) -> dict[Variable, list[Piece]]:
+        """Returns the variables of the copy, each global with the statements that bind or change it."""
+        named, found = self.constants.named, dict[Variable, list[Piece]]()
+        for module in self.modules:
+            for title, _ in assignments(each for each in module.body if each in self._kept):
+                found |= {each: [] for each in named(Target(module, tuple(title.split("."))))}
+        for target, label in self._globals.items():
+            found |= {each: self._reach.pieces.get(label, []) for each in named(target)}
+        return found
+
+    def _borrowed(self) -> Iterator[Borrowed]:
+        """Yields the variables that the copy takes from the live program."""
+        reach, pieces = self._reach, self._variables()
+        uses = [(at, use) for at, node, _ in reach.words for use in text_of(node).uses.values()]
+        targets = [target for at, use in uses for target in reach.program.resolve(at, use, set())]
+        numbers = {at: [node for node in at.body if node in self._kept] for at in self.modules}
+        # A statement runs as a whole, and it must not change a variable of the live program.
+        own, running = {each for each in pieces if self._is_own(each, pieces[each])}, set[Piece]()
+        while more := {piece for each in own for piece in pieces[each]} - running:
+            running |= more
+            own |= {each for each in pieces if running.intersection(pieces[each])}
+        for each in sorted(pieces, key=lambda each: (each.module.name, each.title)):
+            module, title = each.module, each.title
+            is_assigned = len(pieces[each]) <= len(each.statements) and any(assignments(each.statements))
+            if is_assigned and is_instrument(each.value):
+                yield Borrowed(module.name, title, "instrument", definition_of(self.constants, each), [], [])
+            elif each not in own:
+                sort = "variable" if each.holder or each in self._counted or not self._is_setting(each) else "setting"
+                sort = "instrument" if is_instrument(each.value) else sort
+                read = sorted({path[1] for at, path in targets if at is module and path[1:] and path[0] == title})
+                places = [(at.name, numbers[at].index(cast("ast.stmt", node))) for at, node, _ in pieces[each]]
+                yield Borrowed(module.name, title, sort, definition_of(self.constants, each), read, places)
+
+    def _is_setting(self, variable: Variable) -> bool:
+        return variable.is_allowed or is_instrument(variable.value) or self.constants.flaw(variable) is not None
+
+    def _is_own(self, variable: Variable, pieces: list[Piece]) -> bool:
+        """Whether the copy needs its own variable, because the value belongs to one release."""
+        value = variable.value
+        if variable in checked_constants(self._owner) or isinstance(variable.holder, enum.EnumType):
+            return True
+        if variable.holder:
+            return value is None or hasattr(type(value), "__get__") or any(map(self._is_of_release, parts_of(value)))
+        if not pieces:
+            return True
+        behind = self.constants.behind(variable)
+        if isinstance(value, type) and variable.is_code:  # a class of settings has nothing to do with the other classes
+            classes = [each for each in behind if isinstance(each.value, type)]
+            is_related = issubclass(value, BaseException) or bool(type.__subclasses__(value))
+            return is_related or any(each in self._counted or each.value in self._known for each in classes)
+        if any(map(is_kept_result, variable.statements)):
+            return not self._is_setting(variable)
+        if any(isinstance(each.node, DEFINITIONS) for each in pieces) or any(map(self._is_of_release, parts_of(value))):
+            return True
+        if not self._is_setting(variable):
+            return any(each.is_code for each in behind)
+        # A table that the copied code fills is a cache.
+        setup = {node for each in behind for node in self.constants.makers(each)}
+        code = [node for _, node, _ in self._reach.words if isinstance(node, DEFINITIONS) and node not in setup]
+        written = {name for node in code for _, use in writes_of(node) for name in use.path}
+        return isinstance(value, Collection) and variable.name in written
+
+    def _is_of_release(self, value: object) -> bool:
+        """Whether a value is code, or an object of a class of the state."""
+        kind = type(value)
+        is_data = kind in self._known or (
+            isinstance(value, enum.Enum) and any(each.value is kind for each in self._counted)
+        )
+        is_code = inspect.isroutine(value) or inspect.ismodule(value) or is_type(value)
+        return is_code or (is_data and self._reach.program.is_own(kind.__module__))
 
     def _text(self, module: Module) -> bytes:
         text, result, was_short = _Lines(module.text), b"", False
@@ -125,7 +191,7 @@ class Extract:
                     new = "; ".join(self._imports(module, node, at_top=False)) or "pass"
                     if isinstance(parent, ast.ClassDef) and new == "pass":
                         raise self._refusal(
-                            f"{_place(module, node)} is an import in a class. Move it to the top of the file"
+                            f"{module.place(node)} is an import in a class. Move it to the top of the file"
                         )
                     yield text.start(node), text.end(node), new
                 elif node not in unused:
@@ -152,10 +218,6 @@ class Extract:
                 yield f"from {dots}{package} import {name} as {alias.asname}"
             elif alias in used:
                 yield f"from {dots} import {alias.name.partition('.')[0]}"
-
-
-def _place(module: Module, node: ast.AST) -> str:
-    return f"{module.file.path}:{lines_of(node).start}"
 
 
 class _Lines:

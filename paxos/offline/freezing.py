@@ -8,21 +8,18 @@ import re
 import shutil
 from collections.abc import Collection, Iterator, Mapping
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from paxos.archive.archive_format import Archive
 from paxos.codec.classes import type_name
-from paxos.codec.leaves import leaf_of
 from paxos.errors import ConfigError, DamagedBackup, error_text, listed
 from paxos.machine.conversion import check_conversion
 from paxos.machine.declarations import CONVERT, Rules
 from paxos.machine.frozen import INIT, PRUNED, Package, folder_of, packages_in, series_of
 from paxos.machine.imported import is_installed, is_standard
-from paxos.machine.nondeterminism import refusal_of
-from paxos.machine.program import Target
+from paxos.machine.nondeterminism import checked_constants, refusal_of
 from paxos.machine.replicated import new_object, state_in
 from paxos.machine.schema import CODE, IN_ATTRIBUTES, STORAGE, Schema, differences, identity, schema_of
-from paxos.machine.source import ROOTS, Reach
 from paxos.machine.statemachine import StateMachine, StateMachineFactory, make_machines
 from paxos.offline.archive_catalog import Catalog, choose_cluster, is_archive
 from paxos.offline.backup_reader import group_in_backup
@@ -115,22 +112,12 @@ def _new_result_fields(old: Rules, new: Rules) -> Iterator[str]:
             yield from (f"{type_name(kind)}.{each}" for each in now.get(type_name(kind), ()) if each not in fields)
 
 
-def _content(value: Any, depth: int = 6) -> object:
-    """Returns what a global of the live code and the same global of a copy must have in common."""
-    if isinstance(value, str | bytes | int | float | None) or leaf_of(type(value)):
-        return repr(value)
-    if depth and isinstance(value, dict | list | tuple | set | frozenset):
-        parts = [_content(each, depth - 1) for each in (value.items() if isinstance(value, dict) else value)]
-        return sorted(parts, key=repr) if isinstance(value, set | frozenset) else parts
-    return type_name(type(value))
-
-
 def proven_files(machine: StateMachine) -> dict[str, bytes]:
     """Returns the files of a copy of the live class, after it has loaded them and compared them with it. Raises ConfigError."""
     owner = type(machine)
-    files, live = Extract(owner).files(), schema_of(state_in(machine))
+    files, live = (extract := Extract(owner)).files(), schema_of(state_in(machine))
     try:
-        frozen = _schema(machine, kind := Package(Path(os.devnull, "copy_0"), files).run())
+        frozen = _schema(machine, kind := Package(Path(os.devnull, "copy_0"), files).run(owner))
     except Exception as error:
         raise ConfigError(
             f"a copy of {owner.__name__} does not work without the rest of the program: {error_text(error)}. Define all that "
@@ -138,12 +125,10 @@ def proven_files(machine: StateMachine) -> dict[str, bytes]:
         ) from error
     other = [] if identity(frozen) == identity(live) else differences(live, frozen) or ["the order of its statements"]
     top = kind.__module__.partition(".")[0]
-    for module, (name,) in [each for each in Reach(owner, ROOTS[:-1]).labels if isinstance(each, Target)]:
-        assert module is not None
-        if _content(module.names.get(name)) != _content(
-            vars(importlib.import_module(f"{top}.{module.name}")).get(name)
-        ):
-            other.append(f"{module.name}.{name} has another value")
+    content = extract.constants.content
+    for each in [each for each in checked_constants(owner) if not each.holder]:
+        if content(each.value) != content(vars(importlib.import_module(f"{top}.{each.module.name}")).get(each.name)):
+            other.append(f"{each.module.name}.{each.name} has another value")
     if other:
         raise ConfigError(
             f"a copy of {owner.__name__} would differ from it: {listed(other, '; ')}. Give each global its whole value in the "
@@ -157,7 +142,10 @@ class Series:
 
     def __init__(self, machine: StateMachine) -> None:
         self._machine, self._owner = machine, type(machine)
-        self._files = proven_files(machine)
+        try:
+            self._files = proven_files(machine)
+        except ConfigError as error:
+            raise refusal_of([self._owner]) or error from None  # the scan knows the line
         folder = folder_of(self._owner)
         assert folder is not None
         self._folder = folder
@@ -186,7 +174,7 @@ class Series:
         if same := [each for each in self._copies if each.facts.checksum == earlier.facts.checksum]:
             yield f"{_shown(same[-1].folder)} has the earlier code already"
             return
-        earlier.load()
+        earlier.load(self._owner)
         if self._has_present_rules():
             present = self._copies.pop()
             moved = self._write(earlier.folder, present.files)
@@ -198,14 +186,13 @@ class Series:
     def add_present(self, *, write: bool) -> Iterator[str]:
         """Checks all copies and the conversion to the present code. ``write``: also add or refresh the copy of that code."""
         for each in self._copies:
-            each.load()
+            each.check_text()
         if (refusal := refusal_of([self._owner])) is not None:
             if not self._has_present_rules():
                 raise refusal
             yield f"warning: {refusal}"  # this code may be in force
         earlier = self._copies[:-1] if self._has_present_rules() else self._copies
         changes = [*self._changes(earlier)] if earlier else []
-        yield from (f"warning: {each}" for each in Extract(self._owner).warnings())
         if self.is_complete():
             yield f"{_shown(self._copies[-1].folder)} has the present code"
             return
@@ -217,7 +204,7 @@ class Series:
         else:
             folder = self._next()
         if self._copies:
-            old = state_in(new_object(self._machine, self._copies[-1].load()))
+            old = state_in(new_object(self._machine, self._copies[-1].load(self._owner)))
             if fields := " or ".join(_new_result_fields(old.rules, state_in(self._machine).rules)):
                 changes.append(
                     f"warning: a client with the old code cannot read a result that sets {fields}. Its command runs, but "
@@ -232,7 +219,7 @@ class Series:
         last, state, hook = earlier[-1], state_in(self._machine), self._facts.conversion
         ran = [each.folder.name for each in earlier if each.facts.conversion == hook]
         try:
-            before = _schema(self._machine, last.load())
+            before = _schema(self._machine, last.load(self._owner))
             if before[STORAGE] == IN_ATTRIBUTES:
                 check_conversion(before, schema_of(state), state, hook=bool(hook and not ran))
         except TypeError as error:

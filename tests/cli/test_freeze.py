@@ -16,6 +16,7 @@ from nodes import DEADLINE, book
 from paxos.cli.app import run
 from paxos.machine.choice import Choice
 from paxos.machine.frozen import copies_of
+from paxos.machine.source import source_of
 from paxos.offline.freezing import Series
 from paxos.testing import SimCluster, frozen_copies
 from projects import MART, Project, project_in
@@ -62,6 +63,7 @@ def test_a_copy_works_without_the_live_modules(
 
     shop = project.load()
     expected, (copy,) = shop().buy("ann"), copies_of(shop)
+    source_of(shop)  # as `open` does
     project.forget()
     shutil.rmtree("mart")
     capsys.readouterr()
@@ -183,17 +185,15 @@ def test_copies_follow_a_class_that_is_renamed_and_moved(project: Project, freez
 @pytest.mark.parametrize(
     ("old", "new", "status", "words"),
     [
-        ("module.gold()", "__import__('mart')", 1, "uses __import__"),
-        ("RATES.update(d=116)", "alias = RATES\nalias['d'] = 1", 1, "mart.fees.RATES has another value"),
-        ("DEFAULT = 117", "globals()['DEFAULT'] = 1", 1, "does not work without the rest"),
+        ("module.gold()", "__import__('mart')", 1, "Write an import statement"),
+        ("DEFAULT = 117", "globals()['DEFAULT'] = 1", 1, "DEFAULT does not have the value"),
         (
             "print(913)",
-            "pass\nShop = type('Made', (Shop,), {'__module__': __name__})",
+            "pass\nShop = type('Made', (Shop,), {'__module__': __name__})  # paxos: allow",
             1,
             "not defined at the top level",
         ),
-        ("print(913)", "LIMIT = 5", 0, "may change LIMIT"),
-        ("print(913)", "pass\ndef main():\n    RATES.clear()", 0, "may change RATES"),
+        ("print(913)", "LIMIT = 5", 1, "may change LIMIT"),
     ],
 )
 def test_what_a_copy_would_miss(project: Project, freeze: Freeze, old: str, new: str, status: int, words: str) -> None:
@@ -247,7 +247,9 @@ def test_callers_get_the_classes_of_the_live_code(project: Project, freeze: Free
 def test_a_node_warns_if_no_copy_has_its_code(
     project: Project, freeze: Freeze, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    project.write({"mart/web.py": "from mart.state import Shop\nfrom mart.fees import RATES\nRATES['web'] = 1"})
+    project.write(
+        {"mart/web.py": "from mart.state import Shop\nfrom mart.fees import handles\n@handles('web')\ndef web(): ..."}
+    )
     for module in "state", "web":
         freeze(name=f"mart.{module}:Shop")
         caplog.clear()

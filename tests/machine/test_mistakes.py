@@ -54,17 +54,33 @@ def definitions(text: str) -> str:
     body = ast.parse(text).body
     end = max((at + 1 for at, each in enumerate(body) if isinstance(each, ast.ClassDef) and each.bases), default=0)
     kept = ast.Import | ast.ImportFrom | ast.ClassDef | ast.FunctionDef
+    read = {
+        node.id
+        for each in body[:end]
+        if isinstance(each, ast.ClassDef)
+        for node in ast.walk(each)
+        if isinstance(node, ast.Name)
+    }
+    texts = {each: ast.unparse(each) for each in body[:end]}
     return "\n".join(
-        ast.unparse(each) for each in body[:end] if isinstance(each, kept) or ast.unparse(each)[0].isupper()
+        text
+        for each, text in texts.items()
+        if isinstance(each, kept) or text[0].isupper() or text.partition(" = ")[0] in read
     )
 
 
 @pytest.mark.proof
-def test_no_class_of_the_pages_the_examples_and_the_recipes_is_refused(load: Load) -> None:
+def test_no_class_of_the_pages_the_examples_and_the_recipes_is_refused(
+    load: Load, monkeypatch: pytest.MonkeyPatch
+) -> None:
     texts = [block.code for block in examples() if block.language == "python"]
-    texts += [file.read_text() for file in (TOP / "examples").glob("*.py")]
+    texts += [file.read_text() for file in (TOP / "examples").rglob("*.py")]
     programs = {definitions(text) for text in texts if "Replicated" in text or "recipes" in text}
     found = [each for module in (recipes, *map(load, programs)) for each in vars(module).values()]
+    monkeypatch.syspath_prepend(TOP / "benchmarks")
+    files = [file for file in (TOP / "benchmarks").rglob("*.py") if "Replicated)" in file.read_text()]
+    names = [".".join(file.relative_to(TOP / "benchmarks").with_suffix("").parts) for file in files]
+    found += [each for name in names for each in vars(importlib.import_module(name)).values()]
     classes = {each for each in found if isinstance(each, type) and issubclass(each, paxos.Replicated)}
     assert len(classes) > 20
     assert [mistake for each in classes for mistake in mistakes_in(each)] == []

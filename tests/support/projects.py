@@ -65,7 +65,7 @@ MART = {
         FEE = 101; UNUSED = "é", 902; EXPORTED = 102
         DOTTED, RENAMED = 103, 104
         HANDLERS = {}
-        RATES = {"a": 105}
+        RATES = {"a": 105}  # paxos: allow
         for key in "bc":
             RATES[key] = 106
 

@@ -1,0 +1,264 @@
+"""Tells whether a variable of the user's modules and classes is a constant: a value that the source alone determines (rule 38).
+
+A constant has one statement, which uses only the forms that this module knows. No message shows a value, which may be a secret.
+"""
+
+from __future__ import annotations
+
+import ast
+import dataclasses
+import enum
+import functools
+import inspect
+import re
+import sys
+from collections.abc import Collection
+from types import ModuleType, SimpleNamespace
+from typing import Any, Final, NamedTuple
+
+from paxos.codec.caching import cached
+from paxos.codec.classes import is_immutable, type_name
+from paxos.codec.leaves import leaf_of
+from paxos.machine.imported import original
+from paxos.machine.program import TABLES, Module, Program, Target, is_instrument, parts_of
+from paxos.machine.syntax import DEFINITIONS, bindings, has_allow, import_uses, is_kept_result, writes_of
+
+#: The statement of a constant may call these, and all that is in them.
+_PURE: Final = re.compile(
+    r"(abc|annotated_types|attrs?|base64|bisect|builtins|collections|contextlib|copy|dataclasses|datetime|decimal|enum|errno"
+    r"|fractions|functools|hashlib|http\.HTTPStatus|ipaddress|itertools|json|math|msgspec|operator|pathlib\.Pure\w+|paxos"
+    r"|pydantic|re|string|struct|textwrap|types|typing|typing_extensions|uuid\.(UUID|uuid3|uuid5)|zlib|zoneinfo)\b"
+)
+#: It must not even name these.
+_OF_PROCESS: Final = re.compile(
+    r"(os|sys|platform)\b|time\.(tzname|timezone)|datetime\..*\b(now|utcnow|today)$|decimal\.getcontext|.*\.BaseSettings$"
+    r"|builtins\.(open|input|print|hash|id|eval|exec|globals|__import__|__debug__)$"
+)
+
+
+class Variable(NamedTuple):
+    """A name in a module, or in the body of the class ``holder``. It may also be that of a function or a class."""
+
+    module: Module
+    name: str
+    holder: type | None = None
+
+    @property
+    def title(self) -> str:
+        return f"{self.holder.__qualname__}.{self.name}" if self.holder else self.name
+
+    @property
+    def value(self) -> Any:
+        return (vars(self.holder) if self.holder else self.module.names).get(self.name)
+
+    @property
+    def statements(self) -> list[ast.stmt]:
+        """The statements that bind the name."""
+        return _members(self.module, self.holder).get(self.name, []) if self.holder else self.module.defining(self.name)
+
+    @property
+    def is_allowed(self) -> bool:
+        return any(has_allow(self.module.text, each) for each in self.statements)
+
+    @property
+    def is_code(self) -> bool:
+        found = self.statements
+        return bool(found) and all(isinstance(each, DEFINITIONS) and not is_kept_result(each) for each in found)
+
+
+@cached
+def _members(module: Module, kind: type) -> dict[str, list[ast.stmt]]:
+    found: dict[str, list[ast.stmt]] = {}
+    for way in module.find(kind.__qualname__)[-1:]:
+        for statement in vars(way[-1])["body"]:
+            for name in dict(bindings(statement)):
+                found.setdefault(name, []).append(statement)
+    return found
+
+
+class Constants:
+    """The variables of a program, of which a class has ``reached`` some statements.
+
+    With a state ``on_disk``, the objects of libraries pass, such as a table of a database.
+    """
+
+    def __init__(self, program: Program, reached: Collection[ast.AST] = (), *, on_disk: bool = False) -> None:
+        self.program, self._reached, self._on_disk = program, reached, on_disk
+        #: The answers of :meth:`flaw`, by its arguments.
+        self.flaws: dict[tuple[Variable, bool], str | None] = {}
+
+    def member(self, kind: type, name: str) -> list[Variable]:
+        """Returns the variable behind an attribute of a class, if the user has written it."""
+        for base in kind.__mro__:
+            module = self.program.module(base.__module__) if base.__module__ in sys.modules else None
+            if module and module.has_source and not name.startswith(("__", "model_config")):
+                variable = Variable(module, name, base)
+                is_added = not name.startswith("_") and isinstance(variable.value, (str, int, float, *TABLES))
+                if variable.statements or (is_added and module.find(base.__qualname__)):
+                    return [variable]
+        return []
+
+    def named(self, target: Target) -> list[Variable]:
+        """Returns the variables on a path such as ``Fees.CARD.real``."""
+        module, path = target
+        if module is None or not path or not module.has_source or path[0] == "__name__":
+            return []
+        found = [Variable(module, path[0])] if path[0] in module.names or path[0] in module.bound else []
+        for name, before in zip(path[1:], found, strict=False):  # the list grows meanwhile
+            found += self.member(before.value, name) if isinstance(before.value, type) else []
+        return found
+
+    def flaw(self, variable: Variable, called: bool = False) -> str | None:
+        """Returns why a variable is no constant, or None. ``called``: the statement of another variable calls it."""
+        if (key := (variable, called)) not in self.flaws:
+            self.flaws[key] = None  # a function may call itself
+            self.flaws[key] = (
+                None if is_instrument(variable.value) or variable.is_allowed else self._flaw(variable, called)
+            )
+        return self.flaws[key]
+
+    def _flaw(self, variable: Variable, called: bool) -> str | None:
+        module, kind = variable.module, type(variable.value)
+        statements = [each for each in variable.statements if getattr(each, "value", True)]  # not `fee: int`
+        is_own = self.program.is_own(kind.__module__)
+        if (variable.is_code and not called) or (self._on_disk and not is_own and not _PURE.match(kind.__module__)):
+            return None
+        for each in statements:
+            if why := self.flaw_in(module, each, variable.holder, called or is_kept_result(each)):
+                return why
+        if variable.is_code:
+            return None
+        target = Target(module, (variable.title,))
+        changes = {
+            each: at
+            for at in self._users(variable)
+            for each in self.program.changes(at).get(target, ())
+            if each in self._reached
+        }
+        registers = (
+            all(isinstance(each, DEFINITIONS) for each in changes) if changes else _tracks_subclasses(variable.holder)
+        )
+        if registers and any(map(callable, parts_of(variable.value))):
+            return None  # the checksum and the copy have all the code that registers in this table
+        if places := [
+            *self._writes(variable),
+            *map(module.place, statements[1:]),
+            *(at.place(each) for each, at in changes.items()),
+        ]:
+            return f"{places[0]} may change {variable.title}"
+        value = variable.value() if any(map(is_kept_result, statements)) else variable.value
+        if self.program.is_own(type(value).__module__) and not (hasattr(type(value), "__get__") or is_immutable(value)):
+            return f"{variable.title} is an object that the program can change"
+        return f"{variable.title} does not have the value that its source gives it" if self._differs(variable) else None
+
+    def flaw_in(self, module: Module, node: ast.AST, holder: type | None = None, called: bool = False) -> str | None:
+        """Returns why the part of a statement that runs at the import gives no constant. ``called``: its functions run, too."""
+        for at, use, calls in import_uses(node, called):
+            beside = holder and use.at_import and use.path[0] in _members(module, holder)
+            if beside and (why := self.flaw(Variable(module, use.path[0], holder), calls)):
+                return why
+            for target in self.program.resolve(module, use, set()):
+                variables = self.named(target)
+                if why := next(filter(None, (self.flaw(each, calls) for each in variables)), None):
+                    return why
+                if not (variables or beside or _is_pure(("builtins",) * bool(target.module) + target.path, calls)):
+                    return f"{module.place(at)} uses `{'.'.join(use.path)}`"
+        return None
+
+    def _users(self, variable: Variable) -> list[Module]:
+        return [variable.module, *self.program.importers(variable.module, variable.title.partition(".")[0])]
+
+    def _writes(self, variable: Variable) -> list[str]:
+        """Returns the places that plainly change a variable, also if they have not run yet."""
+        return [
+            module.place(node)
+            for module in self._users(variable)
+            for statement in module.body
+            for node, use in writes_of(statement)
+            if variable.name in use.path and self.program.is_imported(module, use)
+            for target in self.program.resolve(module, use, set())
+            if variable in self.named(target)
+        ]
+
+    def is_filled(self, variable: Variable) -> bool:
+        """Whether the running program gives a variable its value, and not the import of its module."""
+        module, statements = variable.module, variable.statements
+        if len(statements) > 1 or Target(module, (variable.name,)) in self.program.changes(module):
+            return False
+        is_plain = not any(self.flaw_in(module, each, variable.holder) for each in statements)
+        return bool(self._writes(variable)) or (is_plain and self._differs(variable))
+
+    def _differs(self, variable: Variable) -> bool:
+        """Runs the statement again, and compares. Only a statement without a flaw may run."""
+        module, name, holder = variable
+        live, statements = variable.value, variable.statements
+        is_field = (
+            name not in vars(holder or object) or hasattr(type(live), "__get__") or isinstance(holder, enum.EnumType)
+        )
+        if holder and (is_field or "<locals>" in holder.__qualname__):
+            return False
+        if isinstance(live, type) or any(isinstance(each, DEFINITIONS) for top in statements for each in ast.walk(top)):
+            return False  # a second class would be one more subclass of its bases
+        if any(each.is_allowed for each in self.behind(variable)[1:]):
+            return False  # allowed code may do anything
+        names = module.names | {key: each for key, each in vars(holder or object).items() if holder and key != name}
+        names["__annotations__"] = {}
+        if not holder:
+            names.pop(name, None)
+        try:
+            exec(compile(ast.Module(statements, []), module.file.path, "exec"), names)
+        except Exception:  # the caller refuses the variable, and the text of the error may show a value
+            return True
+        return not isinstance(names.get(name), dataclasses.Field) and self.content(names.get(name)) != self.content(
+            live
+        )
+
+    def behind(self, variable: Variable) -> list[Variable]:
+        """Returns a variable, and all that its statements name, also through each other."""
+        found = [variable]
+        for each in found:
+            for statement in self.makers(each):
+                for _, use, _ in import_uses(statement, True):
+                    named = self.member(each.holder, use.path[0]) if each.holder else []
+                    named += [one for to in self.program.resolve(each.module, use, set()) for one in self.named(to)]
+                    found += [one for one in named if one not in found]
+        return found
+
+    def makers(self, variable: Variable) -> list[ast.stmt]:
+        """Returns the statements of its own module that bind or change a variable."""
+        changes = self.program.changes(variable.module).get(Target(variable.module, (variable.title,)), [])
+        return [*variable.statements, *changes]
+
+    def content(self, value: Any, depth: int = 12) -> object:
+        """Returns what two runs of a statement must have in common."""
+        kind = type(value)
+        if (
+            isinstance(value, str | bytes | bytearray | int | float | enum.Enum | re.Pattern | None)
+            or leaf_of(kind) is not None
+        ):
+            return repr(value)
+        if depth and isinstance(value, TABLES):
+            parts = [self.content(each, depth - 1) for each in (value.items() if hasattr(value, "items") else value)]
+            return sorted(parts, key=repr) if isinstance(value, set | frozenset) else parts
+        if isinstance(value, type) or inspect.isroutine(value):
+            return getattr(value, "__name__", "")
+        if depth and (self.program.is_own(original(kind.__module__)) or kind is SimpleNamespace):
+            names = [*getattr(value, "__dict__", ()), *getattr(kind, "__slots__", ())]
+            names = [name for name in names if not isinstance(getattr(kind, name, None), functools.cached_property)]
+            return [(name, self.content(getattr(value, name, None), depth - 1)) for name in names if name[:2] != "__"]
+        return type_name(kind)
+
+
+def _tracks_subclasses(kind: type | None) -> bool:
+    return kind is not None and "__init_subclass__" in vars(kind)
+
+
+def _is_pure(path: tuple[str, ...], called: bool) -> bool:
+    """Whether the statement of a constant may use something of a library."""
+    name, holder = ".".join(path), sys.modules.get(path[0])
+    for each in path[1:-1]:
+        holder = inspect.getattr_static(holder, each, None)
+    is_plain = not called and issubclass(
+        type(holder), type | ModuleType | enum.Enum | None
+    )  # not Django's `settings.FEE`
+    return not _OF_PROCESS.match(name) and (is_plain or bool(_PURE.match(name)))
