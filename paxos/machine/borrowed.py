@@ -30,7 +30,7 @@ class Borrowed(msgspec.Struct, frozen=True):
     module: str
     title: str
     sort: str
-    """One of "instrument", "variable" and "setting". A setting is no constant, and only queries reach it."""
+    """One of "instrument", "variable" and "setting". A setting is no constant, and only queries and logs read it."""
     definition: str
     """See :func:`definition_of`."""
     attributes: list[str]

@@ -123,7 +123,7 @@ class Constants:
         is_own = self.program.is_own(kind.__module__)
         if (variable.is_code and not called) or (self._on_disk and not is_own and not _PURE.match(kind.__module__)):
             return None
-        for each in statements:
+        for each in variable.statements:
             if why := self.flaw_in(module, each, variable.holder, called or is_kept_result(each)):
                 return why
         if variable.is_code:
@@ -247,6 +247,11 @@ class Constants:
             names = [name for name in names if not isinstance(getattr(kind, name, None), functools.cached_property)]
             return [(name, self.content(getattr(value, name, None), depth - 1)) for name in names if name[:2] != "__"]
         return type_name(kind)
+
+
+def is_settings_class(value: object) -> bool:
+    """Whether a value is a class of pydantic-settings, whose objects read the environment."""
+    return isinstance(value, type) and "BaseSettings" in [base.__name__ for base in value.__mro__]
 
 
 def _tracks_subclasses(kind: type | None) -> bool:

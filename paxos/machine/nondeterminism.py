@@ -22,7 +22,7 @@ from paxos.codec.ordered_set import OrderedSet
 from paxos.errors import ConfigError
 from paxos.hints import annotated_names
 from paxos.logger import logger
-from paxos.machine.constants import Constants, Variable
+from paxos.machine.constants import Constants, Variable, is_settings_class
 from paxos.machine.declarations import CONVERT, rules_of
 from paxos.machine.flow import ALLOW, Flow, Storage, called
 from paxos.machine.hooks import hooks_of
@@ -376,7 +376,7 @@ class _Scan:
             return None if _is_at_import(flow, node) else _LOCAL  # `_reads` names the place that reads the variable
         if value is sys.modules or holder is sys.modules:
             return _IMPORT
-        if call and isinstance(value, type) and "BaseSettings" in [base.__name__ for base in value.__mro__]:
+        if call and is_settings_class(value):
             return None if _is_at_import(flow, node) else _LOCAL
         generator = getattr(value, "__self__", None) if name else None
         if isinstance(generator, random.Random) or (

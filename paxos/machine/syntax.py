@@ -303,6 +303,7 @@ def import_uses(node: ast.AST, called: bool) -> list[tuple[ast.AST, Use, bool]]:
     nodes, uses = [*(ast.walk(node) if called else _running([node], classes=False))], text_of(node).uses
     hints = [getattr(each, field, None) for each in nodes for field in ("annotation", "returns")]
     idle = {part for each in hints if each for part in ast.walk(each)}
+    idle -= {part for each in idle if isinstance(each, ast.keyword) for part in ast.walk(each)}  # Field(le=LIMIT)
     calls = {each.func for each in nodes if isinstance(each, ast.Call)}
     reads = [each for each in nodes if each in uses and each not in idle and isinstance(vars(each)["ctx"], ast.Load)]
     return [(each, uses[each], called or each in calls) for each in reads]

@@ -15,10 +15,10 @@ import msgspec
 from paxos.errors import ConfigError
 from paxos.hints import is_type
 from paxos.machine.borrowed import Borrowed, definition_of
-from paxos.machine.constants import Constants, Variable
+from paxos.machine.constants import Constants, Variable, is_settings_class
 from paxos.machine.declarations import rules_of
 from paxos.machine.frozen import INIT, Facts, text_checksum
-from paxos.machine.nondeterminism import checked_constants
+from paxos.machine.nondeterminism import checked_constants, mistakes_in
 from paxos.machine.program import Module, Target, is_instrument, parts_of
 from paxos.machine.source import ROOTS, Piece, Reach, source_of
 from paxos.machine.syntax import DEFINITIONS, assignments, is_kept_result, lines_of, text_of, writes_of
@@ -57,6 +57,10 @@ class Extract:
         self._known = rules_of(owner).known.classes
         targets = [each for each in Reach(owner, ROOTS[:-1]).labels if isinstance(each, Target)]
         self._counted = {each for target in targets for each in self.constants.named(target)}  # in the checksum
+        if not mistakes_in(owner):  # then the commands only log their settings
+            objects = [each for each in self._counted if is_settings_class(type(each.value)) and not each.is_allowed]
+            parts = {part for each in objects for part in self.constants.behind(each)}
+            self._counted -= {*objects, *(each for each in parts if isinstance(each.value, enum.EnumType))}
 
     def _refusal(self, why: str) -> ConfigError:
         return ConfigError(f"{self._owner.__name__} cannot be frozen: {why}")

@@ -90,6 +90,7 @@ def old(till: type) -> Any:
             "C()",
             {},
         ),
+        (f"A = {ENV}\nclass C(pydantic.BaseModel): a: typing.Annotated[str, pydantic.Field(pattern=A)]", "C()", {}),
         (f"A = {ENV}\ndef f(a=A): return a", "f()", {}),
         (f"A = {ENV}\ndef by(a): return lambda f: lambda: a\n@by(A)\ndef f(): ...", "f()", {}),
         (f"A = {ENV}\nT = []\ndef add(f): T.append(f)\n@add\ndef f(): return A", "T[0]()", {}),
@@ -166,6 +167,13 @@ def test_a_copy_keeps_what_a_release_redefines(project: Project, conf: str) -> N
     result = release(project, conf, "A")().pay()
     freeze(project)
     assert old(release(project, conf.replace("1", "2"), "A")).pay() == result
+
+
+def test_settings_that_a_command_only_logs_are_the_live_ones(project: Project) -> None:
+    conf = "class E(enum.Enum): A = 1\nclass BaseSettings: e, fee = E.A, 2\ns = BaseSettings()\ndef f(): print(s.fee)"
+    release(project, conf, "f()", "s.fee, s.e is E.A")
+    freeze(project)
+    assert old(release(project, conf.replace("2", "3"))).show() == (3, True)
 
 
 INSTRUMENTS = """
