@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+import itertools
 import os
 import sys
 from collections.abc import Callable, Sequence
@@ -75,8 +77,10 @@ def event_value(owner: type, data: bytes) -> object:
     try:
         return outcomes.of_event(data, readers)
     except VersionRefused:
-        copies = [rules_of(kind).results for kind in with_copies(owner)]
-    return outcomes.of_event(data, [*copies, *readers])  # the last table gives the error
+        for kind in itertools.islice(with_copies(owner), 1, None):
+            with contextlib.suppress(VersionRefused):  # an older copy may fit
+                return outcomes.of_event(data, [rules_of(kind).results])
+        raise
 
 
 def names_of(owner: type) -> ClassNames:

@@ -9,21 +9,18 @@ import re
 import shutil
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from paxos.archive.archive_format import Archive
 from paxos.codec.classes import type_name
-from paxos.codec.leaves import leaf_of
 from paxos.errors import ConfigError, DamagedBackup, error_text, listed
 from paxos.machine.conversion import check_conversion, needed_drops
 from paxos.machine.declarations import Rules
 from paxos.machine.frozen import INIT, JOIN, Package, folder_of, packages_in, series_of
 from paxos.machine.imported import is_installed, is_standard
-from paxos.machine.nondeterminism import refusal_of
-from paxos.machine.program import Target
+from paxos.machine.nondeterminism import checked_constants, refusal_of
 from paxos.machine.replicated import new_object, state_in
 from paxos.machine.schema import CODE, IN_ATTRIBUTES, STORAGE, Schema, conversions_in, differences, identity, schema_of
-from paxos.machine.source import ROOTS, Reach
 from paxos.machine.statemachine import StateMachine, StateMachineFactory, make_machines
 from paxos.offline.archive_catalog import Catalog, choose_cluster, is_archive
 from paxos.offline.backup_reader import group_in_backup
@@ -121,22 +118,12 @@ def _warnings_for_callers(old: Rules, new: Rules) -> Iterator[str]:
             )
 
 
-def _content(value: Any, depth: int = 6) -> object:
-    """Returns what a global of the live code and the same global of a copy must have in common."""
-    if isinstance(value, str | bytes | int | float | None) or leaf_of(type(value)):
-        return repr(value)
-    if depth and isinstance(value, dict | list | tuple | set | frozenset):
-        parts = [_content(each, depth - 1) for each in (value.items() if isinstance(value, dict) else value)]
-        return sorted(parts, key=repr) if isinstance(value, set | frozenset) else parts
-    return type_name(type(value))
-
-
 def proven_files(machine: StateMachine) -> dict[str, bytes]:
     """Returns the files of a copy of the live class, after it has loaded them and compared them with it. Raises ConfigError."""
     owner = type(machine)
-    files, live = Extract(owner).files(), schema_of(state_in(machine))
+    files, live = (extract := Extract(owner)).files(), schema_of(state_in(machine))
     try:
-        frozen = _schema(machine, kind := Package(Path(os.devnull, "copy_0"), files).run())
+        frozen = _schema(machine, kind := Package(Path(os.devnull, "copy_0"), files).run(owner))
     except Exception as error:
         raise ConfigError(
             f"a copy of {owner.__name__} does not work without the rest of the program: {error_text(error)}. Define all that "
@@ -144,12 +131,10 @@ def proven_files(machine: StateMachine) -> dict[str, bytes]:
         ) from error
     other = [] if identity(frozen) == identity(live) else differences(live, frozen) or ["the order of its statements"]
     top = kind.__module__.partition(".")[0]
-    for module, (name,) in [each for each in Reach(owner, ROOTS[:-1]).labels if isinstance(each, Target)]:
-        assert module is not None
-        if _content(module.names.get(name)) != _content(
-            vars(importlib.import_module(f"{top}.{module.name}")).get(name)
-        ):
-            other.append(f"{module.name}.{name} has another value")
+    content = extract.constants.content
+    for each in [each for each in checked_constants(owner) if not each.holder]:
+        if content(each.value) != content(vars(importlib.import_module(f"{top}.{each.module.name}")).get(each.name)):
+            other.append(f"{each.module.name}.{each.name} has another value")
     if other:
         raise ConfigError(
             f"a copy of {owner.__name__} would differ from it: {listed(other, '; ')}. Give each global its whole value in the "
@@ -163,7 +148,10 @@ class Series:
 
     def __init__(self, machine: StateMachine) -> None:
         self._machine, self._owner = machine, type(machine)
-        self._files = proven_files(machine)
+        try:
+            self._files = proven_files(machine)
+        except ConfigError as error:
+            raise refusal_of([self._owner]) or error from None  # the scan knows the line
         folder = folder_of(self._owner)
         assert folder is not None
         self._folder = folder
@@ -192,7 +180,7 @@ class Series:
         if same := [each for each in self._copies if each.facts.checksum == earlier.facts.checksum]:
             yield f"{_shown(same[-1].folder)} has the earlier code already"
             return
-        earlier.load()
+        earlier.load(self._owner)
         if self._has_present_rules():
             present = self._copies.pop()
             moved = self._write(earlier.folder, present.files)
@@ -205,14 +193,13 @@ class Series:
         """Checks all copies and the conversion to the present code. ``write``: also add or refresh the copy of that code."""
         self._check_branches()
         for each in self._copies:
-            each.load()
+            each.check_text()
         if (refusal := refusal_of([self._owner])) is not None:
             if not self._has_present_rules():
                 raise refusal
             yield f"warning: {refusal}"  # this code may be in force
         earlier = self._copies[:-1] if self._has_present_rules() else self._copies
         changes = [*self._changes(earlier)] if earlier else []
-        yield from (f"warning: {each}" for each in Extract(self._owner).warnings())
         if self.is_complete():
             yield f"{_shown(self._copies[-1].folder)} has the present code"
             return
@@ -224,7 +211,7 @@ class Series:
         else:
             folder = self._next()
         if self._copies:
-            old = state_in(new_object(self._machine, self._copies[-1].load()))
+            old = state_in(new_object(self._machine, self._copies[-1].load(self._owner)))
             changes += _warnings_for_callers(old.rules, state_in(self._machine).rules)
         if write:
             self._copies = [*earlier, self._write(folder, self._files, earlier)]
@@ -235,14 +222,16 @@ class Series:
         last, state = earlier[-1], state_in(self._machine)
         goes_back = any(each.facts.checksum == self._facts.checksum for each in earlier)
         try:
-            before = _schema(self._machine, last.load())
+            before = _schema(self._machine, last.load(self._owner))
             had, has = conversions_in(before), conversions_in(schema_of(state))
             if not goes_back:
                 had.check_kept(has)
             warnings, steps = [] if goes_back else [*had.edits_in(has)], had.steps_to(has)
             if before[STORAGE] == IN_ATTRIBUTES and not goes_back:
                 check_conversion(before, state, steps)
-            elif before[STORAGE] == IN_ATTRIBUTES and (drop := needed_drops(before, state, steps, last.load())):
+            elif before[STORAGE] == IN_ATTRIBUTES and (
+                drop := needed_drops(before, state, steps, last.load(self._owner))
+            ):
                 warnings.append(
                     f"this earlier code lacks {listed(drop)}, so it starts only after `paxos admin rollback`"
                 )
