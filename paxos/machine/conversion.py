@@ -116,7 +116,7 @@ def convert(
             return
         data.update(reader.defaults(changes.old[""]) | stored)
         for name, value in data.items():
-            if why := _surprise(changes, owner, name, value, initial.get(name)):
+            if why := surprise(changes, owner, name, value, initial.get(name)):
                 changes.left.setdefault(name, why)
         names = [each for each in data if each in initial or (each in values and not each.startswith("__pydantic_"))]
         fill(machine, {name: data[name] for name in names if name not in changes.left})
@@ -139,7 +139,7 @@ def convert(
         _settle(machine, after, reader.stand_ins, hook)
 
 
-def _surprise(changes: Changes, owner: type, name: str, value: object, initial: object) -> str:
+def surprise(changes: Changes, owner: type, name: str, value: object, initial: object) -> str:
     """Returns why an attribute does not convert, if only its value shows this. The schema lacks it, or lacks its type."""
     place, new = f"{owner.__name__}.{name}", changes.attributes.get(name, ANY)
     if name.startswith("__pydantic_") or changes.old[""].fields.get(name, ANY) != ANY:

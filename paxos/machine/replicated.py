@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import io
+import math
 import struct
 import sys
 import weakref
@@ -14,6 +15,7 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar, cast
 
 from paxos.codec._checksum import Walk
+from paxos.codec._objects import attributes
 from paxos.codec.caching import cached
 from paxos.codec.classes import describe
 from paxos.codec.errors import Malformed, Unavailable, Unknown
@@ -30,9 +32,11 @@ from paxos.machine.declarations import CONVERT, Rules, rules_of
 from paxos.machine.events import LONGEST_TOPIC, Record, Unfit, encoded, event_value, topic_bytes
 from paxos.machine.hooks import check_attributes, check_hooks
 from paxos.machine.imported import note_files
+from paxos.machine.in_place import plan
 from paxos.machine.inspection import of_library
 from paxos.machine.methods import Declaration, name_in
-from paxos.machine.schema import IN_ATTRIBUTES, STORAGE, Schema
+from paxos.machine.old_state import fill
+from paxos.machine.schema import IN_ATTRIBUTES, STORAGE, Schema, schema_of
 from paxos.machine.state import State, state_of
 from paxos.machine.statemachine import (
     SnapshotReader,
@@ -47,6 +51,7 @@ M = TypeVar("M", bound=StateMachine)
 
 _FORMAT: Final = 3  # of the snapshots
 _HEAD: Final = struct.Struct("<I")  # the format
+_SMALL_REST: Final = 1 << 19  # bytes; copying more would hold up writes
 
 
 class Replicated(StateMachine):
@@ -474,6 +479,24 @@ def convert_files(root: StateMachine) -> None:
     _call_without_caller(machine, CONVERT, partial(getattr(machine, CONVERT), machine))
 
 
+def _plan(root: StateMachine, machine: Replicated, limit: float = math.inf) -> Callable[[], None] | None:
+    old = serving(root)
+    return None if isinstance(old, _Unread) else plan(root, old, state_in(old), machine, state_in(machine), limit)
+
+
+def moves_in_place(root: StateMachine, kind: type) -> bool:
+    """Whether a class takes the state with hardly any copy, and runs no new ``after_restore`` on it. It changes nothing."""
+    try:
+        machine = new_object(root, kind)
+        return _plan(root, machine, _SMALL_REST) is not None and _rebuilding(machine) == _rebuilding(serving(root))
+    except Exception:
+        return False  # the trial reports the error of the user's code
+
+
+def _rebuilding(machine: StateMachine) -> set[str]:
+    return {text for place, text in schema_of(state_in(machine)).items() if place.endswith(".after_restore")}
+
+
 def convert_state(root: StateMachine, kind: type, schema: Schema, *, hook: bool, trial: bool = False) -> None:
     """Gives a state in memory to a new object of a class. ``schema`` is that of the present state.
 
@@ -486,7 +509,11 @@ def convert_state(root: StateMachine, kind: type, schema: Schema, *, hook: bool,
         for name in ("instance", "now", "steady", "epoch"):
             setattr(machine.paxos, name, getattr(root.paxos, name))
         emit_into(machine, lambda topic, data: None)
-    if schema[STORAGE] == IN_ATTRIBUTES:
+    if not (hook or trial) and (move := _plan(root, machine)):
+        move()
+        if old is root:  # the program holds this object, so it needs its attributes
+            fill(root, attributes(new_object(root, type(root))))
+    elif schema[STORAGE] == IN_ATTRIBUTES:
         source = _after_head(io.BytesIO(old.data), kind) if isinstance(old, _Unread) else (old, state_in(old))
         _call_without_caller(machine, CONVERT, partial(convert, source, schema, machine, state_in(machine), hook=hook))
     else:

@@ -109,15 +109,19 @@ class State:
             raise TypeError(_refusal(machine, error)) from None
         writer.write(_SIZE.pack(0))
 
-    def read(self, machine: Any, reader: SnapshotReader) -> None:
-        """Replaces the state. Raises ValueError if the bytes do not fit. Transient attributes stay as they are."""
-        name = self.rules.owner.__name__
+    def clear(self, machine: object) -> None:
+        """Removes the stored attributes."""
         description = describe(type(machine))
         for each in (*attributes(machine), *description.cached):
             if each in description.slots:
                 description.slots[each].__delete__(machine)
             else:
                 vars(machine).pop(each, None)
+
+    def read(self, machine: Any, reader: SnapshotReader) -> None:
+        """Replaces the state. Raises ValueError if the bytes do not fit. Transient attributes stay as they are."""
+        name = self.rules.owner.__name__
+        self.clear(machine)
         try:
             self.table.read_state(machine, lambda: next_piece(reader, name))
         except Malformed as error:

@@ -59,7 +59,7 @@ STATE: Final = (
     Mutant(
         "restore-keeps-attributes",
         "46: a restore keeps an attribute that the checkpoint does not have",
-        "machine/state.py:read",
+        "machine/state.py:clear",
         "vars(machine).pop(each, None)",
         "pass",
         hunt=_WORKS,
@@ -111,5 +111,13 @@ STATE: Final = (
         " and is_deterministic(factory)",
         "",
         hunt=_BY_NAMES + "test_a_loss_is_refused_without_the_state",
+    ),
+    Mutant(
+        "cache-stays-in-place",
+        "46: an object that changes its class keeps a value that the old code has cached",
+        "machine/in_place.py:_class_for",
+        " or has_cache or not all(_is_ordinary(new, name) for name in names)",
+        "",
+        hunt="test machine/test_in_place.py::test_the_result_is_that_of_a_checkpoint",
     ),
 )

@@ -1,0 +1,118 @@
+"""Gives a state to code with the same types, mostly without a copy. The result is that of :func:`convert` (rule 46).
+
+An object changes its class in place if only the state refers to it, and if a conversion would give it just the attributes that
+it has. The *rest*, such as members of enums and constants of a module, is written as bytes and read again.
+"""
+
+from __future__ import annotations
+
+import enum
+import inspect
+import io
+from collections import deque
+from collections.abc import Callable
+from functools import cache, partial
+from typing import Any, Final
+
+from paxos.codec._objects import attributes
+from paxos.codec._owned import Owned, can_become
+from paxos.codec.classes import FIELDS_SET, describe, type_name
+from paxos.codec.errors import Malformed, Unstorable
+from paxos.codec.table import Table, resets_of, setter_of
+from paxos.machine.conversion import surprise
+from paxos.machine.old_state import OldReader, can_hold, fill
+from paxos.machine.schema import IN_ATTRIBUTES, STORAGE, Schema, schema_of
+from paxos.machine.schema_changes import Changes
+from paxos.machine.state import State
+
+#: The places of a schema that describe a state begin with these words.
+_TYPES: Final = ("attribute ", "class ", "subclass ", "alias ", "note/", STORAGE)
+
+
+def plan(
+    root: object, old: object, before: State, machine: object, after: State, limit: float
+) -> Callable[[], None] | None:
+    """Returns a function that moves the state from ``old`` to the new ``machine``. Only that function changes anything.
+
+    None: the state needs :func:`convert`, or its rest has more than ``limit`` bytes. ``root`` is the object of the program.
+    """
+    schema = schema_of(before)
+    changes, initial = Changes(schema, after), attributes(machine)
+    if not _keeps_types(schema, after) or changes.changed or changes.left or changes.items:
+        return None
+    nested = [each for each in after.stored.classes if each is not type(machine) and not issubclass(each, enum.Enum)]
+    if any(describe(each).transient for each in nested):
+        return None  # their after_restore methods must run in the order of a restore
+    reader = OldReader(changes, after, fill)
+    try:
+        owned = Owned(
+            [value for name, value in attributes(old).items() if name != FIELDS_SET],
+            _transients(old) + ([] if root is old else _transients(root)),
+            cache(partial(_class_for, before, changes)),
+        )
+        new = dict(zip(owned.rest, _copies([*owned.rest.values()], before, reader, limit), strict=True))
+    except (Unstorable, Malformed):
+        return None  # `convert` mends the value, or raises the error with its place
+    stored = attributes(old)
+    data = reader.defaults(changes.old[""]) | stored
+    kept = {*initial, *stored, *reader.other_defaults(changes.old[""], type(machine))}
+    if reader.stand_ins or any(surprise(changes, type(machine), name, data[name], initial.get(name)) for name in data):
+        return None
+
+    def move() -> None:
+        owned.change(new)
+        fill(machine, {name: new.get(id(value), value) for name, value in data.items() if name in kept})
+        before.clear(old)
+
+    return move
+
+
+def _keeps_types(schema: Schema, after: State) -> bool:
+    types = {(place, text) for place, text in schema.items() if place.startswith(_TYPES)}
+    return schema[STORAGE] == IN_ATTRIBUTES and types <= schema_of(after).items()
+
+
+def _transients(machine: object) -> list[object]:
+    """Returns the indexes of an old object. They may refer to owned objects, because the new object builds its own."""
+    names = describe(type(machine)).transient
+    return [value for name, value in vars(machine).items() if name in names]
+
+
+def _class_for(before: State, changes: Changes, kind: type, names: tuple[str, ...]) -> type | None:
+    """Returns the class that an object with these names in its ``__dict__`` takes in place, or None."""
+    new: Any = changes.new.get(type_name(kind))
+    if new is None or not before.table.name_of(kind, kind) or hasattr(kind, "__del__") or hasattr(new, "__del__"):
+        return None
+    was, now = describe(kind), describe(new)
+    names = (*was.slots, *names)
+    if now.container is not None and not issubclass(new, dict | list | tuple | deque):
+        return None
+    has_fields = now.fields.keys() <= {*names} and [*was.fields] == [*now.fields]
+    is_complete = not names if issubclass(new, tuple) else has_fields
+    gets_more = FIELDS_SET in names and (new.__private_attributes__ or new.model_config.get("extra") == "allow")
+    has_cache = resets_of(now) or was.skipped.intersection(names)
+    if not is_complete or gets_more or has_cache or not all(_is_ordinary(new, name) for name in names):
+        return None
+    return new if new is kind or can_become(kind, new, was.container) else None
+
+
+def _is_ordinary(kind: type, name: object) -> bool:
+    """Whether a class stores an attribute, and no property hides it."""
+    if type(name) is not str or not can_hold(kind, name):
+        return False
+    setter = setter_of(describe(kind), name)
+    return setter is None or setter is inspect.getattr_static(kind, name)
+
+
+def _copies(values: list[object], before: State, reader: OldReader, limit: float) -> list[object]:
+    written = io.BytesIO()
+
+    def write(piece: bytes) -> None:
+        written.write(piece)
+        if written.tell() > limit:
+            raise Unstorable(values, "is too large")
+
+    # This table refuses the state machine, through which the rest would reach owned objects.
+    table = Table([each for each in before.stored.classes if each is not before.rules.owner], before.stored.fields)
+    table.write_state(values, write)
+    return list(reader.decode_result(written.getvalue()))
