@@ -331,6 +331,8 @@ class Admin(_Admin):
         Call it at any node, after all nodes have the new code. It also raises the format of the cluster, if a new release
         of this library has a new one. Afterwards no node can go back to the old code. You may repeat the call.
 
+        The trial of a conversion may outlast ``timeout``. A repeated call then uses the same trial.
+
         :param kind: raise only the version of this kind, which all groups of the kind share. ``""``: only that of the first
             group. The call then returns the version of this kind. ``status().kind_versions`` has the versions of all kinds.
         :raises ConfigError: the kind is not known.

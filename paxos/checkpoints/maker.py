@@ -27,6 +27,7 @@ from paxos.errors import CheckpointFailed
 from paxos.logger import logger
 from paxos.machine.replicated import serving
 from paxos.machine.statemachine import StateMachine, StateMachineFactory, stores_state
+from paxos.system.code_in_force import CodeInForce
 from paxos.system.machines import Machines
 from paxos.system.records import Check
 from paxos.tasks.background import Background, Workers
@@ -226,16 +227,30 @@ class Maker:
             manifest = writing.commit()
         return self._store.prove(manifest, self._copy.step)
 
-    def _make_in_mirror(self, cut: Cut, done: Made, factory: StateMachineFactory, check: Check | None) -> None:
+    def _mirror_job(self, cut: Cut, factory: StateMachineFactory, check: Check | None) -> MirrorJob:
         status = self._engine.status()
-        mirror = self._mirror = Mirror(
-            MirrorJob(
-                str(self._directory.parent if self._engine.id else self._directory), status.node_id,
-                status.incarnation, cut, factory, self._rate, self._engine.id, self._code,
-                self._applied.machines.first_epoch, check, self._applied.machines.agreed.typed.for_mirror(),
-                list(self._applied.machines.system.failed_calls.open.values()),
-            )
+        return MirrorJob(
+            str(self._directory.parent if self._engine.id else self._directory), status.node_id,
+            status.incarnation, cut, factory, self._rate, self._engine.id, self._code,
+            self._applied.machines.first_epoch, check, self._applied.machines.agreed.typed.for_mirror(),
+            list(self._applied.machines.system.failed_calls.open.values()),
         )  # fmt: skip
+
+    def mirror_for(self, trial: Callable[[CodeInForce], object], newest: Manifest | None) -> Mirror | None:
+        """Returns a mirror for a trial on the present state, or None if this process should run the trial."""
+        applied, chain = self._applied, self._applied.chain
+        if (
+            self._factory is None
+            or chain is None
+            or applied.machines.agreed.typed.waits
+            or not self.needs_mirror(newest)
+        ):
+            return None
+        cut = Cut(applied.applied + 1, chain, bytes.fromhex(self._engine.node.signature()), self._engine.membership())
+        return Mirror(msgspec.structs.replace(self._mirror_job(cut, self._factory, None), trial=trial))
+
+    def _make_in_mirror(self, cut: Cut, done: Made, factory: StateMachineFactory, check: Check | None) -> None:
+        mirror = self._mirror = Mirror(self._mirror_job(cut, factory, check))
 
         def work() -> Manifest:
             try:

@@ -12,13 +12,13 @@ import os
 from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, cast
 
 from paxos.alarm import Alarms, ends_process
 from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.checkpoints.maker import CLOSED, AppliedState, Made, Maker
 from paxos.checkpoints.manifest import Manifest
-from paxos.checkpoints.mirror import MirrorDiffers, OtherCode
+from paxos.checkpoints.mirror import MirrorDiffers, OtherCode, Tried, tried
 from paxos.checkpoints.policy import CheckpointPolicy, Schedule, StoredSizes
 from paxos.checkpoints.progress import HANGS, STALLS, Failures, Progress
 from paxos.checkpoints.retention import Retention, is_oversized
@@ -29,6 +29,7 @@ from paxos.engine._node_engine import GroupEngine
 from paxos.errors import CheckpointFailed, DamagedState, NodeClosed, StorageError, error_repr, error_text
 from paxos.machine.statemachine import has_snapshot, unwrapped
 from paxos.members.member_table import Table, true_from
+from paxos.system.code_in_force import CodeInForce
 from paxos.system.folders import is_full_disk
 from paxos.tasks.peers import Peers
 from paxos.tasks.runner import Tasks
@@ -497,6 +498,21 @@ class CheckpointManager:
         self.unapplied.covered(manifest.instance)
         self._state.machines.covered(manifest.instance)
         self.retention.add(manifest)
+
+    async def run_trial(self, trial: Callable[[CodeInForce], object]) -> Tried:
+        """Runs the trial of an upgrade, in a mirror if possible. Await it in a task of the group. ``trial`` is pickled."""
+        while self.running and self._maker.in_child and not self.stalls:  # each mirror has a copy of the state
+            await self._tasks.sleep(CHECK_EVERY)
+        if (mirror := self._maker.mirror_for(trial, self.retention.newest)) is not None:
+            try:
+                return cast("Tried", await self._tasks.run(mirror.answer))
+            except (CheckpointFailed, OSError) as error:
+                self._alarms.log(
+                    logging.WARNING, "no mirror could try the upgrade, so writes wait while this node does: %r", error
+                )
+            finally:
+                mirror.cancel()  # the group may have been closed
+        return tried(partial(trial, self._state.machines.agreed.typed), self._engine.now)
 
     # -- damage
 

@@ -8,6 +8,8 @@ The child has its own GIL and can use another core, so it does not delay the nod
 4. proves that it runs the code of the node,
 5. writes its state as a checkpoint, and ends.
 
+For the trial of an upgrade, the child converts its state after step 2, and writes nothing.
+
 The child takes no lock and opens no socket. If the node ends, the child ends, too.
 
 The child is a new interpreter and not a fork. A fork would inherit the locks that other threads of the node hold at
@@ -24,8 +26,9 @@ import signal
 import subprocess
 import sys
 import threading
+import time
 import traceback
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
 from multiprocessing.connection import Connection, Pipe
@@ -44,7 +47,7 @@ from paxos.checkpoints.progress import Copy
 from paxos.checkpoints.same_code import Code
 from paxos.checkpoints.snapshot import Cut, Writing, restore_machines
 from paxos.children import search_path
-from paxos.errors import CheckpointFailed, ConfigError, DamagedCheckpoint, error_text
+from paxos.errors import CheckpointFailed, ConfigError, DamagedCheckpoint, error_repr, error_text
 from paxos.kernel import offer_to_oom_killer, process_work
 from paxos.log._data_dir import DataDir
 from paxos.log._files import Files
@@ -52,6 +55,7 @@ from paxos.log._reserve import with_reserve
 from paxos.logger import logger
 from paxos.machine.statemachine import StateMachineFactory, make_machines
 from paxos.system import schemas
+from paxos.system.code_in_force import CodeInForce
 from paxos.system.group_table import GroupTable, files_of_group
 from paxos.system.machines import Machines
 from paxos.system.records import Check, Failure, Verdict
@@ -84,6 +88,24 @@ class MirrorDiffers(CheckpointFailed):
     """The child has computed other checksums than the node. The argument says which ones."""
 
 
+class Tried(Struct, frozen=True):
+    """The outcome of the trial of an upgrade: its duration, or the text and the traceback of its error."""
+
+    seconds: float = 0.0
+    error: str = ""
+    trace: str = ""
+
+
+def tried(work: Callable[[], object], clock: Callable[[], int]) -> Tried:
+    """Runs a trial. ``clock`` counts ns."""
+    begun = clock()
+    try:
+        work()
+    except Exception as error:
+        return Tried(0.0, error_repr(error), traceback.format_exc())
+    return Tried((clock() - begun) / 1e9)
+
+
 class MirrorJob(Struct, frozen=True):
     """Describes one checkpoint to make."""
 
@@ -109,6 +131,8 @@ class MirrorJob(Struct, frozen=True):
     """The code of the node's state machines. None: it is not checked."""
     failures: list[Failure] | None = None
     """The failed calls of the node whose verdict comes after the checkpoint. None: they are not checked."""
+    trial: Callable[[CodeInForce], object] | None = None
+    """The child calls this function in place of making the checkpoint."""
 
     def files(self, folder: DataDir) -> Files:
         """Returns the checkpoint files of the group."""
@@ -186,6 +210,13 @@ class Mirror:
         :raises CheckpointFailed: the checkpoint could not be made, for the reason in the message. Its files were
             removed.
         """
+        try:
+            return Manifest.decode(self.answer())
+        finally:
+            with_reserve(self._remove_leftovers)
+
+    def answer(self) -> Any:
+        """Runs the child. Returns its encoded manifest, or the :class:`Tried` of a trial. Raises CheckpointFailed."""
         ours, theirs = with_reserve(Pipe)
         try:
             with theirs:
@@ -198,7 +229,6 @@ class Mirror:
             if self._process is not None:
                 self._process.kill()
                 self._process.wait()
-            with_reserve(self._remove_leftovers)
 
     def progress(self) -> tuple[int, int]:
         """Returns how many bytes the child has read and written, and its CPU time. The numbers are 0 before the child
@@ -233,7 +263,7 @@ class Mirror:
             except OSError as error:
                 raise self._failure(f"the child process could not be started: {error}") from error
 
-    def _exchange_messages(self, ours: Connection) -> Manifest:
+    def _exchange_messages(self, ours: Connection) -> object:
         job = self._job
         main = _main_module() if b"__main__" in bytes(ForkingPickler.dumps(job.factory)) else None
         ours.send(search_path())
@@ -254,7 +284,7 @@ class Mirror:
             error = self._failure(what)
             error.add_note(trace)
             raise error
-        return Manifest.decode(what)
+        return what
 
     def _how_it_ended(self) -> str:
         if self._cancelled:
@@ -267,6 +297,8 @@ class Mirror:
         return f"the child process ended with status {code} too early; see its output. {GUARD[0].upper()}{GUARD[1:]}"
 
     def _failure(self, why: str) -> CheckpointFailed:
+        if self._job.trial is not None:
+            return CheckpointFailed(why)
         return CheckpointFailed(f"the checkpoint at instance {self._job.cut.instance} was not made: {why}")
 
     def _remove_leftovers(self) -> None:
@@ -294,14 +326,14 @@ def _serve(connection: Connection) -> None:
     os.nice(nice)
     _raise_oom_score()
     status = 0
-    answer: tuple[str, bytes | str, str]
+    answer: tuple[str, bytes | str | Tried, str]
     try:
         if main is not None:
             _import_main(*main)
         job = connection.recv()
         _check_code(job.code)
         connection.send(("begun", "", ""))
-        answer = ("made", _make_checkpoint(job).encode(), "")
+        answer = ("made", _make_checkpoint(job).encode() if job.trial is None else _try(job, job.trial), "")
     except OtherCode as error:
         status = 1
         answer = ("other code", str(error), "")
@@ -365,6 +397,16 @@ def _make_checkpoint(job: MirrorJob) -> Manifest:
         writing.fill()
         _check_code(job.code)  # again, because methods may import further modules
         return writing.commit()
+
+
+def _try(job: MirrorJob, trial: Callable[[CodeInForce], object]) -> Tried:
+    folder = DataDir(job.directory)
+    files = job.files(folder)
+    state, first, chain = _restore_newest(job, CheckpointStore(files), SkipList(files))
+    _replay(job, files, state, first, chain)
+    outcome = tried(partial(trial, state.agreed.typed), time.process_time_ns)  # a child often waits for a processor
+    _check_code(job.code)
+    return outcome
 
 
 def _restore_newest(job: MirrorJob, store: CheckpointStore, skips: SkipList) -> tuple[Machines, int, int]:

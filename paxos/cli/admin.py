@@ -194,6 +194,8 @@ async def _upgrade(client: Operator, group: str | None) -> None:
     before = await client.status()
     old, counts = _versions(before), Counter(kinds.values())
     try:
+        for warning in await client.ask("TRYUPGRADE", TIMEOUT, kind=only):
+            click.echo(warning)
         await client.admin.upgrade(kind=only, timeout=TIMEOUT)
     except VersionRefused as error:
         new = _versions(await client.status())

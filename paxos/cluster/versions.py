@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from operator import methodcaller
 from typing import Final
 
 from msgspec.structs import replace
@@ -24,7 +25,6 @@ from paxos.errors import (
     Refused,
     SchemaDiffers,
     VersionRefused,
-    error_repr,
     group_title,
     kind_title,
     listed,
@@ -40,7 +40,7 @@ from paxos.tasks.completion import NOBODY, Completion, nanoseconds
 from paxos.tasks.messages import AskReport, Report
 from paxos.tasks.peers import TRIPS
 from paxos.tasks.retry import in_doubt
-from paxos.tasks.runner import Task, Tasks
+from paxos.tasks.runner import Future, Task, Tasks
 
 #: Seconds until a row that was not chosen is proposed again, and between two attempts of the option auto_upgrade.
 AGAIN: Final = 0.5
@@ -48,8 +48,11 @@ AGAIN: Final = 0.5
 PAUSE: Final = 0.05
 #: An upgrade waits at most this many ns for members that have just started, or that apply slowly.
 PATIENCE: Final = 5 * 10**9
-#: After a conversion has failed its trial, the option auto_upgrade waits for this many ns.
+#: After a conversion has failed its trial, the option auto_upgrade waits for this many ns. A long trial that
+#: has succeeded counts for as long, so a repeated call need not wait for another one.
 NEXT_TRIAL: Final = 60 * 10**9
+#: An upgrade warns of a conversion that takes this many seconds.
+NOTICEABLE = 0.1
 #: No node has this id.
 NO_NODE: Final = 0xFFFF_FFFF
 
@@ -97,6 +100,7 @@ class Versions:
         self._running = running
         self._is_ready: Callable[[str], bool] = lambda kind: False
         self._failed_trials: dict[str, tuple[int, VersionRefused]] = {}  # by kind, with the time of the trial
+        self._trials: dict[tuple[str, int], Future[str]] = {}  # by kind and version: those that run, or still count
         #: The ids of the groups that have no checkpoint since other code has taken over.
         self.upgraded: dict[int, None] = {}
         self.timestamps = Timestamps(first, running, tasks, self, wall)
@@ -440,7 +444,9 @@ class Versions:
                         f"the nodes {unready} lack the code in force for {kind_title(kind)}, and have not applied their logs. "
                         "Nothing was upgraded. Follow their alarms, or upgrade again"
                     )
+                left = deadline - self._tasks.now()
                 await self.try_conversion(kind)
+                deadline = self._tasks.now() + left  # the duration of a trial depends on the size of the state
             await self._commit(Raise(members, kind=only).encode(), deadline)
             for kind in [
                 kind
@@ -468,20 +474,48 @@ class Versions:
         nodes = [node for node, report in self.reports(since).items() if kind in report.unready]
         return sorted(nodes + [self._first.node_id] * (self.lacks(kind) and not self._is_ready(kind)))
 
-    async def try_conversion(self, kind: str) -> None:
-        """Converts a copy of each state of a kind on this node. Raises VersionRefused, because a failure would stop all nodes."""
+    async def try_conversions(self, deadline: int, only: str | None) -> list[str]:
+        """Runs the trials for an upgrade. Returns the warnings for the operator."""
+        wanted = self._all_kinds() if only is None else [only]
+        await self._poll(lambda: self.reported and not self.held_back(wanted), self._patience(deadline))
+        kinds = self._first.agreed.versions.possible(self.members(), only)
+        return [warning for kind in kinds if (warning := await self.try_conversion(kind))]
+
+    async def try_conversion(self, kind: str) -> str:
+        """Converts a copy of each state of a kind that needs a trial. Returns a warning if writes will wait.
+
+        Raises VersionRefused, because a failure would stop all nodes.
+        """
+        key = kind, self._first.agreed.versions.version_of(kind)
+
+        async def share(outcome: Future[str]) -> None:
+            self._tasks.start(self._try_groups(kind), outcome)
+            if await outcome.error() is None and outcome.result():
+                await self._tasks.sleep(NEXT_TRIAL / 1e9)
+            del self._trials[key]
+
+        if key not in self._trials:
+            self._trials[key] = self._tasks.future()
+            self._tasks.start(share(self._trials[key]))
+        return await self._trials[key]
+
+    async def _try_groups(self, kind: str) -> str:
+        begun, seconds = self._tasks.now(), list[float]()
 
         async def attempt(group: Group) -> None:
-            try:
-                if group.error is None and group.agreed.in_force == self._first.agreed.versions.version_of(kind):
-                    group.agreed.typed.try_upgrade()
-            except Exception as error:
+            if group.error is not None or group.agreed.in_force != self._first.agreed.versions.version_of(kind):
+                return
+            if not group.agreed.typed.needs_trial():
+                return
+            tried = await group.checkpoints.run_trial(methodcaller("try_upgrade"))
+            seconds.append(tried.seconds)
+            if tried.error:
                 refusal = VersionRefused(
-                    f"the new code cannot convert the state of {group_title(group.name)}: {error_repr(error)}. Nothing was "
+                    f"the new code cannot convert the state of {group_title(group.name)}: {tried.error}. Nothing was "
                     "upgraded. Correct the code, and deploy it"
                 )
-                logger.error("%s", refusal, exc_info=error)
-                refusal.__cause__ = error.with_traceback(None)  # so the server knows that the text may quote data
+                logger.error("%s\n%s", refusal, tried.trace)
+                refusal.__cause__ = Exception(tried.trace)  # so the server knows that the text may quote data
                 self._failed_trials[kind] = self._tasks.now(), refusal
 
         self._failed_trials.pop(kind, None)
@@ -494,9 +528,17 @@ class Versions:
         for group in [group for group in self._running.values() if group.kind == kind and group.agreed.code.name]:
             if not group.state.hangs:
                 group.tasks.start(attempt(group), done := self._tasks.future())  # it runs between two instances
-                await done.wait()
+                if (failure := await done.error()) is not None and not group.tasks.closed:
+                    raise failure
             if kind in self._failed_trials:
                 raise self._failed_trials[kind][1]
+        if self._tasks.now() - begun > nanoseconds(NOTICEABLE):
+            await self._tasks.sleep(PAUSE)  # the program gets a turn before the upgrade holds it up again
+        if not seconds or sum(seconds) < NOTICEABLE:
+            return ""
+        warning = f"writes will wait for up to about {sum(seconds):.1f} s while the nodes convert {kind_title(kind)}"
+        logger.warning("%s", warning)
+        return warning
 
     async def _wait_for_leaders(self, deadline: int) -> None:
         """Waits until the other nodes know the new versions. Their timestamps bring the versions to the groups that they lead."""

@@ -134,6 +134,7 @@ VERBS: Final[dict[str, Verb]] = {
     "OVERVIEW": Verb("overview", STATUS, _NODE, Effect.NONE, {"every_group": bool}, dict[str, Any]),
     "WAITING": Verb("waiting", ANY_USER, _NODE, result=list[str]),
     "CATCHUP": Verb("catch_up", ANY_USER, _NODE),
+    "TRYUPGRADE": Verb("try_upgrade", b"PAXOS.UPGRADE", _NODE, Effect.NONE, {"kind": str | None}, list[str], math.inf),
     "PLANRESTORE": _seeding("plan", msgspec.Raw, name=str, kind=str, voters=_VOTERS),
     "BEGINRESTORE": _seeding(
         "begin", tuple[int, int, int, str], ticket=str, name=str, kind=str, voters=_VOTERS, start=int, epoch=int

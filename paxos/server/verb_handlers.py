@@ -78,6 +78,11 @@ def _catch_up(calls: LocalNode, done: Completion, timeout: float) -> None:
     calls.group.reads.submit(done, (), False, calls.group.proposals.machine, "linearizable", None, timeout)
 
 
+def _try_upgrade(calls: LocalNode, done: Completion, kind: str | None, timeout: float) -> None:
+    tasks = calls.runtime.tasks
+    tasks.start(calls.runtime.cluster.versions.try_conversions(tasks.now() + nanoseconds(timeout), kind), done)
+
+
 def _waiting(calls: LocalNode, done: Completion, timeout: float) -> None:
     engine = calls.runtime.engine
     reached = {engine.node_id, *(peer for peer, up in engine.peers().items() if up)}
@@ -114,6 +119,7 @@ _HANDLERS: Final[dict[str, Callable[..., None]]] = {
     "change_members": _change_members,
     "checkpoint": lambda calls, done, timeout: calls.checkpoint(done),
     "catch_up": _catch_up,
+    "try_upgrade": _try_upgrade,
     "waiting": _waiting,
     "overview": _overview,
     **{f"seeding_{step}": partial(_seeding, step) for step in ("plan", "begin", "offer", "put", "finish", "cancel")},

@@ -6,14 +6,22 @@ can then follow the log only as long as no value arrives and no timer is due. A 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from paxos.errors import UnknownVersion, kind_title
 from paxos.machine.inspection import NEWEST
-from paxos.machine.replicated import convert_files, convert_state, serve_new, serve_with, serving, state_in
+from paxos.machine.replicated import (
+    convert_files,
+    convert_state,
+    moves_in_place,
+    serve_new,
+    serve_with,
+    serving,
+    state_in,
+)
 from paxos.machine.schema import HOOK, TIMER, Schema, schema_of
 from paxos.machine.source import source_of
 from paxos.machine.statemachine import StateMachine, has_marks, stores_state
@@ -264,10 +272,19 @@ class CodeInForce:
         found = {id_: each.kind for id_, each in choices.items() if each.kind is not None}
         self.taking = Taking(version, {id_: found.get(id_, type(machine)) for id_, machine in self._machines.items()})
 
+    def needs_trial(self) -> bool:
+        """Whether the upgrade may fail, or hold up writes for long."""
+        return any(hook or not moves_in_place(machine, kind) for machine, kind, _, hook in self._upgrades())
+
     def try_upgrade(self) -> None:
         """Converts the states in memory for the live code, and drops the result. Raises each error of the conversion."""
+        for machine, kind, old, hook in self._upgrades():
+            convert_state(machine, kind, old, hook=hook, trial=True)
+
+    def _upgrades(self) -> Iterator[tuple[StateMachine, type, Schema, bool]]:
+        """Yields the arguments of ``convert_state`` for each state in memory that the upgrade gives to another class."""
         for id_, old in self._layouts.items():
             machine, new = self._machines[id_], self._code.schema[id_]
             if not stores_state(machine) and type(serving(machine)) is not type(machine):
                 hook = self.schemas().hook_version(self.kind, id_, new[HOOK]) == NEWEST
-                convert_state(machine, type(machine), old, hook=hook, trial=True)
+                yield machine, type(machine), old, hook

@@ -102,7 +102,7 @@ def test_each_call_and_command_needs_its_right() -> None:
     admin = set(
         b"BACKUP CHANGEMEMBERS CHECKPOINT DROPGROUP RESETTIME SETEVENTLIMIT SETKEYLIFETIME SETKEYLIMIT SETLEASE SETQUOTA "
         b"PLANRESTORE BEGINRESTORE SEEDMANIFEST SEEDPIECE ENDRESTORE CANCELRESTORE "
-        b"RESUME SETVOTERS SKIP TRANSFER TRANSFERALL UPGRADE OVERVIEW".split()
+        b"RESUME SETVOTERS SKIP TRANSFER TRANSFERALL TRYUPGRADE UPGRADE OVERVIEW".split()
     )
     calls = set(server._CALLS) - {b"PING", b"AUTH"}
     writes = calls - harmless - admin - {b"READ", b"EVENTS"}
@@ -266,6 +266,7 @@ def test_operators_log_in_and_leave_a_line(caplog: pytest.LogCaptureFixture, mon
     lines = [line.partition("the user ")[2].split() for line in caplog.messages if " asks for " in line]
     assert [" ".join([words[0], *words[5:]]) for words in lines] == [
         "operator 'BACKUP 30.0 BEGIN'",
+        """operator 'TRYUPGRADE {"kind":null}'""",
         """operator 'UPGRADE {"kind":null}'""",
         "admin 'RESETTIME {}'",
         "admin 'BACKUP 30.0 BEGIN'",
