@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import io
+import math
 import struct
 import sys
 import weakref
@@ -14,6 +15,7 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar, cast
 
 from paxos.codec._checksum import Walk
+from paxos.codec._objects import attributes
 from paxos.codec.caching import cached
 from paxos.codec.classes import describe
 from paxos.codec.errors import Malformed, Unavailable, Unknown
@@ -30,9 +32,11 @@ from paxos.machine.declarations import Rules, rules_of
 from paxos.machine.events import LONGEST_TOPIC, Record, Unfit, encoded, event_value, topic_bytes
 from paxos.machine.hooks import check_attributes, check_hooks
 from paxos.machine.imported import note_files
+from paxos.machine.in_place import plan
 from paxos.machine.inspection import of_library
 from paxos.machine.methods import Declaration, name_in
-from paxos.machine.schema import IN_ATTRIBUTES, STORAGE, Schema
+from paxos.machine.old_state import fill
+from paxos.machine.schema import IN_ATTRIBUTES, STORAGE, Schema, schema_of
 from paxos.machine.state import State, state_of
 from paxos.machine.statemachine import (
     SnapshotReader,
@@ -49,6 +53,7 @@ T = TypeVar("T")
 
 _FORMAT: Final = 3  # of the snapshots
 _HEAD: Final = struct.Struct("<I")  # the format
+_SMALL_REST: Final = 1 << 19  # bytes; copying more would hold up writes
 
 
 class Replicated(StateMachine):
@@ -494,6 +499,24 @@ def call_steps(machine: StateMachine, names: Sequence[str]) -> None:
         _call_without_caller(machine, name, partial(getattr(machine, name), machine))
 
 
+def _plan(root: StateMachine, machine: Replicated, limit: float = math.inf) -> Callable[[], None] | None:
+    old = serving(root)
+    return None if isinstance(old, _Unread) else plan(root, old, state_in(old), machine, state_in(machine), limit)
+
+
+def moves_in_place(root: StateMachine, kind: type) -> bool:
+    """Whether a class takes the state with hardly any copy, and runs no new ``after_restore`` on it. It changes nothing."""
+    try:
+        machine = new_object(root, kind)
+        return _plan(root, machine, _SMALL_REST) is not None and _rebuilding(machine) == _rebuilding(serving(root))
+    except Exception:
+        return False  # the trial reports the error of the user's code
+
+
+def _rebuilding(machine: StateMachine) -> set[str]:
+    return {text for place, text in schema_of(state_in(machine)).items() if place.endswith(".after_restore")}
+
+
 def convert_state(root: StateMachine, kind: type, schema: Schema, steps: Steps, *, trial: bool = False) -> None:
     """Gives a state in memory to a new object of a class. ``schema`` is that of the present state.
 
@@ -509,7 +532,13 @@ def convert_state(root: StateMachine, kind: type, schema: Schema, steps: Steps, 
             schema = _call_without_caller(copy, steps.down[0], partial(reverse, copy, schema, state_in(machine), steps))
         else:
             call_steps(copy, steps.down)
-    _fill(machine, old, schema, steps)
+    if not (steps.up or steps.down or trial) and (move := _plan(root, machine)):
+        move()
+        if old is root:  # the program holds this object, so it needs its attributes
+            fill(root, attributes(new_object(root, type(root))))
+        machine.after_restore()
+    else:
+        _fill(machine, old, schema, steps)
     if not trial:
         _running_of(root).server = None if machine is root else machine
 

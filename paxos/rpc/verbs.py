@@ -119,7 +119,9 @@ VERBS: Final[dict[str, Verb]] = {
         "set_voters", b"PAXOS.MEMBER", _NODE, Effect.CLUSTER, {"name": str, "voters": _VOTERS}, GroupInfo
     ),
     "UPGRADE": Verb("upgrade", b"PAXOS.UPGRADE", _NODE, Effect.CLUSTER, {"kind": str | None}, int),
-    "ROLLBACK": Verb("rollback", b"PAXOS.UPGRADE", _NODE, Effect.CLUSTER, {"drop": list[str]}, dict[str, int]),
+    "ROLLBACK": Verb(
+        "rollback", b"PAXOS.UPGRADE", _NODE, Effect.CLUSTER, {"drop": list[str]}, dict[str, int], math.inf
+    ),
     "SETEVENTLIMIT": Verb("set_event_limit", b"PAXOS.EVENTLIMIT", _GROUP, Effect.CLUSTER, {"size": int}),
     "SETQUOTA": Verb("set_quota", b"PAXOS.QUOTA", _GROUP, Effect.CLUSTER, {"size": int}),
     "SETKEYLIMIT": Verb("set_key_limit", b"PAXOS.KEYS", _GROUP, Effect.CLUSTER, {"keys": int}),
@@ -135,6 +137,7 @@ VERBS: Final[dict[str, Verb]] = {
     "OVERVIEW": Verb("overview", STATUS, _NODE, Effect.NONE, {"every_group": bool}, dict[str, Any]),
     "WAITING": Verb("waiting", ANY_USER, _NODE, result=list[str]),
     "CATCHUP": Verb("catch_up", ANY_USER, _NODE),
+    "TRYUPGRADE": Verb("try_upgrade", b"PAXOS.UPGRADE", _NODE, Effect.NONE, {"kind": str | None}, list[str], math.inf),
     "PLANRESTORE": _seeding("plan", msgspec.Raw, name=str, kind=str, voters=_VOTERS),
     "BEGINRESTORE": _seeding(
         "begin", tuple[int, int, int, str], ticket=str, name=str, kind=str, voters=_VOTERS, start=int, epoch=int

@@ -6,13 +6,13 @@ can then follow the log only as long as no value arrives and no timer is due. A 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from paxos.errors import UnknownVersion, kind_title
-from paxos.machine.replicated import call_steps, convert_state, serve_new, serve_with, serving, state_in
+from paxos.machine.replicated import call_steps, convert_state, moves_in_place, serve_new, serve_with, serving, state_in
 from paxos.machine.schema import CONVERSIONS, TIMER, Schema, conversions_in, schema_of
 from paxos.machine.source import source_of
 from paxos.machine.statemachine import StateMachine, has_marks, stores_state
@@ -279,11 +279,21 @@ class CodeInForce:
         found = {id_: each.kind for id_, each in choices.items() if each.kind is not None}
         self.taking = Taking(version, {id_: found.get(id_, type(machine)) for id_, machine in self.machines.items()})
 
+    def needs_trial(self, goal: Goal) -> bool:
+        """Whether the next version may fail, or hold up writes for long."""
+        moves = self._moves(goal)
+        return any(steps.up or steps.down or not moves_in_place(machine, kind) for machine, kind, _, steps in moves)
+
     def try_upgrade(self, goal: Goal) -> None:
         """Converts the states in memory, and drops the result. Raises each error of the conversion."""
+        for arguments in self._moves(goal):
+            convert_state(*arguments, trial=True)
+
+    def _moves(self, goal: Goal) -> Iterator[tuple[StateMachine, type, Schema, Steps]]:
+        """Yields the arguments of ``convert_state`` for each state in memory that goes to another class."""
         for id_, old in self._layouts.items():
             machine, new = self.machines[id_], goal.schema[id_]
             kind = self._code.class_for(id_, new, machine)
             if kind is not None and not stores_state(machine) and type(serving(machine)) is not kind:
                 up, down, *_ = conversions_in(old).steps_to(conversions_in(new))
-                convert_state(machine, kind, old, Steps(up, down, goal.drop, goal.only_defaults), trial=True)
+                yield machine, kind, old, Steps(up, down, goal.drop, goal.only_defaults)
