@@ -9,7 +9,7 @@ from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.engine._node_engine import GroupEngine
 from paxos.errors import ConfigError, Diverged, SchemaDiffers, UnknownVersion, WrongDirectory, error_repr
 from paxos.group.state import GroupState
-from paxos.system.failed_calls import OtherOutcome
+from paxos.system.failed_calls import OtherInitial, OtherOutcome
 from paxos.system.folders import SET_ASIDE, is_full_disk, lacks_descriptors
 from paxos.system.machines import Machines
 from paxos.system.marks import MarkedMachines
@@ -49,10 +49,30 @@ class FailureHandler:
             return
         assert calls.doubt is not None
         instance = error.instance if error is not None and error.instance in calls.raised else calls.doubt
+        if isinstance(error, OtherInitial) or not calls.raised[instance].errors:
+            self._began_otherwise(applied, instance, error)
+            return
         what, raised = self._machines.blame_raised(instance, applied)
         why = f". {what}, but " + ("no majority has the same outcome" if error is None else f"{error.what} differ")
         self._state.set_table_at(self._machines.table_at)
         self.fail(instance, raised, applied + 1, self._machines.failed, why)
+
+    def _began_otherwise(self, applied: int, instance: int, error: OtherOutcome | None) -> None:
+        """The node has waited for the verdict on its initial attributes. So nothing of this state has left it."""
+        if self._machines.table_at is None:
+            self._machines.complete_table(applied, ())
+        self._state.set_table_at(self._machines.table_at)
+        if isinstance(error, OtherInitial):
+            text = (
+                f"{error.what} differ between this node and its group. Restart each node that says so with the arguments "
+                "that the group had at first, or at the upgrade that added the attribute. Or run `paxos admin checkpoint` "
+                "at a node that works. To change a setting, use a command"
+            )
+            self.fail(instance, SchemaDiffers(text), applied + 1)
+        else:
+            diverged = self.explain(error or OtherOutcome(f"the results or the state at instance {instance}", instance))
+            self._alarms.sound("diverged", "%s", diverged, instance=instance)
+            self._state.fail(diverged, str(diverged), applied + 1)
 
     def _missed_failure(self, applied: int, error: OtherOutcome) -> None:
         """A failed call has succeeded here. So it does at each new node after its cause is gone, and only a checkpoint helps."""
@@ -98,7 +118,7 @@ class FailureHandler:
             self._alarms.sound(
                 "schema-differs", "%s. This node applies no values, but still votes", error, instance=instance
             )
-            self._state.fail(error, str(error))
+            self._state.fail(error, str(error), resumes_from)
             return
         if isinstance(error, UnknownVersion):
             self._alarms.sound(

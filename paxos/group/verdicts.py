@@ -31,7 +31,8 @@ from paxos.machine._checksums import checksum_of
 from paxos.machine.samples import LARGEST
 from paxos.members.known_leader import Leadership
 from paxos.members.member_table import ALPHA, NOBODY, Table
-from paxos.system.failed_calls import OtherOutcome, as_verdict, comparisons_in, first_difference
+from paxos.system.failed_calls import OtherInitial, OtherOutcome, as_verdict, comparisons_in, first_difference
+from paxos.system.initial import other_initial
 from paxos.system.records import SYSTEM, Check, Checksums, Samples, Verdict
 from paxos.system.results import difference
 from paxos.tasks.background import Background
@@ -288,11 +289,12 @@ class Verdicts:
         if compared and calls.sure(end) <= question.first < results.tail_end:
             # The last process has stored its tail without a doubt. So unless the log has a verdict, the call had succeeded there.
             return Failures(question.first, results.tail_end, results.tail_end, [], False, None, None)
-        failures = [each[:2] for each in calls.open.values() if each.instance >= question.first]
+        failures = [each.key for each in calls.open.values() if each.instance >= question.first]
         known = failures[MOST_FAILURES][0] if len(failures) > MOST_FAILURES else end
         own = None if self._round is None else self._round.checksums.get((question.end, checksum_of(question.samples)))
         sure, stopped = min(calls.sure(end), known), self._applier.stopped
-        return Failures(question.first, sure, end, failures[:MOST_FAILURES], stopped, results.revision, own)
+        initial = calls.open[question.first].initial if question.first in calls.open else ()
+        return Failures(question.first, sure, end, failures[:MOST_FAILURES], stopped, results.revision, own, initial)
 
     # -- the node that asks
 
@@ -303,7 +305,7 @@ class Verdicts:
         round_.asks = True
         round_.catches_up |= round_.ticks % CATCH_UP == 0
         if round_.ticks == OVERDUE:
-            what, error = next(iter(self._calls.raised[first].errors.items()))
+            what, error = next(iter(self._calls.raised[first].errors.items()), ("__init__ has run", None))
             self._alarms.sound(
                 "command-failed",
                 "%s at instance %d. This node answers no calls until a majority of the voters has the same outcome. It has "
@@ -365,10 +367,12 @@ class Verdicts:
         others, votes = electorate(self._engine)
         voters = others | {self._applier.state.node_id} if votes else others
         majority, own = len(voters) // 2 + 1, self._own_answer(question)
-        shared = [_shared(own, answer, question.end) for node, answer in round_.heard.items() if node in voters]
+        failed = bool(self._calls.raised[round_.first].errors)
+        shared = [_shared(own, answer, question.end, failed) for node, answer in round_.heard.items() if node in voters]
         ends = sorted([end for end in shared if end is not None and end > round_.first], reverse=True)
         if len(voters) - shared.count(round_.first) < majority or _has_succeeded(own):
-            self._applier.failures.overruled(self._applier.applied)
+            why = max(other_initial(own.initial, answer.initial) for answer in round_.heard.values())
+            self._applier.failures.overruled(self._applier.applied, OtherInitial(why, round_.first) if why else None)
         elif len(ends) >= majority:
             most = min(self._room() // EACH + 1, MOST_FAILURES)
             failures = [
@@ -396,14 +400,19 @@ def _has_succeeded(answer: Failures) -> bool:
     return answer.sure > answer.first and not (answer.failures and answer.failures[0][0] == answer.first)
 
 
-def _shared(own: Failures, other: Failures, end: int) -> int | None:
-    """Returns the instance below which two nodes have the same outcomes, up to ``end``. None: it is not known yet."""
+def _shared(own: Failures, other: Failures, end: int, failed: bool) -> int | None:
+    """Returns the instance below which two nodes have the same outcomes, up to ``end``. None: it is not known yet.
+
+    ``failed``: whether a call of the first instance has failed here.
+    """
     same = first_difference(own.failures, other.failures, end)
     if other.sure > other.first:
         return min(same, other.sure)
     if same < min(end, other.end):
         return same  # a later call differs, so the checksums say nothing about the earlier ones
     if own.checksums is None or other.checksums is None or own.checksums[1:3] != other.checksums[1:3]:
+        if other.stopped and not failed:
+            return own.first + 1  # otherwise nodes that get equal arguments one by one would each stop again
         return own.first if other.stopped else None
     differs = own.revision == other.revision and difference([Checksums(*own.checksums)], [Checksums(*other.checksums)])
     return own.first if differs else end

@@ -166,9 +166,9 @@ def _replay(
                 f"the node has deleted instance {copy.next} from its log meanwhile. Try again, or read a backup"
             )
         copy.state.agreed.check_values(())  # without a value after it, a schema that differs has raised no error yet
-        if (calls := copy.state.system.failed_calls).doubt is not None:
-            what, error = next(iter(calls.raised[calls.doubt].errors.items()))
-            report.problem = f"{what} at instance {calls.doubt}, perhaps only in this process: {raised_at(error)}"
+        if (failed := copy.state.system.failed_calls.first_error()) is not None:
+            instance, what, error = failed
+            report.problem = f"{what} at instance {instance}, perhaps only in this process: {raised_at(error)}"
         yield copy
 
 

@@ -21,22 +21,28 @@ from paxos.machine.undeclared import REPORTS
 from paxos.protocol._codec import checksum
 from paxos.system.agreed import Agreed
 from paxos.system.answers import Runs
-from paxos.system.records import SYSTEM, Check, Failure, Verdict, decode, sized, take_sized
+from paxos.system.initial import initial_checksums, other_initial
+from paxos.system.records import SYSTEM, Check, Failure, GroupSchema, Verdict, decode, sized, take_sized
 from paxos.system.results import OtherResults
 from paxos.system.skip_list import ValueId
 
 _BEGINNINGS: Final = Check.BEGINNING, Verdict.BEGINNING
 _LONGEST: Final = 1 << 28  # bytes of the JSON text in a snapshot
 _LONGEST_NAME: Final = 100  # bytes of `Failure.what`
+_NO_FAILURE: Final = Failure(0, 0, "no call has failed")
 
 
 class OtherOutcome(OtherResults):
     """Other calls of ``instance`` have failed here than its verdict names."""
 
 
+class OtherInitial(OtherOutcome):
+    """``__init__`` has given an attribute another value here."""
+
+
 @dataclass(slots=True)
 class Raised:
-    """The exceptions that this process has met in one instance."""
+    """The exceptions that this process has met in one instance. It has none if only initial attributes need the verdict."""
 
     #: The first exception for each text such as "Bank.pay has raised KeyError".
     errors: dict[str, Exception] = field(default_factory=dict)
@@ -95,6 +101,7 @@ class FailedCalls:
         if not any(
             map(stores_state, machines.values())
         ):  # a state on disk would commit the instance before its verdict
+            agreed.on_version = partial(self._note_initial, machines)
             for id_, machine in machines.items():
                 root = unwrapped(machine)
                 if isinstance(root, Replicated):
@@ -105,18 +112,28 @@ class FailedCalls:
         """Calls ``call`` whenever a doubt begins, on the thread of the state machine."""
         self._watcher = call
 
-    def _note(self, machine: int, root: Replicated, name: str, index: int | None, error: Exception) -> None:
-        instance, kind = self._agreed.context.instance, type_name(type(error))
-        what = f"{type(root).__name__}.{name} has raised {kind}"
+    def _begin_doubt(self, instance: int) -> Failure:
         if instance not in self.raised:
             self.raised[instance] = Raised()
-            self.open[instance] = Failure(instance, 0, what.encode()[:_LONGEST_NAME].decode(errors="ignore"))
+            self.open[instance] = _NO_FAILURE._replace(instance=instance)
         if self.doubt is None:
             self.doubt = instance
             self._watcher()
-        raised, before = self.raised[instance], self.open[instance]
+        return self.open[instance]
+
+    def _note_initial(self, machines: Mapping[int, StateMachine], old: GroupSchema, new: GroupSchema) -> None:
+        for id_, schema in new.items():
+            if found := tuple(initial_checksums(id_, unwrapped(machines[id_]), old.get(id_, {}), schema)):
+                before = self._begin_doubt(self._agreed.context.instance)
+                self.open[before.instance] = before._replace(initial=before.initial + found)
+
+    def _note(self, machine: int, root: Replicated, name: str, index: int | None, error: Exception) -> None:
+        instance, kind = self._agreed.context.instance, type_name(type(error))
+        what = f"{type(root).__name__}.{name} has raised {kind}"
+        before, raised = self._begin_doubt(instance), self.raised[instance]
+        first = before.what if raised.errors else what.encode()[:_LONGEST_NAME].decode(errors="ignore")
         total = zlib.crc32(f"{machine} {index} {name} {kind};".encode(), before.checksum)
-        self.open[instance] = Failure(instance, total, before.what)
+        self.open[instance] = Failure(instance, total, first, before.initial)
         raised.errors.setdefault(what, error)
         if raised.place is None and index is not None:
             raised.place = machine, index
@@ -126,6 +143,10 @@ class FailedCalls:
         if (raised := self.raised.get(instance)) is not None and raised.place is not None:
             index = place(*raised.place)
             raised.value = ValueId(instance, index, f"{checksum(values[index]):08x}")
+
+    def first_error(self) -> tuple[int, str, Exception] | None:
+        """Returns the instance, the text and the exception of the first failed call without a verdict."""
+        return next(((at, *error) for at, each in self.raised.items() for error in each.errors.items()), None)
 
     def sure(self, end: int) -> int:
         """Returns the number of instances whose outcomes may leave the node. ``end`` is the next instance."""
@@ -140,11 +161,14 @@ class FailedCalls:
         waived = None not in (verdict.revision, self._revision) and verdict.revision != self._revision
         # A failure from a checkpoint needs no verdict. A restored cluster has lost the record that came after it.
         for instance in sorted({*self.raised, *named}):
-            ours, theirs = self.open.get(instance), named.get(instance)
-            if instance >= min(end, verdict.end) or (theirs and (waived or (ours and ours[:2] == theirs[:2]))):
+            ours, theirs = self.open.get(instance, _NO_FAILURE), named.get(instance, _NO_FAILURE)
+            if instance >= min(end, verdict.end):
                 continue
-            here, there = [each.what if each else "no call has failed" for each in (ours, theirs)]
-            raise OtherOutcome(f"the outcomes of instance {instance} (here {here}; in the group {there})", instance)
+            if not waived and (why := other_initial(ours.initial, theirs.initial)):
+                raise OtherInitial(why, instance)
+            if ours.checksum != theirs.checksum and not (waived and theirs.checksum):
+                what = f"the outcomes of instance {instance} (here {ours.what}; in the group {theirs.what})"
+                raise OtherOutcome(what, instance)
 
     def confirm(self, end: int) -> None:
         """Ends the doubt about the instances below ``end``, whose verdict has passed :meth:`compare`."""

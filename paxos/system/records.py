@@ -14,6 +14,7 @@ A new record or a new field needs a new format of the cluster; see :mod:`paxos.e
 from __future__ import annotations
 
 import struct
+import zlib
 from collections.abc import Callable
 from typing import Annotated, Any, ClassVar, Final, NamedTuple
 
@@ -46,6 +47,8 @@ _Epoch = Annotated[int, msgspec.Meta(ge=0, lt=1 << 41)]
 
 #: For some state machines: the id, and the bytes that name a sample of its state; see :mod:`paxos.machine.samples`.
 Samples = list[tuple[_Unsigned32, bytes]]
+#: The names and checksums of attributes; see :mod:`paxos.system.initial`.
+Initial = tuple[tuple[str, _Unsigned32], ...]
 
 
 class Checksums(NamedTuple):
@@ -76,6 +79,13 @@ class Failure(NamedTuple):
     """Of the places of these calls, and the classes of their exceptions."""
     what: str
     """Names the first call and its exception, for alarms."""
+    initial: Initial = ()
+    """The attributes that the instance has taken from ``__init__``. If no call has failed, ``checksum`` is 0."""
+
+    @property
+    def key(self) -> tuple[int, int]:
+        """The instance, and a checksum of its whole outcome."""
+        return self.instance, zlib.crc32(msgspec.json.encode(self.initial), self.checksum)
 
 
 def _prefix(kind: int) -> bytes:

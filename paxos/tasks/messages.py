@@ -154,6 +154,7 @@ class Failures(Message, frozen=True):
     stopped: bool  # whether it applies no more values
     revision: U32 | None  # its option results_revision
     checksums: _Checksums | None  # for the end and the samples of the question
+    initial: Annotated[tuple[tuple[Text, U32], ...], Meta(max_length=1 << 16)] = ()  # of the instance `first`
 
 
 # -- skipping a value: group/skip_vote.py

@@ -435,8 +435,8 @@ class SimCluster:
                 if (error := group.state.cause.error) is not None and not isinstance(error, self.cluster.may_raise):
                     self._fail(replica, error)
                 # The group would go on, but a test that does not listen to alarms would miss the bug.
-                elif not listens and (calls := group.applier.failed_calls).doubt is not None:
-                    self._fail(replica, next(iter(calls.raised[calls.doubt].errors.values())))
+                elif not listens and (calls := group.applier.failed_calls).raised and (failed := calls.first_error()):
+                    self._fail(replica, failed[2])
 
     def _fail(self, replica: Replica, error: BaseException) -> None:
         if self._failure is not None:

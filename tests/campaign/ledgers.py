@@ -148,9 +148,11 @@ class NewLedger(AnyNewLedger):
     pages: list[list[Entry]]
     last_page: list[Entry]  # it is also in `pages`
     due: deque[float]
+    page_size: int  # it comes from an argument, so the upgrade needs a verdict
     count: Transient[int] = 0
 
-    def __init__(self) -> None:
+    def __init__(self, page_size: int = PAGE) -> None:
+        self.page_size = page_size
         self.last_page, self.due = [], deque()
         self.pages = [self.last_page]
 
@@ -163,7 +165,7 @@ class NewLedger(AnyNewLedger):
         self.count = sum(map(len, self.pages))
 
     def note(self, request: str, payload: bytes) -> Entry:
-        if len(self.last_page) == PAGE:
+        if len(self.last_page) == self.page_size:
             self.last_page = []
             self.pages.append(self.last_page)
         context = self.paxos

@@ -34,6 +34,7 @@ from campaign.member_changes import ASKED_FOR
 from campaign.poisoned_values import Poisoned, SkippingOperator
 from campaign.procedures import SlowOperator
 from campaign.reused_names import WITNESS, ReusedNames, Witness
+from campaign.settings import TILL, TenantWithSettings, till_of
 from campaign.state_faults import StateFaults
 from campaign.stumbling_calls import DIARY, Stumble, StumblingTenant, diary_of
 from paxos import Tuning
@@ -179,6 +180,8 @@ class ServiceCluster(SimCluster):
         self.troubles = Troubles()
         #: The nodes on which some calls of the diary raise.
         self.odd: set[int] = set()
+        #: The argument that the till gets at the next start of each node.
+        self.fees = dict.fromkeys(self.code, 0)
         self.alarms: Counter[str] = Counter()
         self._first_has_thread = dice.random() < 0.25
         #: The operator follows this procedure after the last fault, if the state of the cluster allows it.
@@ -211,7 +214,7 @@ class ServiceCluster(SimCluster):
         return [with_companion(ledger) if self._companions else ledger for ledger in self.releases[code]]
 
     def replaying_code(self) -> dict[str, StateMachineFactory]:
-        """Returns code for all versions, by kind. The diary is missing, because its nodes differ on purpose."""
+        """Returns code for all versions, by kind. The diary and the till are missing: their nodes differ on purpose."""
         (plain, with_thread), tally = self._machines_of(Release(3)), partial(Tally, Troubles(), 0)
         ledgers = {FIRST: with_thread if self._first_has_thread else plain, KIND: plain, THREAD_KIND: with_thread}
         return ledgers | {WITNESS: Witness, TALLY: tally, THREAD_TALLY: tally}
@@ -240,6 +243,7 @@ class ServiceCluster(SimCluster):
     def _below(self, nodes: int, options: NodeOptions) -> tuple[list[bool], list[int], dict[str, Any]]:
         for node, kinds in self._kinds.items():
             kinds[DIARY] = partial(diary_of, self.seed, self.odd, node)
+            kinds[TILL] = partial(till_of, self.seed, self.fees, node)
             kinds[TALLY] = partial(Tally, self.troubles, node)
             kinds[THREAD_TALLY] = partial(ThreadTally, self.troubles, node)
         direct, drifts, below = super()._below(nodes, options)
@@ -289,6 +293,7 @@ class Service:
             operator.add_done_callback(lambda task: task.cancelled() or task.result())  # an error ends the run at once
         troubled = TroubledTenant(self._sim, self._sim.troubles, self._voters_for_tenant, self.hits)
         stumbling = StumblingTenant(self._sim, self._sim.odd, self.real_time, self.hits)
+        settings = TenantWithSettings(self._sim, self._sim.fees, self.hits)
         await asyncio.gather(
             self._end_faults(), self._change_tenants(), self._roll_out(), self._set_clocks(), self._reuse_names(),
             self._move_tenants(), self._set_one_clock(), self._close_a_node(), *([troubled.run()] if self._tenants else []),
@@ -296,6 +301,8 @@ class Service:
             *([self._bring_back()] if self._tenants else []),
             *([self.state_faults.run()] if self._sim.on_disk else [self._stumble()]),
             *([stumbling.run(self._changing)] if self._tenants and not self._sim.on_disk else []),
+            # A node that refuses its settings would hold up the changes of the members.
+            *([settings.run()] if self._tenants and not (self._sim.on_disk or self._changing) else []),
         )  # fmt: skip
         if self._changing:
             await asyncio.sleep(ASKED_FOR + 1)  # until then, the last requests may still change the members

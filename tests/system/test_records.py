@@ -55,7 +55,7 @@ WRITTEN: list[tuple[r.Record, bytes]] = [
     (r.KnownKinds(1, ("k",)), tagged('{"type":"KnownKinds","node":1,"kinds":["k"]}')),
     (r.NodeLeaving(1, None), tagged('{"type":"NodeLeaving","node":1,"instead":null}')),
     (r.NodeRemoved(1), tagged('{"type":"NodeRemoved","node":1}')),
-    (r.Verdict(1, 3, [r.Failure(2, 7, "x")]), tagged('{"type":"Verdict","first":1,"end":3,"failures":[[2,7,"x"]]}')),
+    (r.Verdict(1, 3, [r.Failure(2, 7, "x")]), tagged('{"type":"Verdict","first":1,"end":3,"failures":[[2,7,"x",[]]]}')),
     (r.SetHosts(1, [2]), tagged('{"type":"SetHosts","group":1,"hosts":[2],"placement":0}')),
     (r.SetVoters(1, None), tagged('{"type":"SetVoters","group":1,"voters":null}')),
     (r.NewEpoch(7, "", True, "cd"), tagged('{"type":"NewEpoch","least":7,"paused":true,"cluster":"cd"}')),
