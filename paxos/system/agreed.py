@@ -24,7 +24,6 @@ from paxos.system.keys import KeyTable
 from paxos.system.records import (
     SYSTEM,
     Bind,
-    GroupSchema,
     Incarnation,
     KeyedCalls,
     KeyLimit,
@@ -141,8 +140,6 @@ class Agreed:
         self._refusal: SchemaDiffers | None = None  # why the state machines of the first group must apply nothing more
         #: The classes that serve the typed state machines.
         self.typed = CodeInForce(bare, self.code, self._applies, self.versions if first else None)
-        #: Gets the old and the new schema, after the code of a version has taken over.
-        self.on_version: Callable[[GroupSchema, GroupSchema], object] = lambda old, new: None
 
     @property
     def fast_path(self) -> bool:
@@ -256,10 +253,7 @@ class Agreed:
             self._set_version(version)
             if self._context.version > self.known[1]:
                 raise self._unknown(what)
-            schemas, kind, before = self.typed.schemas(), self.typed.kind, version - 1 if self.typed.begun else 0
             self.typed.move_to(version, self._instance)
-            if not self.typed.stands_in:  # the operator has allowed another __init__, too
-                self.on_version(schemas.schema(kind, before), schemas.schema(kind, version))
             self._timers.pauses.clear()  # the new code may have the correction
         self._find_timers()
 

@@ -75,6 +75,11 @@ class CodeInForce:
         self.converting = False
         #: Whether the group has needed code that this node lacks, since its last restore.
         self.has_missed = False
+        self._watcher: Callable[[GroupSchema, GroupSchema], object] = lambda old, new: None
+
+    def watch(self, call: Callable[[GroupSchema, GroupSchema], object]) -> None:
+        """Calls ``call`` with the old and the new schema, after the code of a version has taken over."""
+        self._watcher = call
 
     # -- the versions of the kind
 
@@ -213,6 +218,9 @@ class CodeInForce:
             else:
                 serve_with(machine, found, new=True)
                 self._took_over(id_, version)
+        if not any(each.stands_in for each in choices.values()):  # accepted code may have another __init__
+            old = self.schemas().schema(self.kind, version - 1) if self.begun else {}
+            self._watcher(old, self.schemas().schema(self.kind, version))
         self.converting, self.converted_at, self.begun = False, instance if self.begun else -1, True
         self._note(version, choices)
 

@@ -101,7 +101,7 @@ class FailedCalls:
         if not any(
             map(stores_state, machines.values())
         ):  # a state on disk would commit the instance before its verdict
-            agreed.on_version = partial(self._note_initial, machines)
+            agreed.typed.watch(partial(self._note_initial, machines))
             for id_, machine in machines.items():
                 root = unwrapped(machine)
                 if isinstance(root, Replicated):
