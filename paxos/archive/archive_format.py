@@ -22,8 +22,8 @@ from paxos.checkpoints.backup_format import FRAME, VERSION, BackupReader, Framer
 from paxos.config import ArchiveUrl
 from paxos.errors import ConfigError, DamagedBackup, StorageError
 from paxos.log.disk_formats import unknown_version
+from paxos.system.deploy.schemas import Schemas
 from paxos.system.group_table import GroupRow
-from paxos.system.schemas import Schemas
 from paxos.system.skip_list import ValueId
 
 T = TypeVar("T")

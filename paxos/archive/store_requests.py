@@ -15,7 +15,7 @@ from paxos.archive.uploaders import Uploaders
 from paxos.errors import StorageError
 from paxos.group.group import Group
 from paxos.signatures import id_of
-from paxos.system.schemas import Schemas, with_leave
+from paxos.system.deploy.schemas import Schemas, with_leave
 from paxos.tasks.runner import Future, Tasks
 
 T = TypeVar("T")

@@ -27,8 +27,8 @@ from paxos.errors import DamagedCheckpoint, NotAvailable, StorageError, group_ti
 from paxos.group.group import Group
 from paxos.system.agreed import wall_of
 from paxos.system.answers import Runs
+from paxos.system.deploy.schemas import Schemas, with_leave
 from paxos.system.group_table import GroupRow
-from paxos.system.schemas import Schemas, with_leave
 from paxos.system.skip_list import SkipList, ValueId
 
 #: The thread shares the GIL with the node. After this many seconds of processor time it rests so many times as long.

@@ -27,7 +27,7 @@ from paxos.errors import CheckpointFailed
 from paxos.logger import logger
 from paxos.machine.replicated import serving
 from paxos.machine.statemachine import StateMachine, StateMachineFactory, stores_state
-from paxos.system.code_in_force import CodeInForce
+from paxos.system.deploy.code_in_force import CodeInForce
 from paxos.system.machines import Machines
 from paxos.system.records import Check
 from paxos.tasks.background import Background, Workers

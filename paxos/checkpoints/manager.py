@@ -29,7 +29,7 @@ from paxos.engine._node_engine import GroupEngine
 from paxos.errors import CheckpointFailed, DamagedState, NodeClosed, StorageError, error_repr, error_text
 from paxos.machine.statemachine import has_snapshot, unwrapped
 from paxos.members.member_table import Table, true_from
-from paxos.system.code_in_force import CodeInForce
+from paxos.system.deploy.code_in_force import CodeInForce
 from paxos.system.folders import is_full_disk
 from paxos.tasks.peers import Peers
 from paxos.tasks.runner import Tasks

@@ -55,8 +55,8 @@ from paxos.log._reserve import with_reserve
 from paxos.logger import logger
 from paxos.machine.replicated import expect_replay
 from paxos.machine.statemachine import StateMachineFactory, make_machines
-from paxos.system import schemas
-from paxos.system.code_in_force import CodeInForce
+from paxos.system.deploy import schemas
+from paxos.system.deploy.code_in_force import CodeInForce
 from paxos.system.group_table import GroupTable, files_of_group
 from paxos.system.machines import Machines
 from paxos.system.records import Check, Failure, Verdict

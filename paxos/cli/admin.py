@@ -272,7 +272,7 @@ def accept(directory: Path | None) -> None:
     may get other effects than their callers were told. `paxos freeze --from` has no such risk. See
     docs/how-to/change-your-code.md.
     """
-    from paxos.offline.accept_code import accept_code  # the other commands need not load the log
+    from paxos.offline.deploy.accept_code import accept_code  # the other commands need not load the log
 
     for kind, accepted in accept_code(data_directory(directory)).items():
         checked = "nothing checks this" if accepted.alone else "the node stops if a checksum shows this"

@@ -12,8 +12,8 @@ from paxos import ConfigError, StateMachine
 from paxos.cli.app_option import load_app
 from paxos.cli.config_option import settings
 from paxos.cli.target import Operator, RequestFailed, Target, at_option
-from paxos.offline.checkout import earlier_files
-from paxos.offline.freezing import Series, code_to_keep, typed_machines
+from paxos.offline.deploy.checkout import earlier_files
+from paxos.offline.deploy.freezing import Series, code_to_keep, typed_machines
 
 EXAMPLES = """\b
 Examples:

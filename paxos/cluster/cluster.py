@@ -10,15 +10,15 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Final
 
-from paxos.cluster.deployment import Deployment
+from paxos.cluster.deploy.deployment import Deployment
+from paxos.cluster.deploy.rollback import Rollbacks
+from paxos.cluster.deploy.versions import Versions
 from paxos.cluster.drops import Drops
 from paxos.cluster.groups import Groups
 from paxos.cluster.lost_majorities import LostMajorities
 from paxos.cluster.member_steps import MemberSteps
 from paxos.cluster.missing_voters import MissingVoters
-from paxos.cluster.rollback import Rollbacks
 from paxos.cluster.seeding import STRIDE, Seeding
-from paxos.cluster.versions import Versions
 from paxos.config import voter_ids
 from paxos.errors import (
     ChangeRefused,

@@ -12,8 +12,8 @@ from functools import partial
 from typing import Final, Protocol
 
 from paxos.alarm import ends_process
+from paxos.cluster.deploy.versions import Versions
 from paxos.cluster.dropped_files import DroppedFiles
-from paxos.cluster.versions import Versions
 from paxos.engine._node_engine import NodeEngine
 from paxos.errors import NotAvailable, PaxosError, SchemaDiffers, UnknownGroup, error_repr
 from paxos.group.applier import Applier

@@ -15,8 +15,8 @@ from paxos.machine.statemachine import (
     make_machines,
 )
 from paxos.system.agreed import FIRST
+from paxos.system.deploy.schemas import BYTES, Code, code_of
 from paxos.system.group_names import checked_name
-from paxos.system.schemas import BYTES, Code, code_of
 
 
 def _classes(factory: object) -> list[type[StateMachine] | None]:

@@ -22,11 +22,11 @@ from paxos.checkpoints.checkpoint import CheckpointReceiver, Manifest
 from paxos.cluster.groups import Groups
 from paxos.errors import ChangeRefused, ConfigError, NotAvailable, OutcomeUnknown, StorageError
 from paxos.group.group import Group
+from paxos.system.deploy.schemas import Schemas, with_leave
+from paxos.system.deploy.version_table import VersionTable
 from paxos.system.group_names import checked_name
 from paxos.system.group_table import GroupRow
 from paxos.system.records import EMPTY, EndRestore
-from paxos.system.schemas import Schemas, with_leave
-from paxos.system.version_table import VersionTable
 from paxos.tasks.runner import Future, Tasks
 
 #: The instance of a seed is a multiple of this number.

@@ -52,7 +52,7 @@ class _Seen(NamedTuple):
 
 
 class Rules(Protocol):
-    """The versions of the rules; see :class:`paxos.cluster.versions.Versions`."""
+    """The versions of the rules; see :class:`paxos.cluster.deploy.versions.Versions`."""
 
     formed: bool
 

@@ -30,9 +30,9 @@ from paxos.group.repair import Repair
 from paxos.group.state import Change
 from paxos.group.withheld import ANY_NODE
 from paxos.system.answers import Runs
+from paxos.system.deploy.schemas import SchemaPending
 from paxos.system.folders import STATE, is_full_disk
 from paxos.system.records import SYSTEM
-from paxos.system.schemas import SchemaPending
 from paxos.system.wrong_state import refuse_if_wrong, why_wrong
 from paxos.tasks.background import Background
 

@@ -31,8 +31,8 @@ from paxos.machine._checksums import checksum_of
 from paxos.machine.samples import LARGEST
 from paxos.members.known_leader import Leadership
 from paxos.members.member_table import ALPHA, NOBODY, Table
+from paxos.system.deploy.initial import other_initial
 from paxos.system.failed_calls import OtherInitial, OtherOutcome, as_verdict, comparisons_in, first_difference
-from paxos.system.initial import other_initial
 from paxos.system.records import SYSTEM, Check, Checksums, Samples, Verdict
 from paxos.system.results import difference
 from paxos.tasks.background import Background

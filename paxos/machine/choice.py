@@ -35,7 +35,7 @@ def _taken_by(owner: type) -> frozenset[str]:
 
 @cached
 def _names_with_bases(*classes: type) -> frozenset[str]:
-    from paxos.machine.frozen import copies_of  # a client need not load the analysis of code
+    from paxos.machine.deploy.frozen import copies_of  # a client need not load the analysis of code
 
     earlier = {copy.class_name for copy in copies_of(classes[0])}  # old clients know nothing of a rename
     return frozenset(type_name(base) for kind in classes for base in kind.__mro__) | earlier

@@ -121,7 +121,7 @@ class QueryMethod(_Descriptor[S, P, R]):
 
 def with_copies(owner: type, command: str | None = None) -> Iterator[type]:
     """Yields a class, and then loads its frozen copies, the newest first. With ``command``, only those that have it."""
-    from paxos.machine.frozen import copies_of  # a client need not load the analysis of code
+    from paxos.machine.deploy.frozen import copies_of  # a client need not load the analysis of code
 
     yield owner
     yield from (copy.load() for copy in reversed(copies_of(owner)) if command is None or command in copy.commands)
@@ -129,7 +129,7 @@ def with_copies(owner: type, command: str | None = None) -> Iterator[type]:
 
 def classes_of(owner: type) -> list[type]:
     """Returns a class, and then its earlier releases that callers in this process may use, as in the simulator."""
-    from paxos.machine.frozen import EARLIER_CLASSES
+    from paxos.machine.deploy.frozen import EARLIER_CLASSES
 
     return [owner, *EARLIER_CLASSES.get(owner, ())]
 

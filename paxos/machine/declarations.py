@@ -16,10 +16,10 @@ from paxos.codec.classes import describe, is_foreign, is_immutable, type_name
 from paxos.codec.errors import Unstorable
 from paxos.codec.table import Table, TolerantTable
 from paxos.hints import annotations_of, choices_of
+from paxos.machine.deploy.steps import check_methods
 from paxos.machine.inspection import UNVERSIONED, known_versions, of_library
 from paxos.machine.methods import Calls, Declaration, Method, Signature
 from paxos.machine.statemachine import StateMachine
-from paxos.machine.steps import check_methods
 
 #: Attributes that configure a state machine.
 _SETTINGS: Final = frozenset({"own_thread", "commands_of", "emits"})

@@ -10,9 +10,9 @@ from typing import Final
 
 from paxos.codec.classes import is_foreign
 from paxos.hints import annotated_names
+from paxos.machine.deploy.steps import is_step
 from paxos.machine.methods import Declaration
 from paxos.machine.statemachine import StateMachine
-from paxos.machine.steps import is_step
 
 #: These methods run the commands and the queries, so no class may replace them.
 _FINAL: Final = frozenset({"apply", "apply_batch", "read", "read_batch"})

@@ -21,7 +21,7 @@ from paxos.codec.errors import Malformed, Unavailable, Unknown, Unstorable
 from paxos.codec.table import Table
 from paxos.codec.texts import path_to
 from paxos.errors import Applied, CommandFailed, EventRefused, VersionRefused, error_text
-from paxos.machine.imported import FROZEN, is_standard, original
+from paxos.machine.deploy.imported import FROZEN, is_standard, original
 
 _VALUE, _RAISED, _REFUSED, _UNSENDABLE, _EVENT_REFUSED, _FAILED = b"v", b"e", b"r", b"u", b"n", b"f"
 _HEAD: Final = 6  # bytes

@@ -27,16 +27,17 @@ from paxos.machine import outcomes
 from paxos.machine._calls import ANSWERING, Answerer, Emitting
 from paxos.machine.commands import Command, Query, takes_calls_of
 from paxos.machine.context import attach
-from paxos.machine.conversion import convert, new_like, reverse
 from paxos.machine.declarations import Rules, rules_of
+from paxos.machine.deploy.conversion import convert, new_like, reverse
+from paxos.machine.deploy.imported import note_files
+from paxos.machine.deploy.in_place import plan
+from paxos.machine.deploy.old_state import fill
+from paxos.machine.deploy.schema import IN_ATTRIBUTES, STORAGE, Schema, schema_of
+from paxos.machine.deploy.steps import CONVERT, Steps
 from paxos.machine.events import LONGEST_TOPIC, Record, Unfit, encoded, event_value, topic_bytes
 from paxos.machine.hooks import check_attributes, check_hooks
-from paxos.machine.imported import note_files
-from paxos.machine.in_place import plan
 from paxos.machine.inspection import of_library
 from paxos.machine.methods import Declaration, name_in
-from paxos.machine.old_state import fill
-from paxos.machine.schema import IN_ATTRIBUTES, STORAGE, Schema, schema_of
 from paxos.machine.state import State, state_of
 from paxos.machine.statemachine import (
     SnapshotReader,
@@ -46,7 +47,6 @@ from paxos.machine.statemachine import (
     read_exactly,
     stores_state,
 )
-from paxos.machine.steps import CONVERT, Steps
 
 M = TypeVar("M", bound=StateMachine)
 T = TypeVar("T")

@@ -18,11 +18,11 @@ from paxos.checkpoints.policy import StoredSizes
 from paxos.checkpoints.scrub import Scrub
 from paxos.cluster.balancing import Balancer
 from paxos.cluster.cluster import Cluster
+from paxos.cluster.deploy.versions import Versions
 from paxos.cluster.dropped_files import DroppedFiles
 from paxos.cluster.groups import Groups, TableChanges
 from paxos.cluster.kinds import Kinds
 from paxos.cluster.leader_scores import Scores
-from paxos.cluster.versions import Versions
 from paxos.config import Options
 from paxos.group.applier import Applier
 from paxos.group.checks import Checks

@@ -19,7 +19,7 @@ from paxos.cluster.timestamps import FAR_AHEAD
 from paxos.errors import NodeClosed
 from paxos.group.group import Group
 from paxos.group.slow import CONVERSION
-from paxos.machine.schema import CODE
+from paxos.machine.deploy.schema import CODE
 from paxos.members.member_table import node_names
 from paxos.node.certificate_expiry_and_renewal import CertificateAlarms
 from paxos.node.obstacles import OTHER_CLUSTER

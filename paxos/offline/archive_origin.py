@@ -10,7 +10,7 @@ from typing import IO
 
 from paxos.errors import RecoveryRefused, UnknownVersion, kind_title, listed
 from paxos.log._files import Files
-from paxos.machine.schema import CODE
+from paxos.machine.deploy.schema import CODE
 from paxos.machine.statemachine import StateMachineFactory
 from paxos.offline.archive_catalog import Catalog
 from paxos.offline.archive_reader import ArchiveSource, Limit, fetch_values, runs_of
@@ -21,9 +21,9 @@ from paxos.offline.recoverable_values import beyond_lost_nodes
 from paxos.offline.replay import OwnStorage, cluster_state, machines_of
 from paxos.offline.survivors import Checkpoint
 from paxos.system.agreed import FIRST
+from paxos.system.deploy.schemas import Schemas, code_of
 from paxos.system.group_table import GroupRow, GroupTable
 from paxos.system.records import RARE, SKIPS, Skip
-from paxos.system.schemas import Schemas, code_of
 
 #: Returns the state machines that the new nodes will have for a kind, or None if they are not known.
 CodeOf = Callable[[str], StateMachineFactory | None]

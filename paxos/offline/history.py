@@ -17,6 +17,7 @@ from paxos.offline.replay import GroupSource, machines_of
 from paxos.system.agreed import wall_of
 from paxos.system.answers import Runs
 from paxos.system.callers import NODES, WINDOW
+from paxos.system.deploy.schemas import code_of
 from paxos.system.parts import PartTable
 from paxos.system.records import (
     BATCHES,
@@ -30,7 +31,6 @@ from paxos.system.records import (
     ValuePart,
     decode,
 )
-from paxos.system.schemas import code_of
 from paxos.system.skip_list import ValueId
 
 #: Returns the name and the arguments of a value for a state machine that takes bytes. None: they are not known.

@@ -13,13 +13,13 @@ from dataclasses import dataclass, field
 from paxos.checkpoints.checkpoint import CheckpointStore, Manifest
 from paxos.checkpoints.snapshot import has_checkpoints
 from paxos.errors import DamagedState, PaxosError, StateMachineFailed, StorageError, UnknownVersion
-from paxos.machine.nondeterminism import refusal_of
+from paxos.machine.deploy.nondeterminism import refusal_of
 from paxos.machine.statemachine import RESERVED, StateMachineFactory
 from paxos.offline.replay import GroupSource, Replica, machines_of, raised_at, replica, scratch_files
 from paxos.system.answers import Runs
+from paxos.system.deploy.schemas import code_of
 from paxos.system.records import BATCHES, CALLS, SYSTEM, Check, JoinParts, Samples, decode
 from paxos.system.results import OtherResults
-from paxos.system.schemas import code_of
 
 __all__ = ["Difference", "OtherResults", "Rehearsal", "Upgrade", "rehearse", "replayed"]
 

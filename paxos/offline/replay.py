@@ -38,11 +38,11 @@ from paxos.machine.statemachine import (
 from paxos.offline.stopped_node import Progress, StoppedNode, silent
 from paxos.system.agreed import FIRST
 from paxos.system.answers import Runs
+from paxos.system.deploy.schemas import Schemas, with_leave
 from paxos.system.group_table import GroupRow, GroupTable
 from paxos.system.machines import Machines
 from paxos.system.records import SKIPS, SYSTEM, Check, Tombstone, decode
 from paxos.system.results import Results
-from paxos.system.schemas import Schemas, with_leave
 from paxos.system.skip_list import SkipList
 from paxos.system.system_machine import SystemMachine
 

@@ -24,8 +24,8 @@ from paxos.offline.replay import GroupSource, Replica, machines_of, scratch_file
 from paxos.rpc.cluster_identity import ClusterIdentity
 from paxos.rpc.login import Login
 from paxos.rpc.verbs import VERBS
+from paxos.system.deploy.schemas import FIRST
 from paxos.system.records import SYSTEM, NewEpoch
-from paxos.system.schemas import FIRST
 
 #: Seconds for one call.
 PATIENCE: Final = 10.0

@@ -20,9 +20,9 @@ from paxos.log._files import Files
 from paxos.log._recovery import recover
 from paxos.offline.log_records import Record
 from paxos.offline.stopped_node import Progress, StoppedNode, silent
+from paxos.system.deploy.schemas import FILE as SCHEMAS
 from paxos.system.folders import SET_ASIDE
 from paxos.system.group_table import group_of_file
-from paxos.system.schemas import FILE as SCHEMAS
 
 #: Rows of the table in log/_recovery.pyx that mean no damage if recovery gets a single segment. They only show that the
 #: rest of the log is missing.

@@ -1,7 +1,7 @@
 """The agreed state of a group: the times, the version of the rules, and keys (rules 37 to 39).
 
 The agreed state is a part of the system state machine. In the first group it also has the format of the cluster, and the
-versions of all kinds: see :mod:`paxos.system.version_table`.
+versions of all kinds: see :mod:`paxos.system.deploy.version_table`.
 """
 
 from __future__ import annotations
@@ -19,7 +19,9 @@ from paxos.machine.inspection import NEWEST, known_versions, span_text
 from paxos.machine.replicated import serving
 from paxos.machine.statemachine import StateMachine, has_marks, unwrapped
 from paxos.system.answers import Answer, GivenMany, Runs, Step
-from paxos.system.code_in_force import CodeInForce
+from paxos.system.deploy.code_in_force import CodeInForce
+from paxos.system.deploy.schemas import FIRST, NO_SCHEMAS, SchemaPending, Schemas, Version, code_of
+from paxos.system.deploy.version_table import VersionTable
 from paxos.system.keys import KeyTable
 from paxos.system.records import (
     SYSTEM,
@@ -39,9 +41,7 @@ from paxos.system.records import (
     sized,
     take_sized,
 )
-from paxos.system.schemas import FIRST, NO_SCHEMAS, SchemaPending, Schemas, Version, code_of
 from paxos.system.timers import NEVER, Pauses, Timers
-from paxos.system.version_table import VersionTable
 
 __all__ = ["FIRST", "PAUSED", "Agreed", "is_stamp", "saved_position", "wall_of"]
 

@@ -21,7 +21,7 @@ from paxos.machine.undeclared import REPORTS
 from paxos.protocol._codec import checksum
 from paxos.system.agreed import Agreed
 from paxos.system.answers import Runs
-from paxos.system.initial import initial_checksums, other_initial
+from paxos.system.deploy.initial import initial_checksums, other_initial
 from paxos.system.records import SYSTEM, Check, Failure, GroupSchema, Verdict, decode, sized, take_sized
 from paxos.system.results import OtherResults
 from paxos.system.skip_list import ValueId

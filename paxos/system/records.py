@@ -38,7 +38,7 @@ EVENT_LIMITS: Final = 1 << 20, 256 << 20
 
 #: The id of a member, and its incarnation as 32 hexadecimal digits.
 Incarnation = tuple[int, str]
-#: The schemas of the typed state machines of a group for one version, by their ids; see :mod:`paxos.machine.schema`.
+#: The schemas of the typed state machines of a group for one version, by their ids; see :mod:`paxos.machine.deploy.schema`.
 GroupSchema = dict[int, dict[str, str]]
 
 _Unsigned32 = Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)]
@@ -47,7 +47,7 @@ _Epoch = Annotated[int, msgspec.Meta(ge=0, lt=1 << 41)]
 
 #: For some state machines: the id, and the bytes that name a sample of its state; see :mod:`paxos.machine.samples`.
 Samples = list[tuple[_Unsigned32, bytes]]
-#: The names and checksums of attributes; see :mod:`paxos.system.initial`.
+#: The names and checksums of attributes; see :mod:`paxos.system.deploy.initial`.
 Initial = tuple[tuple[str, _Unsigned32], ...]
 
 

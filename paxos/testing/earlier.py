@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from paxos.machine.frozen import copies_of
+from paxos.machine.deploy.frozen import copies_of
+from paxos.machine.deploy.source import source_of
 from paxos.machine.replicated import Replicated
-from paxos.machine.source import source_of
 
 
 def frozen_copies(machine: type[Replicated]) -> list[type[Any]]:

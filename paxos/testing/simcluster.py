@@ -40,7 +40,7 @@ from paxos.errors import (
     error_repr,
 )
 from paxos.machine.commands import Command
-from paxos.machine.frozen import EARLIER_CLASSES
+from paxos.machine.deploy.frozen import EARLIER_CLASSES
 from paxos.machine.inspection import known_versions
 from paxos.machine.replicated import Replicated, serving
 from paxos.machine.statemachine import NoMachine, StateMachine, StateMachineFactory, make_machines

@@ -17,9 +17,9 @@ from marks import proofs
 from nodes import DEADLINE, book
 from paxos.cli.app import run
 from paxos.machine.choice import Choice
-from paxos.machine.frozen import copies_of
-from paxos.machine.source import source_of
-from paxos.offline.freezing import Series
+from paxos.machine.deploy.frozen import copies_of
+from paxos.machine.deploy.source import source_of
+from paxos.offline.deploy.freezing import Series
 from paxos.testing import SimCluster, frozen_copies
 from projects import MART, Project, project_in
 
@@ -288,7 +288,7 @@ def test_pruning_keeps_what_the_cluster_and_a_backup_need(
 ) -> None:
     addresses = book(2)
     prune = "--prune", "--at", addresses[2]
-    monkeypatch.setattr("paxos.cluster.deployment.CHECKPOINTS", 0)  # the test decides when the checkpoint comes
+    monkeypatch.setattr("paxos.cluster.deploy.deployment.CHECKPOINTS", 0)  # the test decides when the checkpoint comes
 
     def opened(shop: type[paxos.Replicated]) -> paxos.SyncNode:
         return paxos.SyncNode.open(

@@ -31,7 +31,7 @@ from paxos.checkpoints.chosen import ChosenLog
 from paxos.cli import main
 from paxos.cli.files import exit_on_sigterm
 from paxos.kv import KvServer, KvStateMachine
-from paxos.machine.frozen import EARLIER_CLASSES
+from paxos.machine.deploy.frozen import EARLIER_CLASSES
 from paxos.offline import StoppedNode, StoredGroup, to_json
 from paxos.offline.history import _Values
 from paxos.recipes import Counter, Dict

@@ -23,7 +23,7 @@ import paxos
 from disk_machines import OnDisk
 from nodes import DEADLINE, book, cluster, until
 from paxos.cli import main
-from paxos.machine.frozen import EARLIER_CLASSES
+from paxos.machine.deploy.frozen import EARLIER_CLASSES
 from paxos.node import shutdown_checksums
 from process_cluster import wait_until
 from releases import follows

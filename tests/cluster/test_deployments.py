@@ -23,9 +23,9 @@ from failing import Failing, Sum, copied, fill
 from marks import proofs
 from nodes import DEADLINE, Cluster, book, run, until
 from paxos.cli import admin
-from paxos.cluster import deployment
-from paxos.cluster.versions import Versions
-from paxos.machine import schema
+from paxos.cluster.deploy import deployment
+from paxos.cluster.deploy.versions import Versions
+from paxos.machine.deploy import schema
 from paxos.machine.replicated import state_in
 from paxos.testing import SimCluster
 from releases import follows

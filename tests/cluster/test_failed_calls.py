@@ -26,7 +26,7 @@ from mirror_machines import Prices
 from nodes import DEADLINE, Cluster
 from paxos.checkpoints import maker
 from paxos.group.verdicts import Verdicts
-from paxos.machine.frozen import EARLIER_CLASSES
+from paxos.machine.deploy.frozen import EARLIER_CLASSES
 from paxos.node import last_checkpoints
 from paxos.offline import newcluster
 from paxos.recipes import Dict

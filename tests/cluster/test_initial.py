@@ -17,8 +17,8 @@ import pytest
 import paxos
 from nodes import DEADLINE, book
 from paxos.checkpoints import maker
-from paxos.cluster import deployment
-from paxos.offline.accept_code import accept_code
+from paxos.cluster.deploy import deployment
+from paxos.offline.deploy.accept_code import accept_code
 from paxos.offline.rehearsal import rehearse
 from paxos.offline.replay import StoredGroup
 from paxos.offline.stopped_node import StoppedNode

@@ -16,8 +16,8 @@ from nodes import DEADLINE, book
 from paxos.checkpoints import maker
 from paxos.checkpoints.mirror import Mirror, OtherCode
 from paxos.cli import main
-from paxos.cluster import versions
-from paxos.system.code_in_force import CodeInForce
+from paxos.cluster.deploy import versions
+from paxos.system.deploy.code_in_force import CodeInForce
 from releases import follows
 
 
@@ -50,7 +50,7 @@ def trials(monkeypatch: pytest.MonkeyPatch) -> list[object]:
     real: Any = CodeInForce.try_upgrade
     monkeypatch.setattr(CodeInForce, "try_upgrade", lambda *arguments: found.append(real(*arguments)))
     monkeypatch.setattr(versions, "NOTICEABLE", 0)
-    monkeypatch.setattr("paxos.cluster.deployment.CHECKPOINTS", 0)
+    monkeypatch.setattr("paxos.cluster.deploy.deployment.CHECKPOINTS", 0)
     monkeypatch.setattr(maker, "SMALL_IN_MEMORY", 0)
     return found
 

@@ -16,10 +16,10 @@ from hypothesis import strategies as st
 import paxos
 from drawn_values import module_of, rounds, snapshot_of
 from paxos.machine import outcomes
-from paxos.machine.conversion import check_conversion
+from paxos.machine.deploy.conversion import check_conversion
+from paxos.machine.deploy.schema import differences, schema_of
+from paxos.machine.deploy.steps import Steps, methods_of
 from paxos.machine.replicated import convert_state, serve_with, serving, state_in
-from paxos.machine.schema import differences, schema_of
-from paxos.machine.steps import Steps, methods_of
 from paxos.testing import SimCluster
 
 #: The values of each plain type. The first two may be defaults.

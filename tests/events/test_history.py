@@ -27,8 +27,8 @@ from emitting import (
     taken,
 )
 from nodes import DEADLINE, book, until
+from paxos.machine.deploy.schema import differences, schema_of
 from paxos.machine.replicated import state_in
-from paxos.machine.schema import differences, schema_of
 from paxos.offline import Recovery, make_cluster, restore
 from paxos.testing import SimCluster
 from releases import named

@@ -16,10 +16,10 @@ from typing import Any
 import pytest
 
 from paxos.codec._checksum import Walk
-from paxos.machine.conversion import check_conversion, convert, new_like
-from paxos.machine.schema import _places
+from paxos.machine.deploy.conversion import check_conversion, convert, new_like
+from paxos.machine.deploy.schema import _places
+from paxos.machine.deploy.steps import Steps
 from paxos.machine.state import state_of
-from paxos.machine.steps import Steps
 
 HEAD = """
 from __future__ import annotations

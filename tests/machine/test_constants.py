@@ -13,10 +13,10 @@ import pytest
 import paxos
 from nodes import book
 from paxos.cli.app import run
-from paxos.machine.frozen import copies_of
-from paxos.machine.imported import FROZEN
-from paxos.machine.nondeterminism import mistakes_in
-from paxos.machine.source import source_of
+from paxos.machine.deploy.frozen import copies_of
+from paxos.machine.deploy.imported import FROZEN
+from paxos.machine.deploy.nondeterminism import mistakes_in
+from paxos.machine.deploy.source import source_of
 from projects import Project, project_in
 
 SECRET = "7654321"

@@ -17,7 +17,7 @@ import paxos
 from marks import first_seeds
 from nodes import DEADLINE, Cluster, book, run
 from paxos.checkpoints import maker
-from paxos.machine.frozen import EARLIER_CLASSES
+from paxos.machine.deploy.frozen import EARLIER_CLASSES
 from paxos.offline import restore
 from paxos.testing import SimCluster, simulate
 from releases import follows, named

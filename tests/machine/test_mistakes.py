@@ -15,7 +15,7 @@ import paxos
 from backups import SMALL
 from nodes import DEADLINE, Journal, book
 from paxos import recipes
-from paxos.machine.nondeterminism import mistakes_in
+from paxos.machine.deploy.nondeterminism import mistakes_in
 from paxos.offline import Recovery, make_cluster
 from test_docs import TOP, examples
 

@@ -10,7 +10,7 @@ import paxos
 from drawn_values import module_of
 from paxos.machine.declarations import rules_of
 from paxos.machine.events import encoded, event_value
-from paxos.offline.freezing import _warnings_for_callers
+from paxos.offline.deploy.freezing import _warnings_for_callers
 from paxos.testing import SimCluster
 
 DATACLASS = "@dataclass\nclass Order:"

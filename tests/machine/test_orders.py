@@ -10,10 +10,10 @@ import pytest
 from typing_extensions import override
 
 import paxos
+from paxos.machine.deploy.schema import schema_of
+from paxos.machine.deploy.steps import Steps
 from paxos.machine.events import event_value
 from paxos.machine.replicated import convert_state, emit_into, serve_with, serving, state_in, wake
-from paxos.machine.schema import schema_of
-from paxos.machine.steps import Steps
 
 
 class OldTrail(paxos.Replicated):

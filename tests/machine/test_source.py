@@ -14,7 +14,7 @@ import pytest
 
 import paxos
 from marks import proofs
-from paxos.machine.source import source_of
+from paxos.machine.deploy.source import source_of
 from projects import MART, Project, project_in
 
 #: A change of this number makes the frozen copies of all users useless.
@@ -102,7 +102,7 @@ def test_an_installed_program_has_the_checksum_of_its_checkout(tmp_path: Path) -
     with project_in(tmp_path / "a/site-packages", MART | {"mart-1.dist-info/RECORD": ",,\n".join(MART)}) as project:
         assert checksum(project) == CHECKSUM
         project.forget()
-        project.edit("print(913)", "from paxos.machine.source import source_of; found = source_of(Shop)")
+        project.edit("print(913)", "from paxos.machine.deploy.source import source_of; found = source_of(Shop)")
         assert runpy.run_module("mart.state", run_name="__main__", alter_sys=True)["found"].checksum == CHECKSUM
     records = {"mart-1.dist-info/RECORD": "mart/state.py,,", "taxes-1.dist-info/RECORD": "mart_taxes.py,,"}
     with project_in(tmp_path / "b/site-packages", MART | records) as project:
@@ -152,7 +152,7 @@ def test_code_without_source_counts_by_its_name() -> None:
 
 
 def test_a_client_does_not_load_the_analysis(project: Project) -> None:
-    code = "import sys, paxos, mart.state; paxos.connect; assert 'paxos.machine.program' not in sys.modules"
+    code = "import sys, paxos, mart.state; paxos.connect; assert 'paxos.machine.deploy.program' not in sys.modules"
     subprocess.run([sys.executable, "-c", code], check=True)
 
 
@@ -160,5 +160,7 @@ def test_the_main_script_does_not_run_a_second_time(tmp_path: Path) -> None:
     (tmp_path / "till.py").write_text(
         "import paxos\nFEES = {}\nclass Till(paxos.Replicated):\n @paxos.command\n def fee(self) -> int: return FEES[1]"
     )
-    (tmp_path / "main.py").write_text("import till, paxos.machine.source as s\nprint(__name__)\ns.source_of(till.Till)")
+    (tmp_path / "main.py").write_text(
+        "import till, paxos.machine.deploy.source as s\nprint(__name__)\ns.source_of(till.Till)"
+    )
     assert subprocess.check_output([sys.executable, tmp_path / "main.py"]) == b"__main__\n"

@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 
 import paxos
-from paxos.machine.conversion import needed_drops
+from paxos.machine.deploy.conversion import needed_drops
+from paxos.machine.deploy.schema import conversions_in, schema_of
+from paxos.machine.deploy.steps import Steps
 from paxos.machine.replicated import convert_state, serving, state_in
-from paxos.machine.schema import conversions_in, schema_of
-from paxos.machine.steps import Steps
 from projects import project_in
 
 SHOP = """

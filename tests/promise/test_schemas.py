@@ -21,8 +21,8 @@ import pydantic
 from typing_extensions import TypeAliasType
 
 import paxos
+from paxos.machine.deploy.schema import schema_of
 from paxos.machine.replicated import state_in
-from paxos.machine.schema import schema_of
 
 T = TypeVar("T", int, str)
 Id = NewType("Id", UUID)

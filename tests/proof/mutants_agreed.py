@@ -132,7 +132,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "raised-for-one-member",
         "38: the version rises as soon as one member knows it",
-        "system/version_table.py:possible",
+        "system/deploy/version_table.py:possible",
         "min((",
         "max((",
         hunt="test cluster/test_versions.py::test_a_rolling_change_of_numbered_rules_keeps_all_nodes_equal",
@@ -140,7 +140,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "raised-without-all-rows",
         "38: the version rises although a member has not reported it",
-        "system/version_table.py:spans",
+        "system/deploy/version_table.py:spans",
         "found[node] = UNVERSIONED",
         "continue",
         hunt="test cluster/test_versions.py::test_a_member_without_a_row_knows_only_version_1",
@@ -156,7 +156,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "old-code-gets-a-vote",
         "38: a new member gets its vote although it cannot apply values",
-        "cluster/versions.py:admit_learner",
+        "cluster/deploy/versions.py:admit_learner",
         "promote_only(admitted)",
         "promote_only(0)",
         hunt="test cluster/test_versions.py::test_a_new_member_with_old_code_gets_no_vote",
@@ -164,7 +164,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "format-raised-unasked",
         "38: the format rises although a member runs an older release",
-        "cluster/versions.py:_raise_format",
+        "cluster/deploy/versions.py:_raise_format",
         "await self._ask_for_format(newest, deadline)",
         "pass",
         hunt="test cluster/test_versions.py::test_the_format_rises_only_when_all_members_know_it",
@@ -172,7 +172,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "filled-table-not-counted",
         "38: the checksum of code misses the statements that fill a table",
-        "machine/source.py:_settle",
+        "machine/deploy/source.py:_settle",
         "self._add_changes(target)",
         "pass",
         hunt="test machine/test_source.py::test_all_that_decides_a_result_counts",
@@ -180,7 +180,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "setting-read-by-a-command",
         "38: a command may read a value from the environment",
-        "machine/constants.py:_is_pure",
+        "machine/deploy/constants.py:_is_pure",
         "not _OF_PROCESS.match(name)",
         "True",
         hunt="test machine/test_constants.py::test_a_variable_that_is_no_constant_is_refused",
@@ -188,7 +188,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "changed-constant-accepted",
         "38: a command may read a constant that the program has changed",
-        "machine/constants.py:_flaw",
+        "machine/deploy/constants.py:_flaw",
         "self._differs(variable)",
         "False",
         hunt="test machine/test_constants.py::test_a_variable_that_is_no_constant_is_refused",
@@ -196,7 +196,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "copy-borrows-other-definition",
         "38: a frozen copy takes a variable that a later release has redefined",
-        "machine/borrowed.py:_lender",
+        "machine/deploy/borrowed.py:_lender",
         "definition_of(constants, each) == wanted.definition",
         "True",
         hunt="test machine/test_constants.py::test_a_copy_keeps_what_a_release_redefines",
@@ -204,7 +204,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "replaced-file-counted",
         "38: the checksum of code is that of a file that the process has not imported",
-        "machine/imported.py:data",
+        "machine/deploy/imported.py:data",
         "raise self.replaced()",
         "pass",
         hunt="test machine/test_source.py::test_a_replaced_file_never_gives_its_checksum",
@@ -212,7 +212,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "edited-copy-loaded",
         "38: a frozen copy is used although it was edited",
-        "machine/frozen.py:check_text",
+        "machine/deploy/frozen.py:check_text",
         "text_checksum(self.files, self.facts.checksum, self.facts.borrowed) == self.facts.text",
         "True",
         hunt="test cli/test_freeze.py::test_an_edited_copy_is_refused",
@@ -236,7 +236,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "other-schema-opens",
         "38: open takes code that differs from the schema in the log",
-        "cluster/schema_guard.py:follow",
+        "cluster/deploy/schema_guard.py:follow",
         "self._write()",
         "pass",
         hunt="test cluster/test_schemas.py::test_the_schema_survives_a_loss_of_power_after_the_first_write",
@@ -244,7 +244,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "value-before-its-schema",
         "38: a new cluster takes values before it has a schema",
-        "cluster/schema_guard.py:__init__",
+        "cluster/deploy/schema_guard.py:__init__",
         "first.proposals.hold(records=True)",
         "pass",
         hunt="test cluster/test_schemas.py::test_a_new_cluster_with_two_schemas_applies_the_values_of_one",
@@ -284,7 +284,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "raised-with-two-schemas",
         "38: the version rises although the schemas of the members differ",
-        "system/version_table.py:possible",
+        "system/deploy/version_table.py:possible",
         "codes.pop() if now.code and len(codes) == 1 and self._same_machines(now.code, *codes)",
         "max(codes) if now.code and codes and now.code not in codes",
         hunt="test cluster/test_schemas.py::test_a_version_comes_into_force_only_with_one_schema",
@@ -308,7 +308,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "other-schema-gets-a-vote",
         "38: a learner gets its vote although its schema differs",
-        "cluster/versions.py:admit_learner",
+        "cluster/deploy/versions.py:admit_learner",
         "agreed.versions.fits(learner, self._in_use(agreed.versions.schemas.bound))",
         "True",
         hunt="test cluster/test_schemas.py::test_a_learner_with_another_schema_gets_no_vote",

@@ -11,7 +11,7 @@ DEPLOYMENTS = (
     Mutant(
         "live-code-applies-old-values",
         "38: changed code with the same layout passes for the code in force",
-        "system/schemas.py:class_for",
+        "system/deploy/schemas.py:class_for",
         "identity(stored) == identity(self.schema[id_])",
         "identity(stored)[1] == identity(self.schema[id_])[1]",
         hunt=_TEST + "a_rolling_deployment_under_load_changes_no_acknowledged_result",
@@ -19,7 +19,7 @@ DEPLOYMENTS = (
     Mutant(
         "hook-runs-in-each-version",
         "38: an upgrade_from that stays in the code converts the state again",
-        "machine/steps.py:steps_to",
+        "machine/deploy/steps.py:steps_to",
         "range(self.count + 1, count + 1)",
         "[*new._up]",
         hunt=_TEST + "an_upgrade_from_runs_once_also_if_its_code_returns",
@@ -27,7 +27,7 @@ DEPLOYMENTS = (
     Mutant(
         "accepted-code-loses-hook",
         "38: accepted code replays an upgrade without its upgrade_from",
-        "machine/steps.py:steps_to",
+        "machine/deploy/steps.py:steps_to",
         "range(self.count + 1, count + 1)",
         "[each for each in new._up if each > self.count]",
         hunt=_TEST + "accepted_code_must_keep_a_conversion_that_no_checkpoint_has",
@@ -51,7 +51,7 @@ DEPLOYMENTS = (
     Mutant(
         "value-proposed-without-code",
         "38: a node proposes values that no running code can apply",
-        "cluster/schema_guard.py:update",
+        "cluster/deploy/schema_guard.py:update",
         "group.kind in self.lacking or agreed.typed.waits",
         "False",
         hunt=_TEST + "calls_wait_until_all_members_have_the_new_code",
@@ -59,7 +59,7 @@ DEPLOYMENTS = (
     Mutant(
         "upgrade-before-the-replay",
         "38: an upgrade ends the way back although the log needs the old code",
-        "cluster/deployment.py:_is_ready",
+        "cluster/deploy/deployment.py:_is_ready",
         "for group in self._of_kind(kind)",
         "for group in ()",
         hunt=_KILL,
@@ -67,7 +67,7 @@ DEPLOYMENTS = (
     Mutant(
         "opens-beside-old-code",
         "38: a node without a frozen copy takes part in a rolling deployment",
-        "cluster/deployment.py:_check_others",
+        "cluster/deploy/deployment.py:_check_others",
         "report.serves.get(kind) == version",
         "False",
         hunt=_TEST + "a_node_without_a_copy_does_not_open_beside_the_old_code",
@@ -75,7 +75,7 @@ DEPLOYMENTS = (
     Mutant(
         "leave-outlasts-its-start",
         "38: accept-code lets much later code replay old values",
-        "cluster/schema_guard.py:_end_needless_leave",
+        "cluster/deploy/schema_guard.py:_end_needless_leave",
         "accepted.version - 1",
         "accepted.version",
         hunt=_TEST + "a_start_with_the_old_code_takes_the_leave_back",
@@ -83,7 +83,7 @@ DEPLOYMENTS = (
     Mutant(
         "accepted-code-replays-earlier-values",
         "38: corrected code applies acknowledged values again",
-        "system/code_in_force.py:_choose",
+        "system/deploy/code_in_force.py:_choose",
         "(stop is None or instance < stop.instance)",
         "False",
         hunt=_TEST + "corrected_code_begins_at_the_instance_that_has_failed",
@@ -99,7 +99,7 @@ DEPLOYMENTS = (
     Mutant(
         "lost-conversion-accepted",
         "38: new code without the last conversion passes for older code",
-        "machine/steps.py:check_kept",
+        "machine/deploy/steps.py:check_kept",
         "new.count < self.count",
         "False",
         hunt=_TEST + "a_release_must_not_pass_over_the_conversion_of_an_earlier_one",
@@ -107,7 +107,7 @@ DEPLOYMENTS = (
     Mutant(
         "rollback-without-reverse",
         "38: the previous code gets a converted state",
-        "machine/steps.py:steps_to",
+        "machine/deploy/steps.py:steps_to",
         "range(self.count, count, -1)",
         "()",
         hunt=_TEST + "after_a_rollback_the_previous_build_starts_and_the_conversion_runs_again",
@@ -115,7 +115,7 @@ DEPLOYMENTS = (
     Mutant(
         "rollback-before-checkpoints",
         "38: the previous build starts on a log that needs the newer code",
-        "cluster/deployment.py:unsaved",
+        "cluster/deploy/deployment.py:unsaved",
         "if behind:",
         "if False:",
         hunt=_TEST + "after_a_rollback_the_previous_build_starts_and_the_conversion_runs_again",
@@ -123,7 +123,7 @@ DEPLOYMENTS = (
     Mutant(
         "rollback-undone-by-itself",
         "38: auto_upgrade brings withdrawn code back",
-        "system/version_table.py:possible",
+        "system/deploy/version_table.py:possible",
         "code == self.schemas.withdrawn.get(kind)",
         "False",
         hunt=_TEST + "a_rollback_names_missing_checkpoints_and_nothing_repeats_or_undoes_it",
@@ -131,7 +131,7 @@ DEPLOYMENTS = (
     Mutant(
         "rollback-drops-unasked",
         "38: a conversion drops fields that no record names",
-        "machine/schema_changes.py",
+        "machine/deploy/schema_changes.py",
         " if each in drop]",
         "]",
         hunt=_TEST + "the_command_drops_a_new_field_only_at_the_word_of_the_operator",
@@ -139,7 +139,7 @@ DEPLOYMENTS = (
     Mutant(
         "lone-node-drops-a-value",
         "38: a start drops a field that a write has filled",
-        "cluster/schema_guard.py:goal",
+        "cluster/deploy/schema_guard.py:goal",
         "only_defaults=True",
         "only_defaults=False",
         hunt=_TEST + "a_lone_node_drops_a_field_only_if_it_has_its_default",

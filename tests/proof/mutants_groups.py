@@ -529,7 +529,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "upgrade-trusts-old-answers",
         "38: an upgrade returns the old version, because the answers to an earlier call count",
-        "cluster/versions.py:_raise_versions",
+        "cluster/deploy/versions.py:_raise_versions",
         "lambda report: report.asked >= begun",
         "lambda report: True",
         hunt="test cluster/test_upgrade_results.py::test_a_node_with_old_code_refuses_an_upgrade_before_the_new_rows_are_chosen",
@@ -633,7 +633,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "dead-learner-keeps-its-turn",
         "liveness: a dead learner keeps another one from its vote",
-        "cluster/versions.py:admit_learner",
+        "cluster/deploy/versions.py:admit_learner",
         " if node > self._admitted",
         "",
         hunt="test cluster/test_group_voters.py::test_a_dead_learner_does_not_keep_another_from_its_vote",

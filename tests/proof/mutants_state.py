@@ -83,7 +83,7 @@ STATE: Final = (
     Mutant(
         "converted-state-not-checked",
         "46: the conversion leaves a value that no checkpoint can contain",
-        "machine/conversion.py:convert",
+        "machine/deploy/conversion.py:convert",
         "_settle(machine, after, reader.stand_ins, hook)",
         "pass",
         hunt=_BY_NAMES + "test_a_loss_that_only_the_state_shows_fails_the_conversion",
@@ -91,7 +91,7 @@ STATE: Final = (
     Mutant(
         "conversion-drops-an-attribute",
         "46: new code opens although it has no place for an old attribute",
-        "machine/conversion.py:_check",
+        "machine/deploy/conversion.py:_check",
         "if not has(reads, name):",
         "if False:",
         hunt=_BY_NAMES + "test_a_loss_is_refused_without_the_state",
@@ -99,7 +99,7 @@ STATE: Final = (
     Mutant(
         "conversion-changes-a-default",
         "46: an attribute that no command has set takes the default of the new code",
-        "machine/conversion.py:convert",
+        "machine/deploy/conversion.py:convert",
         'reader.other_defaults(changes.old[""], owner) | stored',
         "stored",
         hunt=_BY_NAMES + "test_an_object_and_its_checkpoint_give_the_same_new_state",
@@ -107,7 +107,7 @@ STATE: Final = (
     Mutant(
         "conversion-calls-any-factory",
         "46: a new field gets another random default on each node",
-        "machine/schema_changes.py:defaults_of",
+        "machine/deploy/schema_changes.py:defaults_of",
         " and is_deterministic(factory)",
         "",
         hunt=_BY_NAMES + "test_a_loss_is_refused_without_the_state",
@@ -115,7 +115,7 @@ STATE: Final = (
     Mutant(
         "cache-stays-in-place",
         "46: an object that changes its class keeps a value that the old code has cached",
-        "machine/in_place.py:_class_for",
+        "machine/deploy/in_place.py:_class_for",
         " or has_cache or not all(_is_ordinary(new, name) for name in names)",
         "",
         hunt="test machine/test_in_place.py::test_the_result_is_that_of_a_checkpoint",

@@ -140,7 +140,7 @@ VERDICTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "initial-state-not-recorded",
         "38: each node begins a group with its own arguments",
-        "system/initial.py:_takes_arguments",
+        "system/deploy/initial.py:_takes_arguments",
         "> 1",
         "> 99",
         hunt="service",
@@ -156,7 +156,7 @@ VERDICTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "added-attribute-not-recorded",
         "38: a replay across an upgrade gives a new attribute another value",
-        "system/initial.py:initial_checksums",
+        "system/deploy/initial.py:initial_checksums",
         "new[place] != old.get(place)",
         "not old",
         hunt="test cluster/test_initial.py::test_a_replay_across_an_upgrade_compares_only_new_attributes",

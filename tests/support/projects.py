@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from paxos.machine.imported import FROZEN
+from paxos.machine.deploy.imported import FROZEN
 
 
 class Project:

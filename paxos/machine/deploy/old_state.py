@@ -16,7 +16,7 @@ from paxos.codec.errors import Unstorable
 from paxos.codec.ordered_set import FrozenOrderedSet, OrderedSet
 from paxos.codec.table import Table, read_layout, resets_of, setter_of
 from paxos.codec.texts import exact
-from paxos.machine.schema_changes import MODEL, Changes, OldClass, defaults_of, literal
+from paxos.machine.deploy.schema_changes import MODEL, Changes, OldClass, defaults_of, literal
 from paxos.machine.state import State, value_checksum
 
 _EXTRA, _PRIVATE = "__pydantic_extra__", "__pydantic_private__"

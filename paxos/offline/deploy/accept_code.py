@@ -10,7 +10,7 @@ from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.errors import ConfigError, kind_title
 from paxos.log._files import Files
 from paxos.offline.stopped_node import StoppedNode
-from paxos.system.schemas import GUIDE, Accepted, Schemas, Stop
+from paxos.system.deploy.schemas import GUIDE, Accepted, Schemas, Stop
 
 
 def accept_code(directory: str | os.PathLike[str]) -> dict[str, Accepted]:

@@ -24,7 +24,7 @@ from paxos.codec.errors import Unstorable
 from paxos.codec.ordered_set import FrozenOrderedSet, OrderedSet
 from paxos.codec.texts import exact
 from paxos.hints import parsed
-from paxos.machine.bytecode import is_deterministic, set_by_constructor
+from paxos.machine.deploy.bytecode import is_deterministic, set_by_constructor
 from paxos.machine.state import State
 
 ANY: Final = "Any"

@@ -24,11 +24,10 @@ from paxos.codec.classes import is_foreign, type_name
 from paxos.errors import ConfigError
 from paxos.hints import is_type
 from paxos.machine.declarations import rules_of, subclasses
-from paxos.machine.imported import defining_file, files_at, is_standard
-from paxos.machine.methods import Declaration
-from paxos.machine.program import Module, Program, Target, Trail, functions_in, parts_of
-from paxos.machine.steps import CONVERT, is_step, methods_of, next_name
-from paxos.machine.syntax import (
+from paxos.machine.deploy.imported import defining_file, files_at, is_standard
+from paxos.machine.deploy.program import Module, Program, Target, Trail, functions_in, parts_of
+from paxos.machine.deploy.steps import CONVERT, is_step, methods_of, next_name
+from paxos.machine.deploy.syntax import (
     DEFINITIONS,
     FUNCTIONS,
     Use,
@@ -39,6 +38,7 @@ from paxos.machine.syntax import (
     locals_of,
     text_of,
 )
+from paxos.machine.methods import Declaration
 
 #: Where the library enters the code. "hook" includes ``wake``. "class" is the rest of the class body, with the classes of the
 #: state, the arguments and the events.
@@ -55,7 +55,7 @@ class Source:
     parts: Mapping[str, str]
     """A short checksum for each name, such as ``Bank.deposit`` or ``FEE``. They are for messages."""
     conversion: str
-    """The names and checksums of the conversions; see :class:`paxos.machine.steps.Conversions`."""
+    """The names and checksums of the conversions; see :class:`paxos.machine.deploy.steps.Conversions`."""
 
 
 class Piece(NamedTuple):

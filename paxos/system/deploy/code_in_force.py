@@ -12,14 +12,14 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from paxos.errors import UnknownVersion, kind_title
+from paxos.machine.deploy.schema import CONVERSIONS, TIMER, Schema, conversions_in, schema_of
+from paxos.machine.deploy.source import source_of
+from paxos.machine.deploy.steps import Conversions, Steps
 from paxos.machine.replicated import call_steps, convert_state, moves_in_place, serve_new, serve_with, serving, state_in
-from paxos.machine.schema import CONVERSIONS, TIMER, Schema, conversions_in, schema_of
-from paxos.machine.source import source_of
 from paxos.machine.statemachine import StateMachine, has_marks, stores_state
-from paxos.machine.steps import Conversions, Steps
+from paxos.system.deploy.schemas import FIRST, GUIDE, NO_SCHEMAS, ROLL_BACK, Code, NodeCode, Schemas, Stop, Version
+from paxos.system.deploy.version_table import VersionTable
 from paxos.system.records import GroupSchema
-from paxos.system.schemas import FIRST, GUIDE, NO_SCHEMAS, ROLL_BACK, Code, NodeCode, Schemas, Stop, Version
-from paxos.system.version_table import VersionTable
 
 
 class Taking(NamedTuple):

@@ -26,13 +26,13 @@ from paxos.codec.ordered_set import FrozenOrderedSet, OrderedSet
 from paxos.codec.table import resets_of
 from paxos.codec.texts import path_to
 from paxos.hints import annotations_of, signature_of
-from paxos.machine.bytecode import is_own_function, named_by, uses_of
 from paxos.machine.declarations import rules_of
-from paxos.machine.old_state import OldReader, OldWriter, can_hold, fill
-from paxos.machine.schema_changes import ANY, Changes, defaults_of, undeclared
+from paxos.machine.deploy.bytecode import is_own_function, named_by, uses_of
+from paxos.machine.deploy.old_state import OldReader, OldWriter, can_hold, fill
+from paxos.machine.deploy.schema_changes import ANY, Changes, defaults_of, undeclared
+from paxos.machine.deploy.steps import Steps, next_name
 from paxos.machine.state import State, next_piece
 from paxos.machine.statemachine import SnapshotReader
-from paxos.machine.steps import Steps, next_name
 
 
 class _Uses(NamedTuple):

@@ -10,10 +10,10 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from msgspec.structs import replace
 
 from paxos.errors import kind_title, listed
+from paxos.machine.deploy.schema import CODE, identity
 from paxos.machine.inspection import UNVERSIONED, Span
-from paxos.machine.schema import CODE, identity
+from paxos.system.deploy.schemas import FIRST, NO_SCHEMAS, RETAINED, Release, Schemas, Version
 from paxos.system.records import GroupSchema, Incarnation, Knows, Raise, Rollback
-from paxos.system.schemas import FIRST, NO_SCHEMAS, RETAINED, Release, Schemas, Version
 
 
 class VersionTable:

@@ -14,8 +14,8 @@ from paxos.codec.caching import cached
 from paxos.codec.classes import FIELDS_SET
 from paxos.errors import listed
 from paxos.hints import signature_of
+from paxos.machine.deploy.schema import Schema
 from paxos.machine.replicated import new_object, serving
-from paxos.machine.schema import Schema
 from paxos.machine.statemachine import StateMachine
 from paxos.system.records import Initial
 

@@ -19,10 +19,10 @@ from paxos.codec._owned import Owned, can_become
 from paxos.codec.classes import FIELDS_SET, describe, type_name
 from paxos.codec.errors import Malformed, Unstorable
 from paxos.codec.table import Table, resets_of, setter_of
-from paxos.machine.conversion import surprise
-from paxos.machine.old_state import OldReader, can_hold, fill
-from paxos.machine.schema import IN_ATTRIBUTES, STORAGE, Schema, schema_of
-from paxos.machine.schema_changes import Changes
+from paxos.machine.deploy.conversion import surprise
+from paxos.machine.deploy.old_state import OldReader, can_hold, fill
+from paxos.machine.deploy.schema import IN_ATTRIBUTES, STORAGE, Schema, schema_of
+from paxos.machine.deploy.schema_changes import Changes
 from paxos.machine.state import State
 
 #: The places of a schema that describe a state begin with these words.

@@ -8,14 +8,14 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from paxos.cluster.deployment import Deployment
-from paxos.cluster.versions import Versions
+from paxos.cluster.deploy.deployment import Deployment
+from paxos.cluster.deploy.versions import Versions
 from paxos.errors import OutcomeUnknown, PaxosError, VersionRefused, kind_title, listed
 from paxos.group.group import Group
 from paxos.members.member_table import node_names
-from paxos.system.code_in_force import Goal
+from paxos.system.deploy.code_in_force import Goal
+from paxos.system.deploy.schemas import BYTES, GUIDE, Version
 from paxos.system.records import Rollback
-from paxos.system.schemas import BYTES, GUIDE, Version
 from paxos.tasks.completion import Completion, nanoseconds
 from paxos.tasks.runner import Tasks
 

@@ -14,17 +14,26 @@ from typing import Final
 from paxos.archive.archive_format import Archive
 from paxos.codec.classes import type_name
 from paxos.errors import ConfigError, DamagedBackup, error_text, listed
-from paxos.machine.conversion import check_conversion, needed_drops
 from paxos.machine.declarations import Rules
-from paxos.machine.frozen import INIT, JOIN, Package, folder_of, packages_in, series_of
-from paxos.machine.imported import is_installed, is_standard
-from paxos.machine.nondeterminism import checked_constants, refusal_of
+from paxos.machine.deploy.conversion import check_conversion, needed_drops
+from paxos.machine.deploy.frozen import INIT, JOIN, Package, folder_of, packages_in, series_of
+from paxos.machine.deploy.imported import is_installed, is_standard
+from paxos.machine.deploy.nondeterminism import checked_constants, refusal_of
+from paxos.machine.deploy.schema import (
+    CODE,
+    IN_ATTRIBUTES,
+    STORAGE,
+    Schema,
+    conversions_in,
+    differences,
+    identity,
+    schema_of,
+)
 from paxos.machine.replicated import new_object, state_in
-from paxos.machine.schema import CODE, IN_ATTRIBUTES, STORAGE, Schema, conversions_in, differences, identity, schema_of
 from paxos.machine.statemachine import StateMachine, StateMachineFactory, make_machines
 from paxos.offline.archive_catalog import Catalog, choose_cluster, is_archive
 from paxos.offline.backup_reader import group_in_backup
-from paxos.offline.extract import Extract
+from paxos.offline.deploy.extract import Extract
 from paxos.offline.stopped_node import silent
 from paxos.status import GroupInfo
 

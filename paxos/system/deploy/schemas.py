@@ -19,11 +19,10 @@ from paxos.errors import ConfigError, SchemaDiffers, kind_title, listed
 from paxos.log import quarantine_mark
 from paxos.log._files import Files
 from paxos.logger import logger
-from paxos.machine.conversion import check_conversion, needed_drops
-from paxos.machine.frozen import copies_of
-from paxos.machine.imported import file_of, is_standard
-from paxos.machine.replicated import new_object, state_in
-from paxos.machine.schema import (
+from paxos.machine.deploy.conversion import check_conversion, needed_drops
+from paxos.machine.deploy.frozen import copies_of
+from paxos.machine.deploy.imported import file_of, is_standard
+from paxos.machine.deploy.schema import (
     CODE,
     IN_ATTRIBUTES,
     ON_DISK,
@@ -34,9 +33,10 @@ from paxos.machine.schema import (
     identity,
     schema_of,
 )
+from paxos.machine.deploy.steps import Conversions
+from paxos.machine.replicated import new_object, state_in
 from paxos.machine.state import State
 from paxos.machine.statemachine import StateMachine
-from paxos.machine.steps import Conversions
 from paxos.protocol._codec import checksum
 from paxos.system.records import GroupSchema
 
@@ -44,7 +44,7 @@ from paxos.system.records import GroupSchema
 FIRST: Final = ""
 #: The cluster keeps the schemas of this many versions of a kind, and those of all versions whose code a member has.
 RETAINED: Final = 32
-#: The file beside the checkpoints with a copy of the bound schemas; see :mod:`paxos.cluster.schema_guard`.
+#: The file beside the checkpoints with a copy of the bound schemas; see :mod:`paxos.cluster.deploy.schema_guard`.
 FILE: Final = "schemas"
 GUIDE: Final = "docs/how-to/change-your-code.md"
 #: The advice for a node that has the code of an earlier version.

@@ -27,11 +27,11 @@ import msgspec
 from paxos.codec.caching import cached
 from paxos.errors import ConfigError, error_text
 from paxos.hints import parsed
-from paxos.machine.borrowed import Borrowed, Borrower
 from paxos.machine.declarations import rules_of
-from paxos.machine.imported import FROZEN, defining_file, is_standard, original
-from paxos.machine.source import STATED, checksum_of, source_of
-from paxos.machine.syntax import plain_words, says_nothing
+from paxos.machine.deploy.borrowed import Borrowed, Borrower
+from paxos.machine.deploy.imported import FROZEN, defining_file, is_standard, original
+from paxos.machine.deploy.source import STATED, checksum_of, source_of
+from paxos.machine.deploy.syntax import plain_words, says_nothing
 
 #: Classes in memory that count as copies of a class, the oldest first. The simulator and tests fill it.
 EARLIER_CLASSES: Final[dict[type, tuple[type, ...]]] = {}

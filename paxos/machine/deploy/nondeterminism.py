@@ -22,14 +22,14 @@ from paxos.codec.ordered_set import OrderedSet
 from paxos.errors import ConfigError
 from paxos.hints import annotated_names
 from paxos.logger import logger
-from paxos.machine.constants import Constants, Variable, is_settings_class
 from paxos.machine.declarations import rules_of
-from paxos.machine.flow import ALLOW, Flow, Storage, called
+from paxos.machine.deploy.constants import Constants, Variable, is_settings_class
+from paxos.machine.deploy.flow import ALLOW, Flow, Storage, called
+from paxos.machine.deploy.program import is_instrument
+from paxos.machine.deploy.source import outline_of, reached
+from paxos.machine.deploy.steps import methods_of
+from paxos.machine.deploy.syntax import has_allow, path_of, text_of
 from paxos.machine.hooks import hooks_of
-from paxos.machine.program import is_instrument
-from paxos.machine.source import outline_of, reached
-from paxos.machine.steps import methods_of
-from paxos.machine.syntax import has_allow, path_of, text_of
 
 _CLOCK: Final = "reads the clock of one node. Use self.paxos.now for a date, or self.paxos.steady for a duration"
 _DATE: Final = "reads the clock of one node. Use datetime.fromtimestamp(self.paxos.now, UTC)"

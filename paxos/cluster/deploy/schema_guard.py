@@ -18,14 +18,14 @@ from paxos.cluster.kinds import Kinds
 from paxos.errors import ConfigError, Diverged, PaxosError, SchemaDiffers, UnknownVersion, kind_title, listed
 from paxos.group.group import Group
 from paxos.logger import logger
-from paxos.machine.frozen import lacks_own_copy
-from paxos.machine.nondeterminism import refusal_of, warn_if_unchecked
-from paxos.machine.schema import CODE
+from paxos.machine.deploy.frozen import lacks_own_copy
+from paxos.machine.deploy.nondeterminism import refusal_of, warn_if_unchecked
+from paxos.machine.deploy.schema import CODE
 from paxos.machine.statemachine import StateMachine
 from paxos.system.agreed import FIRST
-from paxos.system.code_in_force import Goal
+from paxos.system.deploy.code_in_force import Goal
+from paxos.system.deploy.schemas import BYTES, NO_SCHEMAS, Accepted, Code, Schemas, Stop
 from paxos.system.records import Bind, Knows
-from paxos.system.schemas import BYTES, NO_SCHEMAS, Accepted, Code, Schemas, Stop
 from paxos.tasks.runner import Tasks
 
 #: Seconds for which the leader alone tries to bind the first schema, and the time limit of one attempt.

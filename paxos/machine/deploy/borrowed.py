@@ -17,11 +17,11 @@ from typing import Any
 
 import msgspec
 
-from paxos.machine.constants import Constants, Variable
-from paxos.machine.imported import original
-from paxos.machine.program import Program, Silent, instrument_form, is_instrument
-from paxos.machine.source import checksum_of
-from paxos.machine.syntax import Use, assignments, plain_words, says_nothing
+from paxos.machine.deploy.constants import Constants, Variable
+from paxos.machine.deploy.imported import original
+from paxos.machine.deploy.program import Program, Silent, instrument_form, is_instrument
+from paxos.machine.deploy.source import checksum_of
+from paxos.machine.deploy.syntax import Use, assignments, plain_words, says_nothing
 
 
 class Borrowed(msgspec.Struct, frozen=True):

@@ -19,9 +19,9 @@ from typing import Any, Final, NamedTuple
 from paxos.codec.caching import cached
 from paxos.codec.classes import is_immutable, type_name
 from paxos.codec.leaves import leaf_of
-from paxos.machine.imported import original
-from paxos.machine.program import TABLES, Module, Program, Target, is_instrument, parts_of
-from paxos.machine.syntax import DEFINITIONS, bindings, has_allow, import_uses, is_kept_result, writes_of
+from paxos.machine.deploy.imported import original
+from paxos.machine.deploy.program import TABLES, Module, Program, Target, is_instrument, parts_of
+from paxos.machine.deploy.syntax import DEFINITIONS, bindings, has_allow, import_uses, is_kept_result, writes_of
 
 #: The statement of a constant may call these, and all that is in them.
 _PURE: Final = re.compile(

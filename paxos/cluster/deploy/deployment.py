@@ -15,13 +15,13 @@ import os
 import shlex
 from typing import Final
 
+from paxos.cluster.deploy.versions import AGAIN, PATIENCE, Versions
 from paxos.cluster.groups import Groups
-from paxos.cluster.versions import AGAIN, PATIENCE, Versions
 from paxos.errors import PaxosError, SchemaDiffers, UnknownVersion, VersionRefused, error_repr, group_title, kind_title
 from paxos.group.group import Group
 from paxos.logger import logger
+from paxos.system.deploy.schemas import BYTES, GUIDE, ROLL_BACK
 from paxos.system.records import Raise
-from paxos.system.schemas import BYTES, GUIDE, ROLL_BACK
 from paxos.tasks.completion import NOBODY
 from paxos.tasks.runner import Task, Tasks
 

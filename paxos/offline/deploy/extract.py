@@ -14,14 +14,14 @@ import msgspec
 
 from paxos.errors import ConfigError
 from paxos.hints import is_type
-from paxos.machine.borrowed import Borrowed, definition_of
-from paxos.machine.constants import Constants, Variable, is_settings_class
 from paxos.machine.declarations import rules_of
-from paxos.machine.frozen import INIT, Facts, text_checksum
-from paxos.machine.nondeterminism import checked_constants, mistakes_in
-from paxos.machine.program import Module, Target, is_instrument, parts_of
-from paxos.machine.source import ROOTS, Piece, Reach, source_of
-from paxos.machine.syntax import DEFINITIONS, assignments, is_kept_result, lines_of, text_of, writes_of
+from paxos.machine.deploy.borrowed import Borrowed, definition_of
+from paxos.machine.deploy.constants import Constants, Variable, is_settings_class
+from paxos.machine.deploy.frozen import INIT, Facts, text_checksum
+from paxos.machine.deploy.nondeterminism import checked_constants, mistakes_in
+from paxos.machine.deploy.program import Module, Target, is_instrument, parts_of
+from paxos.machine.deploy.source import ROOTS, Piece, Reach, source_of
+from paxos.machine.deploy.syntax import DEFINITIONS, assignments, is_kept_result, lines_of, text_of, writes_of
 
 _HEAD: Final = """\
 # Written by `paxos freeze`. Commit this file, and do not edit it.

@@ -1,7 +1,7 @@
 """The versions of the rules, and the format of the cluster, as one node sees them (rule 38).
 
 A node reports its code with a chosen record, its *row*. Another record raises the versions, as far as
-the rows allow: see :mod:`paxos.system.version_table`. A node may have gone back to an older release since its last report. So
+the rows allow: see :mod:`paxos.system.deploy.version_table`. A node may have gone back to an older release since its last report. So
 the format is raised only after each member has just said that it knows the new format.
 """
 
@@ -14,8 +14,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from paxos.cluster.deploy.schema_guard import SchemaChecks
 from paxos.cluster.kinds import Kinds
-from paxos.cluster.schema_guard import SchemaChecks
 from paxos.cluster.timestamps import Timestamps
 from paxos.errors import (
     ConfigError,
@@ -34,7 +34,7 @@ from paxos.logger import logger
 from paxos.machine.inspection import UNVERSIONED
 from paxos.members.member_table import node_names
 from paxos.system.agreed import FIRST
-from paxos.system.code_in_force import Goal
+from paxos.system.deploy.code_in_force import Goal
 from paxos.system.records import EMPTY, Incarnation, Knows, Raise
 from paxos.tasks.completion import NOBODY, Completion, nanoseconds
 from paxos.tasks.messages import AskReport, Report
@@ -612,7 +612,7 @@ class Versions:
     # -- messages
 
     def ask_about_groups(self, is_ready: Callable[[str], bool], unsaved: Callable[[], dict[str, str]]) -> None:
-        """Takes the methods of :class:`paxos.cluster.deployment.Deployment` that a report needs."""
+        """Takes the methods of :class:`paxos.cluster.deploy.deployment.Deployment` that a report needs."""
         self._is_ready, self._unsaved = is_ready, unsaved
 
     def reports(self, since: int) -> dict[int, Report]:

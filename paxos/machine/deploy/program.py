@@ -25,7 +25,7 @@ from paxos.codec.ordered_set import OrderedSet
 from paxos.errors import ConfigError, error_text
 from paxos.hints import parsed
 from paxos.kernel import process_start
-from paxos.machine.imported import (
+from paxos.machine.deploy.imported import (
     FROZEN,
     File,
     defining_file,
@@ -36,8 +36,8 @@ from paxos.machine.imported import (
     loaded_files,
     original,
 )
+from paxos.machine.deploy.syntax import FUNCTIONS, Import, Use, bindings, effects_of, lines_of
 from paxos.machine.methods import Declaration
-from paxos.machine.syntax import FUNCTIONS, Import, Use, bindings, effects_of, lines_of
 
 _CONSTRUCTORS: Final = ("__new__", "__init__", "__post_init__", "__call__")
 TABLES: Final = dict, MappingProxyType, list, tuple, set, frozenset, deque, OrderedSet

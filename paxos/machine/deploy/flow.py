@@ -7,9 +7,9 @@ import re
 from collections.abc import Callable, Iterator
 from typing import Any, Final, Literal
 
-from paxos.machine.program import is_instrument
-from paxos.machine.source import Definition
-from paxos.machine.syntax import FUNCTIONS, bindings, has_allow, path_of
+from paxos.machine.deploy.program import is_instrument
+from paxos.machine.deploy.source import Definition
+from paxos.machine.deploy.syntax import FUNCTIONS, bindings, has_allow, path_of
 
 ALLOW: Final = "# paxos: allow"
 #: To what a value belongs. A "shared" one is in a module or in a class. "": to the running call, or it is not known.

@@ -19,11 +19,11 @@ from paxos.codec.classes import describe, is_foreign, type_name
 from paxos.codec.table import names_for
 from paxos.codec.texts import exact
 from paxos.hints import annotated_names
+from paxos.machine.deploy.schema_changes import notes
+from paxos.machine.deploy.steps import Conversions
 from paxos.machine.inspection import of_library
-from paxos.machine.schema_changes import notes
 from paxos.machine.state import State
 from paxos.machine.statemachine import StateMachine
-from paxos.machine.steps import Conversions
 
 #: The type of each place, as text. It is the same on every Python. A place is a noun and a name, such as ``class Order``.
 #: A part of a place follows after ``_PART``, as in ``class Order/field note``.
@@ -43,7 +43,7 @@ _UNANNOTATED: Final = "not annotated"
 @cached
 def schema_of(state: State) -> Schema:
     """Returns the schema of the class that has this state."""
-    from paxos.machine.source import source_of  # a client need not load the analysis of code
+    from paxos.machine.deploy.source import source_of  # a client need not load the analysis of code
 
     owner: Any = state.rules.owner
     places, source, apart = dict(_places(state)), source_of(owner), set(_library_places(state))

@@ -14,10 +14,10 @@ from pathlib import Path
 import msgspec
 
 from paxos.errors import ConfigError, error_text
-from paxos.machine.imported import file_of, is_installed
-from paxos.machine.nondeterminism import mistakes_in
-from paxos.offline.extract import Extract
-from paxos.offline.freezing import proven_files, typed_machines
+from paxos.machine.deploy.imported import file_of, is_installed
+from paxos.machine.deploy.nondeterminism import mistakes_in
+from paxos.offline.deploy.extract import Extract
+from paxos.offline.deploy.freezing import proven_files, typed_machines
 
 
 def _run(*words: str | Path, folder: Path, failure: str) -> str:

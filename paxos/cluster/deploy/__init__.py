@@ -1,0 +1,1 @@
+"""Upgrades and rollbacks at a running node. Begin with ``versions``."""

@@ -1,0 +1,7 @@
+"""The code of one class across releases. Each layer keeps its part of deployments in a folder with this name.
+
+- What the code is: ``source`` and ``schema``, built on ``imported``, ``program`` and ``syntax``.
+- What it may read: ``nondeterminism``, with ``flow`` and ``constants``.
+- Its earlier releases: ``frozen`` and ``borrowed``.
+- How a state follows it: ``steps``, then ``in_place`` or ``conversion``.
+"""

@@ -1,0 +1,1 @@
+"""The work of ``paxos freeze`` and ``paxos admin accept-code``."""
