@@ -20,6 +20,7 @@ MOST_ATTRIBUTES = 25
 PUBLIC = {"_replace", "_asdict", "_fields", "_make", "_exit", "_getframe", "_current_frames", "_name_", "_value_"}
 #: By module: the objects whose attributes it assigns, because they are no parts of the package.
 NO_PARTS = {
+    "paxos.machine.deploy.borrowed": {"assignment"},  # a node of a syntax tree
     "paxos.kv.machine": {"state", "self._state"},  # the data of the service, without methods
     "paxos.offline.recover": {"found", "report"},  # the report that it is writing
     "paxos.server.tls_transport": {"context"},  # of the standard library

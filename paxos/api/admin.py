@@ -420,5 +420,6 @@ class SyncAdmin(_Admin):
     set_voters = blocking(Admin.set_voters)
     transfer_all = blocking(Admin.transfer_all)
     upgrade = blocking(Admin.upgrade)
+    rollback = blocking(Admin.rollback)
     backup = blocking(Admin.backup)
     open_backup = unchanged(Admin.open_backup)

@@ -34,7 +34,7 @@ def can_become(kind, new, container):
     return True
 
 
-cdef bint _is_plain(object value) except -1:
+cdef bint _is_leaf(object value) except -1:
     """Whether a value cannot change, and holds no class of the user."""
     kind = type(value)
     if kind is str or kind is int or value is None or kind is float or kind is bool or kind is bytes:
@@ -42,15 +42,15 @@ cdef bint _is_plain(object value) except -1:
     if isinstance(value, (type, list, dict)) or access_of(value).leaf < 0:
         return False
     if kind is datetime or kind is time:
-        return _is_plain(value.tzinfo)
+        return _is_leaf(value.tzinfo)
     return kind is not ZoneInfo or value.key is not None
 
 
-cdef bint _has_plain_keys(object mapping) except -1:
+cdef bint _has_leaf_keys(object mapping) except -1:
     """Whether the keys stay different from each other in any code."""
     for key in dict.__iter__(mapping):
         for part in key if type(key) is tuple else (key,):
-            if not _is_plain(part) and not isinstance(part, enum.Enum):
+            if not _is_leaf(part) and not isinstance(part, enum.Enum):
                 return False
     return True
 
@@ -104,7 +104,7 @@ cdef class Owned:
 
     cdef bint visit(self, object part, int depth) except -1:
         """Notes a reference from an owned object. Returns whether the part may be replaced."""
-        if _is_plain(part):
+        if _is_leaf(part):
             return False
         cdef bint is_owned = references(<PyObject *>part) == 2
         if not is_owned:                # it belongs to the rest until its last reference is found
@@ -130,7 +130,7 @@ cdef class Owned:
         if access.slots is None or getweakrefcount(value) or (access.has_dict and references(<PyObject *>attributes) != 2):
             return False
         kind = list if type(value) is list else self.new_class(type(value), attributes)
-        if kind is None or (isinstance(value, dict) and not _has_plain_keys(value)):
+        if kind is None or (isinstance(value, dict) and not _has_leaf_keys(value)):
             return False
         for name, slot in access.slots:
             try:

@@ -42,7 +42,10 @@ FILES = {
             # more
     """,
 }
-UPGRADES = [("# more", "def upgrade_from(self, old) -> None:\n        self.total = old.total * 100"), ("* 100", "+ 1")]
+UPGRADES = [
+    ("# more", "def upgrade_from(self, old) -> None:\n        self.total = old.total * 100"),
+    ("* 100", "* 100\n    def upgrade_from_2(self, old) -> None:\n        self.total = old.total + 1"),
+]
 
 
 def opened(till: Any, archive: str = "archive", **options: Any) -> paxos.SyncNode:

@@ -178,7 +178,7 @@ def test_a_rolling_deployment_under_load_changes_no_acknowledged_result(release:
 @both_kinds
 def test_an_upgrade_from_runs_once_also_if_its_code_returns(release: Release, kind: str) -> None:
     codes = [release()]
-    for fee, more in (0, IN_CENTS), (1, IN_CENTS), (1, REMOVED), (0, IN_CENTS):
+    for fee, more in (0, IN_CENTS), (1, IN_CENTS), (1, REMOVED), (0, numbered(IN_CENTS, 1)):
         codes.append(release(fee, more, tuple(codes)))
 
     async def story(bank: Service) -> None:
@@ -971,7 +971,7 @@ def test_a_corrected_conversion_replaces_one_that_has_stopped_a_group(
         bank.execute(old.deposit(7), timeout=DEADLINE)
         node.create_group("b", kind="bank", timeout=DEADLINE).execute(old.deposit(8), timeout=DEADLINE)
     with monkeypatch.context() as patch, opened(tmp_path / "node", faulty, "bank") as (node, bank):
-        patch.setattr(Versions, "try_conversion", no_trial)
+        patch.setattr("paxos.cluster.deploy.trials.Trials.run", no_trial)
         node.admin.upgrade(timeout=DEADLINE)
         assert node.group("b").execute(old.deposit(0), timeout=DEADLINE) == 800
         with pytest.raises(paxos.PaxosError, match="ZeroDivisionError"):

@@ -16,7 +16,6 @@ from nodes import DEADLINE, book
 from paxos.checkpoints import maker
 from paxos.checkpoints.mirror import Mirror, OtherCode
 from paxos.cli import main
-from paxos.cluster.deploy import versions
 from paxos.system.deploy.code_in_force import CodeInForce
 from releases import follows
 
@@ -49,7 +48,7 @@ def trials(monkeypatch: pytest.MonkeyPatch) -> list[object]:
     found: list[object] = []
     real: Any = CodeInForce.try_upgrade
     monkeypatch.setattr(CodeInForce, "try_upgrade", lambda *arguments: found.append(real(*arguments)))
-    monkeypatch.setattr(versions, "NOTICEABLE", 0)
+    monkeypatch.setattr("paxos.cluster.deploy.trials.NOTICEABLE", 0)
     monkeypatch.setattr("paxos.cluster.deploy.deployment.CHECKPOINTS", 0)
     monkeypatch.setattr(maker, "SMALL_IN_MEMORY", 0)
     return found

@@ -288,7 +288,7 @@ async def test_each_node_says_what_a_new_version_waits_for(sim: SimCluster) -> N
     await sim.deploy(3, FeeBank)
     assert await waiting() == [
         "the new version of the main state machine is not in force: all members have it, and "
-        "`paxos admin upgrade` puts it in force. Only a new deployment can undo that"
+        "`paxos admin upgrade` puts it in force"
     ]
     await sim.node(1).admin.upgrade()
     assert await waiting() == []

@@ -99,7 +99,7 @@ DEPLOYMENTS = (
     Mutant(
         "lost-conversion-accepted",
         "38: new code without the last conversion passes for older code",
-        "machine/deploy/steps.py:check_kept",
+        "machine/deploy/steps.py:check_count",
         "new.count < self.count",
         "False",
         hunt=_TEST + "a_release_must_not_pass_over_the_conversion_of_an_earlier_one",

@@ -37,7 +37,7 @@ WRITTEN: list[tuple[r.Record, bytes]] = [
         '"texts":{"c":{"0":{"p":"t"}}}}')),
     (r.Bind(3, "c", 1, {0: {"p": "t"}}), tagged(
         '{"type":"Bind","instance":3,"code":"c","number":1,"schema":{"0":{"p":"t"}}}')),
-    (r.Raise([(1, "ab")], 3), tagged('{"type":"Raise","members":[[1,"ab"]],"format":3,"kind":null}')),
+    (r.Raise([(1, "ab")], 3), tagged('{"type":"Raise","members":[[1,"ab"]],"format":3,"kind":null,"overrules":{},"drop":[]}')),
     (r.Lifetime(5), tagged('{"type":"Lifetime","ns":5}')),
     (r.Skip(1, 2, "0000abcd"), tagged('{"type":"Skip","instance":1,"index":2,"checksum":"0000abcd"}')),
     (r.CreateGroup("a", "k", [(1, "ab")], True, 4), tagged(
@@ -59,6 +59,7 @@ WRITTEN: list[tuple[r.Record, bytes]] = [
     (r.SetHosts(1, [2]), tagged('{"type":"SetHosts","group":1,"hosts":[2],"placement":0}')),
     (r.SetVoters(1, None), tagged('{"type":"SetVoters","group":1,"voters":null}')),
     (r.NewEpoch(7, "", True, "cd"), tagged('{"type":"NewEpoch","least":7,"paused":true,"cluster":"cd"}')),
+    (r.Rollback({"": 2}, ("a",)), tagged('{"type":"Rollback","versions":{"":2},"drop":["a"]}')),
     (r.CheckAgain(), tagged('{"type":"CheckAgain"}')),
     (r.Resume(), tagged('{"type":"Resume"}')),
     (r.ResetTime(), tagged('{"type":"ResetTime"}')),

@@ -77,7 +77,7 @@ class Rollbacks:
                 f"`--drop {' --drop '.join(needed)}`, or drop={needed}. Only a backup has them afterwards"
             )
         for kind, version in previous.items():
-            await self._versions.try_conversion(kind, Goal(schemas.texts[version.code], drop))
+            await self._versions.trials.run(kind, Goal(schemas.texts[version.code], drop))
         return [*previous]
 
     def _needed_drops(self, kind: str, version: Version) -> tuple[str, ...]:

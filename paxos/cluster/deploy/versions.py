@@ -1,20 +1,20 @@
 """The versions of the rules, and the format of the cluster, as one node sees them (rule 38).
 
 A node reports its code with a chosen record, its *row*. Another record raises the versions, as far as
-the rows allow: see :mod:`paxos.system.deploy.version_table`. A node may have gone back to an older release since its last report. So
-the format is raised only after each member has just said that it knows the new format.
+the rows allow: see :mod:`paxos.system.deploy.version_table`. A node may have gone back to an older release since its last
+report. So the format is raised only after each member has just said that it knows the new format.
 """
 
 from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from operator import methodcaller
 from typing import Final
 
 from msgspec.structs import replace
 
 from paxos.cluster.deploy.schema_guard import SchemaChecks
+from paxos.cluster.deploy.trials import Trials
 from paxos.cluster.kinds import Kinds
 from paxos.cluster.timestamps import Timestamps
 from paxos.errors import (
@@ -23,9 +23,7 @@ from paxos.errors import (
     OutcomeUnknown,
     PaxosError,
     Refused,
-    SchemaDiffers,
     VersionRefused,
-    group_title,
     kind_title,
     listed,
 )
@@ -34,13 +32,12 @@ from paxos.logger import logger
 from paxos.machine.inspection import UNVERSIONED
 from paxos.members.member_table import node_names
 from paxos.system.agreed import FIRST
-from paxos.system.deploy.code_in_force import Goal
 from paxos.system.records import EMPTY, Incarnation, Knows, Raise
 from paxos.tasks.completion import NOBODY, Completion, nanoseconds
 from paxos.tasks.messages import AskReport, Report
 from paxos.tasks.peers import TRIPS
 from paxos.tasks.retry import in_doubt
-from paxos.tasks.runner import Future, Task, Tasks
+from paxos.tasks.runner import Task, Tasks
 
 #: Seconds until a row that was not chosen is proposed again, and between two attempts of the option auto_upgrade.
 AGAIN: Final = 0.5
@@ -48,11 +45,6 @@ AGAIN: Final = 0.5
 PAUSE: Final = 0.05
 #: An upgrade waits at most this many ns for members that have just started, or that apply slowly.
 PATIENCE: Final = 5 * 10**9
-#: After a conversion has failed its trial, the option auto_upgrade waits for this many ns. A long trial that
-#: has succeeded counts for as long, so a repeated call need not wait for another one.
-NEXT_TRIAL: Final = 60 * 10**9
-#: An upgrade warns of a conversion that takes this many seconds.
-NOTICEABLE = 0.1
 #: No node has this id.
 NO_NODE: Final = 0xFFFF_FFFF
 
@@ -100,8 +92,7 @@ class Versions:
         self._running = running
         self._is_ready: Callable[[str], bool] = lambda kind: False
         self._unsaved: Callable[[], dict[str, str]] = dict
-        self._failed_trials: dict[str, tuple[int, VersionRefused]] = {}  # by kind, with the time of the trial
-        self._trials: dict[object, Future[str]] = {}  # those that run, or still count
+        self.trials = Trials(first, running, tasks, self.schemas)
         #: The ids of the groups that have no checkpoint since other code has taken over.
         self.upgraded: dict[int, None] = {}
         self.timestamps = Timestamps(first, running, tasks, self, wall)
@@ -168,7 +159,7 @@ class Versions:
                 why = f"it was rolled back. Start {node_names(nodes)} with the previous build, or with a corrected one"
             elif not agreed.versions.possible(members, kind):
                 continue
-            elif kind in self._failed_trials:
+            elif kind in self.trials.failed:
                 why = "it cannot convert the state. `paxos admin upgrade` shows the error"
             elif self.lacks(kind):
                 why = "all members must run, and must have applied their logs"
@@ -374,7 +365,7 @@ class Versions:
         agreed = self._first.agreed
         while True:
             await self._tasks.sleep(AGAIN)
-            if any(self._tasks.now() < at + NEXT_TRIAL for at, _ in self._failed_trials.values()):
+            if self.trials.has_just_failed():
                 continue
             if self._first.leads() and (
                 agreed.format < agreed.newest_format or agreed.versions.possible(self.members())
@@ -468,7 +459,7 @@ class Versions:
                         "Nothing was upgraded. Follow their alarms, or upgrade again"
                     )
                 left = deadline - self._tasks.now()
-                await self.try_conversion(kind, goal := self.goal(kind))
+                await self.trials.run(kind, goal := self.trials.goal(kind))
                 deadline = self._tasks.now() + left  # the duration of a trial depends on the size of the state
                 drop += goal.drop
             await self.commit(Raise(members, 0, only, overrules, drop).encode(), deadline)
@@ -498,74 +489,12 @@ class Versions:
         nodes = [node for node, report in self.reports(since).items() if kind in report.unready]
         return sorted(nodes + [self._first.node_id] * (self.lacks(kind) and not self._is_ready(kind)))
 
-    def goal(self, kind: str) -> Goal:
-        """Returns the upgrade to the live code of a kind. Raises VersionRefused if the schemas show that it would fail."""
-        try:
-            return self.schemas.goal(kind)
-        except SchemaDiffers as error:
-            logger.error("%s", error)
-            self._failed_trials[kind] = self._tasks.now(), VersionRefused(*error.args)
-            raise self._failed_trials[kind][1] from None
-
     async def try_conversions(self, deadline: int, only: str | None) -> list[str]:
         """Runs the trials for an upgrade. Returns the warnings for the operator."""
         wanted = self._all_kinds() if only is None else [only]
         await self.poll(lambda: self.reported and not self.held_back(wanted), self._patience(deadline))
         kinds = self._first.agreed.versions.possible(self.members(), only, self.schemas.heard.versions())
-        return [warning for kind in kinds if (warning := await self.try_conversion(kind, self.goal(kind)))]
-
-    async def try_conversion(self, kind: str, goal: Goal) -> str:
-        """Converts a copy of each state of a kind that needs a trial. Returns a warning if writes will wait.
-
-        Raises VersionRefused, because a failure would stop all nodes.
-        """
-        key = kind, self._first.agreed.versions.version_of(kind), repr(goal)
-
-        async def share(outcome: Future[str]) -> None:
-            self._tasks.start(self._try_groups(kind, goal), outcome)
-            if await outcome.error() is None and outcome.result():
-                await self._tasks.sleep(NEXT_TRIAL / 1e9)
-            del self._trials[key]
-
-        if key not in self._trials:
-            self._trials[key] = self._tasks.future()
-            self._tasks.start(share(self._trials[key]))
-        return await self._trials[key]
-
-    async def _try_groups(self, kind: str, goal: Goal) -> str:
-        begun, seconds = self._tasks.now(), list[float]()
-
-        async def attempt(group: Group) -> None:
-            if group.error is not None or group.agreed.in_force != self._first.agreed.versions.version_of(kind):
-                return
-            if not group.agreed.typed.needs_trial(goal):
-                return
-            tried = await group.checkpoints.run_trial(methodcaller("try_upgrade", goal))
-            seconds.append(tried.seconds)
-            if tried.error:
-                refusal = VersionRefused(
-                    f"the code cannot convert the state of {group_title(group.name)}: {tried.error}. Nothing was "
-                    "changed. Correct the code, and deploy it"
-                )
-                logger.error("%s\n%s", refusal, tried.trace)
-                refusal.__cause__ = Exception(tried.trace)  # so the server knows that the text may quote data
-                self._failed_trials[kind] = self._tasks.now(), refusal
-
-        self._failed_trials.pop(kind, None)
-        for group in [group for group in self._running.values() if group.kind == kind and group.agreed.code.name]:
-            if not group.state.hangs:
-                group.tasks.start(attempt(group), done := self._tasks.future())  # it runs between two instances
-                if (failure := await done.error()) is not None and not group.tasks.closed:
-                    raise failure
-            if kind in self._failed_trials:
-                raise self._failed_trials[kind][1]
-        if self._tasks.now() - begun > nanoseconds(NOTICEABLE):
-            await self._tasks.sleep(PAUSE)  # the program gets a turn before the upgrade holds it up again
-        if not seconds or sum(seconds) < NOTICEABLE:
-            return ""
-        warning = f"writes will wait for up to about {sum(seconds):.1f} s while the nodes convert {kind_title(kind)}"
-        logger.warning("%s", warning)
-        return warning
+        return [warning for kind in kinds if (warning := await self.trials.run(kind, self.trials.goal(kind)))]
 
     async def _wait_for_leaders(self, deadline: int) -> None:
         """Waits until the other nodes know the new versions. Their timestamps bring the versions to the groups that they lead."""

@@ -21,7 +21,7 @@ from paxos.machine.deploy.constants import Constants, Variable
 from paxos.machine.deploy.imported import original
 from paxos.machine.deploy.program import Program, Silent, instrument_form, is_instrument
 from paxos.machine.deploy.source import checksum_of
-from paxos.machine.deploy.syntax import Use, assignments, plain_words, says_nothing
+from paxos.machine.deploy.syntax import Use, assignments, says_nothing, unresolved_words
 
 
 class Borrowed(msgspec.Struct, frozen=True):
@@ -43,10 +43,10 @@ def definition_of(constants: Constants, variable: Variable) -> str:
     """Returns a checksum of the source of a variable. That of an instrument stays when the variable is renamed."""
     if is_instrument(variable.value):
         calls = [each.value for name, each in assignments(variable.statements) if name == variable.name]
-        words = [word for each in calls or variable.statements for word in plain_words(each)]
+        words = [word for each in calls or variable.statements for word in unresolved_words(each)]
         return checksum_of([instrument_form(variable.value), "" if calls else variable.name, *words])
     statements = [statement for each in constants.behind(variable) for statement in constants.makers(each)]
-    return checksum_of(word for each in statements for word in plain_words(each))
+    return checksum_of(word for each in statements for word in unresolved_words(each))
 
 
 class _Builtins(dict[str, Any]):

@@ -21,7 +21,7 @@ from paxos.codec.classes import is_immutable, type_name
 from paxos.codec.leaves import leaf_of
 from paxos.machine.deploy.imported import original
 from paxos.machine.deploy.program import TABLES, Module, Program, Target, is_instrument, parts_of
-from paxos.machine.deploy.syntax import DEFINITIONS, bindings, has_allow, import_uses, is_kept_result, writes_of
+from paxos.machine.deploy.syntax import DEFINITIONS, bindings, has_allow, import_uses, is_cached_result, writes_of
 
 #: The statement of a constant may call these, and all that is in them.
 _PURE: Final = re.compile(
@@ -63,7 +63,7 @@ class Variable(NamedTuple):
     @property
     def is_code(self) -> bool:
         found = self.statements
-        return bool(found) and all(isinstance(each, DEFINITIONS) and not is_kept_result(each) for each in found)
+        return bool(found) and all(isinstance(each, DEFINITIONS) and not is_cached_result(each) for each in found)
 
 
 @cached
@@ -124,7 +124,7 @@ class Constants:
         if (variable.is_code and not called) or (self._on_disk and not is_own and not _PURE.match(kind.__module__)):
             return None
         for each in variable.statements:
-            if why := self.flaw_in(module, each, variable.holder, called or is_kept_result(each)):
+            if why := self.flaw_in(module, each, variable.holder, called or is_cached_result(each)):
                 return why
         if variable.is_code:
             return None
@@ -146,7 +146,7 @@ class Constants:
             *(at.place(each) for each, at in changes.items()),
         ]:
             return f"{places[0]} may change {variable.title}"
-        value = variable.value() if any(map(is_kept_result, statements)) else variable.value
+        value = variable.value() if any(map(is_cached_result, statements)) else variable.value
         if self.program.is_own(type(value).__module__) and not (hasattr(type(value), "__get__") or is_immutable(value)):
             return f"{variable.title} is an object that the program can change"
         return f"{variable.title} does not have the value that its source gives it" if self._differs(variable) else None
@@ -185,8 +185,8 @@ class Constants:
         module, statements = variable.module, variable.statements
         if len(statements) > 1 or Target(module, (variable.name,)) in self.program.changes(module):
             return False
-        is_plain = not any(self.flaw_in(module, each, variable.holder) for each in statements)
-        return bool(self._writes(variable)) or (is_plain and self._differs(variable))
+        is_constant = not any(self.flaw_in(module, each, variable.holder) for each in statements)
+        return bool(self._writes(variable)) or (is_constant and self._differs(variable))
 
     def _differs(self, variable: Variable) -> bool:
         """Runs the statement again, and compares. Only a statement without a flaw may run."""
@@ -263,7 +263,7 @@ def _is_pure(path: tuple[str, ...], called: bool) -> bool:
     name, holder = ".".join(path), sys.modules.get(path[0])
     for each in path[1:-1]:
         holder = inspect.getattr_static(holder, each, None)
-    is_plain = not called and issubclass(
+    is_name = not called and issubclass(
         type(holder), type | ModuleType | enum.Enum | None
     )  # not Django's `settings.FEE`
-    return not _OF_PROCESS.match(name) and (is_plain or bool(_PURE.match(name)))
+    return not _OF_PROCESS.match(name) and (is_name or bool(_PURE.match(name)))

@@ -31,7 +31,7 @@ from paxos.machine.declarations import rules_of
 from paxos.machine.deploy.borrowed import Borrowed, Borrower
 from paxos.machine.deploy.imported import FROZEN, defining_file, is_standard, original
 from paxos.machine.deploy.source import STATED, checksum_of, source_of
-from paxos.machine.deploy.syntax import plain_words, says_nothing
+from paxos.machine.deploy.syntax import says_nothing, unresolved_words
 
 #: Classes in memory that count as copies of a class, the oldest first. The simulator and tests fill it.
 EARLIER_CLASSES: Final[dict[type, tuple[type, ...]]] = {}
@@ -82,7 +82,7 @@ def text_checksum(files: Mapping[str, bytes], checksum: str, borrowed: list[Borr
             if isinstance(node, ast.Import | ast.ImportFrom):
                 origin = getattr(node, "level", 0), getattr(node, "module", "")
                 found |= {ascii((path, origin, each.name, each.asname)) for each in node.names}
-        words = [word for node in tree.body if not says_nothing(node) for word in plain_words(node)]
+        words = [word for node in tree.body if not says_nothing(node) for word in unresolved_words(node)]
         found.add(checksum_of([path, *words]))
     return checksum_of(sorted(found))
 

@@ -55,13 +55,13 @@ def plan(
         return None  # `convert` mends the value, or raises the error with its place
     stored = attributes(old)
     data = reader.defaults(changes.old[""]) | stored
-    kept = {*initial, *stored, *reader.other_defaults(changes.old[""], type(machine))}
+    carried = {*initial, *stored, *reader.other_defaults(changes.old[""], type(machine))}
     if reader.stand_ins or any(surprise(changes, type(machine), name, data[name], initial.get(name)) for name in data):
         return None
 
     def move() -> None:
         owned.change(new)
-        fill(machine, {name: new.get(id(value), value) for name, value in data.items() if name in kept})
+        fill(machine, {name: new.get(id(value), value) for name, value in data.items() if name in carried})
         before.clear(old)
 
     return move

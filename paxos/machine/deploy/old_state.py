@@ -235,8 +235,8 @@ class OldReader(Table):
             return self._new.layout_to_read(text)
         why = self._changes.changed.get(name, "")
         if kind is not None and not why:
-            kept = [each for each in names if each not in old.dropped]
-            why = next((f"{name} cannot store {each}" for each in kept if not can_hold(kind, each)), "")
+            needed = [each for each in names if each not in old.dropped]
+            why = next((f"{name} cannot store {each}" for each in needed if not can_hold(kind, each)), "")
             if not why:
                 return self._converted(kind, old, text, names, (*theirs,))
         kind = self._stand_in(self.record(name, name, (*theirs,) if old.container is tuple else ()), name, why)

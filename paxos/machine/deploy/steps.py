@@ -108,7 +108,7 @@ class Conversions:
         """Returns the missing methods on the way back to a state that has had ``count`` conversions."""
         return [f"{REVERSE}_{number}" for number in range(count + 1, self.count + 1) if number not in self._down]
 
-    def check_kept(self, new: Conversions) -> None:
+    def check_count(self, new: Conversions) -> None:
         """Raises TypeError if new code has fewer conversions. Nothing tells whether it is older, or was only tidied."""
         if new.count < self.count:
             raise TypeError(

@@ -293,7 +293,7 @@ def _fields(node: ast.AST, place: _Place) -> Iterator[tuple[str, object, _Place]
 text_of: Final = cached(Text)
 
 
-def plain_words(node: ast.AST) -> list[str]:
+def unresolved_words(node: ast.AST) -> list[str]:
     """Returns the words of a definition, with the names as they are written."""
     return [each if isinstance(each, str) else ".".join(each.path) for each in text_of(node).words]
 
@@ -310,7 +310,7 @@ def import_uses(node: ast.AST, called: bool) -> list[tuple[ast.AST, Use, bool]]:
     return [(each, uses[each], called or each in calls) for each in reads]
 
 
-def is_kept_result(node: ast.AST) -> bool:
+def is_cached_result(node: ast.AST) -> bool:
     """Whether a function is a variable in disguise, as ``@cache def get_settings()`` is."""
     if not isinstance(node, ast.FunctionDef) or any(ast.iter_child_nodes(node.args)):
         return False

@@ -21,7 +21,7 @@ from paxos.machine.deploy.frozen import INIT, Facts, text_checksum
 from paxos.machine.deploy.nondeterminism import checked_constants, mistakes_in
 from paxos.machine.deploy.program import Module, Target, is_instrument, parts_of
 from paxos.machine.deploy.source import ROOTS, Piece, Reach, source_of
-from paxos.machine.deploy.syntax import DEFINITIONS, assignments, is_kept_result, lines_of, text_of, writes_of
+from paxos.machine.deploy.syntax import DEFINITIONS, assignments, is_cached_result, lines_of, text_of, writes_of
 
 _HEAD: Final = """\
 # Written by `paxos freeze`. Commit this file, and do not edit it.
@@ -149,7 +149,7 @@ class Extract:
             classes = [each for each in behind if isinstance(each.value, type)]
             is_related = issubclass(value, BaseException) or bool(type.__subclasses__(value))
             return is_related or any(each in self._counted or each.value in self._known for each in classes)
-        if any(map(is_kept_result, variable.statements)):
+        if any(map(is_cached_result, variable.statements)):
             return not self._is_setting(variable)
         if any(isinstance(each.node, DEFINITIONS) for each in pieces) or any(map(self._is_of_release, parts_of(value))):
             return True

@@ -234,7 +234,7 @@ class Series:
             before = _schema(self._machine, last.load(self._owner))
             had, has = conversions_in(before), conversions_in(schema_of(state))
             if not goes_back:
-                had.check_kept(has)
+                had.check_count(has)
             warnings, steps = [] if goes_back else [*had.edits_in(has)], had.steps_to(has)
             if before[STORAGE] == IN_ATTRIBUTES and not goes_back:
                 check_conversion(before, state, steps)

@@ -325,7 +325,7 @@ class Schemas(msgspec.Struct, frozen=True, omit_defaults=True):
             _check_storage(stored, own)
             had, has = conversions_in(stored), conversions_in(own)
             if not self.earlier(kind, code):
-                had.check_kept(has)
+                had.check_count(has)
                 self._check_unfrozen(kind, id_, code)
             if corrects:  # a stopped group still has the state of the version before
                 continue
@@ -345,7 +345,7 @@ class Schemas(msgspec.Struct, frozen=True, omit_defaults=True):
         seen = {own[CODE], *(self.schema(kind, version)[id_][CODE] for version in self.bound[kind])}
         if copies and copies[-1].checksum not in seen:
             try:
-                Conversions(copies[-1].conversion).check_kept(conversions_in(own))
+                Conversions(copies[-1].conversion).check_count(conversions_in(own))
                 list(Conversions(copies[-1].conversion).edits_in(conversions_in(own)))
             except TypeError:
                 raise TypeError(
