@@ -349,7 +349,7 @@ class Admin(_Admin):
         """Puts the typed code from before the last upgrade in force, from its frozen copies. Acknowledged writes stay.
 
         Call it while the nodes have the newer build. It returns when each group has a new checkpoint on each member. Then start
-        the previous build, node by node. Until the last node has that build, a repeated call only waits for the checkpoints.
+        the previous build, node by node. A repeated call only waits for the checkpoints, and takes no second release back.
         Backups and moments from between the upgrade and the rollback need the newer build.
 
         :param drop: the attributes and fields that the previous code lacks, such as ``["limit", "Order.note"]``. Their values
@@ -358,8 +358,8 @@ class Admin(_Admin):
         :raises VersionRefused: nothing was changed. For example, a conversion has no reverse, or ``drop`` lacks a name.
         :raises OutcomeUnknown, NotAvailable: the call has not ended in time. The message names the missing checkpoints.
         """
-        if isinstance(drop, str):
-            raise ConfigError(f"drop={drop!r} must be a list of names, as in drop=[{drop!r}]")
+        if not isinstance(drop, list | tuple) or not all(isinstance(each, str) and each.isprintable() for each in drop):
+            raise ConfigError(f"drop={drop!r:.80} must be a list of names, as in drop=['limit', 'Order.note']")
         done = self._waiter.expect(timeout)
         self._node.rollback(done, [*drop], timeout)
         versions: dict[str, int] = await done

@@ -240,8 +240,8 @@ def rollback(drop: tuple[str, ...], at: Target) -> None:
     """Put the code from before the last upgrade in force again.
 
     Run it while the nodes still have the newer build. They switch to its frozen copy at once, and acknowledged writes stay.
-    When the command has succeeded, start the previous build, node by node. Until the last node has that build, you may repeat
-    the command. After that, it takes one more release back. See docs/how-to/change-your-code.md.
+    When the command has succeeded, start the previous build, node by node. You may repeat the command: it never
+    takes a second release back. See docs/how-to/change-your-code.md.
     """
     versions = at.run(lambda client: client.admin.rollback(drop=drop, timeout=TIMEOUT))
     for kind, version in sorted(versions.items()):

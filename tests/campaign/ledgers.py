@@ -161,7 +161,7 @@ class NewLedger(AnyNewLedger):
         self.due = deque(old.due)
 
     def downgrade_to_1(self, old: Any) -> None:
-        old.listed, old.due, _ = self.entries(), list(self.due), self.last_page
+        old.listed, old.due, _ = self.entries(), list(self.due), (self.pages, self.last_page)
 
     @override
     def after_restore(self) -> None:

@@ -399,7 +399,6 @@ def test_only_a_new_number_runs_a_conversion(release: Release, frozen: bool, cap
         for more, refusal in [
             (EDITED, "name it upgrade_from_1.*name it upgrade_from_2"),
             ("    limit: int = 1", "`upgrade_from_1 = None`"),
-            ("", "no reverse downgrade_to_1"),
             (numbered(EDITED, 3), "has not had upgrade_from_2"),
             (numbered(EDITED, 1) + numbered(IN_CENTS, 2), "has run already, as conversion 1"),
         ]:
@@ -426,8 +425,9 @@ def test_after_a_rollback_the_previous_build_starts_and_the_conversion_runs_agai
         await bank.at(1).execute(old.deposit(7))
         await bank.upgrade(new)
         assert await bank.at(1).execute(old.deposit(300)) == 900
-        with pytest.raises(paxos.SchemaDiffers, match="paxos admin rollback"):
-            await bank.deploy(old, 1)
+        for code in old, release(0, more, (old, new)):  # the second may only have been tidied
+            with pytest.raises(paxos.SchemaDiffers, match="paxos admin rollback"):
+                await bank.deploy(code, 1)
         await bank.deploy(new, 1)
         assert await bank.world.node(2).admin.rollback() == {kind: 3}
         for node in (1, 2, 3):  # without a close, and without a node that could help
@@ -467,8 +467,8 @@ def test_a_rollback_names_missing_checkpoints_and_nothing_repeats_or_undoes_it(r
         assert await bank.at(1).execute(first.deposit(10)) == 9
         await bank.deploy(second)
         await bank.world.sleep(2)
-        assert await bank.world.node(3).admin.rollback() == {kind: 5}
-        assert await bank.at(1).execute(first.deposit(10)) == 19
+        with pytest.raises(paxos.VersionRefused, match="taken back already"):
+            await bank.world.node(3).admin.rollback()
 
     play(story, first, kind, auto_upgrade=True)
 
@@ -512,6 +512,9 @@ def test_a_rollback_takes_back_all_kinds_of_the_last_release_and_no_other(releas
         await node.drop_group("c")
         await node.create_group("c", kind="c")  # the first group of a kind would bring new code into force
         assert [await node.group(kind).execute(old.deposit(7)) for kind in "abc"] == [6, 7, 7]
+        node = await world.deploy(1, kinds={"a": release(2, copies=(old, new)), "b": new, "c": new})
+        await node.admin.upgrade(kind="a")
+        assert await node.admin.rollback() == {"a": 4}
 
     with SimCluster(None, nodes=1, kinds=dict.fromkeys("abc", old)) as world:
         world.run(story(world))
@@ -910,6 +913,25 @@ def test_corrected_code_begins_at_the_instance_that_has_failed(
         with opened(path, new, kind) as (node, bank):
             assert bank.execute(old.deposit(1), timeout=DEADLINE) == 1103
             assert not kind or node.group("b").read(old.get(), timeout=DEADLINE) == 5
+
+
+def test_an_old_stop_lets_no_code_stand_in_for_a_later_version(
+    release: Release, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(
+        deployment.Deployment, "tend", lambda self: None
+    )  # no checkpoint comes, and no stop is forgotten
+    monkeypatch.setattr("paxos.node.last_checkpoints._needs_checkpoint", lambda group: False)
+    first, path = release(0, STOPS), tmp_path / "node"
+    second = release(1, STOPS.replace("False", "self.total > 1000"), (first,))
+    for code, name in (first, "a"), (second, "b"):
+        with opened(path, code, "bank") as (node, bank):
+            total = bank.execute(first.deposit(10), timeout=DEADLINE)
+            with pytest.raises(paxos.PaxosError, match="AssertionError"):
+                node.create_group(name, kind="bank", timeout=DEADLINE).execute(first.spoil(), timeout=DEADLINE)
+        accept(path)
+    with opened(path, release(5, STOPS.replace("False", "True"), (first, second)), "bank") as (_, bank):
+        assert bank.read(first.get(), timeout=DEADLINE) == total == 1019
 
 
 def test_accepted_code_may_raise_where_the_old_code_has_succeeded(release: Release, tmp_path: Path) -> None:

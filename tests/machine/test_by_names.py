@@ -324,7 +324,7 @@ FOUND = [
         "still an old",
     ),
     (machine("pass"), "m.a = lambda: 0", "", "M.a is still an old value, and it is no data"),
-    (machine("pass"), "", "self.a = {1}", "after the conversion, M.a is a built-in set"),
+    (machine("a: Any = None"), "", "self.a = {1}", "after the conversion, M.a is a built-in set"),
 ]
 
 

@@ -71,6 +71,7 @@ def moved(machine: Any, to: Any, **more: Any) -> Any:
     ("names", "refusal"),
     [
         ("upgrade_from upgrade_from_1", "exactly one conversion"),
+        ("upgrade_from_v1", "would never run"),
         ("upgrade_from_0", "from 1 on"),
         ("upgrade_from_1 downgrade_to_2", "exactly one conversion"),
         ("upgrade_from_1 upgrade_from_3", "follows a gap"),
@@ -123,7 +124,12 @@ def test_a_reverse_makes_objects_of_the_earlier_classes(shop: Make, order: str) 
 
 
 @pytest.mark.parametrize(
-    ("body", "refusal"), [("pass", "cents is gone"), ("old.eros = self.cents", "no such attribute")]
+    ("body", "refusal"),
+    [
+        ("pass", "cents is gone"),
+        ("self.look()\ndef look(self): self.cents", "cents is gone"),
+        ("old.eros = self.cents", "no such attribute"),
+    ],
 )
 def test_a_reverse_loses_nothing_by_mistake(shop: Make, body: str, refusal: str) -> None:
     with pytest.raises(TypeError, match=refusal):
@@ -146,3 +152,16 @@ def test_a_dropped_field_leaves_no_trace(shop: Make, order: str, note: str) -> N
             moved(new, old, drop=drop, only_defaults=True)
     back = moved(new, old, drop=drop, only_defaults=not note)
     assert (vars(back), back.digest()) == (vars(old), old.digest())
+
+
+@pytest.mark.parametrize(
+    ("body", "refusal"),
+    [
+        ("self.ttoal = old.total * 100", "no such attribute"),
+        ("old.total *= 100", "has no effect"),
+        ("pass\ndef upgrade_from_2(self, old): self.fee = old.fee * 100", "cannot run in one upgrade"),
+    ],
+)
+def test_a_conversion_that_would_miss_the_data_is_refused(shop: Make, body: str, refusal: str) -> None:
+    with pytest.raises(TypeError, match=refusal):
+        moved(shop("total: int = 7"), shop(f"total: int = 0\nfee: int = 700\ndef upgrade_from_1(self, old): {body}"))

@@ -309,7 +309,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "other-schema-gets-a-vote",
         "38: a learner gets its vote although its schema differs",
         "cluster/deploy/versions.py:admit_learner",
-        "agreed.versions.fits(learner, self._in_use(agreed.versions.schemas.bound))",
+        "agreed.versions.fits(learner, self.in_use(agreed.versions.schemas.bound))",
         "True",
         hunt="test cluster/test_schemas.py::test_a_learner_with_another_schema_gets_no_vote",
     ),

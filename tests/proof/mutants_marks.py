@@ -84,9 +84,9 @@ MARKS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "files-are-converted-again",
         "57: a replay converts files that have the new version",
-        "system/deploy/code_in_force.py:move_to",
-        "found is not None and self._applies(id_)",
-        "found is not None",
+        "system/deploy/code_in_force.py:_convert_files",
+        "choice.kind is not None and self._applies(id_)",
+        "choice.kind is not None",
         hunt="test system/test_marks.py::test_an_upgrade_converts_the_files_once",
     ),
     Mutant(

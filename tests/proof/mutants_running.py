@@ -90,7 +90,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "mirror-not-compared",
         "19: a mirror does not compare its checksums with those of its node",
-        "checkpoints/mirror.py:_make_checkpoint",
+        "checkpoints/mirror.py:replayed",
         "state.compare(job.cut.instance, job.check)",
         "pass",
         hunt="test cluster/test_checks.py::test_the_checkpoint_of_a_mirror_that_differs_is_discarded",

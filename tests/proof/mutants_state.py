@@ -84,7 +84,7 @@ STATE: Final = (
         "converted-state-not-checked",
         "46: the conversion leaves a value that no checkpoint can contain",
         "machine/deploy/conversion.py:convert",
-        "_settle(machine, after, reader.stand_ins, hook)",
+        "_settle(machine, after, reader.stand_ins, steps)",
         "pass",
         hunt=_BY_NAMES + "test_a_loss_that_only_the_state_shows_fails_the_conversion",
     ),

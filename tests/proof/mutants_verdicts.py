@@ -116,7 +116,7 @@ VERDICTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "mirror-fails-alone",
         "64: a call fails only in the mirror, and its checkpoint counts",
-        "checkpoints/mirror.py:_make_checkpoint",
+        "checkpoints/mirror.py:replayed",
         "job.failures is not None",
         "False",
         hunt="test cluster/test_failed_calls.py::test_a_mirror_must_have_the_failed_calls_of_its_node",

@@ -63,8 +63,8 @@ class Deployment:
         if not self._versions.starting:
             self._tell_why_not_in_force()
             self._checkpoint_upgraded()
-            for kind in [*filter(self._is_ready, self._versions.schemas.heard.stopped)]:
-                self._versions.schemas.forget_stop(kind)
+            for kind in self._versions.schemas.heard.stopped:
+                self._versions.schemas.forget_stops(kind, self._is_ready(kind))
 
     # -- without the code in force
 
@@ -123,6 +123,12 @@ class Deployment:
         version, code = schemas.heard.newest(kind), schemas.codes[kind] or BYTES
         for node, report in self._versions.reports(since).items():
             if report.serves.get(kind) == version:
+                if schemas.heard.accepted_stops(kind):
+                    raise SchemaDiffers(
+                        f"the code of version {version} of {kind_title(kind)} has not stopped node {node}, so no other code may "
+                        "take its place yet. If that node is only behind, let it reach the failed instance, and run `paxos "
+                        "admin accept-code` there. Then start this node again. Otherwise start it with the old code"
+                    )
                 if earlier := schemas.heard.earlier(kind, code):
                     raise SchemaDiffers(
                         f"node {node} runs version {version} of {kind_title(kind)}, but this node has the code of the earlier "
@@ -138,7 +144,7 @@ class Deployment:
     def _check_own_log(self, kind: str) -> None:
         """Raises SchemaDiffers if a group has failed, and no other node can have a checkpoint for it."""
         for group in () if self._others() else self._of_kind(kind):
-            if isinstance(group.error, UnknownVersion):
+            if isinstance(group.error, UnknownVersion) and not self._versions.schemas.heard.accepted_stops(kind):
                 directory = shlex.quote(os.path.dirname(self._first.engine.files().path))
                 raise SchemaDiffers(
                     f"{group.error}. The log has values after the last checkpoint, as it does after a kill, or after an "
@@ -194,6 +200,8 @@ class Deployment:
             ]
             if behind:
                 found[kind] = group_title(behind[0].name) + f" and of {len(behind) - 1} more" * (len(behind) > 1)
+                if any(each.error for each in behind):
+                    found[kind] += " (a failed group first needs `paxos admin skip` or `paxos admin accept-code`)"
             elif self._versions.starting or self._groups.starting:
                 found[kind] = "the groups that it is still starting"
         return found

@@ -35,9 +35,7 @@ class Rollbacks:
         try:
             await self._versions.catch_up(deadline)
             builds = await self._versions.builds(deadline)
-            # While a member has the withdrawn build, a repeated call must not take a second release back.
-            withdrawn = self._table.schemas.withdrawn.items()
-            if not (kinds := [kind for kind, code in withdrawn if any(b.get(kind) == code for b in builds.values())]):
+            if not (kinds := self._unfinished(builds)):
                 left, record = deadline - self._tasks.now(), Rollback(self._table.schemas.versions(), drop)
                 kinds = await self._check(builds, drop)
                 deadline = self._tasks.now() + left  # the duration of a trial depends on the size of the state
@@ -52,12 +50,25 @@ class Rollbacks:
             raise
         return versions
 
+    def _unfinished(self, builds: dict[int, dict[str, str]]) -> list[str]:
+        """Returns the kinds of a rollback whose withdrawn build a member still has. A repeated call only waits for those."""
+        if (release := self._table.schemas.release) is None or not release.rolled_back:
+            return []
+        if not any(build.get(kind) == release.codes[kind] for build in builds.values() for kind in release.before):
+            raise _refusal(
+                "the last release was taken back already. To go further back, deploy that code as a new release"
+            )
+        return [*release.before]
+
     async def _check(self, builds: dict[int, dict[str, str]], drop: tuple[str, ...]) -> list[str]:
         """Returns the kinds that would go back. Raises VersionRefused if one of them cannot."""
         schemas = self._table.schemas
         if not (previous := schemas.previous()):
             raise _refusal(f"no upgrade of a paxos.Replicated is left to take back; see {GUIDE}")
-        expected = {kind: ("", schemas.in_force(kind).code) for kind in self._versions.in_use(schemas.bound)}
+        expected = {
+            kind: ("", schemas.in_force(kind).code, schemas.withdrawn.get(kind))
+            for kind in self._versions.in_use(schemas.bound)
+        }
         for node, build in sorted(builds.items()):
             for kind in [kind for kind in expected if build.get(kind, "") not in expected[kind]]:
                 if kind not in previous or build[kind] != previous[kind].code or node == self._first.node_id:

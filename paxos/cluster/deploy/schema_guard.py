@@ -79,8 +79,7 @@ class SchemaChecks:
 
     def _find_lacking(self) -> None:
         def lacks(kind: str, code: Code) -> bool:
-            version, accepted = self.heard.newest(kind), self.heard.accepted.get(kind)
-            replaced = accepted is not None and bool(accepted.stops) and accepted.version == version
+            version, replaced = self.heard.newest(kind), bool(self.heard.accepted_stops(kind))
             return self._refusal(kind, code) is None and (replaced or code.lacks(self.heard.schema(kind, version)))
 
         self.lacking = frozenset(kind for kind, code in self.codes.items() if code is not None and lacks(kind, code))
@@ -226,12 +225,20 @@ class SchemaChecks:
             self.heard = replace(self.heard, stopped=self.heard.stopped | {group.kind: stops | {group.id: stop}})
             self._write()
 
-    def forget_stop(self, kind: str) -> None:
-        """Call this when all groups of a kind have applied their logs."""
-        self.heard = replace(
-            self.heard, stopped={each: stop for each, stop in self.heard.stopped.items() if each != kind}
-        )
-        self._write()
+    def forget_stops(self, kind: str, is_ready: bool) -> None:
+        """Forgets each stop that its group has passed. ``is_ready``: all groups of the kind have applied their logs."""
+
+        def has_passed(group: Group | None, stop: Stop) -> bool:
+            works = group is not None and group.error is None and not group.agreed.typed.waits
+            return is_ready or bool(group and works and 0 < stop.instance < group.applier.sure)
+
+        stops = self.heard.stopped[kind]
+        if (
+            left := {id_: each for id_, each in stops.items() if not has_passed(self._running.get(id_), each)}
+        ) != stops:
+            stopped = {each: some for each, some in (self.heard.stopped | {kind: left}).items() if some}
+            self.heard = replace(self.heard, stopped=stopped)
+            self._write()
 
     def _write(self) -> None:
         self._written, files = self.heard, self._first.engine.files()

@@ -76,7 +76,7 @@ class Trials:
             if tried.error:
                 refusal = VersionRefused(
                     f"the code cannot convert the state of {group_title(group.name)}: {tried.error}. Nothing was "
-                    "changed. Correct the code, and deploy it"
+                    "changed. Correct the code, and deploy it. If a reverse has failed, deploy a further conversion in its place"
                 )
                 logger.error("%s\n%s", refusal, tried.trace)
                 refusal.__cause__ = Exception(tried.trace)  # so the server knows that the text may quote data

@@ -21,7 +21,15 @@ from paxos.codec.classes import is_immutable, type_name
 from paxos.codec.leaves import leaf_of
 from paxos.machine.deploy.imported import original
 from paxos.machine.deploy.program import TABLES, Module, Program, Target, is_instrument, parts_of
-from paxos.machine.deploy.syntax import DEFINITIONS, bindings, has_allow, import_uses, is_cached_result, writes_of
+from paxos.machine.deploy.syntax import (
+    DEFINITIONS,
+    bindings,
+    has_allow,
+    import_uses,
+    is_cached_result,
+    path_of,
+    writes_of,
+)
 
 #: The statement of a constant may call these, and all that is in them.
 _PURE: Final = re.compile(
@@ -31,7 +39,8 @@ _PURE: Final = re.compile(
 )
 #: It must not even name these.
 _OF_PROCESS: Final = re.compile(
-    r"(os|sys|platform)\b|time\.(tzname|timezone)|datetime\..*\b(now|utcnow|today)$|decimal\.getcontext|.*\.BaseSettings$"
+    r"(os|sys(?!\.maxsize)|platform)\b|time\.(tzname|timezone)|datetime\..*\b(now|utcnow|today)$"
+    r"|decimal\.getcontext|.*\.BaseSettings$"
     r"|builtins\.(open|input|print|hash|id|eval|exec|globals|__import__|__debug__)$"
 )
 
@@ -91,16 +100,21 @@ class Constants:
         """Returns the variable behind an attribute of a class, if the user has written it."""
         for base in kind.__mro__:
             module = self.program.module(base.__module__) if base.__module__ in sys.modules else None
-            if module and module.has_source and not name.startswith(("__", "model_config")):
+            if module and module.has_source and not name.endswith(("__", "model_config")):
                 variable = Variable(module, name, base)
-                is_added = not name.startswith("_") and isinstance(variable.value, (str, int, float, *TABLES))
+                is_data = (
+                    isinstance(variable.value, (str, int, float, *TABLES)) or leaf_of(type(variable.value)) is not None
+                )
+                is_added = is_data and not name.startswith("_")
                 if variable.statements or (is_added and module.find(base.__qualname__)):
                     return [variable]
         return []
 
     def named(self, target: Target) -> list[Variable]:
-        """Returns the variables on a path such as ``Fees.CARD.real``."""
+        """Returns the variables on a path such as ``Fees.CARD.real``. Code that has a whole module may read all of it."""
         module, path = target
+        if module is not None and not path:
+            return [Variable(module, name) for name in module.bound if module.defining(name)]
         if module is None or not path or not module.has_source or path[0] == "__name__":
             return []
         found = [Variable(module, path[0])] if path[0] in module.names or path[0] in module.bound else []
@@ -145,10 +159,10 @@ class Constants:
             *map(module.place, statements[1:]),
             *(at.place(each) for each, at in changes.items()),
         ]:
-            return f"{places[0]} may change {variable.title}"
+            return f"{places[0]} may change {variable.title} after its one statement"
         value = variable.value() if any(map(is_cached_result, statements)) else variable.value
         if self.program.is_own(type(value).__module__) and not (hasattr(type(value), "__get__") or is_immutable(value)):
-            return f"{variable.title} is an object that the program can change"
+            return f"{variable.title} is an object that the program can change, because its class is not frozen"
         return f"{variable.title} does not have the value that its source gives it" if self._differs(variable) else None
 
     def flaw_in(self, module: Module, node: ast.AST, holder: type | None = None, called: bool = False) -> str | None:
@@ -170,7 +184,10 @@ class Constants:
 
     def _writes(self, variable: Variable) -> list[str]:
         """Returns the places that plainly change a variable, also if they have not run yet."""
-        return [
+        body = _members(variable.module, variable.holder).values() if variable.holder else ()
+        nodes = [node for statements in body for node in ast.walk(statements[0]) if isinstance(node, ast.Attribute)]
+        own = [node for node in nodes if isinstance(node.ctx, ast.Store) and path_of(node) == ("cls", variable.name)]
+        return [*map(variable.module.place, own)] + [
             module.place(node)
             for module in self._users(variable)
             for statement in module.body

@@ -54,7 +54,7 @@ def _uses(owner: type, name: str, source: int) -> _Uses:
     old, new = uses_of(function, source), uses_of(function, 1 - source)
     helpers = {used for each in named_by(function, owner)[1:] if is_own_function(each) for used in uses_of(each).others}
     others = old.others | helpers
-    reads = old.reads | (others if old.passes_on else helpers if source == 0 else set())
+    reads = old.reads | (others if old.passes_on else set())
     return _Uses(reads, others, new.writes, new.reads | helpers | (new.others if new.passes_on else set()))
 
 
@@ -106,6 +106,14 @@ def _check(changes: Changes, owner: type, steps: Steps, before: type) -> None:
                 lines[f"# Use .{field} of each old {name}, or give it up: _ = each.{field}"] = f"{name}.{field} is gone"
     if lines:
         raise TypeError(_refusal(owner, steps, lines))
+    # A command may have added an attribute that no schema has. The method then reads it, too.
+    known = {*changes.attributes, *describe(owner).skipped, *dir(owner), *(reads - changes.left.keys())}
+    for step, used in zip(steps.up + steps.down, uses, strict=True):
+        if unknown := used.assigns - known - (set() if used is uses[-1] else reads):
+            raise TypeError(
+                f"{step} assigns {min(unknown)}, but the class that gets the state has no such attribute. Correct the name"
+                + ", or annotate it in the class" * bool(steps.up)
+            )
 
 
 def _check_together(changes: Changes, steps: Steps, uses: list[_Uses]) -> None:
@@ -114,10 +122,13 @@ def _check_together(changes: Changes, steps: Steps, uses: list[_Uses]) -> None:
     named = {*changes.attributes, *changes.left, *(name for each in uses for name in each.reads)}
     for name in sorted(named - carried):
         users = [each for each in uses if name in each.reads | each.assigns | each.changes]
-        if len(users) > 1 and any(name in each.changes for each in users):
+        is_missing = (
+            users and name in users[0].reads and name in changes.attributes.keys() - changes.old[""].fields.keys()
+        )
+        if (is_missing and users[0] is not uses[0]) or (len(users) > 1 and any(name in each.changes for each in users)):
             raise TypeError(
-                f"{' and '.join(steps.up)} cannot run in one upgrade, because they share {name}, and one uses self.{name}. "
-                f"First deploy the release that ends with {steps.up[0]}, and upgrade. Or let each only assign self.{name}"
+                f"{' and '.join(steps.up)} cannot run in one upgrade, because only the release between them has the right "
+                f"value of {name}. First deploy the release that ends with {steps.up[0]}, and upgrade"
             )
 
 
@@ -127,7 +138,7 @@ def _refusal(owner: type, steps: Steps, lines: dict[str, str]) -> str:
     if steps.down:
         return (
             f"{' and '.join(steps.down)} does not bring the state back to this code of {name}: "
-            f"{'; '.join(dict.fromkeys(lines.values()))}. Deploy a release with a further conversion instead"
+            f"{'; '.join(dict.fromkeys(lines.values()))}. If that reverse is in force, deploy a further conversion instead"
         )
     return (
         f"the stored state does not convert to this code of {name}: {'; '.join(dict.fromkeys(lines.values()))}. {advice}:\n\n"
@@ -182,7 +193,7 @@ def convert(
 
 def _run(steps: Steps, machine: Any, data: dict[str, Any], changes: Changes, reader: OldReader) -> None:
     """Calls the conversions. The first gets the old ``data``, and each further one the result of the one before it."""
-    owner, left, assigned, passed_on = type(machine), {*changes.left}, set[str](), set[str]()
+    owner, assigned, passed_on = type(machine), set[str](), set[str]()
     for step in steps.up:
         record, uses = reader.record("", owner.__name__)(), _uses(owner, step, 1)
         for name, value in data.items():
@@ -190,10 +201,15 @@ def _run(steps: Steps, machine: Any, data: dict[str, Any], changes: Changes, rea
             is_carried = reader.stand_ins and type(value) is list and name not in changes.left
             vars(record)[name] = [*value] if is_carried and reader.stand_ins.keys() & map(type, value) else value
         getattr(machine, "_before_upgrade", lambda: None)()  # recipes have it
+        given = vars(record).copy()
         getattr(machine, step)(record)
+        if wrong := [name for name, value in vars(record).items() if value is not given.get(name)]:
+            raise TypeError(f"{step} assigns old.{wrong[0]}, which has no effect. Assign self.{wrong[0]}")
         passed_on |= assigned & uses.reads
         assigned |= uses.assigns
-        data = data | {name: value for name, value in attributes(machine).items() if name not in left - assigned}
+        # A default of the newest class has had all conversions already, so no later one may get it as an old value.
+        real = (data.keys() - changes.left.keys()) | assigned
+        data = data | {name: value for name, value in attributes(machine).items() if name in real}
     for name in passed_on - changes.attributes.keys():  # only a release in between has this attribute
         vars(machine).pop(name, None)
 
@@ -209,8 +225,6 @@ def reverse(machine: object, schema: Mapping[str, str], after: State, steps: Ste
         getattr(machine, step)(old := type("old", (), classes)())
         fill(machine, vars(old))
         assigned |= vars(old).keys()
-    if unknown := vars(old).keys() - known:
-        raise TypeError(f"{step} assigns old.{min(unknown)}, but the earlier code has no such attribute")
     for name in assigned - known:
         vars(machine).pop(name, None)
     replaced = {f"attribute {name}" for name in assigned}

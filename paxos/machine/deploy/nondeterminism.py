@@ -88,6 +88,8 @@ _NOT_STORED: Final = {
     **dict.fromkeys(["builtins.map", "builtins.filter", "builtins.iter", "builtins.zip", "builtins.reversed"], _CODE),
     **dict.fromkeys(["itertools.count", "itertools.cycle", "_thread.allocate_lock"], _CODE),
 }
+#: Installed libraries are allowed, but these objects of theirs hold the settings of the program.
+_SETTINGS: Final = "django.conf.settings", "flask.current_app.config", "decouple.config", "dynaconf.settings"
 #: People raise these for the rules of their domain.
 _OS_ERRORS: Final = PermissionError, TimeoutError, FileExistsError, FileNotFoundError, ConnectionError
 _CONSTRUCTORS: Final = "__new__", "__init__", "__post_init__", "__attrs_post_init__", "model_post_init"
@@ -163,19 +165,32 @@ class _Scan:
             for each in dict.fromkeys([self._owner, *self._rules.stored.classes, *named])
             if program.is_own(each.__module__)
         ]
-        for flow in running:
+        # No call names an operator, or the part of a decorator that runs at the import. But both may read a setting.
+        operators = [name for name in self._named if name.endswith("__") and name not in (*_CONSTRUCTORS, "__repr__")]
+        unnamed = [each for kind in classes for each in self._members(kind.__mro__, operators, functions=True)]
+        unnamed += self._at_top(name for flow in running for each in flow.decorators for name in path_of(each)[-1:])
+        for flow in dict.fromkeys(running + unnamed):
             module, uses = flow.definition.module, text_of(flow.definition.node).uses
             selves = [kind for kind in classes if flow.holder in [base.__name__ for base in kind.__mro__]]
             for node in flow.parents:
-                if not isinstance(getattr(node, "ctx", None), ast.Load) or _is_at_import(flow, node):
+                by_text = isinstance(node, ast.Constant) and called(flow.parents[node]) == "getattr"
+                if not (by_text or isinstance(getattr(node, "ctx", None), ast.Load)) or _is_at_import(flow, node):
                     continue
                 found: list[Variable] = []
-                if flow.definition.is_global(node):
-                    found = [each for to in program.resolve(module, uses[node], set()) for each in constants.named(to)]
+                settings: list[str] = []
+                if isinstance(node, ast.Constant):
+                    found = [each for kind in classes for each in constants.member(kind, str(node.value))]
+                elif flow.definition.is_global(node):
+                    targets = program.resolve(module, uses[node], set())
+                    found = [each for to in targets for each in constants.named(to)]
+                    paths = [".".join(to.path) for to in targets if to.module is None]
+                    known = _SETTINGS if flow in running else (*_SETTINGS, "os.environ", "os.getenv")
+                    settings = [each for each in paths if each.startswith(known)]
                 elif isinstance(node, ast.Attribute) and node.attr not in self._transient:
                     kinds = selves if path_of(node.value) in (("self",), ("cls",)) else classes
                     found = [each for kind in kinds for each in constants.member(kind, node.attr)]
-                if found and not flow.is_allowed(node) and not flow.is_only_shown(node):
+                if (found or settings) and not flow.is_allowed(node) and not flow.is_only_shown(node):
+                    yield from ((flow, node, f"{each} is a setting") for each in settings)
                     yield from ((flow, node, constants.flaw(each)) for each in found)
             for node in flow.given_at_import():
                 if not flow.is_allowed(node) and not has_allow(module.text, node):

@@ -17,6 +17,7 @@ from paxos.hints import signature_of
 CONVERT: Final = "upgrade_from"
 REVERSE: Final = "downgrade_to"
 _NAME: Final = re.compile(rf"{CONVERT}|({CONVERT}|{REVERSE})_\d+")
+_MISSPELLED: Final = re.compile(r"(up|down)grade_?(from|to)_?v?\d*")
 
 
 class Steps(NamedTuple):
@@ -55,12 +56,16 @@ def next_name(owner: type) -> str:
 def check_methods(owner: type, *, on_disk: bool) -> None:
     """Raises TypeError if the conversions of a class have a wrong form, or a gap."""
     methods = methods_of(owner)
+    for name in filter(_MISSPELLED.fullmatch, dir(owner)):
+        method = inspect.getattr_static(owner, name)
+        if not is_step(name) and _has_form(method) and (name[-1].isdigit() or "old" in signature_of(method).parameters):
+            raise TypeError(f"{owner.__name__}.{name} would never run. Use a name such as {CONVERT}_1 or {REVERSE}_1")
     numbers = [_number(name) for name in methods if name.startswith(CONVERT)]
     for name, method in methods.items():
         what, number = f"{owner.__name__}.{name}", _number(name)
         if method is None and on_disk:
             raise TypeError(f"{what} must stay a method, because a new group on disk runs all conversions")
-        if method is not None and not _is_plain(method):
+        if method is not None and not _has_form(method):
             raise TypeError(f"{what} must be a plain method: `def {name}(self, old: Any) -> None`")
         if not number or numbers.count(number) != 1:
             raise TypeError(
@@ -71,7 +76,7 @@ def check_methods(owner: type, *, on_disk: bool) -> None:
             raise TypeError(f"{what} follows a gap: add {CONVERT}_{number - 1}, or give it the next free number")
 
 
-def _is_plain(method: Any) -> bool:
+def _has_form(method: Any) -> bool:
     is_lazy = inspect.iscoroutinefunction(method) or inspect.isgeneratorfunction(method)
     return inspect.isfunction(method) and not is_lazy and len(signature_of(method).parameters) == 2
 
@@ -114,7 +119,7 @@ class Conversions:
             raise TypeError(
                 f"the state has had conversion {self.count}, which this code lacks. If you have only removed the method, keep "
                 f"its number with the line `{CONVERT}_{self.count} = None` in the class. If this code expects the state from "
-                "before that conversion, first run `paxos admin rollback`"
+                f"before that conversion, `paxos admin rollback` must have undone it. Or undo it with {CONVERT}_{self.count + 1}"
             )
 
     def edits_in(self, new: Conversions) -> Iterator[str]:
@@ -135,6 +140,6 @@ class Conversions:
                 )
             if number in new._up:
                 yield (
-                    f"{new._up[number]} has changed, but does not run again where it has run. A new conversion needs the name "
-                    f"{CONVERT}_{new.count + 1}"
+                    f"{new._up[number]} has changed, but does not run again where it has run, except after a rollback. A "
+                    f"new conversion needs the name {CONVERT}_{new.count + 1}"
                 )

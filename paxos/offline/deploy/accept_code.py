@@ -29,7 +29,10 @@ def accept_code(directory: str | os.PathLike[str]) -> dict[str, Accepted]:
         alone, accepted = len(system.members) == 1, {}
         for kind in schemas.bound:
             if (stops := schemas.stopped.get(kind, {})) or alone:
-                accepted[kind] = Accepted(schemas.newest(kind), stops, alone)
+                earlier = (
+                    schemas.accepted[kind].stops if stops and kind in schemas.accepted else {}
+                )  # replays need them
+                accepted[kind] = Accepted(schemas.newest(kind), earlier | stops, alone)
             for group, stop in stops.items():
                 _check_state_before(stop, kind, node.checkpoint_files(group))
         if not accepted:

@@ -30,6 +30,7 @@ from paxos.machine.deploy.schema import (
     schema_of,
 )
 from paxos.machine.replicated import new_object, state_in
+from paxos.machine.state import State
 from paxos.machine.statemachine import StateMachine, StateMachineFactory, make_machines
 from paxos.offline.archive_catalog import Catalog, choose_cluster, is_archive
 from paxos.offline.backup_reader import group_in_backup
@@ -125,6 +126,32 @@ def _warnings_for_callers(old: Rules, new: Rules) -> Iterator[str]:
                 f"because it could erase that value by sending the {name} back in a command. Deploy the clients first, "
                 "with a default for each new field"
             )
+
+
+def _way_forward(old: State, new: State) -> Iterator[str]:
+    """Yields what an upgrade will do. Raises TypeError if nodes would refuse it."""
+    had, has = conversions_in(schema_of(old)), conversions_in(schema_of(new))
+    had.check_count(has)
+    yield from (f"warning: {each}" for each in had.edits_in(has))
+    steps = had.steps_to(has)
+    if schema_of(old)[STORAGE] == IN_ATTRIBUTES:
+        check_conversion(schema_of(old), new, steps)
+    yield from (f"{name} runs at the upgrade" for name in steps.up)
+    if lacking := has.lacking_reverses(had.count):
+        yield f"a rollback of this release would need {listed(lacking)}"
+    elif steps.up:
+        try:
+            list(_way_back(new, old))
+        except TypeError as error:
+            yield f"warning: a rollback of this release would be refused: {error}"
+
+
+def _way_back(new: State, old: State) -> Iterator[str]:
+    """Yields a warning if earlier code cannot come as a new release. Raises TypeError if no rollback leads to it either."""
+    steps = conversions_in(schema_of(new)).steps_to(conversions_in(schema_of(old)))
+    drop = schema_of(new)[STORAGE] == IN_ATTRIBUTES and needed_drops(schema_of(new), old, steps, new.rules.owner)
+    if drop or steps.down:
+        yield "warning: this earlier code lacks a field or a conversion, so it starts only after `paxos admin rollback`"
 
 
 def proven_files(machine: StateMachine) -> dict[str, bytes]:
@@ -231,30 +258,16 @@ class Series:
         last, state = earlier[-1], state_in(self._machine)
         goes_back = any(each.facts.checksum == self._facts.checksum for each in earlier)
         try:
-            before = _schema(self._machine, last.load(self._owner))
-            had, has = conversions_in(before), conversions_in(schema_of(state))
-            if not goes_back:
-                had.check_count(has)
-            warnings, steps = [] if goes_back else [*had.edits_in(has)], had.steps_to(has)
-            if before[STORAGE] == IN_ATTRIBUTES and not goes_back:
-                check_conversion(before, state, steps)
-            elif before[STORAGE] == IN_ATTRIBUTES and (
-                drop := needed_drops(before, state, steps, last.load(self._owner))
-            ):
-                warnings.append(
-                    f"this earlier code lacks {listed(drop)}, so it starts only after `paxos admin rollback`"
-                )
+            old = state_in(new_object(self._machine, last.load(self._owner)))
+            remarks = [*(_way_back if goes_back else _way_forward)(old, state)]
         except TypeError as error:
             raise ConfigError(
-                f"{self._owner.__name__} cannot follow {_shown(last.folder)}: {error}\n\nIf the code of that copy was rolled "
-                "back, or was never in force, you can delete the copy instead. Keep it in your version control, for backups"
+                f"{self._owner.__name__} cannot follow {_shown(last.folder)}. If the code of that copy was rolled back, or was "
+                f"never in force, delete the copy, and keep it only in your version control. Otherwise {error}"
             ) from None
         yield f"changes since {last.folder.name}:"
-        yield from (f"- {each}" for each in differences(before, schema_of(state)))
-        yield from (f"{name} runs at the upgrade" for name in steps.up + steps.down)
-        yield from (f"warning: {each}" for each in warnings)
-        if steps.up and (lacking := has.lacking_reverses(had.count)):
-            yield f"a rollback of this release would need {listed(lacking)}"
+        yield from (f"- {each}" for each in differences(schema_of(old), schema_of(state)))
+        yield from remarks
 
     def _check_branches(self) -> None:
         """A deleted copy leaves a gap in the numbers. Without a gap, each copy must follow the one before it."""

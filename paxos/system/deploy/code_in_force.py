@@ -152,18 +152,14 @@ class CodeInForce:
             return None if stored is None else self._code.class_for(id_, stored, self.machines[id_])
 
         found, accepted = find(version), self.schemas().accepted.get(self.kind)
-        if accepted is None or version > accepted.version:
-            return _Choice(found)
         stop = self._stop()
+        if accepted is None or version > (last := (stop or accepted).version):
+            return _Choice(found)
         if accepted.stops and (stop is None or instance < stop.instance):  # callers have got these results
             return _Choice(found)
-        if found is not None and (stop is None or version < stop.version):
+        if found is not None and (stop is None or version < last):
             return _Choice(found)
-        newer = (
-            find(accepted.version + 1)
-            if accepted.version < self.schemas().newest(self.kind)
-            else type(self.machines[id_])
-        )
+        newer = find(last + 1) if last < self.schemas().newest(self.kind) else type(self.machines[id_])
         return _Choice(newer, newer not in (None, found))
 
     def missing(self, version: int, what: str) -> UnknownVersion:

@@ -128,16 +128,6 @@ class Code:
             raise SchemaDiffers(f"this node has no frozen copy of that code. Add one with {self.freeze_command}")
         return code_of({id_: new_object(machines[id_], kind) for id_, kind in classes.items() if kind})
 
-    def with_checksum(self, id_: int, stored: Schema) -> type:
-        """Returns the live or frozen class with the source of a stored schema. Raises TypeError if there is none."""
-        owner = self.states[id_].rules.owner
-        if stored[CODE] == self.schema[id_][CODE]:
-            return owner
-        for copy in copies_of(owner):
-            if copy.checksum == stored[CODE]:
-                return copy.load()
-        raise TypeError("only the code in force has the reverse of its conversion, and this build has no copy of it")
-
 
 BYTES: Final = Code()
 _codes: dict[object, Code] = {}
@@ -184,6 +174,7 @@ class Release(msgspec.Struct, frozen=True):
     """The name of its code for each kind."""
     before: dict[str, int]
     """The earlier version of each kind that it has changed."""
+    rolled_back: bool = False
 
 
 class Stop(msgspec.Struct, frozen=True):
@@ -202,9 +193,9 @@ class Accepted(msgspec.Struct, frozen=True):
     """The operator's leave to replay values with newer code: see ``paxos admin accept-code``."""
 
     version: int
-    """The code that follows this version stands in, up to this version."""
+    """The code that follows this version stands in for missing code, up to this version."""
     stops: dict[int, Stop]
-    """By the id of the group. The code stands in only from these stops on. Without any, it stands in for all missing code."""
+    """By the id of the group. With stops, the code after each stands in only for its version, and from its instance on."""
     alone: bool
     """Whether the cluster has only this node. The results are not compared then."""
 
@@ -218,8 +209,8 @@ class Schemas(msgspec.Struct, frozen=True, omit_defaults=True):
     texts: dict[str, GroupSchema] = {}
     #: By kind and version: the attributes and fields that the conversion to this version leaves out.
     drops: dict[str, dict[int, tuple[str, ...]]] = {}
-    #: The releases that a rollback can take back, the newest last.
-    releases: list[Release] = []
+    #: The last release. A rollback takes back only this one, so a repeated call does no harm.
+    release: Release | None = None
     #: For each kind whose newest version is a rollback: the code that it has taken back.
     withdrawn: dict[str, str] = {}
     #: These two are facts about one node, by kind. Only its file has them.
@@ -245,10 +236,13 @@ class Schemas(msgspec.Struct, frozen=True, omit_defaults=True):
 
     def previous(self) -> dict[str, Version]:
         """Returns the version that a rollback would add to each kind. It is empty if no rollback is possible."""
-        before = self.releases[-1].before if self.releases else {}
-        if any(version not in self.bound[kind] for kind, version in before.items()):
-            return {}
+        before = self.release.before if self.release and not self.release.rolled_back else {}
         return {kind: Version(self.bound[kind][each].code, self.in_force(kind).number) for kind, each in before.items()}
+
+    def accepted_stops(self, kind: str) -> list[Stop]:
+        """Returns the stops for which the operator has allowed other code in place of the code in force."""
+        stops = self.accepted[kind].stops.values() if kind in self.accepted else ()
+        return [each for each in stops if each.version == self.newest(kind)]
 
     def earlier(self, kind: str, code: Code) -> int:
         """Returns the last version of a kind that had this code, or 0. Code that a rollback has withdrawn is not earlier."""
@@ -316,15 +310,18 @@ class Schemas(msgspec.Struct, frozen=True, omit_defaults=True):
             ) from None
 
     def check_change(self, kind: str, code: Code, live: Code, *, may_drop: bool) -> tuple[str, ...]:
-        """Raises TypeError if the state of a kind could not be converted for ``code``. Returns what that must drop."""
-        newest, accepted, drop = self.newest(kind), self.accepted.get(kind), tuple[str, ...]()
-        corrects = accepted and any(each.converting and each.version == newest for each in accepted.stops.values())
+        """Raises TypeError if the state of a kind could not be converted for ``code``. Returns what that must drop.
+
+        In a rollback, ``code`` is frozen, and the ``live`` code has the reverses. No upgrade runs a reverse.
+        """
+        newest, drop = self.newest(kind), tuple[str, ...]()
+        corrects = any(each.converting for each in self.accepted_stops(kind))
         for id_, stored in self.schema(kind, newest).items():
             if identity(stored) == identity(own := code.schema.get(id_, stored)):
                 continue
             _check_storage(stored, own)
             had, has = conversions_in(stored), conversions_in(own)
-            if not self.earlier(kind, code):
+            if code is live:
                 had.check_count(has)
                 self._check_unfrozen(kind, id_, code)
             if corrects:  # a stopped group still has the state of the version before
@@ -332,7 +329,7 @@ class Schemas(msgspec.Struct, frozen=True, omit_defaults=True):
             for warning in had.edits_in(has) if code is live else ():
                 logger.warning("%s.%s", code.states[id_].rules.owner.__name__, warning)
             steps = had.steps_to(has)
-            before = live.with_checksum(id_, stored) if steps.down else object
+            before = live.states[id_].rules.owner
             if stored[STORAGE] == IN_ATTRIBUTES and may_drop:
                 drop += needed_drops(stored, code.states[id_], steps, before)
             elif stored[STORAGE] == IN_ATTRIBUTES:

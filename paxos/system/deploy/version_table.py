@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from paxos.errors import kind_title, listed
 from paxos.machine.deploy.schema import CODE, identity
 from paxos.machine.inspection import UNVERSIONED, Span
-from paxos.system.deploy.schemas import FIRST, NO_SCHEMAS, RETAINED, Release, Schemas, Version
+from paxos.system.deploy.schemas import FIRST, NO_SCHEMAS, Release, Schemas, Version
 from paxos.system.records import GroupSchema, Incarnation, Knows, Raise, Rollback
 
 
@@ -92,33 +92,30 @@ class VersionTable:
 
     def upgrade(self, record: Raise) -> dict[str, int]:
         """Applies a record, and returns the new version of each kind that has risen."""
-        raised, releases = self.possible(record.members, record.kind, record.overrules), self.schemas.releases
+        raised, release = self.possible(record.members, record.kind, record.overrules), self.schemas.release
         for kind, version in raised.items():
             self._note_release(kind, version.code)
-        if raised and self.schemas.releases is releases:  # numbered rules cannot go back, so no earlier release can
-            self.schemas = replace(self.schemas, releases=[])
+        if raised and self.schemas.release is release:  # numbered rules cannot go back, so no earlier release can
+            self.schemas = replace(self.schemas, release=None)
         return {kind: self.raise_to(kind, version, drop=record.drop) for kind, version in raised.items()}
 
     def _note_release(self, kind: str, code: str) -> None:
         """Notes what a rollback must undo. Several records may put the kinds of one release in force."""
         if self.rules_of(kind).code in ("", code):
             return
-        releases = self.schemas.releases[-RETAINED:]
-        if releases and releases[-1].codes.get(kind) == code and kind not in releases[-1].before:
-            last = releases.pop()
-        else:
+        last = self.schemas.release
+        if last is None or last.rolled_back or last.codes.get(kind) != code or kind in last.before:
             last = Release(next(row.codes for row in self.rows.values() if row.codes.get(kind) == code), {})
-        releases.append(replace(last, before=last.before | {kind: self.version_of(kind)}))
-        self.schemas = replace(self.schemas, releases=releases)
+        self.schemas = replace(self.schemas, release=replace(last, before=last.before | {kind: self.version_of(kind)}))
 
     def roll_back(self, record: Rollback) -> dict[str, int]:
         """Applies a record, and returns the new version of each kind that has gone back."""
         old = self.schemas
-        if record.versions != old.versions() or not (previous := old.previous()):
+        if old.release is None or record.versions != old.versions() or not (previous := old.previous()):
             return {}
         raised = {kind: self.raise_to(kind, each, old.texts[each.code], record.drop) for kind, each in previous.items()}
         withdrawn = self.schemas.withdrawn | {kind: old.in_force(kind).code for kind in previous}
-        self.schemas = replace(self.schemas, releases=old.releases[:-1], withdrawn=withdrawn)
+        self.schemas = replace(self.schemas, release=replace(old.release, rolled_back=True), withdrawn=withdrawn)
         return raised
 
     def raise_to(
