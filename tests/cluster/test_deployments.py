@@ -890,7 +890,7 @@ def test_corrected_code_begins_at_the_instance_that_has_failed(
     release: Release, tmp_path: Path, kind: str, killed: bool
 ) -> None:
     old, path = release(0, STOPS), tmp_path / ("killed" if killed else "node")
-    new = release(1, STOPS.replace("False", "True"), (old,) * killed)
+    new = release(1, STOPS.replace("False", "True").replace("1000", "500"), (old,) * killed)
     with opened(tmp_path / "node", old, kind) as (node, bank):
         if kind:
             node.create_group("b", kind=kind, timeout=DEADLINE).execute(old.deposit(5), timeout=DEADLINE)
@@ -911,7 +911,7 @@ def test_corrected_code_begins_at_the_instance_that_has_failed(
     assert "acknowledged writes stay" in accept(path)
     for _ in range(2):
         with opened(path, new, kind) as (node, bank):
-            assert bank.execute(old.deposit(1), timeout=DEADLINE) == 1103
+            assert bank.execute(old.deposit(1), timeout=DEADLINE) == 603
             assert not kind or node.group("b").read(old.get(), timeout=DEADLINE) == 5
 
 
