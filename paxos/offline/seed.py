@@ -148,6 +148,7 @@ class GroupRestore:
         agreed, bound = copy.state.agreed, plan.schemas.bound
         versions, now = bound.get(FIRST, {}), agreed.in_force
         if agreed.typed.begun and now in versions and versions[now] == agreed.typed.bound(now):
+            now = max(number for number, each in versions.items() if each == versions[now])
             shared = [number for number, each in versions.items() if each in bound.get(self._kind, {}).values()]
             if (goal := min((number for number in shared if number >= now), default=now)) > now:
                 copy.move(FIRST, plan.schemas, now, goal, copy.next + 1)
@@ -160,10 +161,10 @@ class GroupRestore:
         own = agreed.typed.bound(agreed.in_force)
         if not agreed.typed.begun:
             return plan.version
+        if same := [number for number, version in bound.items() if version == own]:
+            return same[-1]  # the state must not pass through a release that was taken back
         if agreed.in_force <= plan.version and bound.get(agreed.in_force) == own:
             return agreed.in_force
-        if same := [number for number, version in bound.items() if version == own]:
-            return same[-1]
         raise ConfigError(
             f"the state has version {agreed.in_force} of {group_title(self._source.name)}, but no version of the kind "
             f"{self._kind!r} in this cluster has that code. Add a kind with that code to kinds= on all nodes, and name it with "

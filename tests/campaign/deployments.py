@@ -109,7 +109,7 @@ class Deployments:
         await self._pause()
         self.versions.append(Version(previous, self._now()))
         versions = await self._repeat(
-            "rollback()", lambda: self._sim.node(self._shuffled()[0].id).admin.rollback(timeout=3)
+            "rollback()", lambda: self._sim.node(self._shuffled()[0].id).admin.rollback(drop=["page_size"], timeout=3)
         )
         if versions[""] != len(self.versions):
             raise Violation(f"rollback() has returned {versions}, but the versions are {self.versions}")

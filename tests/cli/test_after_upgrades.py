@@ -239,3 +239,22 @@ def test_advice_about_code_assumes_no_option_app(
     told = tool(f"inspect state -c node.toml --backup archive --before {original[1][0] + 1}", 1)
     assert "the code that was in force" in told
     assert "--app" not in told
+
+
+@pytest.mark.proof
+def test_a_group_comes_back_without_the_release_that_was_taken_back(
+    tmp_path_factory: pytest.TempPathFactory, tool: Tool
+) -> None:
+    lossy = "def upgrade_from_1(self, old): self.total //= 100\n    def downgrade_to_1(self, old): self.total *= 100"
+    with project_in(tmp_path_factory.mktemp("till"), FILES) as project:
+        tool("freeze till:Till")
+        with opened(till := project.load("till:Till"), kinds={"old": till}) as node:
+            instance = node.create_group("a", kind="old").execute(till.add(199))
+        project.edit("# more", lossy)
+        with opened(till := project.load("till:Till"), kinds={"old": till}) as node:
+            node.admin.upgrade(timeout=DEADLINE)
+            node.admin.rollback()
+            settings = "-c node.toml --set kinds=old=till:Till"
+            tool(f"backup restore {settings} --group a --as b --before {instance + 1}")
+            node.group("b").execute(till.add(1))
+            assert int(tool(f"inspect state total {settings} --group b")) == 200

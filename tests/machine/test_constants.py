@@ -136,6 +136,7 @@ def test_a_variable_that_is_no_constant_is_refused(project: Project, conf: str, 
         ("A = pathlib.Path(__file__).with_name('fee.json').read_text()  # paxos: allow", "A"),
         (f"A = {ENV}\nlog = logging.getLogger(A)\ndef f(): log.debug(A)", "f()"),
         ("T = [1]", "T"),
+        ("T = {}\ndef by(f):\n T[f.__name__] = 1\n return f\n@by\ndef f(): return 1", "f()"),
     ],
 )
 def test_what_open_accepts_can_be_frozen(project: Project, conf: str, pay: str) -> None:

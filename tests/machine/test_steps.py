@@ -128,7 +128,8 @@ def test_a_reverse_makes_objects_of_the_earlier_classes(shop: Make, order: str) 
     [
         ("pass", "cents is gone"),
         ("self.look()\ndef look(self): self.cents", "cents is gone"),
-        ("old.eros = self.cents", "no such attribute"),
+        ("self.put(old, self.cents)\ndef put(self, old, cents): old.eros = cents", "does not declare"),
+        ("old.eros = self.cents", "does not declare"),
     ],
 )
 def test_a_reverse_loses_nothing_by_mistake(shop: Make, body: str, refusal: str) -> None:
@@ -157,7 +158,8 @@ def test_a_dropped_field_leaves_no_trace(shop: Make, order: str, note: str) -> N
 @pytest.mark.parametrize(
     ("body", "refusal"),
     [
-        ("self.ttoal = old.total * 100", "no such attribute"),
+        ("self.ttoal = old.total * 100", "does not declare"),
+        ("self.put(old.total)\ndef put(self, total): self.ttoal = total", "does not declare"),
         ("old.total *= 100", "has no effect"),
         ("pass\ndef upgrade_from_2(self, old): self.fee = old.fee * 100", "cannot run in one upgrade"),
     ],

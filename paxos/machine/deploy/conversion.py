@@ -107,13 +107,17 @@ def _check(changes: Changes, owner: type, steps: Steps, before: type) -> None:
     if lines:
         raise TypeError(_refusal(owner, steps, lines))
     # A command may have added an attribute that no schema has. The method then reads it, too.
-    known = {*changes.attributes, *describe(owner).skipped, *dir(owner), *(reads - changes.left.keys())}
+    known = {*changes.attributes, *describe(owner).skipped, *dir(owner), *(reads - changes.gone.keys())}
     for step, used in zip(steps.up + steps.down, uses, strict=True):
-        if unknown := used.assigns - known - (set() if used is uses[-1] else reads):
-            raise TypeError(
-                f"{step} assigns {min(unknown)}, but the class that gets the state has no such attribute. Correct the name"
-                + ", or annotate it in the class" * bool(steps.up)
-            )
+        _refuse_unknown(step, used.assigns - known - (set() if used is uses[-1] else reads))
+
+
+def _refuse_unknown(step: str, names: set[str]) -> None:
+    """A misspelled name would leave the right attribute at its default."""
+    if names:
+        raise TypeError(
+            f"{step} assigns {min(names)}, but the class that gets the state does not declare it. Correct the name, or the class"
+        )
 
 
 def _check_together(changes: Changes, steps: Steps, uses: list[_Uses]) -> None:
@@ -194,6 +198,7 @@ def convert(
 def _run(steps: Steps, machine: Any, data: dict[str, Any], changes: Changes, reader: OldReader) -> None:
     """Calls the conversions. The first gets the old ``data``, and each further one the result of the one before it."""
     owner, assigned, passed_on = type(machine), set[str](), set[str]()
+    known = {*changes.attributes, *attributes(machine), *dir(owner)}
     for step in steps.up:
         record, uses = reader.record("", owner.__name__)(), _uses(owner, step, 1)
         for name, value in data.items():
@@ -212,6 +217,7 @@ def _run(steps: Steps, machine: Any, data: dict[str, Any], changes: Changes, rea
         data = data | {name: value for name, value in attributes(machine).items() if name in real}
     for name in passed_on - changes.attributes.keys():  # only a release in between has this attribute
         vars(machine).pop(name, None)
+    _refuse_unknown(" or ".join(steps.up), attributes(machine).keys() - known)  # a helper may have assigned it
 
 
 def reverse(machine: object, schema: Mapping[str, str], after: State, steps: Steps) -> Mapping[str, str]:
@@ -225,6 +231,7 @@ def reverse(machine: object, schema: Mapping[str, str], after: State, steps: Ste
         getattr(machine, step)(old := type("old", (), classes)())
         fill(machine, vars(old))
         assigned |= vars(old).keys()
+    _refuse_unknown(step, vars(old).keys() - known)
     for name in assigned - known:
         vars(machine).pop(name, None)
     replaced = {f"attribute {name}" for name in assigned}

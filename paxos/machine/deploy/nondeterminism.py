@@ -166,13 +166,18 @@ class _Scan:
             if program.is_own(each.__module__)
         ]
         # No call names an operator, or the part of a decorator that runs at the import. But both may read a setting.
-        operators = [name for name in self._named if name.endswith("__") and name not in (*_CONSTRUCTORS, "__repr__")]
+        operators = [
+            name for name in self._named if name.endswith("__") and name not in (*_CONSTRUCTORS, "__repr__", "__str__")
+        ]
         unnamed = [each for kind in classes for each in self._members(kind.__mro__, operators, functions=True)]
         unnamed += self._at_top(name for flow in running for each in flow.decorators for name in path_of(each)[-1:])
         for flow in dict.fromkeys(running + unnamed):
             module, uses = flow.definition.module, text_of(flow.definition.node).uses
             selves = [kind for kind in classes if flow.holder in [base.__name__ for base in kind.__mro__]]
-            for node in flow.parents:
+            # A decorator may fill a table that no command reads.
+            changed = [each for node in flow.parents if flow not in running and (each := flow.changed_by(node))]
+            filled = {*changed, *(getattr(each, "value", None) for each in changed)}
+            for node in [each for each in flow.parents if each not in filled]:
                 by_text = isinstance(node, ast.Constant) and called(flow.parents[node]) == "getattr"
                 if not (by_text or isinstance(getattr(node, "ctx", None), ast.Load)) or _is_at_import(flow, node):
                     continue

@@ -28,13 +28,13 @@ def accept_code(directory: str | os.PathLike[str]) -> dict[str, Accepted]:
             )
         alone, accepted = len(system.members) == 1, {}
         for kind in schemas.bound:
-            if (stops := schemas.stopped.get(kind, {})) or alone:
+            noted = schemas.stopped.get(kind, {})
+            stops = {id_: stop for id_, stop in noted.items() if _still_holds(stop, kind, node.checkpoint_files(id_))}
+            if stops or alone:
                 earlier = (
                     schemas.accepted[kind].stops if stops and kind in schemas.accepted else {}
                 )  # replays need them
                 accepted[kind] = Accepted(schemas.newest(kind), earlier | stops, alone)
-            for group, stop in stops.items():
-                _check_state_before(stop, kind, node.checkpoint_files(group))
         if not accepted:
             raise ConfigError(
                 "this cluster has several nodes, and its code has stopped no group here. So the old code can still apply its "
@@ -44,13 +44,14 @@ def accept_code(directory: str | os.PathLike[str]) -> dict[str, Accepted]:
         return accepted
 
 
-def _check_state_before(stop: Stop, kind: str, files: Files | None) -> None:
-    if files is None or stop.replayable:
-        return
-    if max([each.instance for each in CheckpointStore(files).list()], default=0) < stop.instance:
+def _still_holds(stop: Stop, kind: str, files: Files | None) -> bool:
+    """Whether no checkpoint has passed a stop. Raises ConfigError if nothing could give back the state before it."""
+    saved = max([each.instance for each in CheckpointStore(files).list()], default=0) if files else 0
+    if files and saved < stop.instance and not stop.replayable:
         raise ConfigError(
             f"{kind_title(kind)} has stopped at instance {stop.instance}. This node has neither a checkpoint of the state before "
             "it nor a frozen copy of the old code, so new code could change acknowledged writes. Add the copy to the new code "
             "with `paxos freeze MODULE:CLASS --from OLD_CHECKOUT`, start the node, stop it when the group has failed again, and "
             "repeat this command. Or start the old code, and leave out the value with `paxos admin skip`"
         )
+    return not 0 < stop.instance < saved
