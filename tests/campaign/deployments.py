@@ -115,7 +115,9 @@ class Deployments:
             raise Violation(f"rollback() has returned {versions}, but the versions are {self.versions}")
         self.versions[-1].latest = self._now()
         self._hits["rollbacks across a conversion" if previous == 1 else "rollbacks"] += 1
-        for replica in self._shuffled():
+        # Release 1 rightly refuses a disk that has missed the reverse: an older one, or that of a node that was no member.
+        may_miss = previous == 1 and (self._changing or self._sim.disks_go_back)
+        for replica in () if may_miss else self._shuffled():
             await self._pause()
             self._restart(replica, Release(previous, copies=previous == 1))
 

@@ -172,6 +172,8 @@ class ServiceCluster(SimCluster):
         code = Release(release)
         self.code = dict.fromkeys(range(1, nodes + 1), code)
         self.on_disk = on_disk
+        #: Whether a node may get an older state of its disk.
+        self.disks_go_back = any(fault.kind == "rollback" for fault in schedule)
         self.releases = ON_DISK if on_disk else IN_MEMORY
         self._companions = on_disk and random.Random(f"companions {seed}").random() < 0.3
         plain, with_thread = self._machines_of(code)

@@ -497,6 +497,23 @@ def test_a_rollback_that_would_fail_changes_nothing(release: Release, more: str,
     play(story, old, nodes=1)
 
 
+def test_a_rollback_waits_for_the_file_by_which_open_judges_the_previous_build(release: Release) -> None:
+    old = release()
+
+    async def story(bank: Service) -> None:
+        await bank.at(1).execute(old.deposit(7))
+        await bank.deploy(release(0, IN_CENTS + IN_EUROS, (old,)), 1)
+        await bank.at(1).admin.upgrade()
+        full = mock.patch("paxos.system.deploy.schemas.Schemas.write", side_effect=OSError("no space"))
+        with full, pytest.raises(paxos.OutcomeUnknown, match="a write has failed"):
+            await bank.at(1).admin.rollback(timeout=3)
+        await bank.at(1).admin.rollback()
+        await bank.deploy(old, 1)
+        assert await bank.at(1).read(old.get()) == 7
+
+    play(story, old, nodes=1)
+
+
 def test_a_rollback_takes_back_all_kinds_of_the_last_release_and_no_other(release: Release) -> None:
     old = release()
     new = release(1, copies=(old,))

@@ -237,7 +237,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "other-schema-opens",
         "38: open takes code that differs from the schema in the log",
         "cluster/deploy/schema_guard.py:follow",
-        "self._write()",
+        "self.write()",
         "pass",
         hunt="test cluster/test_schemas.py::test_the_schema_survives_a_loss_of_power_after_the_first_write",
     ),

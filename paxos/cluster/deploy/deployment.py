@@ -54,6 +54,8 @@ class Deployment:
 
     def tend(self) -> None:
         """Call this every second."""
+        if self._versions.schemas.unwritten:
+            self._versions.schemas.write()
         if self.refusal is not None:
             # Each time, because a group may be new, or may have gone on from a fetched checkpoint.
             for kind in self._versions.lacking():
@@ -204,6 +206,8 @@ class Deployment:
                     found[kind] += " (a failed group first needs `paxos admin skip` or `paxos admin accept-code`)"
             elif self._versions.starting or self._groups.starting:
                 found[kind] = "the groups that it is still starting"
+            elif self._versions.schemas.unwritten:
+                found[kind] = "its schemas, because a write has failed"
         return found
 
     def _checkpoint_upgraded(self) -> None:

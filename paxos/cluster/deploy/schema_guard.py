@@ -51,6 +51,8 @@ class SchemaChecks:
         self._sounded: set[str] = set()  # the kinds that have raised the alarm
         #: The typed kinds for which this node lacks the code in force, or must not use it.
         self.lacking: frozenset[str] = frozenset()
+        #: Whether the last write of the file has failed. ``open`` would judge the next build by an old version then.
+        self.unwritten = False
         self._end_needless_leave()
         first.agreed.follow(FIRST, self._present)
         if first.agreed.unbound:
@@ -195,7 +197,7 @@ class SchemaChecks:
         if self._hear():
             self._check_groups()
         if formed and self._written is not self.heard:
-            self._write()
+            self.write()
 
     def update(self, group: Group) -> None:
         """Call this after the agreed state of a group has changed. Holds its values back while this node could not apply them."""
@@ -223,7 +225,7 @@ class SchemaChecks:
         replayable = has_copies or not group.applier.machines.typed_in_memory
         if stops.get(group.id) != (stop := Stop(agreed.in_force, agreed.typed.converting, instance, replayable)):
             self.heard = replace(self.heard, stopped=self.heard.stopped | {group.kind: stops | {group.id: stop}})
-            self._write()
+            self.write()
 
     def forget_stops(self, kind: str, is_ready: bool) -> None:
         """Forgets each stop that its group has passed. ``is_ready``: all groups of the kind have applied their logs."""
@@ -238,15 +240,19 @@ class SchemaChecks:
         ) != stops:
             stopped = {each: some for each, some in (self.heard.stopped | {kind: left}).items() if some}
             self.heard = replace(self.heard, stopped=stopped)
-            self._write()
+            self.write()
 
-    def _write(self) -> None:
+    def write(self) -> None:
+        """Writes the file, or sets ``unwritten``."""
         self._written, files = self.heard, self._first.engine.files()
         signature = self._signature or self._first.engine.node.signature()
         try:
             self.heard.write(files, signature)
+            self.unwritten = False
         except OSError as error:  # other code is then refused when it hears of the schemas
-            logger.warning("the copy of the schemas in %s was not written: %s", files.path, error)
+            if not self.unwritten:
+                logger.warning("the copy of the schemas in %s was not written: %s", files.path, error)
+            self.unwritten = True
 
     def _check_groups(self) -> None:
         for kind, code in self._kinds.codes.items():
