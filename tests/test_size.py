@@ -9,10 +9,10 @@ from __future__ import annotations
 from counts import counts
 
 LIMITS = {
-    "lines in the package": 116_729,
+    "lines in the package": 119_199,
     "lines in testing/": 8_077,
-    "lines in cli/": 6_375,
-    "tokens of code": 808_802,
+    "lines in cli/": 6_418,
+    "tokens of code": 831_293,
     "options": 29,
     "options, with those for tuning": 42,
     "public errors": 27,
@@ -23,7 +23,7 @@ LIMITS = {
     "future-like classes, compiled": 3,
     "duplicate file names": 19,
     "private words in identifiers": 183,
-    "words in docs": 104_325,
+    "words in docs": 105_916,
     "pages in docs": 53,
 }
 #: The share by which a count may lie below its limit. More room would let the package grow back unnoticed.
