@@ -9,10 +9,10 @@ from __future__ import annotations
 from counts import counts
 
 LIMITS = {
-    "lines in the package": 119_199,
+    "lines in the package": 119_201,
     "lines in testing/": 8_077,
     "lines in cli/": 6_418,
-    "tokens of code": 831_293,
+    "tokens of code": 831_325,
     "options": 29,
     "options, with those for tuning": 42,
     "public errors": 27,
@@ -22,7 +22,7 @@ LIMITS = {
     "future-like classes": 9,
     "future-like classes, compiled": 3,
     "duplicate file names": 19,
-    "private words in identifiers": 183,
+    "private words in identifiers": 181,
     "words in docs": 105_916,
     "pages in docs": 53,
 }

@@ -47,6 +47,7 @@ from paxos.members.known_leader import Leadership
 from paxos.node.certificate_expiry_and_renewal import CertificateAlarms
 from paxos.node.checkpoint_scheduler import CheckpointScheduler
 from paxos.node.hangs import Hangs
+from paxos.node.last_checkpoints import Closing
 from paxos.node.log_budget import LogBudget
 from paxos.node.platform import Platform
 from paxos.node.runtime import NodeRuntime
@@ -130,6 +131,7 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
         log_budget,
         hangs,
         shutdown_checksums,
+        Closing(platform, kinds),
         archiver := None if backlog is None else _archiver(platform, groups, tasks, backlog, survey),
     )
 

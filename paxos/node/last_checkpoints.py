@@ -11,26 +11,26 @@ again, while it still has this code. Corrected code can begin there; see ``paxos
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Collection
+from collections.abc import Collection
 from functools import partial
-from pathlib import Path
 from typing import Final
 
 from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.checkpoints.mirror import MirrorJob, replayed
 from paxos.checkpoints.progress import Copy
 from paxos.checkpoints.snapshot import Cut, Writing
+from paxos.cluster.kinds import Kinds
 from paxos.cluster.timestamps import Timestamps
 from paxos.errors import CheckpointFailed, error_repr, group_title
 from paxos.group.group import Group
 from paxos.group.leader_calls import has_majority
 from paxos.group.state import State
 from paxos.logger import logger
-from paxos.machine.replicated import new_object
+from paxos.machine.statemachine import make_machines
 from paxos.members.member_table import true_from
+from paxos.node.platform import Platform
 from paxos.system.machines import Machines
 from paxos.system.records import Check
-from paxos.tasks.background import Workers
 from paxos.tasks.messages import Closes
 
 #: The longest wait for the values under way, and the time between two looks at them, in seconds.
@@ -55,16 +55,14 @@ class _SmallCopy(Copy):
 
 
 class Closing:
-    """The close of one node. ``now()`` reads its clock in ns. ``kept`` is the number of regular checkpoints of a group.
+    """The close of one node."""
 
-    ``directory`` has the log. None: the log is on a simulated disk.
-    """
-
-    def __init__(self, now: Callable[[], int], workers: Workers, kept: int, directory: Path | None) -> None:
-        self._directory = directory
-        self._now = now
-        self._workers = workers
-        self._kept = kept
+    def __init__(self, platform: Platform, kinds: Kinds) -> None:
+        self._kinds = kinds
+        self._directory = None if platform.simulated else platform.directory  # a replay reads the files of the log
+        self._now = platform.engine.now
+        self._workers = platform.workers
+        self._kept = platform.policy.kept
         self._until: int | None = None
         self._earliest = 0
         self._goals: dict[int, int] = {}  # by group: the instances that were chosen when its own proposals had ended
@@ -142,7 +140,10 @@ class Closing:
     def _rebuilt(self, group: Group, cut: Cut, copy: Copy) -> Machines:
         """Does the work of a mirror in this process, because the files may have the corrected code by now."""
         failed, typed, node = group.applier.machines, group.agreed.typed, group.engine.node
-        factory = {id_: partial(new_object, each, type(each)) for id_, each in typed.machines.items()}
+        made = make_machines(self._kinds.factory(group.kind))
+        if any(made[id_] is each for id_, each in typed.machines.items()):
+            raise CheckpointFailed("the factory has returned the failed object, and no new one")
+        factory = {id_: partial(made.pop, id_) for id_ in made}  # no second attempt may get a used object
         revision = failed.results.revision
         job = MirrorJob(
             str(self._directory), node.node_id, node.incarnation, cut, factory, group=group.id,

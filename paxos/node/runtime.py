@@ -99,6 +99,7 @@ class NodeRuntime:
         log_budget: LogBudget,
         hangs: Hangs,
         shutdown_checksums: ShutdownChecksums,
+        closing: Closing,
         archiver: Archiver | None,
     ) -> None:
         self.archiver = archiver
@@ -117,9 +118,7 @@ class NodeRuntime:
         self._log_budget = log_budget
         self._hangs = hangs
         self._shutdown_checksums = shutdown_checksums
-        self._closing = Closing(
-            self.engine.now, platform.workers, platform.policy.kept, None if platform.simulated else platform.directory
-        )
+        self._closing = closing
         self._comparisons = Comparisons(groups.running)
         self._key_alarms = KeyAlarms(groups.running)
         self.reports = Reports(groups.running)

@@ -10,7 +10,7 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Callable, Coroutine, Iterator
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from typing import Any
 from unittest import mock
@@ -930,6 +930,31 @@ def test_corrected_code_begins_at_the_instance_that_has_failed(
         with opened(path, new, kind) as (node, bank):
             assert bank.execute(old.deposit(1), timeout=DEADLINE) == 603
             assert not kind or node.group("b").read(old.get(), timeout=DEADLINE) == 5
+
+
+@pytest.mark.parametrize("same", [False, True])
+def test_a_stopped_state_is_built_again_from_new_objects_of_the_factory(
+    release: Release, tmp_path: Path, same: bool
+) -> None:
+    quiet = STOPS + "    @paxos.command\n    def add(self) -> None: self.total += 1"  # no result shows the state
+    old = release(0, quiet)
+
+    def make() -> Any:
+        bank = old()
+        bank.total = 50
+        return bank
+
+    with opened(tmp_path / "node", cache(make) if same else make, "") as (node, _):
+        node.execute(old.add(), timeout=DEADLINE)
+        with pytest.raises(paxos.PaxosError, match="AssertionError"):
+            node.execute(old.spoil(), timeout=DEADLINE)
+    if same:
+        with pytest.raises(paxos.ConfigError, match="neither a checkpoint"):
+            accept(tmp_path / "node")
+        return
+    accept(tmp_path / "node")
+    with opened(tmp_path / "node", release(0, quiet.replace("False", "True")), "") as (node, _):
+        assert node.read(old.get(), timeout=DEADLINE) == 1051
 
 
 def test_an_old_stop_lets_no_code_stand_in_for_a_later_version(

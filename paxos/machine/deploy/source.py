@@ -366,7 +366,7 @@ class Reach:
         value, is_machine = definer.names.get(name), label.startswith("<")
         modules = {*self._modules, *self.program.may_fill(definer, name)}
         found = [Piece(module, each) for module in modules for each in self._changes(target, module)]
-        # The rest of the program may register code. What else it does to a variable is start-up code, and makes it no constant.
+        # The rest of the program may register code. Its other changes are start-up code, and make a variable no constant.
         has_code = any(map(callable, parts_of(value)))
         found = [
             each for each in found if has_code or each.module in self._modules or isinstance(each.node, DEFINITIONS)

@@ -21,7 +21,7 @@ _MISSPELLED: Final = re.compile(r"(up|down)grade_?(from|to)_?v?\d*")
 
 
 class Steps(NamedTuple):
-    """What a change of the code does to a state, apart from matching its names."""
+    """The work on a state that new code needs, apart from matching its names."""
 
     up: tuple[str, ...] = ()
     """The conversions that run. They are methods of the class that gets the state."""
