@@ -9,10 +9,10 @@ from __future__ import annotations
 from counts import counts
 
 LIMITS = {
-    "lines in the package": 119_201,
+    "lines in the package": 119_203,
     "lines in testing/": 8_077,
     "lines in cli/": 6_418,
-    "tokens of code": 831_325,
+    "tokens of code": 831_331,
     "options": 29,
     "options, with those for tuning": 42,
     "public errors": 27,

@@ -1,10 +1,12 @@
 from collections.abc import Callable
+from typing import final
 
 from paxos.codec.containers import Container
 
 def can_become(kind: type, new: type, container: Container | None) -> bool:
     """Whether Python lets the objects of a class take another class."""
 
+@final
 class Owned:
     """The objects that only a state machine and other owned objects refer to. Finding them changes nothing.
 
