@@ -18,7 +18,7 @@ import paxos
 import paxos.recipes
 import paxos.testing
 from nodes import DEADLINE, book
-from paxos.codec.table import Table
+from paxos.codec.class_codec import ClassCodec
 from paxos.errors import ValueTooLarge
 from paxos.machine import outcomes
 from paxos.rpc.replies import Raised, decode_error, encode
@@ -147,7 +147,7 @@ def test_a_node_and_its_client_tell_the_outcome(tmp_path: Path) -> None:
 )
 def test_a_node_chooses_only_among_loaded_exceptions(module: str, name: str) -> None:
     data = bytes.fromhex(str(Raised.of(binascii.Error("text"))))
-    table = Table((), {})
+    table = ClassCodec((), {})
     parts = ([(module, name), ("builtins", "ArithmeticError")], "text", [], {}, None)
     loaded = set(sys.modules)
     error = Raised((data[:6] + table.encode_result(parts, False)).hex()).unpacked()
@@ -156,7 +156,7 @@ def test_a_node_chooses_only_among_loaded_exceptions(module: str, name: str) -> 
 
 
 def test_the_script_of_a_node_may_be_a_module_of_its_client() -> None:
-    table = Table((), {})
+    table = ClassCodec((), {})
     head = outcomes.raised_by_query(KeyError(), table)[:6]
     data = head + table.encode_result(([("__main__", "Closed")], "", [], {}, None), False)
     assert type(Raised(data.hex()).unpacked()).__name__ == "Closed"

@@ -178,7 +178,7 @@ def test_the_length_counts_in_each_sample() -> None:
 @pytest.mark.parametrize("shape", ["dict", "first deleted", "last deleted"])
 def test_all_keys_are_named_about_equally_often(shape: str) -> None:
     machine = holding(SHAPES[shape](1_000_000))
-    keys, table, tenths = list(machine.data), state_in(machine).table, Counter[int]()
+    keys, table, tenths = list(machine.data), state_in(machine).codec, Counter[int]()
     for seed in range(300):
         for name in msgspec.msgpack.decode(choose(machine, seed) or b"")[0]["data"][1]:
             tenths[(table.decode_result(name) - keys[0]) * 10 // len(keys)] += 1
@@ -319,7 +319,7 @@ def test_hostile_bytes_do_no_harm() -> None:
         return msgspec.msgpack.encode([{"data": part}])
 
     repeated = b"\x8f\x88\x02" * 60 + b"\x00\x00" + b"".join([bytes([0x90, level]) for level in range(59, 0, -1)])
-    assert len(state_in(machine).table.decode_result(repeated)) == 2
+    assert len(state_in(machine).codec.decode_result(repeated)) == 2
     assert take(machine, of_data([{}, {repeated: None}])) is None
     assert take(holding([0] * 10 * SIZE), of_data([{}, {}, 0, 1 << 48])) is None
     with pytest.raises(Exception, match="contains itself"):

@@ -44,7 +44,7 @@ def set_attribute(target: object, name: str, setter: object, value: object) -> N
 class Codec:
     """Writes and reads values. Any thread may use it. Writing raises Unstorable, and reading raises Malformed or Unavailable.
 
-    A subclass says which classes exist: see :class:`paxos.codec.table.Table`.
+    A subclass says which classes exist: see :class:`paxos.codec.class_codec.ClassCodec`.
     """
 
     def encode_arguments(

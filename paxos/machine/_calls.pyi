@@ -6,8 +6,8 @@ from typing_extensions import disjoint_base
 
 from paxos.codec._shapes import Shape
 from paxos.codec._values import Codec
+from paxos.codec.class_codec import ClassCodec
 from paxos.codec.errors import Malformed, Unstorable
-from paxos.codec.table import Table
 from paxos.machine.methods import Method
 
 _R_co = TypeVar("_R_co", covariant=True)
@@ -81,7 +81,7 @@ class Emitting:
 class Decoder:
     """Decodes calls. Any thread may use it. A subclass defines ``new_plan(head)`` and ``refusal(plan, misfit)``."""
 
-    def __init__(self, table: Codec) -> None: ...
+    def __init__(self, codec: Codec) -> None: ...
     def decode(self, call: bytes) -> tuple[Plan, list[Any]]:
         """Returns the plan and the arguments. Raises Malformed if the call does not fit. That depends only on the schema."""
 
@@ -112,7 +112,7 @@ class Answerer:
     def __init__(
         self,
         calls: Decoder,
-        results: Table,
+        results: ClassCodec,
         check: Callable[[Any, object], None],
         refused: Callable[[Any, Malformed], bytes],
     ) -> None: ...

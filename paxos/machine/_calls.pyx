@@ -134,8 +134,8 @@ cdef class Decoder:
     cdef dict plans
     cdef Plan last
 
-    def __init__(self, table):
-        self.decode_arguments = table.decode_arguments
+    def __init__(self, codec):
+        self.decode_arguments = codec.decode_arguments
         self.plans = {}
 
     cdef Plan plan_for(self, bytes call):

@@ -12,9 +12,9 @@ import typing_extensions
 from paxos.codec._shapes import Shape
 from paxos.codec.annotations import Annotations, Place
 from paxos.codec.caching import cached
+from paxos.codec.class_codec import ClassCodec, TolerantCodec
 from paxos.codec.classes import describe, is_foreign, is_immutable, type_name
 from paxos.codec.errors import Unstorable
-from paxos.codec.table import Table, TolerantTable
 from paxos.hints import annotations_of, choices_of
 from paxos.machine.deploy.steps import check_methods
 from paxos.machine.inspection import UNVERSIONED, known_versions, of_library
@@ -45,8 +45,8 @@ class Rules:
         emitted = [kind for base in owner.__mro__[::-1] for kind in own_events(base)]
         #: The classes of the events, with their annotations.
         self.events = {kind: self.logged.shape(kind, Place(f"{owner.__name__}.emits", False)) for kind in emitted}
-        # Whether a command fits must depend only on the schema. So its table has no other classes.
-        arguments = Table(self.logged.classes, self.logged.fields)
+        # Whether a command fits must depend only on the schema. So its codec has no other classes.
+        arguments = ClassCodec(self.logged.classes, self.logged.fields)
 
         #: Also the subclasses that the state may contain.
         self.stored = self.logged.copy()
@@ -63,23 +63,23 @@ class Rules:
         for error in {error: None for each in commands.values() for error in each.raises}:
             _declare_attributes(known, error)
         _declare_subclasses(known, known.classes, owner)
-        #: The table for results, exceptions and queries.
-        self.results = Table(known.classes, known.fields)
+        #: The codec for results, exceptions and queries.
+        self.results = ClassCodec(known.classes, known.fields)
         # No caller sends a private command of a recipe.
         private = {name for base in filter(of_library, owner.__mro__) for name in vars(base) if name.startswith("_")}
         sent = [each.shape for name in commands.keys() - private for each in signatures[name].parameters.values()]
         #: The classes that a caller can send back. If it left out a new field, its command would erase that field (rule 38).
         self.sendable = self.logged.classes_in(sent) | self.logged.in_commands.keys()
-        #: The tables that a caller tries for an outcome or an event.
-        self.readers = self.results, TolerantTable(self.results, known.classes.keys() - self.sendable)
+        #: The codecs that a caller tries for an outcome or an event.
+        self.readers = self.results, TolerantCodec(self.results, known.classes.keys() - self.sendable)
 
-        def calls(noun: str, found: dict[str, Declaration], table: Table) -> Calls:
+        def calls(noun: str, found: dict[str, Declaration], codec: ClassCodec) -> Calls:
             methods = {
-                name: Method(owner, name, each, signatures[name], table, self.readers) for name, each in found.items()
+                name: Method(owner, name, each, signatures[name], codec, self.readers) for name, each in found.items()
             }
             for method in methods.values():
                 _check_defaults(method)
-            return Calls(noun, methods, table)
+            return Calls(noun, methods, codec)
 
         self.commands = calls("command", commands, arguments)
         self.queries = calls("query", queries, self.results)
@@ -145,7 +145,7 @@ def _check_defaults(method: Method) -> None:
     for each in method.signature.parameters.values():
         if not each.required and not is_immutable(each.default):
             try:
-                method.table.encode_arguments(b"", (each.default,), None)
+                method.codec.encode_arguments(b"", (each.default,), None)
             except Unstorable as error:
                 raise TypeError(f"{method.what}: the default of {each.name} {error}") from None
 

@@ -12,10 +12,10 @@ from typing import Final
 import msgspec
 
 from paxos.codec.caching import cached
+from paxos.codec.class_codec import ClassCodec, read_layout
 from paxos.codec.classes import FIELDS_SET, describe, type_name
 from paxos.codec.errors import Malformed, Unknown
 from paxos.codec.ordered_set import FrozenOrderedSet, OrderedSet
-from paxos.codec.table import Table, read_layout
 from paxos.machine._fingerprints import digests
 from paxos.machine.declarations import rules_of
 
@@ -31,8 +31,8 @@ _Labels = tuple[bytes | None, ...]
 class _Forms:
     """Knows the names in the canonical forms of the calls of one class."""
 
-    def __init__(self, table: Table) -> None:
-        self._table = table
+    def __init__(self, codec: ClassCodec) -> None:
+        self._codec = codec
         self._known_head = lru_cache(_CACHED)(self._head)
         self._known_layout = lru_cache(_CACHED)(self._layout)
 
@@ -59,7 +59,7 @@ class _Forms:
 
     def _together(self, name: str) -> int | None:
         try:
-            kind = self._table.class_named(name.encode())
+            kind = self._codec.class_named(name.encode())
         except Unknown:
             return None  # this node applies no such call, but the key may have an outcome. Few classes are containers
         if (container := describe(kind).container) is None:
@@ -69,7 +69,7 @@ class _Forms:
 
 @cached
 def _forms_of(owner: type) -> _Forms:
-    return _Forms(rules_of(owner).commands.table)
+    return _Forms(rules_of(owner).commands.codec)
 
 
 def fingerprints(machine: int, owner: type | None, requests: list[Request]) -> bytes:

@@ -16,9 +16,9 @@ from msgspec import Struct
 
 from paxos.codec._shapes import Misfit, Shape, first_misfit
 from paxos.codec.annotations import Annotations, Place
+from paxos.codec.class_codec import ClassCodec
 from paxos.codec.classes import is_immutable
 from paxos.codec.errors import Malformed, Undeclared, Unknown, Unstorable
-from paxos.codec.table import Table
 from paxos.codec.texts import brief, path_text, path_to
 from paxos.errors import Applied, InvalidValue
 from paxos.hints import annotations_of, is_unpacked, signature_of
@@ -115,7 +115,7 @@ class _Form(NamedTuple):
 
 
 class Method:
-    """A command or a query of a class. ``table`` is for its arguments, and ``readers`` are for its result."""
+    """A command or a query of a class. ``codec`` is for its arguments, and ``readers`` are for its result."""
 
     def __init__(
         self,
@@ -123,14 +123,14 @@ class Method:
         name: str,
         declaration: Declaration,
         signature: Signature,
-        table: Table,
-        readers: Sequence[Table],
+        codec: ClassCodec,
+        readers: Sequence[ClassCodec],
     ) -> None:
         self.owner, self.name, self.what = owner, name, signature.what
         self.function, self.raises = declaration.function, declaration.raises
         self._declared = None if declaration.is_query else self.raises
         self.signature = signature
-        self.table = table
+        self.codec = codec
         self._readers = readers
         #: Decodes an outcome of this method. Raises the exception that it may contain.
         self.result = usual_reader(readers[0].decode_result, self._outcome)
@@ -139,7 +139,7 @@ class Method:
     def _form(self, names: tuple[str, ...]) -> _Form:
         if names not in self._forms:
             given = [self.signature.parameters[name] for name in names]
-            defaults = tuple(None if each.required else self.table.encoded_default(each.default) for each in given)
+            defaults = tuple(None if each.required else self.codec.encoded_default(each.default) for each in given)
             head = f"{self.name}({','.join(names)})".encode()
             self._forms[names] = _Form(
                 head, names, tuple(each.shape for each in given), defaults if any(defaults) else None
@@ -151,7 +151,7 @@ class Method:
 
         It raises TypeError if the call does not fit the signature, and InvalidValue for a bad argument.
         """
-        parameters, encode, owner = self.signature.parameters, self.table.encode_arguments, self.owner
+        parameters, encode, owner = self.signature.parameters, self.codec.encode_arguments, self.owner
         count = -1 if any(each.by_name for each in parameters.values()) else len(parameters)
         orders: dict[tuple[object, ...], tuple[_Form, list[int]]] = {}
         is_variadic = self.signature.more_values or self.signature.more_named
@@ -194,7 +194,7 @@ class Method:
     def _where(self, form: _Form, values: tuple[object, ...], error: Unstorable) -> str:
         for name, shape, value in zip(form.names, form.shapes, values, strict=True):
             try:
-                self.table.encode_arguments(b"", (value,), None)
+                self.codec.encode_arguments(b"", (value,), None)
             except Unstorable as own:
                 return f"the argument {name}{path_to(own.value, value)} {self._why(own, shape)}"
         return f"the call {error}"
@@ -222,7 +222,7 @@ class Method:
 
     def arguments(self, data: bytes) -> dict[str, Any]:
         """Returns copies of the arguments that a valid call gives, by name."""
-        plan, values = Calls("method", {self.name: self}, self.table).decode(data)
+        plan, values = Calls("method", {self.name: self}, self.codec).decode(data)
         return dict(zip(plan.names, values, strict=True))
 
     def shown(self, data: bytes) -> str:
@@ -271,11 +271,11 @@ def label_of(owner: type | None, query: object) -> str | None:
 class Calls(Decoder):
     """Decodes the calls of the commands of a class, or of its queries. ``noun`` says which."""
 
-    def __init__(self, noun: str, methods: Mapping[str, Method], table: Table) -> None:
-        super().__init__(table)
+    def __init__(self, noun: str, methods: Mapping[str, Method], codec: ClassCodec) -> None:
+        super().__init__(codec)
         self.methods = methods
         self._noun = noun
-        self.table = table
+        self.codec = codec
 
     @staticmethod
     def refusal(plan: Plan, misfit: Misfit) -> Malformed:
@@ -296,11 +296,11 @@ class Calls(Decoder):
         return Plan(head, method, wanted, names, tuple(parameters[each].shape for each in names), run)
 
     def _runner(self, method: Method, names: tuple[str, ...]) -> Callable[..., object]:
-        parameters, table = method.signature.parameters.values(), self.table
+        parameters, codec = method.signature.parameters.values(), self.codec
         defaults = {each.name: each.default for each in parameters if each.name not in names}
         # A command may put a default such as [] into the state. So each call gets a copy.
         copied = {
-            name: table.encode_arguments(b"", (default,), None)
+            name: codec.encode_arguments(b"", (default,), None)
             for name, default in defaults.items()
             if not is_immutable(default) or type(default) is frozenset
         }
@@ -310,7 +310,7 @@ class Calls(Decoder):
         def run(machine: object, *values: object) -> object:
             named: dict[str, Any] = defaults | dict(zip(names, values, strict=True))
             for name, data in copied.items():
-                (named[name],) = table.decode_arguments(data, 0, (None,))
+                (named[name],) = codec.decode_arguments(data, 0, (None,))
             placed = [named.pop(name) for name in ordered]
             if more_values is not None:
                 placed += named.pop(more_values)

@@ -16,9 +16,9 @@ from typing import Any, Final
 
 from paxos.codec._values import SUMMED
 from paxos.codec.caching import cached
+from paxos.codec.class_codec import ClassCodec
 from paxos.codec.classes import slots_in, type_name
 from paxos.codec.errors import Malformed, Unavailable, Unknown, Unstorable
-from paxos.codec.table import Table
 from paxos.codec.texts import path_to
 from paxos.errors import Applied, CommandFailed, EventRefused, VersionRefused, error_text
 from paxos.machine.deploy.imported import FROZEN, is_standard, original
@@ -60,27 +60,27 @@ def event_refused(why: str) -> bytes:
     return _outcome(_EVENT_REFUSED, "", why.encode("utf-8", "replace"))
 
 
-def of_command(result: object, error: Unstorable, table: Table) -> bytes:
+def of_command(result: object, error: Unstorable, codec: ClassCodec) -> bytes:
     """Returns the outcome for a result that the codec has refused. Of a view, such as ``keys()``, the content is sent."""
     for letter, (kind, content, _) in _VIEWS.items():
         if isinstance(result, kind):
-            return _of_content(letter, content(result), table)
+            return _of_content(letter, content(result), codec)
     return _unsendable(result, error)
 
 
-def of_query(result: object, error: Unstorable, table: Table) -> bytes:
+def of_query(result: object, error: Unstorable, codec: ClassCodec) -> bytes:
     """Is :func:`of_command`, but also runs an iterator to its end. The state would change under it later."""
     if not isinstance(result, Iterator):
-        return of_command(result, error, table)
+        return of_command(result, error, codec)
     items = list(itertools.islice(result, _MOST_YIELDED + 1))
     if len(items) > _MOST_YIELDED:
         return _unsendable(None, Unstorable(None, f"yields more than {_MOST_YIELDED:,} items. Return a part of them"))
-    return _of_content(_ITERATOR, items, table)
+    return _of_content(_ITERATOR, items, codec)
 
 
-def _of_content(letter: bytes, content: object, table: Table) -> bytes:
+def _of_content(letter: bytes, content: object, codec: ClassCodec) -> bytes:
     try:
-        data = table.encode_result(content, True)
+        data = codec.encode_result(content, True)
     except Unstorable as error:
         return _unsendable(content, error)
     return _outcome(letter, compared(data).hex(), data[_HEAD:] if data[:1] == SUMMED else data)
@@ -90,36 +90,36 @@ def _unsendable(result: object, error: Unstorable) -> bytes:
     return _outcome(_UNSENDABLE, "", f"its result{path_to(error.value, result)} {error}".encode("utf-8", "replace"))
 
 
-def raised(error: BaseException, table: Table, declared: bool = True) -> bytes:
+def raised(error: BaseException, codec: ClassCodec, declared: bool = True) -> bytes:
     """Returns the outcome of a command that has raised an exception. Nodes compare only the class."""
     if not declared:
-        return _bounded(_FAILED, error, table, _LARGEST_FAILURE, 300)
-    return _outcome(_RAISED, type_name(type(error)), table.encode_result(_parts(error, table, _GROUPS), False))
+        return _bounded(_FAILED, error, codec, _LARGEST_FAILURE, 300)
+    return _outcome(_RAISED, type_name(type(error)), codec.encode_result(_parts(error, codec, _GROUPS), False))
 
 
-def raised_by_query(error: BaseException, table: Table) -> bytes:
+def raised_by_query(error: BaseException, codec: ClassCodec) -> bytes:
     """Is :func:`raised`, for the query of a client."""
-    return _bounded(_RAISED, error, table, _LARGEST_ERROR, 1000)
+    return _bounded(_RAISED, error, codec, _LARGEST_ERROR, 1000)
 
 
-def _bounded(letter: bytes, error: BaseException, table: Table, largest: int, characters: int) -> bytes:
+def _bounded(letter: bytes, error: BaseException, codec: ClassCodec, largest: int, characters: int) -> bytes:
     """Of an exception above ``largest`` bytes, only the classes and the first ``characters`` of the text are sent."""
-    parts = _parts(error, table, _GROUPS)
-    data = table.encode_result(parts, False)
+    parts = _parts(error, codec, _GROUPS)
+    data = codec.encode_result(parts, False)
     if len(data) > largest:
         text = error_text(error)[:characters]
-        data = table.encode_result((parts[0], text, [table.encode_result(text, False)], {}, None), False)
+        data = codec.encode_result((parts[0], text, [codec.encode_result(text, False)], {}, None), False)
     return _outcome(letter, type_name(type(error)), data)
 
 
-def _parts(error: BaseException, table: Table, levels: int) -> tuple[object, ...]:
+def _parts(error: BaseException, codec: ClassCodec, levels: int) -> tuple[object, ...]:
     """Returns the classes, the text, the arguments, the attributes and the members of an exception."""
 
     def sendable(value: object) -> bytes:
         try:
-            return table.encode_result(value, False)
+            return codec.encode_result(value, False)
         except Unstorable:
-            return table.encode_result(error_text(value) if isinstance(value, BaseException) else _shown(value), False)
+            return codec.encode_result(error_text(value) if isinstance(value, BaseException) else _shown(value), False)
 
     attributes = dict(vars(error))
     for name, slot in _slots(type(error)).items():
@@ -130,7 +130,7 @@ def _parts(error: BaseException, table: Table, levels: int) -> tuple[object, ...
                 attributes[name] = value
     members = None
     if isinstance(error, BaseExceptionGroup):
-        members = [_parts(each, table, levels - 1) for each in error.exceptions] if levels else []
+        members = [_parts(each, codec, levels - 1) for each in error.exceptions] if levels else []
     arguments = error.args[:1] if members is not None else error.args
     named = {name: sendable(value) for name, value in attributes.items() if type(name) is str}
     return [*_class_names(type(error))], error_text(error), [*map(sendable, arguments)], named, members
@@ -164,41 +164,45 @@ class _NoResult(Exception):
         return VersionRefused if isinstance(self.__cause__, Unknown) else TypeError
 
 
-def decoded(data: bytes, what: str, tables: Sequence[Table], declared: Sequence[type[BaseException]] | None) -> Any:
-    """Returns the result in an outcome, or raises its exception. It uses the first table that knows the classes.
+def decoded(
+    data: bytes, what: str, codecs: Sequence[ClassCodec], declared: Sequence[type[BaseException]] | None
+) -> Any:
+    """Returns the result in an outcome, or raises its exception. It uses the first codec that knows the classes.
 
     ``declared`` has the exceptions of a command, and is None for a query. If the outcome cannot be delivered, this raises
     Applied for a command. A query has changed nothing, so it gets VersionRefused or TypeError.
     """
     try:
-        return _decoded(data, what, tables, declared)
+        return _decoded(data, what, codecs, declared)
     except _NoResult as why:
         raise (why.for_reader if declared is None else Applied)(f"{what} has run, but {why}") from None
 
 
-def of_event(data: bytes, tables: Sequence[Table]) -> Any:
+def of_event(data: bytes, codecs: Sequence[ClassCodec]) -> Any:
     """Returns the value of an event, which is encoded like a result. Raises VersionRefused or TypeError."""
     try:
-        return _value(data, _HEAD if data[:1] == SUMMED else 0, tables, "the event")
+        return _value(data, _HEAD if data[:1] == SUMMED else 0, codecs, "the event")
     except _NoResult as why:
         raise why.for_reader(str(why)) from None
 
 
-def _decoded(data: bytes, what: str, tables: Sequence[Table], declared: Sequence[type[BaseException]] | None) -> Any:
+def _decoded(
+    data: bytes, what: str, codecs: Sequence[ClassCodec], declared: Sequence[type[BaseException]] | None
+) -> Any:
     if data[:1] != SUMMED:
-        return _value(data, 0, tables)
+        return _value(data, 0, codecs)
     letter = data[_HEAD - 1 : _HEAD]
     if letter == _VALUE:
-        return _value(data, _HEAD, tables)
+        return _value(data, _HEAD, codecs)
     if letter == _ITERATOR:
-        return (each for each in _value(data, _HEAD, tables))
+        return (each for each in _value(data, _HEAD, codecs))
     if letter in _VIEWS:
-        return _VIEWS[letter][2](_value(data, _HEAD, tables))
+        return _VIEWS[letter][2](_value(data, _HEAD, codecs))
     if letter in (_RAISED, _FAILED):
-        parts = _value(data, _HEAD, tables)
+        parts = _value(data, _HEAD, codecs)
         if not _are_parts(parts, _GROUPS, set()):
             raise _NoResult("this process cannot read its exception")
-        raise _exception(parts, tables, declared) if letter == _RAISED else _failure(parts, what, tables)
+        raise _exception(parts, codecs, declared) if letter == _RAISED else _failure(parts, what, codecs)
     text = data[_HEAD:].decode("utf-8", "replace")
     if letter == _REFUSED:
         raise VersionRefused(f"{what} {text}")
@@ -207,17 +211,17 @@ def _decoded(data: bytes, what: str, tables: Sequence[Table], declared: Sequence
     raise _NoResult(text)
 
 
-def _value(data: bytes, start: int, tables: Sequence[Table], what: str = "its result") -> Any:
-    for index, table in enumerate(tables):
+def _value(data: bytes, start: int, codecs: Sequence[ClassCodec], what: str = "its result") -> Any:
+    for index, codec in enumerate(codecs):
         try:
-            return table.decode_result(data, start)
+            return codec.decode_result(data, start)
         except (Malformed, Unavailable) as error:
-            if not isinstance(error, Unknown) or index == len(tables) - 1:
+            if not isinstance(error, Unknown) or index == len(codecs) - 1:
                 advice = (
                     ". Run the code of the cluster's version in this process, and call the nodes' own class, not its base class"
                 ) * isinstance(error, Unknown)
                 raise _NoResult(f"this process cannot read {what}: {error}{advice}") from error
-    raise AssertionError("there is no table")
+    raise AssertionError("there is no codec")
 
 
 def _are_parts(parts: Any, levels: int, seen: set[int]) -> bool:
@@ -266,7 +270,9 @@ def _is_replaced(kind: type) -> bool:
     return module is None or getattr(module, kind.__qualname__, kind) is not kind
 
 
-def _exception(parts: Any, tables: Sequence[Table], declared: Sequence[type[BaseException]] | None) -> BaseException:
+def _exception(
+    parts: Any, codecs: Sequence[ClassCodec], declared: Sequence[type[BaseException]] | None
+) -> BaseException:
     """Makes an exception of the class that was raised, or else of its nearest base. It calls no ``__init__`` of the user.
 
     It only uses exception classes that this process has loaded, and imports nothing.
@@ -274,14 +280,14 @@ def _exception(parts: Any, tables: Sequence[Table], declared: Sequence[type[Base
 
     def value(data: bytes) -> object:
         try:
-            return _value(data, 0, tables)
+            return _value(data, 0, codecs)
         except _NoResult as error:  # the exception matters more than one of its parts
             return f"<{error}>"
 
     classes, text, arguments, attributes, members = parts
     arguments = [*map(value, arguments)]
     if members is not None:
-        arguments.append([_exception(each, tables, None if declared is None else [Exception]) for each in members])
+        arguments.append([_exception(each, codecs, None if declared is None else [Exception]) for each in members])
     family = [*_family([BaseException] if declared is None else declared)]
     for index, (module, name) in enumerate(classes):
         named = [kind for kind in family if type_name(kind) == name and (declared is not None or _may_be(kind, module))]
@@ -297,13 +303,13 @@ def _exception(parts: Any, tables: Sequence[Table], declared: Sequence[type[Base
     raise _NoResult(f"it has raised {classes[0][1]}: {text}. This process does not know that class")
 
 
-def _failure(parts: Any, what: str, tables: Sequence[Table]) -> CommandFailed:
+def _failure(parts: Any, what: str, codecs: Sequence[ClassCodec]) -> CommandFailed:
     """Returns the error for an undeclared exception."""
     (module, name), text = parts[0][0], parts[1]
     error = CommandFailed(f"{what} has raised {name}: {text}. Its changes before the exception stay")
     known = _BUILT_IN.get(name, Exception) if module == "builtins" else Exception  # a search of all classes is slow
     with contextlib.suppress(_NoResult):  # the text names the exception
-        error.__cause__ = _exception(parts, tables, [known])
+        error.__cause__ = _exception(parts, codecs, [known])
     return error
 
 

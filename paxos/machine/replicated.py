@@ -248,13 +248,13 @@ class _Running:
 
     def __init__(self, state: State) -> None:
         self.state = state
-        table = state.rules.results
-        raised, unsendable = partial(outcomes.raised, table=table), partial(outcomes.of_command, table=table)
+        codec = state.rules.results
+        raised, unsendable = partial(outcomes.raised, codec=codec), partial(outcomes.of_command, codec=codec)
         self.emitting = Emitting()
         #: Takes the events. None: no node has this object.
         self.record: Record | None = None
         self.apply = partial(
-            state.rules.commands.apply, table.encode_result, _unknown_command, raised, unsendable, self.emitting
+            state.rules.commands.apply, codec.encode_result, _unknown_command, raised, unsendable, self.emitting
         )
         self.answerer = Answerer(state.rules.queries, state.rules.results, _check_query, _unknown_query)
         self.class_values = state.class_values()

@@ -18,8 +18,8 @@ from typing import Annotated, Any, Final
 import msgspec
 
 from paxos.codec._checksum import NO_DEFAULT, UNKNOWN_DEFAULT, Checksum, TooLarge, Walk, attribute_tables, base_of
+from paxos.codec.class_codec import ClassCodec
 from paxos.codec.errors import Malformed, Unavailable, Unstorable
-from paxos.codec.table import Table
 from paxos.machine._checksums import checksum_of
 from paxos.machine.replicated import Replicated, serving, state_in
 from paxos.machine.statemachine import StateMachine, has_marks
@@ -159,7 +159,7 @@ class _Taker:
 
     def __init__(self, root: StateMachine) -> None:
         self._root = root
-        self._table = state_in(root).table
+        self._codec = state_in(root).codec
         self._walk = Walk(root, _LIMIT, exact=False)
 
     def checksum(self, value: Any, part: _Part | None, depth: int) -> int:
@@ -193,9 +193,9 @@ class _Taker:
         walk.spend(_ITEM + len(name) // 4)
         if len(name) > _LONGEST_KEY:
             raise ValueError(f"a key in a sample has {len(name)} bytes; the limit is {_LONGEST_KEY}")
-        key = self._table.decode_result(name)
+        key = self._codec.decode_result(name)
         if type(key) not in (str, int, bytes):
-            walk.spend(_key_steps(self._table, key))
+            walk.spend(_key_steps(self._codec, key))
         found = dict.get(mapping, key, _MISSING)
         if found is _MISSING:
             return 0
@@ -207,13 +207,13 @@ class _Taker:
         return 0 if total == self.checksum(default, part, depth) else total  # a query may have added this entry
 
 
-def _key_steps(table: Table, key: object) -> int:
+def _key_steps(codec: ClassCodec, key: object) -> int:
     """Returns the steps for making and hashing a key. Raises TooLarge or Unstorable if hashing might not end."""
     checksum = Checksum(_LARGEST_KEY)
     checksum.add(key)
     if checksum.left <= 0:  # a few bytes can repeat a tuple a billion times
         raise TooLarge
-    table.encode_arguments(b"", (key,), None)  # refuses cycles
+    codec.encode_arguments(b"", (key,), None)  # refuses cycles
     return 8 * (_LARGEST_KEY - checksum.left)
 
 
@@ -226,7 +226,7 @@ class _Chooser:
     """Chooses one sample. Its methods get the steps that taking may cost, and return those that it will cost."""
 
     def __init__(self, root: StateMachine, seed: int) -> None:
-        self._table = state_in(root).table
+        self._codec = state_in(root).codec
         self._walk = Walk(root, _LIMIT, exact=False)
         self._random = random.Random(seed)
         self._room = _ROOM
@@ -333,10 +333,10 @@ class _Chooser:
             return None, steps
         try:
             plain = type(key) in (str, int, bytes)
-            steps += 0 if plain else 2 * _key_steps(self._table, key)
-            name = self._table.encode_result(key, False)
+            steps += 0 if plain else 2 * _key_steps(self._codec, key)
+            name = self._codec.encode_result(key, False)
             # A copy does not find NaN, or an object that equals only itself.
-            if len(name) > _LONGEST_KEY or not (plain or dict.__contains__(mapping, self._table.decode_result(name))):
+            if len(name) > _LONGEST_KEY or not (plain or dict.__contains__(mapping, self._codec.decode_result(name))):
                 return None, steps
         except (Unstorable, Malformed, TooLarge):
             return None, _SMALL

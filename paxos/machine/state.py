@@ -14,10 +14,10 @@ from typing import Any, Final
 from paxos.codec._objects import attributes
 from paxos.codec.annotations import MODEL_BASES, Annotations, Place
 from paxos.codec.caching import cached
+from paxos.codec.class_codec import ClassCodec
 from paxos.codec.classes import FIELDS_SET, class_constants, describe, is_foreign, is_immutable, own_classes, type_name
 from paxos.codec.errors import IN_THE_BODY, OR_TRANSIENT, Malformed, Undeclared, Unstorable
 from paxos.codec.leaves import LEAVES
-from paxos.codec.table import Table
 from paxos.codec.texts import exact, holder_of, path_to
 from paxos.hints import is_type, parsed, resolved
 from paxos.machine.declarations import Rules, rules_of, subclasses, unnamed_subclasses
@@ -59,10 +59,10 @@ class State:
         #: A checksum of each attribute of the first new object. It tells a later conversion which values are defaults.
         self.initial: dict[str, str] | None = None
         #: The codec of the state.
-        self.table = (
-            Table({}, {})
+        self.codec = (
+            ClassCodec({}, {})
             if rules.on_disk
-            else Table(self.stored.classes, {**self.stored.fields, owner: rules.attributes}, owner)
+            else ClassCodec(self.stored.classes, {**self.stored.fields, owner: rules.attributes}, owner)
         )
         #: The attributes of classes that a command might assign by mistake, with their classes.
         self._in_classes = [
@@ -87,7 +87,7 @@ class State:
 
     def check_new(self, machine: object) -> None:
         """Raises TypeError if a new object shares a value with its class. Raises Unstorable if it cannot be written."""
-        self.table.write_state(machine, len)
+        self.codec.write_state(machine, len)
         own = attributes(machine)
         for base, name in self._in_classes:
             value = vars(base).get(name)
@@ -107,7 +107,7 @@ class State:
             writer.write(piece)
 
         try:
-            self.table.write_state(machine, write)
+            self.codec.write_state(machine, write)
         except Unstorable as error:
             raise TypeError(_refusal(machine, error)) from None
         writer.write(_SIZE.pack(0))
@@ -126,7 +126,7 @@ class State:
         name = self.rules.owner.__name__
         self.clear(machine)
         try:
-            self.table.read_state(machine, lambda: next_piece(reader, name))
+            self.codec.read_state(machine, lambda: next_piece(reader, name))
         except Malformed as error:
             raise ValueError(f"the state in the checkpoint does not fit {name}: {error}") from error.__cause__
 

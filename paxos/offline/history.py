@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 
+from paxos.codec.class_codec import ClassCodec
 from paxos.codec.errors import Malformed, Unavailable
-from paxos.codec.table import Table
 from paxos.errors import InvalidValue
 from paxos.machine.commands import Command
 from paxos.machine.methods import parsed_head
@@ -178,7 +178,7 @@ class _Decoder:
 
     def __init__(self, machines: Mapping[int, StateMachine], typed: set[int], describe: Describe) -> None:
         self._machines, self._typed, self._describe = machines, typed, describe
-        self._untyped = Table({}, {})
+        self._untyped = ClassCodec({}, {})
 
     def decode(self, id_: int, value: bytes, notes: list[str]) -> tuple[str | None, dict[str, object] | None]:
         machine = self._machines.get(id_)

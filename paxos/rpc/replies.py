@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 import hiredis
 
 from paxos import errors
-from paxos.codec.table import Table
+from paxos.codec.class_codec import ClassCodec
 from paxos.config import BOUNDS
 from paxos.errors import Applied, Overloaded, PartialOutcome, PaxosError, error_repr, error_text
 from paxos.machine import outcomes
@@ -33,7 +33,7 @@ _ERRORS: Final[dict[str, type[Exception]]] = {
     },
     "TypeError": TypeError,
 }
-_TABLE: Final = Table((), {})
+_TABLE: Final = ClassCodec((), {})
 _WAIT: Final = "expected_wait="
 _LIMITS: Final = struct.Struct("<QQII?")
 _BYTES: Final = {bytes}

@@ -26,8 +26,8 @@ import pytest
 import paxos
 from drawn_values import restored, snapshot_of
 from paxos.codec._checksum import Checksum
+from paxos.codec.class_codec import ClassCodec
 from paxos.codec.classes import type_name
-from paxos.codec.table import Table
 from paxos.codec.texts import exact
 from paxos.machine._checksums import checksum_of
 from same_values import difference
@@ -179,7 +179,7 @@ def test_a_snapshot_with_deep_content() -> None:
     ],
 )
 def test_ipv6_has_the_same_bytes_on_every_python(value: object, text: bytes) -> None:
-    table = Table((), {})
+    table = ClassCodec((), {})
     data = table.encode_result(value, True)
     assert data.endswith(text)
     assert repr(table.decode_result(data)) == repr(value)
@@ -187,7 +187,7 @@ def test_ipv6_has_the_same_bytes_on_every_python(value: object, text: bytes) -> 
 
 def test_what_python_has_renamed_keeps_its_name() -> None:
     statuses = [*map(http.HTTPStatus, (413, 414, 416, 422))]
-    table, checksum = Table([http.HTTPStatus], {}), Checksum(1000)
+    table, checksum = ClassCodec([http.HTTPStatus], {}), Checksum(1000)
     data = table.encode_result(statuses, True)
     checksum.add(statuses)
     assert table.decode_result(data, 6 if data[0] == 0xC1 else 0) == statuses

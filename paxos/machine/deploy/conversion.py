@@ -20,10 +20,10 @@ import msgspec
 from paxos.codec._objects import attributes
 from paxos.codec.annotations import Place
 from paxos.codec.caching import cached
+from paxos.codec.class_codec import resets_of
 from paxos.codec.classes import describe, is_foreign, type_name
 from paxos.codec.errors import Malformed, Undeclared
 from paxos.codec.ordered_set import FrozenOrderedSet, OrderedSet
-from paxos.codec.table import resets_of
 from paxos.codec.texts import path_to
 from paxos.hints import annotations_of, signature_of
 from paxos.machine.declarations import rules_of

@@ -16,9 +16,9 @@ from typing import Any, Final
 
 from paxos.codec._objects import attributes
 from paxos.codec._owned import Owned, can_become
+from paxos.codec.class_codec import ClassCodec, resets_of, setter_of
 from paxos.codec.classes import FIELDS_SET, describe, type_name
 from paxos.codec.errors import Malformed, Unstorable
-from paxos.codec.table import Table, resets_of, setter_of
 from paxos.machine.deploy.conversion import surprise
 from paxos.machine.deploy.old_state import OldReader, can_hold, fill
 from paxos.machine.deploy.schema import IN_ATTRIBUTES, STORAGE, Schema, schema_of
@@ -81,7 +81,7 @@ def _transients(machine: object) -> list[object]:
 def _class_for(before: State, changes: Changes, kind: type, names: tuple[str, ...]) -> type | None:
     """Returns the class that an object with these names in its ``__dict__`` takes in place, or None."""
     new: Any = changes.new.get(type_name(kind))
-    if new is None or not before.table.name_of(kind, kind) or hasattr(kind, "__del__") or hasattr(new, "__del__"):
+    if new is None or not before.codec.name_of(kind, kind) or hasattr(kind, "__del__") or hasattr(new, "__del__"):
         return None
     was, now = describe(kind), describe(new)
     names = (*was.slots, *names)
@@ -112,7 +112,7 @@ def _copies(values: list[object], before: State, reader: OldReader, limit: float
         if written.tell() > limit:
             raise Unstorable(values, "is too large")
 
-    # This table refuses the state machine, through which the rest would reach owned objects.
-    table = Table([each for each in before.stored.classes if each is not before.rules.owner], before.stored.fields)
-    table.write_state(values, write)
+    # This codec refuses the state machine, through which the rest would reach owned objects.
+    codec = ClassCodec([each for each in before.stored.classes if each is not before.rules.owner], before.stored.fields)
+    codec.write_state(values, write)
     return list(reader.decode_result(written.getvalue()))

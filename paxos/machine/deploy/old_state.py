@@ -11,10 +11,10 @@ from typing import Any, cast
 
 from paxos.codec._objects import attributes
 from paxos.codec._values import Layout, set_attribute
+from paxos.codec.class_codec import ClassCodec, read_layout, resets_of, setter_of
 from paxos.codec.classes import FIELDS_SET, describe, is_foreign, type_name
 from paxos.codec.errors import Unstorable
 from paxos.codec.ordered_set import FrozenOrderedSet, OrderedSet
-from paxos.codec.table import Table, read_layout, resets_of, setter_of
 from paxos.codec.texts import exact
 from paxos.machine.deploy.schema_changes import MODEL, Changes, OldClass, defaults_of, literal
 from paxos.machine.state import State, value_checksum
@@ -28,7 +28,7 @@ class NoData:
     """Stands for a value such as a function or an open file."""
 
 
-class OldWriter(Table):
+class OldWriter(ClassCodec):
     """Also writes a state that no checkpoint can hold, because new code is the way out of such a state."""
 
     def __init__(self, state: State, after: State) -> None:
@@ -121,13 +121,13 @@ def _fill_record(record: object, values: dict[str, Any]) -> None:
     fill(record, values)
 
 
-class OldReader(Table):
+class OldReader(ClassCodec):
     """Reads one old state. ``take`` gets the new state machine, and the stored attributes of the old one."""
 
     def __init__(self, changes: Changes, after: State, take: Callable[[Any, dict[str, Any]], None]) -> None:
         super().__init__(after.stored.classes, after.stored.fields, after.rules.owner)
         self._classes |= {_READY + name: kind for name, kind in self._classes.items()}
-        self._changes, self._new, self._take = changes, after.table, take
+        self._changes, self._new, self._take = changes, after.codec, take
         #: The dropped attributes and fields in which a value was not the default.
         self.lost: set[str] = set()
         #: The classes that stand for old classes and members, each with the reason. The new state must hold none of them.

@@ -15,8 +15,8 @@ import typing_extensions
 
 from paxos.codec.annotations import Annotations
 from paxos.codec.caching import cached
+from paxos.codec.class_codec import names_for
 from paxos.codec.classes import describe, is_foreign, type_name
-from paxos.codec.table import names_for
 from paxos.codec.texts import exact
 from paxos.hints import annotated_names
 from paxos.machine.deploy.schema_changes import notes

@@ -59,7 +59,7 @@ def notes(state: State) -> Iterator[tuple[str, str]]:
         for name, make in () if issubclass(kind, enum.Enum) else describe(kind).defaults.items():
             if literal(exact(make())) is ...:
                 with contextlib.suppress(Unstorable):  # such a default is code, and never a part of the state
-                    data = state.table.encode_arguments(b"", (make(),), None)
+                    data = state.codec.encode_arguments(b"", (make(),), None)
                     yield f"{_NOTE}/default {'' if kind is owner else type_name(kind)}.{name}", data.hex()
 
 

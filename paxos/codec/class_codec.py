@@ -82,7 +82,7 @@ def _is_plain(value: object) -> bool:
     return type(value) in (type(None), *_FACTORIES) or isinstance(value, enum.Enum) or leaf_of(type(value)) is not None
 
 
-class Table(Codec):
+class ClassCodec(Codec):
     """A codec for some ``classes``. ``fields`` has the shapes of their fields. Any thread may use it.
 
     With a ``root``, it is for the state of this class of state machines, and all fields must be as the writer had them.
@@ -232,15 +232,15 @@ class Table(Codec):
         return self._fields[kind][name].misfit(value) is None
 
 
-class TolerantTable(Table):
+class TolerantCodec(ClassCodec):
     """Reads the results of newer code. The ``tolerant`` classes leave out the fields that they lack.
 
-    Such a field may hold a class or a member that ``table`` lacks, too. A stand-in takes its place while the bytes are read.
+    Such a field may hold a class or a member that ``codec`` lacks, too. A stand-in takes its place while the bytes are read.
     """
 
-    def __init__(self, table: Table, tolerant: Collection[type]) -> None:
-        super().__init__(table._names, table._fields)
-        self._table, self._tolerant = table, tolerant
+    def __init__(self, codec: ClassCodec, tolerant: Collection[type]) -> None:
+        super().__init__(codec._names, codec._fields)
+        self._codec, self._tolerant = codec, tolerant
 
     def decode_result(self, data: bytes, start: int = 0) -> Any:
         value = super().decode_result(data, start)
@@ -254,19 +254,19 @@ class TolerantTable(Table):
 
     def class_named(self, name: bytes) -> type:
         try:
-            return self._table.class_named(name)
+            return self._codec.class_named(name)
         except Unknown as error:
             return _stand_in(str(error))
 
     def member_named(self, name: bytes, member: bytes) -> Any:
         try:
-            return self._table.member_named(name, member)
+            return self._codec.member_named(name, member)
         except Unknown as error:
             return _stand_in(str(error))()
 
     def layout_to_read(self, text: bytes) -> Layout:
         try:
-            return self._table._layout(text, self._tolerant)
+            return self._codec._layout(text, self._tolerant)
         except Unknown as error:
             _, theirs, names, base = read_layout(text)
             kind, names = _stand_in(str(error), base), (*theirs,) if names is None else names
